@@ -65,6 +65,11 @@ fn values(text: &str, profile: &str) -> BTreeMap<String, String> {
     values
 }
 
+/// An environment variable, unless it is empty.
+pub(crate) fn variable(name: &str) -> Option<String> {
+    std::env::var(name).ok().filter(|value| !value.is_empty())
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;

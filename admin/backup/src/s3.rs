@@ -238,7 +238,7 @@ struct Http(Client<Connector, HttpRequestBody>);
 
 impl Http {
     fn new() -> Self {
-        let connector = Connector::trusting_the_system(Proxies::new(super::settings::variable));
+        let connector = Connector::trusting_the_system(Proxies::new(super::credentials::variable));
         Self(Client::builder(TokioExecutor::new()).build(connector))
     }
 

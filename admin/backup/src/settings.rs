@@ -12,6 +12,7 @@ use super::catalog::{self, Name};
 use super::credentials;
 use super::file::Manifest;
 use super::s3::{self, Bucket};
+use crate::credentials::variable;
 
 pub const RECORD: &str = "backup.json";
 
@@ -127,10 +128,6 @@ impl Destination {
         let credentials = credentials::find(self.backup_s3_credentials_file.as_deref(), variable)?;
         Bucket::new(&url, backup_s3_endpoint, backup_s3_region, credentials).map(Some)
     }
-}
-
-pub(crate) fn variable(name: &str) -> Option<String> {
-    std::env::var(name).ok().filter(|value| !value.is_empty())
 }
 
 /// What the server ran with last.

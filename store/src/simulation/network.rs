@@ -300,7 +300,7 @@ impl AsyncRead for Socket {
         }
         match pipe.segments.front_mut().filter(|_| is_open) {
             Some((arrival, _)) if *arrival > now() => {
-                drop(wake_at(*arrival, context.waker().clone()))
+                wake_at(*arrival, context.waker().clone());
             }
             Some((_, bytes)) => {
                 let length = bytes.len().min(buffer.remaining());

@@ -71,10 +71,8 @@ pub(in crate::runtime) fn clone3(
         pid => {
             let pid = u32::try_from(pid).expect("invariant: a pid is positive");
             // SAFETY: CLONE_PIDFD stored a new descriptor that nothing else owns.
-            Ok(Child {
-                pid,
-                pidfd: unsafe { OwnedFd::from_raw_fd(pidfd) },
-            })
+            let pidfd = unsafe { OwnedFd::from_raw_fd(pidfd) };
+            Ok(Child { pid, pidfd })
         }
     }
 }
