@@ -38,7 +38,7 @@ pub(crate) struct WriteOptions {
     /// What the query says besides, for policies and webhooks: `fieldManager` and
     /// `fieldValidation`.
     pub given: Value,
-    /// Policies and webhooks have already seen the request: see [`Api::admit`].
+    /// Policies and webhooks have already seen the request: see `Admission::admit`.
     pub is_admitted: bool,
     /// When the request arrived, as Unix time.
     pub received_us: Option<u64>,
