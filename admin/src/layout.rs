@@ -13,7 +13,7 @@ pub const AGENT_DIR: &str = "/var/lib/kontiki/node-agent";
 
 /// In a server's directory: the address at which it last ran.
 pub const ADDRESS_FILE: &str = "address";
-/// In the data directory: a link to `--wal-dir`, for `kontiki reset`.
+/// In a server's directory: a link to `--wal-dir`, for `kontiki reset`.
 pub const WAL_LINK: &str = "wal-dir.link";
 /// In an agent's directory: what it got by joining.
 pub const CREDENTIALS: &str = "agent.kubeconfig";

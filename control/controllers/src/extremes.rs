@@ -37,8 +37,7 @@ const WRITES_PER_PLAN: usize = 3;
 
 #[test]
 fn no_valid_object_overwhelms_admission_a_controller_or_the_scheduler() {
-    let test =
-        "controllers::extremes::no_valid_object_overwhelms_admission_a_controller_or_the_scheduler";
+    let test = "extremes::no_valid_object_overwhelms_admission_a_controller_or_the_scheduler";
     let mut ordinary = None;
     let read = |kind: &Kind, object: &Value| {
         let mut world = ordinary.get_or_insert_with(World::ordinary).clone();

@@ -36,5 +36,5 @@ pub(crate) const CLOCK_ERROR_KEPT: Duration = Duration::from_secs(300);
 /// are about.
 pub(crate) const EVENT_DELAY: Duration = Duration::from_millis(30);
 
-/// Characters that are kept of the error message of such a webhook, or of a metrics adapter.
+/// Characters that are kept of the error message of a webhook, or of a metrics adapter.
 pub const FOREIGN_MESSAGE_LENGTH_MAX: usize = 512;
