@@ -19,7 +19,7 @@ const PYTHON_SCRIPTS: [&str; 4] = [
     "tests/web_view",
 ];
 const SHELL_SCRIPTS: [&str; 2] = [
-    "xtask/src/vm/systemd.sh",
+    "xtask/src/systemd.sh",
     "tests/compatibility/record-cluster.sh",
 ];
 
