@@ -65,6 +65,13 @@ impl Shared {
 
     /// Campaigns until `dead` has a successor.
     async fn replace(&self, dead: MemberId) {
+        // Raft lets even a learner take a leadership that is transferred to it. It would win, and
+        // then lead without a vote for good.
+        let membership = self.raft.state().membership;
+        if !membership.voter_ids().any(|voter| voter == self.config.id) {
+            return;
+        }
+
         let pause = CAMPAIGN_PAUSE + 2 * self.links.farthest();
         let first = Instant::now() + pause * self.rank_without(dead);
         for attempt in 0..CAMPAIGNS_MAX {

@@ -171,6 +171,33 @@ fn a_distant_member_catches_up_from_a_snapshot_while_the_log_is_purged() {
 }
 
 #[test]
+fn a_learner_does_not_campaign_when_the_leader_dies() {
+    let story = async {
+        let cluster = Cluster::start(Plan {
+            members: 1,
+            ..short(0)
+        });
+        operator::await_founders(&cluster).await;
+        let leader = cluster.any();
+        operator::add_learner(&cluster).await;
+
+        let term = cluster.term();
+        leader.hold(sleep(Duration::from_secs(2))).await;
+        if cluster.term() != term {
+            timeline::fail("the learner has raised the term".to_owned());
+        }
+    };
+
+    let (_, timeline) = timeline::record(|| executor::run(0, story));
+    assert_eq!(timeline.failure, None, "{}", timeline.lines.join("\n"));
+    assert!(
+        timeline
+            .counts
+            .contains_key("the leader's process has died")
+    );
+}
+
+#[test]
 fn a_connected_majority_serves_while_a_fault_lasts() {
     for (seed, lasting) in (0..).zip(LASTING) {
         let plan = Plan {

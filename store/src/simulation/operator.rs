@@ -80,8 +80,9 @@ async fn find(member: &Member, machine: usize) -> Option<pb::Member> {
         .find(|one| one.peer_ur_ls == [url(machine)])
 }
 
-pub(super) async fn add(cluster: &Rc<Cluster>) {
-    let (number, is_learner) = (cluster.next_number(), one_in(2));
+/// Adds a member to the table, and starts its machine.
+async fn join(cluster: &Rc<Cluster>, is_learner: bool) -> (MemberId, Rc<Machine>) {
+    let number = cluster.next_number();
     note(format_args!(
         "adding m{number}{}",
         if is_learner { " as a learner" } else { "" }
@@ -98,7 +99,18 @@ pub(super) async fn add(cluster: &Rc<Cluster>) {
         .map(|machine| machine.number)
         .chain([number])
         .collect();
-    let machine = cluster.add_machine(&all, true);
+    (id, cluster.add_machine(&all, true))
+}
+
+/// Adds a learner, and waits until it serves.
+pub(super) async fn add_learner(cluster: &Rc<Cluster>) {
+    join(cluster, true).await;
+    until(cluster, async |member| member.is_learner().then_some(())).await;
+}
+
+pub(super) async fn add(cluster: &Rc<Cluster>) {
+    let (id, machine) = join(cluster, one_in(2)).await;
+    let number = machine.number;
     // A join is too short for other faults to hit it often.
     if one_in(2) {
         sleep(millis(1, 200)).await;
