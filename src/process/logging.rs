@@ -285,7 +285,10 @@ mod tests {
             (&"info".into(), &"starting".into())
         );
         assert!(
-            value["caller"].as_str().unwrap().starts_with("logging.rs:"),
+            value["caller"]
+                .as_str()
+                .unwrap()
+                .starts_with("process/logging.rs:"),
             "{value}"
         );
         assert!(value["ts"].as_str().unwrap().ends_with('Z') && value["cors"][0] == "*");
