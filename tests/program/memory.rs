@@ -12,6 +12,8 @@ use crate::support::poll;
 
 /// jemalloc purges a page within ten seconds.
 const TIMEOUT: Duration = Duration::from_secs(40);
+const BURST_BYTES_MIN: u64 = 32 << 20;
+const BURSTS_MAX: usize = 5;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn an_idle_server_returns_the_memory_of_a_burst() {
@@ -39,13 +41,20 @@ async fn an_idle_server_returns_the_memory_of_a_burst() {
     };
 
     let before = anonymous_bytes(pid);
-    try_join_all((0..6).map(|_| maps.create(&dry_run, &map)))
-        .await
-        .unwrap();
     let held = || anonymous_bytes(pid).saturating_sub(before);
-    let burst = held();
+
+    // On a busy machine, a burst takes so long that much of its memory is purged before it ends.
+    let mut burst = 0;
+    for _ in 0..BURSTS_MAX {
+        let creates = (0..6).map(|_| maps.create(&dry_run, &map));
+        try_join_all(creates).await.unwrap();
+        burst = held();
+        if burst > BURST_BYTES_MIN {
+            break;
+        }
+    }
     assert!(
-        burst > 32 << 20,
+        burst > BURST_BYTES_MIN,
         "a burst of {} MiB is too small to tell",
         burst >> 20
     );
