@@ -70,7 +70,7 @@ impl Shared {
                 timer.restart(role, SystemRandom.fraction());
             }
 
-            if self.contact.is_outranked.swap(false, Ordering::Relaxed) {
+            if self.contact.saw_longer_log.swap(false, Ordering::Relaxed) {
                 timer.stand_back();
             }
 
@@ -135,7 +135,7 @@ impl Shared {
                 let candidates_log = request.last_log_id;
                 let response = self.raft.handle_vote(request).await?;
                 if !response.vote_granted && candidates_log > response.last_log_id {
-                    self.contact.is_outranked.store(true, Ordering::Relaxed);
+                    self.contact.saw_longer_log.store(true, Ordering::Relaxed);
                 }
                 Ok(response)
             }

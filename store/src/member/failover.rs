@@ -66,7 +66,7 @@ impl Shared {
     /// Campaigns until `dead` has a successor.
     async fn replace(&self, dead: MemberId) {
         // Raft lets even a learner take a leadership that is transferred to it. It would win, and
-        // then lead without a vote for good.
+        // could then never be promoted.
         let membership = self.raft.state().membership;
         if !membership.voter_ids().any(|voter| voter == self.config.id) {
             return;

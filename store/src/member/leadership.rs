@@ -33,7 +33,7 @@ pub(super) struct Contact {
     width: AtomicU32,
     round_trip: AtomicU64,
     /// A candidate with a longer log was refused, for its older term.
-    pub(super) is_outranked: AtomicBool,
+    pub(super) saw_longer_log: AtomicBool,
 }
 
 impl Contact {
