@@ -74,9 +74,13 @@ impl Etcdctl {
     /// `id, status, name, peer URLs, client URLs, is learner` of the member with this peer URL.
     fn member(&self, peer_url: &str) -> Vec<String> {
         let list = self.run(&["member", "list"]).unwrap();
-        let line = list.lines().find(|line| line.contains(peer_url));
-        let line = line.unwrap_or_else(|| panic!("{peer_url} is not in\n{list}"));
-        line.split(", ").map(str::to_owned).collect()
+        let mut members = list
+            .lines()
+            .map(|line| Vec::from_iter(line.split(", ").map(str::to_owned)));
+
+        // The whole field, since a URL with port 1 is a prefix of one with port 14421.
+        let member = members.find(|fields| fields[3] == peer_url);
+        member.unwrap_or_else(|| panic!("{peer_url} is not in\n{list}"))
     }
 
     fn id(&self, peer_url: &str) -> String {
