@@ -5,33 +5,80 @@ use std::sync::Arc;
 use kontiki_api::etcdserverpb as pb;
 use tokio::sync::watch;
 
-use super::Member;
-use super::shared::Shared;
+use super::propose::Proposer;
+use super::replica::Replica;
+use crate::command::{self, Command};
 use crate::ids::MemberId;
 use crate::maintenance::alarms::Alarm;
 use crate::state::agreed::Agreed;
 
-impl Shared {
-    pub(super) async fn follow_agreed(self: Arc<Self>) {
-        let mut version = self.reader.agreed_version();
-        let mut known = self.reader.agreed();
+/// Whether this member rejects requests, because its hash differs from the majority's.
+pub(super) struct Quarantine {
+    replica: Arc<Replica>,
+    proposer: Arc<Proposer>,
+    is_raised: watch::Sender<bool>,
+}
+
+impl Quarantine {
+    pub(super) fn new(replica: &Arc<Replica>, proposer: &Arc<Proposer>) -> Self {
+        let alarms = replica.reader.agreed().alarms;
+        Self {
+            replica: replica.clone(),
+            proposer: proposer.clone(),
+            is_raised: watch::Sender::new(alarms.quarantines(replica.config.id)),
+        }
+    }
+
+    pub(super) async fn follow_agreed(&self) {
+        let mut version = self.replica.reader.agreed_version();
+        let mut known = self.replica.reader.agreed();
         loop {
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                () = self.replica.stop.cancelled() => return,
                 changed = version.changed() => if changed.is_err() { return },
             }
-            let now = self.reader.agreed();
-            self.quarantined
-                .send_replace(now.alarms.quarantines(self.config.id));
+            let now = self.replica.reader.agreed();
+            self.is_raised
+                .send_replace(now.alarms.quarantines(self.replica.config.id));
             report(&known, &now);
             known = now;
         }
     }
 
-    pub(super) fn is_quarantined(&self) -> bool {
-        *self.quarantined.borrow()
+    pub(super) fn is_raised(&self) -> bool {
+        *self.is_raised.borrow()
     }
+
+    pub(super) fn subscribe(&self) -> watch::Receiver<bool> {
+        self.is_raised.subscribe()
+    }
+
+    /// Raises or clears the quarantine of `member`; returns whether that succeeded.
+    pub(super) async fn set(&self, member: MemberId, raised: bool) -> bool {
+        match self
+            .proposer
+            .propose(&Command::Quarantine(command::Quarantine {
+                member: member.0,
+                raised,
+            }))
+            .await
+        {
+            Ok(_) => true,
+            Err(error) => {
+                tracing::warn!(%member, raised, %error, "cannot replicate the result of the corruption check");
+                false
+            }
+        }
+    }
+}
+
+/// All raised alarms.
+pub(super) fn raised(agreed: &Agreed) -> Vec<pb::AlarmMember> {
+    let alarms = agreed
+        .alarms
+        .matching(pb::AlarmType::None as i32, MemberId(0));
+    alarms.into_iter().map(Alarm::to_message).collect()
 }
 
 fn report(known: &Agreed, now: &Agreed) {
@@ -59,35 +106,5 @@ fn report(known: &Agreed, now: &Agreed) {
         if now.downgrade == Some(to) {
             tracing::info!(target_version = %to, "The server is ready to downgrade");
         }
-    }
-}
-
-impl Member {
-    /// The replicated alarms, cluster version and downgrade.
-    #[must_use]
-    pub fn agreed(&self) -> Agreed {
-        self.shared.reader.agreed()
-    }
-
-    /// All raised alarms.
-    #[must_use]
-    pub fn alarms(&self) -> Vec<pb::AlarmMember> {
-        let alarms = self
-            .agreed()
-            .alarms
-            .matching(pb::AlarmType::None as i32, MemberId(0));
-        alarms.into_iter().map(Alarm::to_message).collect()
-    }
-
-    /// Whether this member rejects requests because its data differs from the majority's.
-    #[must_use]
-    pub fn is_quarantined(&self) -> bool {
-        self.shared.is_quarantined()
-    }
-
-    /// Notifies of changes to [`Member::is_quarantined`].
-    #[must_use]
-    pub fn quarantine(&self) -> watch::Receiver<bool> {
-        self.shared.quarantined.subscribe()
     }
 }

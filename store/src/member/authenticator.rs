@@ -4,9 +4,13 @@
 //! entry's index: a member that has not applied that entry yet waits for it. A JWT needs no log
 //! entry. Passwords are checked by the member that gets the request, never in apply.
 
+use std::sync::Arc;
+
 use super::credentials;
 use super::credentials::PasswordWork;
-use super::shared::Shared;
+use super::propose::Proposer;
+use super::read_index::Reads;
+use super::replica::Replica;
 use crate::auth::jwt::Jwt;
 use crate::auth::{
     AuthAnswer, AuthCommand, AuthError, AuthOptions, AuthOptionsError, Caller, TokenProvider,
@@ -21,13 +25,13 @@ use crate::io::time::{Instant, timeout_at};
 use crate::limits::{AUTH_TOKEN_AHEAD_MAX, AUTH_TOKEN_WAIT, AUTHENTICATE_RETRIES};
 
 /// The keys and the bcrypt pool behind authentication.
-pub(super) struct Authenticator {
+pub(super) struct Keys {
     /// `None` for simple tokens.
     jwt: Option<Jwt>,
-    pub(super) passwords: PasswordWork,
+    passwords: PasswordWork,
 }
 
-impl Authenticator {
+impl Keys {
     /// # Errors
     /// When the JWT keys cannot be read.
     pub(super) fn new(options: &AuthOptions) -> Result<Self, AuthOptionsError> {
@@ -42,9 +46,30 @@ impl Authenticator {
     }
 }
 
-impl Shared {
+pub(super) struct Authenticator {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    proposer: Arc<Proposer>,
+    keys: Keys,
+}
+
+impl Authenticator {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        proposer: &Arc<Proposer>,
+        keys: Keys,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            reads: reads.clone(),
+            proposer: proposer.clone(),
+            keys,
+        }
+    }
+
     pub(super) async fn identify(&self, token: &str) -> Result<Caller, StoreError> {
-        if let Some(jwt) = &self.authenticator.jwt {
+        if let Some(jwt) = &self.keys.jwt {
             let (name, revision) = jwt.verify(token, unix_seconds())?;
             return Ok(Caller::User {
                 name: name.into(),
@@ -55,7 +80,7 @@ impl Shared {
             return Ok(caller);
         }
         let index = tokens::index_of(token).ok_or(AuthError::InvalidToken)?;
-        let mut progress = self.progress.clone();
+        let mut progress = self.replica.progress.clone();
         let next = progress.borrow().next;
         if (next..=next.saturating_add(AUTH_TOKEN_AHEAD_MAX)).contains(&index) {
             let deadline = Instant::now() + AUTH_TOKEN_WAIT;
@@ -72,22 +97,25 @@ impl Shared {
     fn token_user(&self, token: &str) -> Option<Caller> {
         // Read the revision first: if the token is revoked after that, apply rejects the old
         // revision.
-        let revision = self.reader.auth().revision();
-        let name = self.reader.token_user(token, self.config.auth.token_ttl)?;
+        let revision = self.replica.reader.auth().revision();
+        let name = self
+            .replica
+            .reader
+            .token_user(token, self.replica.config.auth.token_ttl)?;
         Some(Caller::User { name, revision })
     }
 
     pub(super) async fn authenticate(
-        self: &std::sync::Arc<Self>,
+        &self,
         user: &str,
         password: &str,
     ) -> Result<String, StoreError> {
-        self.read_barrier().await?;
+        self.reads.barrier().await?;
         for _ in 0..AUTHENTICATE_RETRIES {
-            let state = self.reader.auth();
+            let state = self.replica.reader.auth();
             let hash = state.password_hash(user)?.to_owned();
             if !self
-                .authenticator
+                .keys
                 .passwords
                 .verify(password.to_owned(), hash)
                 .await?
@@ -96,7 +124,7 @@ impl Shared {
                 return Err(AuthError::Failed.into());
             }
             let revision = state.revision();
-            if let Some(jwt) = &self.authenticator.jwt {
+            if let Some(jwt) = &self.keys.jwt {
                 return Ok(jwt.sign(user, revision, unix_seconds())?);
             }
             let prefix = credentials::token_letters(&SystemRandom);
@@ -105,14 +133,18 @@ impl Shared {
                 prefix,
                 revision,
             });
-            match self.propose(&Command::Auth(command)).await {
+            match self.proposer.propose(&Command::Auth(command)).await {
                 Ok(Response::Auth(AuthAnswer::Token(token))) => return Ok(token),
                 Ok(other) => unreachable!("assigning a token returned {other:?}"),
                 // Users or roles have changed since the check, perhaps this very password.
-                Err(StoreError::Auth(AuthError::OldRevision)) => self.read_barrier().await?,
+                Err(StoreError::Auth(AuthError::OldRevision)) => self.reads.barrier().await?,
                 Err(error) => return Err(error),
             }
         }
         Err(AuthError::OldRevision.into())
+    }
+
+    pub(super) async fn hash_password(&self, password: String) -> Result<String, StoreError> {
+        self.keys.passwords.hash(password).await
     }
 }

@@ -7,10 +7,12 @@ use std::time::Duration;
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 
-use super::shared::Shared;
-use super::{Member, MemberId};
+use super::propose::Proposer;
+use super::read_index::Reads;
+use super::replica::Replica;
 use crate::command::{ClusterVersion, Command};
 use crate::error::StoreError;
+use crate::ids::MemberId;
 use crate::io::time::timeout_at;
 use crate::limits::VERSION_CALL_TIMEOUT;
 use crate::maintenance::version::{self, DowngradeError, Version};
@@ -20,19 +22,37 @@ use crate::version::ETCD_VERSION;
 /// Poll interval until the first version is agreed on.
 const UNDECIDED_PAUSE: Duration = Duration::from_millis(200);
 
-impl Shared {
-    pub(super) async fn update_cluster_version(self: Arc<Self>) {
+pub(super) struct ClusterVersions {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    proposer: Arc<Proposer>,
+}
+
+impl ClusterVersions {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        proposer: &Arc<Proposer>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            reads: reads.clone(),
+            proposer: proposer.clone(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
         loop {
-            let undecided = self.reader.agreed().cluster_version.is_none();
+            let undecided = self.replica.reader.agreed().cluster_version.is_none();
             let length = if undecided {
                 UNDECIDED_PAUSE
             } else {
-                self.config.maintenance.version_check_time
+                self.replica.config.maintenance.version_check_time
             };
-            if !self.pause(length).await {
+            if !self.replica.pause(length).await {
                 return;
             }
-            if self.leader().is_some_and(|leader| leader.is_self) {
+            if self.replica.leader().is_some_and(|leader| leader.is_self) {
                 self.update_version().await;
             }
         }
@@ -40,7 +60,7 @@ impl Shared {
 
     async fn update_version(&self) {
         let members = self.member_versions().await;
-        let agreed = self.reader.agreed();
+        let agreed = self.replica.reader.agreed();
         if let Some(target) = agreed.downgrade
             && members.iter().all(|member| *member == Some(target))
         {
@@ -59,39 +79,86 @@ impl Shared {
     }
 
     async fn propose_version(&self, command: Command) {
-        if let Err(error) = self.propose(&command).await {
+        if let Err(error) = self.proposer.propose(&command).await {
             tracing::debug!(%error, "cannot update the cluster version, retrying");
         }
     }
 
     async fn member_versions(&self) -> Vec<Option<Version>> {
         let fetch = |member: MemberId| async move {
-            if member == self.config.id {
+            if member == self.replica.config.id {
                 return Version::parse(ETCD_VERSION);
             }
-            let client = self.client(member, Lane::Control)?;
+            let client = self.replica.client(member, Lane::Control)?;
             let answer = client
                 .call(
                     Kind::Version,
                     Bytes::new(),
-                    self.links.stretch(VERSION_CALL_TIMEOUT),
+                    self.replica.links.stretch(VERSION_CALL_TIMEOUT),
                 )
                 .await
                 .ok()?;
             Version::parse(std::str::from_utf8(&answer).ok()?)
         };
-        futures::future::join_all(self.member_ids().into_iter().map(fetch)).await
+        futures::future::join_all(self.replica.member_ids().into_iter().map(fetch)).await
     }
 
-    /// All members, including learners.
-    pub(super) fn member_ids(&self) -> Vec<MemberId> {
-        self.raft
-            .state()
-            .membership
-            .membership()
-            .nodes()
-            .map(|(id, _)| *id)
-            .collect()
+    pub(super) async fn validate_downgrade(
+        &self,
+        target: &str,
+    ) -> Result<(Version, Version), DowngradeRefusal> {
+        self.reads.barrier().await?;
+        let now = self
+            .decided_version()
+            .await
+            .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))?;
+        let target = version::validate(
+            target,
+            Some(now),
+            self.replica.reader.agreed().downgrade.is_some(),
+        );
+        Ok((target.map_err(DowngradeRefusal::Rule)?, now))
+    }
+
+    /// The cluster version. Right after the first start, waits until it is decided.
+    async fn decided_version(&self) -> Option<Version> {
+        let (mut changes, deadline) = (
+            self.replica.reader.agreed_version(),
+            self.replica.deadline(),
+        );
+        loop {
+            changes.mark_unchanged();
+            if let Some(version) = self.replica.reader.agreed().cluster_version {
+                return Some(version);
+            }
+            timeout_at(deadline, changes.changed()).await.ok()?.ok()?;
+        }
+    }
+
+    pub(super) async fn enable_downgrade(&self, target: &str) -> Result<Version, DowngradeRefusal> {
+        let (target, now) = self.validate_downgrade(target).await?;
+        let info = pb::DowngradeInfo {
+            enabled: true,
+            target_version: target.to_string(),
+        };
+        self.proposer.propose(&Command::SetDowngrade(info)).await?;
+        tracing::info!(%target, "downgrade enabled");
+        Ok(now)
+    }
+
+    pub(super) async fn cancel_downgrade(&self) -> Result<Version, DowngradeRefusal> {
+        self.reads.barrier().await?;
+        let agreed = self.replica.reader.agreed();
+        if agreed.downgrade.is_none() {
+            return Err(DowngradeRefusal::Rule(DowngradeError::NoneInFlight));
+        }
+        self.proposer
+            .propose(&Command::SetDowngrade(pb::DowngradeInfo::default()))
+            .await?;
+        tracing::info!("downgrade cancelled");
+        agreed
+            .cluster_version
+            .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))
     }
 }
 
@@ -105,78 +172,5 @@ pub enum DowngradeRefusal {
 impl From<StoreError> for DowngradeRefusal {
     fn from(error: StoreError) -> Self {
         Self::Store(error)
-    }
-}
-
-impl Member {
-    /// The cluster version, like `3.7.0`; `None` until it is decided.
-    #[must_use]
-    pub fn cluster_version(&self) -> Option<String> {
-        self.agreed()
-            .cluster_version
-            .map(|version| version.to_string())
-    }
-
-    /// Checks a downgrade to `target`; returns the target and the current cluster version.
-    ///
-    /// # Errors
-    /// When etcd's rules forbid it, or there is no leader.
-    pub async fn validate_downgrade(
-        &self,
-        target: &str,
-    ) -> Result<(Version, Version), DowngradeRefusal> {
-        self.shared.read_barrier().await?;
-        let now = self
-            .decided_version()
-            .await
-            .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))?;
-        let target = version::validate(target, Some(now), self.agreed().downgrade.is_some());
-        Ok((target.map_err(DowngradeRefusal::Rule)?, now))
-    }
-
-    /// The cluster version. Right after the first start, waits until it is decided.
-    async fn decided_version(&self) -> Option<Version> {
-        let (mut changes, deadline) = (self.reader().agreed_version(), self.shared.deadline());
-        loop {
-            changes.mark_unchanged();
-            if let Some(version) = self.agreed().cluster_version {
-                return Some(version);
-            }
-            timeout_at(deadline, changes.changed()).await.ok()?.ok()?;
-        }
-    }
-
-    /// Starts a downgrade; returns the cluster version before it.
-    ///
-    /// # Errors
-    /// As [`Member::validate_downgrade`].
-    pub async fn enable_downgrade(&self, target: &str) -> Result<Version, DowngradeRefusal> {
-        let (target, now) = self.validate_downgrade(target).await?;
-        let info = pb::DowngradeInfo {
-            enabled: true,
-            target_version: target.to_string(),
-        };
-        self.shared.propose(&Command::SetDowngrade(info)).await?;
-        tracing::info!(%target, "downgrade enabled");
-        Ok(now)
-    }
-
-    /// Cancels an unfinished downgrade; returns the cluster version.
-    ///
-    /// # Errors
-    /// When there is no downgrade or no leader.
-    pub async fn cancel_downgrade(&self) -> Result<Version, DowngradeRefusal> {
-        self.shared.read_barrier().await?;
-        let agreed = self.agreed();
-        if agreed.downgrade.is_none() {
-            return Err(DowngradeRefusal::Rule(DowngradeError::NoneInFlight));
-        }
-        self.shared
-            .propose(&Command::SetDowngrade(pb::DowngradeInfo::default()))
-            .await?;
-        tracing::info!("downgrade cancelled");
-        agreed
-            .cluster_version
-            .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))
     }
 }

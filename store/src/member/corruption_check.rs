@@ -5,14 +5,16 @@
 //! rebuilt (`rebuild`). Without a majority, the whole cluster rejects writes until an operator
 //! decides.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use kontiki_api::etcdserverpb as pb;
+use parking_lot::Mutex;
 
-use super::Member;
-use super::shared::Shared;
-use crate::command::{Command, Quarantine};
+use super::alarms::Quarantine;
+use super::read_index::Reads;
+use super::replica::Replica;
 use crate::error::StoreError;
 use crate::ids::{MemberId, Revision};
 use crate::io::clock::{Breaks, Clock, SystemClock};
@@ -30,9 +32,30 @@ pub(super) struct HashPoint {
     pub(super) floor: i64,
 }
 
-impl Shared {
-    pub(super) async fn run_corruption_checks(self: Arc<Self>) {
-        let options = &self.config.maintenance;
+pub(super) struct CorruptionCheck {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    quarantine: Arc<Quarantine>,
+    /// Answers to HashKV at the revisions of recent compactions.
+    compaction_hashes: Mutex<BTreeMap<Revision, pb::HashKvResponse>>,
+}
+
+impl CorruptionCheck {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        quarantine: &Arc<Quarantine>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            reads: reads.clone(),
+            quarantine: quarantine.clone(),
+            compaction_hashes: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        let options = &self.replica.config.maintenance;
         let schedule = CheckSchedule {
             interval: options.corrupt_check_time,
             after_compaction: options.compact_hash_check_time,
@@ -41,22 +64,22 @@ impl Shared {
         let mut last = LastCheck {
             ended: clock.now(),
             took: std::time::Duration::ZERO,
-            floor: self.reader.compact_revision().0,
+            floor: self.replica.reader.compact_revision().0,
         };
-        if options.initial_corrupt_check && self.read_barrier().await.is_ok() {
+        if options.initial_corrupt_check && self.reads.barrier().await.is_ok() {
             self.check().await;
             tracing::info!("finished the initial corruption check");
         }
-        while self.pause(CHECK_TICK).await {
-            let leads = self.leader().is_some_and(|leader| leader.is_self);
-            let floor = self.reader.compact_revision().0;
+        while self.replica.pause(CHECK_TICK).await {
+            let leads = self.replica.leader().is_some_and(|leader| leader.is_self);
+            let floor = self.replica.reader.compact_revision().0;
             let started = clock.now();
             if !leads || !schedule.is_due(started, floor, last) {
                 continue;
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                () = self.replica.stop.cancelled() => return,
                 () = self.check() => {}
             }
             if floor > last.floor {
@@ -72,13 +95,13 @@ impl Shared {
 
     /// Runs a check and quarantines members that differ.
     pub(super) async fn check(&self) {
-        let members = self.member_ids();
-        if members.len() < 2 || self.is_quarantined() {
+        let members = self.replica.member_ids();
+        if members.len() < 2 || self.quarantine.is_raised() {
             return;
         }
         let point = HashPoint {
-            revision: self.reader.revision().0,
-            floor: self.reader.compact_revision().0,
+            revision: self.replica.reader.revision().0,
+            floor: self.replica.reader.compact_revision().0,
         };
         let digests = self.digests(&members, point).await;
         tracing::debug!(
@@ -108,11 +131,11 @@ impl Shared {
             Verdict::Consistent => {}
             Verdict::Differ(members) => {
                 for member in members {
-                    self.quarantine(member, true).await;
+                    self.quarantine.set(member, true).await;
                 }
             }
             Verdict::NoMajority => {
-                self.quarantine(MemberId(0), true).await;
+                self.quarantine.set(MemberId(0), true).await;
             }
         }
     }
@@ -120,35 +143,18 @@ impl Shared {
     /// Clears the alarm of an earlier check that found no majority, now that all members agree.
     async fn clear_unattributed_alarm(&self) {
         let alarm = Alarm::new(pb::AlarmType::Corrupt, MemberId(0));
-        if self.reader.agreed().alarms.cause(alarm) == Some(Cause::Differs) {
-            self.quarantine(MemberId(0), false).await;
-        }
-    }
-
-    /// Raises or clears the quarantine of `member`; returns whether that succeeded.
-    pub(super) async fn quarantine(&self, member: MemberId, raised: bool) -> bool {
-        match self
-            .propose(&Command::Quarantine(Quarantine {
-                member: member.0,
-                raised,
-            }))
-            .await
-        {
-            Ok(_) => true,
-            Err(error) => {
-                tracing::warn!(%member, raised, %error, "cannot replicate the result of the corruption check");
-                false
-            }
+        if self.replica.reader.agreed().alarms.cause(alarm) == Some(Cause::Differs) {
+            self.quarantine.set(MemberId(0), false).await;
         }
     }
 
     /// The hashes of all members that have one at exactly this point.
     async fn digests(&self, members: &[MemberId], point: HashPoint) -> Vec<(MemberId, u32)> {
         let fetch = |member: MemberId| async move {
-            if member == self.config.id {
+            if member == self.replica.config.id {
                 return Some((member, self.digest(point).await.ok()?));
             }
-            let client = self.client(member, Lane::Control)?;
+            let client = self.replica.client(member, Lane::Control)?;
             let answer = client
                 .call(Kind::HashKv, encode(point), DIGEST_TIMEOUT)
                 .await;
@@ -169,11 +175,11 @@ impl Shared {
 
     /// Waits until this member has applied up to `point`, and returns its hash.
     pub(super) async fn digest(&self, point: HashPoint) -> Result<u32, String> {
-        if self.is_quarantined() {
+        if self.quarantine.is_raised() {
             return Err("the member is being rebuilt".to_owned());
         }
-        let mut progress = self.progress.clone();
-        let reader = self.reader.clone();
+        let mut progress = self.replica.progress.clone();
+        let reader = self.replica.reader.clone();
         let there = |reader: &crate::state::Reader| {
             reader.revision().0 >= point.revision && reader.compact_revision().0 >= point.floor
         };
@@ -182,7 +188,7 @@ impl Shared {
             .await
             .map_err(|_| "the member lags behind".to_owned())?
             .map_err(|_| "stopping".to_owned())?;
-        let reader = self.reader.clone();
+        let reader = self.replica.reader.clone();
         let digest = blocking(move || {
             let mut breaks = Breaks::new(DIGEST_REST_FACTOR);
             reader.hash_kv_resting(Revision(point.revision), &mut || breaks.rest())
@@ -199,23 +205,19 @@ impl Shared {
         let digest = self.digest(point).await?;
         Ok(Bytes::copy_from_slice(&digest.to_le_bytes()))
     }
-}
 
-impl Member {
-    /// The hash of all keys at a revision; 0 is the current one. One that was given for the
-    /// revision of a compaction outlasts the next compactions, as in etcd. It is not computed
-    /// unasked, because that reads the whole database.
-    ///
-    /// # Errors
-    /// `Compacted`, `FutureRevision`.
-    pub async fn hash_kv(&self, revision: Revision) -> Result<pb::HashKvResponse, StoreError> {
-        let reader = self.shared.reader.clone();
+    /// See [`super::Member::hash_kv`].
+    pub(super) async fn hash_kv(
+        &self,
+        revision: Revision,
+    ) -> Result<pb::HashKvResponse, StoreError> {
+        let reader = self.replica.reader.clone();
         let hashed = blocking(move || reader.hash_kv(revision)).await;
-        let mut kept = self.shared.compaction_hashes.lock();
+        let mut kept = self.compaction_hashes.lock();
         let mut answer = match (hashed, kept.get(&revision)) {
             (Err(StoreError::Compacted), Some(kept)) => {
                 let header = pb::ResponseHeader {
-                    revision: self.shared.reader.revision().0,
+                    revision: self.replica.reader.revision().0,
                     ..Default::default()
                 };
                 pb::HashKvResponse {
@@ -237,15 +239,6 @@ impl Member {
         // the bucket's name.
         answer.hash = crc32c::crc32c_append(crc32c::crc32c(b"key"), &answer.hash.to_be_bytes());
         Ok(answer)
-    }
-
-    /// The hash of the whole replicated state.
-    ///
-    /// # Errors
-    /// `Compacted` when compaction keeps overtaking it.
-    pub async fn hash(&self) -> Result<u32, StoreError> {
-        let reader = self.shared.reader.clone();
-        blocking(move || reader.hash()).await
     }
 }
 

@@ -1,41 +1,45 @@
 //! Defragmentation: reclaims the disk space that compaction has freed.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
-use super::Member;
-use super::shared::Shared;
+use super::replica::Replica;
 use crate::io::offload::blocking;
 use crate::io::time::timeout;
 use crate::limits::DEFRAGMENT_WAIT;
 
-impl Shared {
+pub(super) struct Defragmenter {
+    replica: Arc<Replica>,
+    is_running: Arc<AtomicBool>,
+}
+
+impl Defragmenter {
+    pub(super) fn new(replica: &Arc<Replica>) -> Self {
+        Self {
+            replica: replica.clone(),
+            is_running: Arc::default(),
+        }
+    }
+
     /// Waits for the running compaction, then reclaims space in the background.
-    async fn defragment(self: &Arc<Self>) {
-        let floor = self.reader.compact_revision();
-        let compacted = self.reader.compacted_physically(floor);
+    pub(super) async fn defragment(&self) {
+        let floor = self.replica.reader.compact_revision();
+        let compacted = self.replica.reader.compacted_physically(floor);
         if timeout(DEFRAGMENT_WAIT, compacted).await.is_err() {
             tracing::info!(compact_revision = %floor, "not waiting for the running compaction any longer");
         }
-        if self.defragmenting.swap(true, Ordering::AcqRel) {
+        if self.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
-        let shared = self.clone();
-        self.tasks.spawn(async move {
-            let (storage, stop) = (shared.storage.clone(), shared.stop.clone());
+        let (storage, stop) = (self.replica.storage.clone(), self.replica.stop.clone());
+        let is_running = self.is_running.clone();
+        self.replica.tasks.spawn(async move {
             let reclaimed = blocking(move || storage.reclaim(&|| stop.is_cancelled()));
             match reclaimed.await {
                 Ok(()) => tracing::info!("finished defragmenting"),
                 Err(error) => tracing::warn!(%error, "defragmentation failed"),
             }
-            shared.defragmenting.store(false, Ordering::Release);
+            is_running.store(false, Ordering::Release);
         });
-    }
-}
-
-impl Member {
-    /// Reclaims space without blocking other requests.
-    pub async fn defragment(&self) {
-        self.shared.defragment().await;
     }
 }

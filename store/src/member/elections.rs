@@ -2,7 +2,7 @@
 //! not to vote.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -10,7 +10,8 @@ use futures::FutureExt;
 use futures::future::Fuse;
 
 use super::election_timer::{ElectionTimer, Role};
-use super::shared::Shared;
+use super::leadership::Contact;
+use super::replica::Replica;
 use crate::consensus::raft::{RaftError, ServerState};
 use crate::consensus::types::{VoteRequest, VoteResponse};
 use crate::ids::MemberId;
@@ -18,10 +19,25 @@ use crate::io::random::{Random, SystemRandom};
 use crate::io::time::{Instant, sleep};
 use crate::transport::{Kind, Lane};
 
-impl Shared {
-    pub(super) async fn run_election_timer(self: Arc<Self>) {
-        let mut timer = ElectionTimer::new(self.config.timing);
-        let mut changes = self.raft.changes();
+pub(super) struct Elections {
+    replica: Arc<Replica>,
+    contact: Arc<Contact>,
+    /// A candidate with a longer log was refused, for its older term.
+    saw_longer_log: AtomicBool,
+}
+
+impl Elections {
+    pub(super) fn new(replica: &Arc<Replica>, contact: &Arc<Contact>) -> Self {
+        Self {
+            replica: replica.clone(),
+            contact: contact.clone(),
+            saw_longer_log: AtomicBool::new(false),
+        }
+    }
+
+    pub(super) async fn run_timer(&self) {
+        let mut timer = ElectionTimer::new(self.replica.config.timing);
+        let mut changes = self.replica.raft.changes();
         let mut suspicion = std::pin::pin!(Fuse::terminated());
         let (mut known, mut woke, mut is_beat) = (None, Instant::now(), false);
         // When the leader was last heard before the silence that `suspicion` measures.
@@ -37,24 +53,24 @@ impl Shared {
             if known.is_some() {
                 tokio::select! {
                     biased;
-                    () = self.stop.cancelled() => return,
+                    () = self.replica.stop.cancelled() => return,
                     () = sleep(step) => {}
                     () = self.contact.heartbeat.notified() => is_beat = true,
                     changed = changes.changed() => if changed.is_err() { return },
                     Some(length) = &mut suspicion => timer.hiccup(length),
                 }
             }
-            let (raft, now) = (self.raft.state(), Instant::now());
+            let (raft, now) = (self.replica.raft.state(), Instant::now());
             let role = self.role(&raft);
             let heard = match role {
-                Role::Leader => self.last_acknowledged(&raft).unwrap_or(now),
-                Role::Follower | Role::Undecided => self.last_heard(),
+                Role::Leader => self.contact.last_acknowledged(&raft).unwrap_or(now),
+                Role::Follower | Role::Undecided => self.contact.last_heard(),
             };
             let leader = raft.vote.leader_id.node_id;
             let round_trip = if role == Role::Follower {
-                self.links.round_trip(leader)
+                self.replica.links.round_trip(leader)
             } else {
-                self.links.farthest()
+                self.replica.links.farthest()
             };
             timer.set_round_trip(round_trip);
 
@@ -70,7 +86,7 @@ impl Shared {
                 timer.restart(role, SystemRandom.fraction());
             }
 
-            if self.contact.saw_longer_log.swap(false, Ordering::Relaxed) {
+            if self.saw_longer_log.swap(false, Ordering::Relaxed) {
                 timer.stand_back();
             }
 
@@ -82,22 +98,25 @@ impl Shared {
                     suspicion.set(self.silence_of(leader, so_far, timer.hiccup_max()).fuse());
                 }
                 if self
+                    .replica
                     .raft
-                    .campaign(self.config.tuning.pre_vote)
+                    .campaign(self.replica.config.tuning.pre_vote)
                     .await
                     .is_err()
                 {
                     return;
                 }
-                timer.campaigned(self.links.farthest(), SystemRandom.fraction());
+                timer.campaigned(self.replica.links.farthest(), SystemRandom.fraction());
             }
 
-            self.raft.allow_heartbeats(timer.may_send_heartbeats());
+            self.replica
+                .raft
+                .allow_heartbeats(timer.may_send_heartbeats());
             if role == Role::Leader
                 && timer.may_send_heartbeats()
                 && raft.membership.membership().nodes().nth(1).is_some()
             {
-                self.raft.send_heartbeat().await;
+                self.replica.raft.send_heartbeat().await;
             }
             self.contact
                 .note(timer.silence(), timer.width(), round_trip);
@@ -117,25 +136,25 @@ impl Shared {
         kind: Kind,
         request: VoteRequest,
     ) -> Result<VoteResponse, RaftError> {
-        let raft = self.raft.state();
+        let raft = self.replica.raft.state();
         let heard = match self.role(&raft) {
-            Role::Leader => self.last_acknowledged(&raft),
-            Role::Follower => Some(self.last_heard()),
+            Role::Leader => self.contact.last_acknowledged(&raft),
+            Role::Follower => Some(self.contact.last_heard()),
             Role::Undecided => None,
         };
         // Not widened by hiccups: one wide member would delay every election.
-        let lease = self.config.timing.election_max + 2 * self.contact.round_trip();
+        let lease = self.replica.config.timing.election_max + 2 * self.contact.round_trip();
         let has_leader =
-            heard.is_some_and(|heard| heard != self.started && heard.elapsed() < lease);
+            heard.is_some_and(|heard| heard != self.replica.started && heard.elapsed() < lease);
 
         match kind {
-            _ if has_leader && !request.leadership_transfer => Ok(self.raft.refuse_vote()),
-            Kind::PreVote => self.raft.handle_pre_vote(request).await,
+            _ if has_leader && !request.leadership_transfer => Ok(self.replica.raft.refuse_vote()),
+            Kind::PreVote => self.replica.raft.handle_pre_vote(request).await,
             _ => {
                 let candidates_log = request.last_log_id;
-                let response = self.raft.handle_vote(request).await?;
+                let response = self.replica.raft.handle_vote(request).await?;
                 if !response.vote_granted && candidates_log > response.last_log_id {
-                    self.contact.saw_longer_log.store(true, Ordering::Relaxed);
+                    self.saw_longer_log.store(true, Ordering::Relaxed);
                 }
                 Ok(response)
             }
@@ -144,7 +163,7 @@ impl Shared {
 
     fn role(&self, raft: &ServerState) -> Role {
         match raft.leader {
-            Some(leader) if leader == self.config.id => Role::Leader,
+            Some(leader) if leader == self.replica.config.id => Role::Leader,
             _ if raft.vote.committed => Role::Follower,
             _ => Role::Undecided,
         }
@@ -160,8 +179,9 @@ impl Shared {
     ) -> Option<Duration> {
         let asked = Instant::now();
         let client = self
+            .replica
             .client(leader, Lane::Control)
-            .filter(|_| self.clients.connected().contains(&leader))?;
+            .filter(|_| self.replica.clients.connected().contains(&leader))?;
         client
             .call(Kind::Version, Bytes::new(), longest.saturating_sub(so_far))
             .await

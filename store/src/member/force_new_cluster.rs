@@ -13,7 +13,8 @@ use kontiki_api::etcdserverpb as pb;
 use tokio::sync::oneshot;
 
 use super::MemberConfig;
-use super::shared::Shared;
+use super::propose::Proposer;
+use super::replica::Replica;
 use crate::cluster::Address;
 use crate::codec;
 use crate::command::{ChangeMember, Command};
@@ -86,30 +87,32 @@ fn own_address(mark: &Mark, config: &MemberConfig) -> Address {
     })
 }
 
-impl Shared {
-    /// Removes all other members from the member table. Raft's configuration no longer contains
-    /// them.
-    pub(super) async fn remove_other_members(&self) -> Result<(), StoreError> {
-        let me = self.config.id;
-        if self.is_learner() {
-            let promotion = ChangeMember {
-                id: me.0,
-                peer_urls: Vec::new(),
-                promote: true,
-            };
-            self.propose(&Command::MemberChange(promotion)).await?;
-        }
-        let others: Vec<MemberId> = self
-            .reader
-            .members()
-            .iter()
-            .map(|(id, _)| id)
-            .filter(|id| *id != me)
-            .collect();
-        for id in others {
-            self.propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
-                .await?;
-        }
-        Ok(())
+/// Removes all other members from the member table. Raft's configuration no longer contains
+/// them.
+pub(super) async fn remove_other_members(
+    replica: &Replica,
+    proposer: &Proposer,
+) -> Result<(), StoreError> {
+    let me = replica.config.id;
+    if replica.is_learner() {
+        let promotion = ChangeMember {
+            id: me.0,
+            peer_urls: Vec::new(),
+            promote: true,
+        };
+        proposer.propose(&Command::MemberChange(promotion)).await?;
     }
+    let others: Vec<MemberId> = replica
+        .reader
+        .members()
+        .iter()
+        .map(|(id, _)| id)
+        .filter(|id| *id != me)
+        .collect();
+    for id in others {
+        proposer
+            .propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
+            .await?;
+    }
+    Ok(())
 }

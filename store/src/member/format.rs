@@ -4,19 +4,37 @@
 use std::sync::Arc;
 
 use kontiki_data_dir::format;
+use tokio::sync::watch;
 
-use super::Member;
-use super::shared::Shared;
+use super::read_index::Reads;
+use super::replica::Replica;
 use crate::io::offload::blocking;
 use crate::transport::Lane;
 
-impl Shared {
-    pub(super) async fn raise_format(self: Arc<Self>) {
-        let dialer = self.clients.dialer();
-        let (mut requested, mut is_retry) = (self.requested_format.subscribe(), false);
-        while dialer.versions().format < self.config.format_max {
+pub(super) struct DataFormat {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    requested: watch::Sender<u16>,
+}
+
+impl DataFormat {
+    pub(super) fn new(replica: &Arc<Replica>, reads: &Arc<Reads>) -> Self {
+        Self {
+            replica: replica.clone(),
+            reads: reads.clone(),
+            requested: watch::Sender::new(0),
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        let dialer = self.replica.clients.dialer();
+        let (mut requested, mut is_retry) = (self.requested.subscribe(), false);
+        while dialer.versions().format < self.replica.config.format_max {
             if std::mem::replace(&mut is_retry, true)
-                && !self.pause(self.config.maintenance.version_check_time).await
+                && !self
+                    .replica
+                    .pause(self.replica.config.maintenance.version_check_time)
+                    .await
             {
                 return;
             }
@@ -26,19 +44,25 @@ impl Shared {
                     .await
                     .map(|f| *f)
             };
-            let Some(Ok(wanted)) = self.stop.run_until_cancelled(request).await else {
+            let Some(Ok(wanted)) = self.replica.stop.run_until_cancelled(request).await else {
                 return;
             };
             // Otherwise the member list may lack an old release that has just been added.
-            if self.read_barrier().await.is_err() {
+            if self.reads.barrier().await.is_err() {
                 continue;
             }
             let others = self
+                .replica
                 .member_ids()
                 .into_iter()
-                .filter(|member| *member != self.config.id);
-            let others = others
-                .map(async |member| self.client(member, Lane::Control)?.versions().await.ok());
+                .filter(|member| *member != self.replica.config.id);
+            let others = others.map(async |member| {
+                self.replica
+                    .client(member, Lane::Control)?
+                    .versions()
+                    .await
+                    .ok()
+            });
             let next = dialer
                 .versions()
                 .next_format(&futures::future::join_all(others).await)
@@ -46,7 +70,7 @@ impl Shared {
             if next <= dialer.versions().format {
                 continue;
             }
-            let dir = self.config.data_dir.clone();
+            let dir = self.replica.config.data_dir.clone();
             match blocking(move || format::set(&dir, next)).await {
                 Ok(()) => {
                     dialer.set_format(next);
@@ -59,19 +83,9 @@ impl Shared {
             }
         }
     }
-}
 
-impl Member {
-    /// Moves to this data format as soon as all members read it.
-    pub fn request_format(&self, format: u16) {
-        self.shared
-            .requested_format
+    pub(super) fn request(&self, format: u16) {
+        self.requested
             .send_if_modified(|present| std::mem::replace(present, format.max(*present)) < format);
-    }
-
-    /// The newest data format that this member may write or propose.
-    #[must_use]
-    pub fn format(&self) -> u16 {
-        self.shared.clients.dialer().versions().format
     }
 }

@@ -6,13 +6,13 @@
 //! election timeouts.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
+use std::sync::atomic::{AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::{Notify, watch};
 
-use super::shared::Shared;
-use super::{Leadership, Member};
+use super::Leadership;
+use super::replica::Replica;
 use crate::consensus::raft::ServerState;
 use crate::consensus::types::Vote;
 use crate::error::StoreError;
@@ -21,8 +21,8 @@ use crate::io::time::{Instant, sleep, timeout};
 use crate::limits::{AWAITED_ELECTIONS, SILENT_ELECTIONS};
 
 /// The last message from the current leader.
-#[derive(Default)]
 pub(super) struct Contact {
+    replica: Arc<Replica>,
     /// Milliseconds from the member's start to the message.
     heard: AtomicU64,
     resumed: Notify,
@@ -32,11 +32,21 @@ pub(super) struct Contact {
     silence: AtomicU64,
     width: AtomicU32,
     round_trip: AtomicU64,
-    /// A candidate with a longer log was refused, for its older term.
-    pub(super) saw_longer_log: AtomicBool,
 }
 
 impl Contact {
+    pub(super) fn new(replica: &Arc<Replica>) -> Self {
+        Self {
+            replica: replica.clone(),
+            heard: AtomicU64::new(0),
+            resumed: Notify::new(),
+            heartbeat: Notify::new(),
+            silence: AtomicU64::new(0),
+            width: AtomicU32::new(0),
+            round_trip: AtomicU64::new(0),
+        }
+    }
+
     pub(super) fn note(&self, silence: Duration, width: u32, round_trip: Duration) {
         self.silence.store(millis(silence), Ordering::Relaxed);
         self.width.store(width, Ordering::Relaxed);
@@ -54,62 +64,51 @@ impl Contact {
     pub(super) fn width(&self) -> u32 {
         self.width.load(Ordering::Relaxed).max(1)
     }
-}
 
-fn millis(duration: Duration) -> u64 {
-    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
-}
-
-impl Shared {
     /// Records a message from the leader elected with `vote`, unless Raft is going to reject it.
     pub(super) fn heard_from(&self, vote: &Vote) {
-        if *vote < self.raft.vote() {
+        if *vote < self.replica.raft.vote() {
             return;
         }
-        self.contact
-            .heard
-            .store(millis(self.started.elapsed()), Ordering::Relaxed);
-        if self.leadership.borrow().leader.is_none() {
-            self.contact.resumed.notify_one();
+        self.heard
+            .store(millis(self.replica.started.elapsed()), Ordering::Relaxed);
+        if self.replica.leadership.borrow().leader.is_none() {
+            self.resumed.notify_one();
         }
     }
 
     pub(super) fn last_heard(&self) -> Instant {
-        self.started + Duration::from_millis(self.contact.heard.load(Ordering::Relaxed))
+        self.replica.started + Duration::from_millis(self.heard.load(Ordering::Relaxed))
     }
 
     /// When a quorum last acknowledged this leader; `None` if it is the only voter.
     pub(super) fn last_acknowledged(&self, raft: &ServerState) -> Option<Instant> {
-        if raft.membership.voter_ids().eq([self.config.id]) {
+        if raft.membership.voter_ids().eq([self.replica.config.id]) {
             return None;
         }
-        let ago = self.raft.quorum_silent_for();
+        let ago = self.replica.raft.quorum_silent_for();
         Some(
             ago.and_then(|ago| Instant::now().checked_sub(ago))
-                .unwrap_or(self.started),
+                .unwrap_or(self.replica.started),
         )
     }
 
     /// The longest election timeout, as widened by recent hiccups and by distance.
     fn election_timeout(&self) -> Duration {
-        self.contact.width() * self.config.timing.election_max + 2 * self.contact.round_trip()
+        self.width() * self.replica.config.timing.election_max + 2 * self.round_trip()
     }
 
     /// Raft's leader, unless contact to it is lost, and how long that takes at least. `since` is
     /// when it was elected.
     fn current_leadership(&self, raft: &ServerState, since: Instant) -> (Leadership, Duration) {
         let term = Term(raft.vote.leader_id.term);
-        let is_self = raft.leader == Some(self.config.id);
+        let is_self = raft.leader == Some(self.replica.config.id);
         let silence = match is_self {
             // Time in which a leader did not run counts: it may have been replaced meanwhile.
             true => self
                 .last_acknowledged(raft)
                 .map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
-            false => self
-                .last_heard()
-                .max(since)
-                .elapsed()
-                .min(self.contact.silence()),
+            false => self.last_heard().max(since).elapsed().min(self.silence()),
         };
         match (SILENT_ELECTIONS * self.election_timeout()).checked_sub(silence) {
             Some(left) => (
@@ -130,73 +129,70 @@ impl Shared {
             ),
         }
     }
-}
 
-impl Member {
-    /// Waits for a leader, for a few election timeouts at most.
-    ///
-    /// # Errors
-    /// `NoLeader`, `Stopped`.
-    pub async fn await_leader(&self) -> Result<(), StoreError> {
-        let mut leadership = self.leadership();
+    pub(super) async fn await_leader(&self) -> Result<(), StoreError> {
+        let mut leadership = self.replica.leadership.clone();
         let known = leadership.wait_for(|now| now.leader.is_some());
-        match timeout(AWAITED_ELECTIONS * self.shared.election_timeout(), known).await {
+        match timeout(AWAITED_ELECTIONS * self.election_timeout(), known).await {
             Ok(Ok(_)) => Ok(()),
             Ok(Err(_)) => Err(StoreError::Stopped),
             Err(_) => Err(StoreError::NoLeader),
         }
     }
-}
 
-/// Publishes [`Leadership`], and aborts the process if Raft fails.
-pub(super) async fn follow(shared: Arc<Shared>, leading: watch::Sender<Leadership>) {
-    let mut changes = shared.raft.changes();
-    let (mut elected, mut since) = (None, Instant::now());
-    loop {
-        let (now, left) = {
-            let raft = shared.raft.state();
-            let current = Some((raft.leader, raft.vote));
-            if elected != current {
-                (elected, since) = (current, Instant::now());
-            }
-            shared.current_leadership(&raft, since)
-        };
-        leading.send_if_modified(|known| {
-            let changed = *known != now;
-            if changed && known.leader != now.leader {
-                shared.log_leader(now);
-                if now.leader.is_some() {
-                    shared.connect_to_all();
+    /// Publishes [`Leadership`], and aborts the process if Raft fails.
+    pub(super) async fn follow(&self, leading: watch::Sender<Leadership>) {
+        let mut changes = self.replica.raft.changes();
+        let (mut elected, mut since) = (None, Instant::now());
+        loop {
+            let (now, left) = {
+                let raft = self.replica.raft.state();
+                let current = Some((raft.leader, raft.vote));
+                if elected != current {
+                    (elected, since) = (current, Instant::now());
                 }
+                self.current_leadership(&raft, since)
+            };
+            leading.send_if_modified(|known| {
+                let changed = *known != now;
+                if changed && known.leader != now.leader {
+                    self.log_leader(now);
+                    if now.leader.is_some() {
+                        self.replica.connect_to_all();
+                    }
+                }
+                *known = now;
+                changed
+            });
+            tokio::select! {
+                biased;
+                () = self.replica.stop.cancelled() => return,
+                changed = changes.changed() => if changed.is_err() { break },
+                () = sleep(left.max(self.replica.config.timing.election_min)) => {}
+                () = self.resumed.notified() => {}
             }
-            *known = now;
-            changed
-        });
-        tokio::select! {
-            biased;
-            () = shared.stop.cancelled() => return,
-            changed = changes.changed() => if changed.is_err() { break },
-            () = sleep(left.max(shared.config.timing.election_min)) => {}
-            () = shared.contact.resumed.notified() => {}
+        }
+        if !self.replica.is_stopping() {
+            let reason = self
+                .replica
+                .raft
+                .failure()
+                .unwrap_or_else(|| "its task ended".to_owned());
+            crate::io::abort(&format!("raft failed: {reason}; stopping the process"));
         }
     }
-    if !shared.is_stopping() {
-        let reason = shared
-            .raft
-            .failure()
-            .unwrap_or_else(|| "its task ended".to_owned());
-        crate::io::abort(&format!("raft failed: {reason}; stopping the process"));
-    }
-}
 
-impl Shared {
     fn log_leader(&self, now: Leadership) {
         match now.leader {
             Some(leader) => {
-                self.metrics.server.leader_changes.inc();
+                self.replica.metrics.server.leader_changes.inc();
                 tracing::info!(%leader, term = %now.term, is_self = now.is_self, "found a leader")
             }
             None => tracing::info!(term = %now.term, "lost the leader"),
         }
     }
+}
+
+fn millis(duration: Duration) -> u64 {
+    u64::try_from(duration.as_millis()).unwrap_or(u64::MAX)
 }

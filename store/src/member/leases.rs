@@ -11,12 +11,15 @@ use kontiki_api::etcdserverpb as pb;
 use parking_lot::Mutex;
 use prometheus::IntCounter;
 
-use super::shared::{Shared, until};
+use super::leadership::Contact;
+use super::propose::Proposer;
+use super::read_index::Reads;
+use super::replica::{Replica, until};
 use super::{Leadership, TimeToLive};
 use crate::command::Command;
 use crate::error::StoreError;
 use crate::ids::{LeaseId, Term};
-use crate::io::clock::Clock;
+use crate::io::clock::{Clock, SystemClock};
 use crate::io::offload::{discard, offload_if};
 use crate::io::time::{Instant, sleep_until, timeout};
 use crate::lease::{Lessor, Renewal};
@@ -32,7 +35,8 @@ struct Timed {
     primary: Option<Term>,
 }
 
-pub(super) struct Leases {
+/// The deadlines, which only the leader has.
+struct Deadlines {
     timed: Mutex<Timed>,
     reader: Arc<Reader>,
     clock: Arc<dyn Clock>,
@@ -48,8 +52,8 @@ enum Lease<T> {
     Found(T),
 }
 
-impl Leases {
-    pub(super) fn new(reader: Arc<Reader>, clock: Arc<dyn Clock>, renewed: IntCounter) -> Self {
+impl Deadlines {
+    fn new(reader: Arc<Reader>, clock: Arc<dyn Clock>, renewed: IntCounter) -> Self {
         Self {
             timed: Mutex::new(Timed::default()),
             reader,
@@ -166,14 +170,41 @@ impl Leases {
     }
 }
 
-impl Shared {
-    pub(super) async fn keep_alive(self: &Arc<Self>, lease: LeaseId) -> Result<i64, StoreError> {
+pub(super) struct Leases {
+    replica: Arc<Replica>,
+    contact: Arc<Contact>,
+    reads: Arc<Reads>,
+    proposer: Arc<Proposer>,
+    deadlines: Deadlines,
+}
+
+impl Leases {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        contact: &Arc<Contact>,
+        reads: &Arc<Reads>,
+        proposer: &Arc<Proposer>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            contact: contact.clone(),
+            reads: reads.clone(),
+            proposer: proposer.clone(),
+            deadlines: Deadlines::new(
+                replica.reader.clone(),
+                Arc::new(SystemClock::default()),
+                replica.metrics.server.leases_renewed.clone(),
+            ),
+        }
+    }
+
+    pub(super) async fn keep_alive(&self, lease: LeaseId) -> Result<i64, StoreError> {
         let renewed = self.call_primary(Kind::KeepAlive, lease).await?;
         Ok(renewed.map_or(0, |ttl| ttl.granted_s))
     }
 
     pub(super) async fn time_to_live(
-        self: &Arc<Self>,
+        &self,
         lease: LeaseId,
     ) -> Result<Option<TimeToLive>, StoreError> {
         self.call_primary(Kind::TimeToLive, lease).await
@@ -181,43 +212,47 @@ impl Shared {
 
     /// Handles `KeepAlive` and `TimeToLive`. Confirms leadership first: a partitioned leader must
     /// not renew a lease that its successor may have revoked.
-    pub(super) async fn handle_lease_call(self: &Arc<Self>, kind: Kind, lease: LeaseId) -> Bytes {
+    pub(super) async fn handle_lease_call(&self, kind: Kind, lease: LeaseId) -> Bytes {
         if planted!(RenewalWithoutQuorum) {
-            return encode_ttl(self.leases.renew(self.leadership.borrow().term, lease));
+            return encode_ttl(
+                self.deadlines
+                    .renew(self.replica.leadership.borrow().term, lease),
+            );
         }
-        let Some(proof) = self.prove_leadership().await else {
+        let Some(proof) = self.reads.prove_leadership().await else {
             return encode_times(Lease::NotPrimary);
         };
-        let (term, mut progress) = (Term(proof.leader_id.term), self.progress.clone());
+        let (term, mut progress) = (Term(proof.leader_id.term), self.replica.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);
-        match timeout(self.links.stretch(READ_INDEX_TIMEOUT), applied).await {
-            Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.leases.renew(term, lease)),
-            Ok(Ok(_)) => encode_times(self.leases.remaining(term, lease)),
+        match timeout(self.replica.links.stretch(READ_INDEX_TIMEOUT), applied).await {
+            Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.deadlines.renew(term, lease)),
+            Ok(Ok(_)) => encode_times(self.deadlines.remaining(term, lease)),
             Ok(Err(_)) | Err(_) => encode_times(Lease::NotPrimary),
         }
     }
 
     /// Sends a lease operation to the leader, which may be this member, with retries.
     async fn call_primary(
-        self: &Arc<Self>,
+        &self,
         kind: Kind,
         lease: LeaseId,
     ) -> Result<Option<TimeToLive>, StoreError> {
-        let deadline = self.deadline();
+        let deadline = self.replica.deadline();
         loop {
-            let leader = self.leader();
+            let leader = self.replica.leader();
             let answer = match leader {
                 None => None,
                 Some(leader) if leader.is_self => Some(self.handle_lease_call(kind, lease).await),
-                Some(leader) => match self.client(leader.member, Lane::Control) {
+                Some(leader) => match self.replica.client(leader.member, Lane::Control) {
                     Some(client) => {
                         let body = Bytes::copy_from_slice(&lease.0.to_le_bytes());
                         let answer = client.call(
                             kind,
                             body,
-                            until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)),
+                            until(deadline).min(self.replica.links.stretch(READ_INDEX_TIMEOUT)),
                         );
-                        self.while_leading(leader, async { answer.await.ok() })
+                        self.replica
+                            .while_leading(leader, async { answer.await.ok() })
                             .await
                     }
                     None => None,
@@ -226,46 +261,46 @@ impl Shared {
             match answer.map_or(Lease::NotPrimary, decode) {
                 Lease::Found(times) => return Ok(Some(times)),
                 Lease::Missing => return Ok(None),
-                Lease::NotPrimary => self.wait_for_leader(leader, deadline).await?,
+                Lease::NotPrimary => self.replica.wait_for_leader(leader, deadline).await?,
             }
         }
     }
 
     /// Runs the lessor whenever this member leads.
-    pub(super) async fn run_leases(self: Arc<Self>) {
-        let mut leadership = self.leadership.clone();
+    pub(super) async fn run(&self) {
+        let mut leadership = self.replica.leadership.clone();
         loop {
             let now = *leadership.borrow_and_update();
             if now.is_self {
                 self.lead_leases(now).await;
-                self.leases.demote();
+                self.deadlines.demote();
             } else if leadership.changed().await.is_err() {
                 return;
             }
-            if self.stop.is_cancelled() {
+            if self.replica.stop.is_cancelled() {
                 return;
             }
         }
     }
 
-    async fn lead_leases(self: &Arc<Self>, mine: Leadership) {
+    async fn lead_leases(&self, mine: Leadership) {
         // Apply all grants of earlier leaders before loading the table.
-        if self.read_barrier().await.is_err() {
+        if self.reads.barrier().await.is_err() {
             return;
         }
-        let mut leadership = self.leadership.clone();
-        let mut changes = self.reader.lease_version();
+        let mut leadership = self.replica.leadership.clone();
+        let mut changes = self.replica.reader.lease_version();
         if *leadership.borrow_and_update() != mine {
             return;
         }
-        self.leases
+        self.deadlines
             .promote(
                 mine.term,
-                self.config.timing.election_max + 2 * self.contact.round_trip(),
+                self.replica.config.timing.election_max + 2 * self.contact.round_trip(),
             )
             .await;
         loop {
-            let (expired, next) = self.leases.expired();
+            let (expired, next) = self.deadlines.expired();
             if !expired.is_empty() {
                 self.revoke(mine.term, expired).await;
                 continue;
@@ -278,7 +313,7 @@ impl Shared {
             };
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                () = self.replica.stop.cancelled() => return,
                 () = sleep => {}
                 changed = changes.changed() => if changed.is_err() { return },
                 _ = leadership.changed() => if *leadership.borrow() != mine { return },
@@ -295,13 +330,13 @@ impl Shared {
             .collect();
         let proposals = commands
             .iter()
-            .map(|command| self.propose_in(term, command));
+            .map(|command| self.proposer.propose_in(term, command));
         let outcomes = futures::future::join_all(proposals).await;
         for (lease, outcome) in leases.iter().zip(outcomes) {
             match outcome {
                 // `LeaseNotFound`: a client has just revoked it.
                 Ok(_) | Err(StoreError::LeaseNotFound) => {
-                    self.metrics.server.leases_expired.inc();
+                    self.replica.metrics.server.leases_expired.inc();
                     tracing::debug!(%lease, "revoked an expired lease");
                 }
                 Err(StoreError::NotLeader) => {}
@@ -364,7 +399,6 @@ mod tests {
     use std::time::Duration;
 
     use super::*;
-    use crate::io::clock::SystemClock;
     use crate::state::{State, StateOptions};
 
     #[test]
@@ -372,7 +406,7 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let state = State::open(dir.path(), StateOptions::default()).unwrap();
         let renewed = IntCounter::new("renewed", "Renewals.").unwrap();
-        let leases = Leases::new(state.reader(), Arc::new(SystemClock::default()), renewed);
+        let leases = Deadlines::new(state.reader(), Arc::new(SystemClock::default()), renewed);
         let (term, lease) = (Term(1), LeaseId(7));
         leases.timed.lock().primary = Some(term);
         assert_eq!(leases.renew(term, lease), Lease::Missing);

@@ -16,7 +16,8 @@ use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 
-use super::shared::Shared;
+use super::leadership::Contact;
+use super::replica::Replica;
 use super::succession::{Reports, Succession};
 use crate::codec;
 use crate::ids::MemberId;
@@ -123,72 +124,71 @@ impl Links {
     }
 }
 
-impl Shared {
-    pub(super) async fn probe_links(self: Arc<Self>) {
-        // One timer for all probes, so that an idle member wakes up rarely.
-        let mut ticks = Ticks::new(PEER_PROBE_INTERVAL);
-        let (mut probes, mut probed) = (FuturesUnordered::new(), HashSet::new());
-        let mut succession = Succession::default();
+pub(super) async fn probe_all(replica: &Replica, contact: &Contact) {
+    // One timer for all probes, so that an idle member wakes up rarely.
+    let mut ticks = Ticks::new(PEER_PROBE_INTERVAL);
+    let (mut probes, mut probed) = (FuturesUnordered::new(), HashSet::new());
+    let mut succession = Succession::new(replica, contact);
 
-        for round in 0_u64.. {
-            let mut others = self.member_ids();
-            if others.is_empty() {
-                // A member that joins has no configuration yet.
-                others.extend(self.config.peers.keys());
-            }
-            others.retain(|member| *member != self.config.id);
-            self.links
-                .0
-                .lock()
-                .retain(|member, _| others.contains(member));
-
-            for (member, lane) in others
-                .into_iter()
-                .flat_map(|member| LANES.map(|lane| (member, lane)))
-            {
-                let is_turn = lane == Lane::Control || round.is_multiple_of(PEER_PROBE_ROUNDS);
-                let client = is_turn.then(|| self.client(member, lane)).flatten();
-                if let Some(client) =
-                    client.filter(|client| lane == Lane::Control || client.is_connected())
-                    && probed.insert((member, lane))
-                {
-                    probes.push(self.probe(client, lane));
-                }
-            }
-            self.yield_to_better_connected(&mut succession).await;
-
-            loop {
-                tokio::select! {
-                    biased;
-                    () = self.stop.cancelled() => return,
-                    Some(done) = probes.next() => probed.remove(&done),
-                    () = ticks.tick() => break,
-                };
-            }
+    for round in 0_u64.. {
+        let mut others = replica.member_ids();
+        if others.is_empty() {
+            // A member that joins has no configuration yet.
+            others.extend(replica.config.peers.keys());
         }
-    }
+        others.retain(|member| *member != replica.config.id);
+        replica
+            .links
+            .0
+            .lock()
+            .retain(|member, _| others.contains(member));
 
-    /// Returns what it has probed.
-    async fn probe(&self, client: Arc<Client>, lane: Lane) -> (MemberId, Lane) {
-        let member = client.member();
-        let time_limit = {
-            let mut links = self.links.0.lock();
-            let link = links.entry(member).or_default();
-            if lane == Lane::Control {
-                link.unanswered_since.get_or_insert_with(Instant::now);
-            }
-            link.time_limit()
-        };
-
-        // On the other lanes, a probe queues behind data.
-        if let Ok((answer, round_trip)) = client.probe(Bytes::from_static(MARK), time_limit).await
-            && lane == Lane::Control
-            && let Some(link) = self.links.0.lock().get_mut(&member)
+        for (member, lane) in others
+            .into_iter()
+            .flat_map(|member| LANES.map(|lane| (member, lane)))
         {
-            link.record(round_trip, &answer);
+            let is_turn = lane == Lane::Control || round.is_multiple_of(PEER_PROBE_ROUNDS);
+            let client = is_turn.then(|| replica.client(member, lane)).flatten();
+            if let Some(client) =
+                client.filter(|client| lane == Lane::Control || client.is_connected())
+                && probed.insert((member, lane))
+            {
+                probes.push(probe(replica, client, lane));
+            }
         }
-        (member, lane)
+        succession.yield_to_better_connected().await;
+
+        loop {
+            tokio::select! {
+                biased;
+                () = replica.stop.cancelled() => return,
+                Some(done) = probes.next() => probed.remove(&done),
+                () = ticks.tick() => break,
+            };
+        }
     }
+}
+
+/// Returns what it has probed.
+async fn probe(replica: &Replica, client: Arc<Client>, lane: Lane) -> (MemberId, Lane) {
+    let member = client.member();
+    let time_limit = {
+        let mut links = replica.links.0.lock();
+        let link = links.entry(member).or_default();
+        if lane == Lane::Control {
+            link.unanswered_since.get_or_insert_with(Instant::now);
+        }
+        link.time_limit()
+    };
+
+    // On the other lanes, a probe queues behind data.
+    if let Ok((answer, round_trip)) = client.probe(Bytes::from_static(MARK), time_limit).await
+        && lane == Lane::Control
+        && let Some(link) = replica.links.0.lock().get_mut(&member)
+    {
+        link.record(round_trip, &answer);
+    }
+    (member, lane)
 }
 
 #[cfg(test)]

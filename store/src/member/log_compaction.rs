@@ -1,8 +1,6 @@
 //! Log compaction: flushes the state, and purges the entries that a flush covers.
 
-use std::sync::Arc;
-
-use super::shared::Shared;
+use super::replica::Replica;
 use crate::consensus::Storage;
 use crate::io::time::Instant;
 use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL};
@@ -20,45 +18,43 @@ fn flush_is_due(
             || since_last >= FLUSH_INTERVAL)
 }
 
-impl Shared {
-    pub(super) async fn run_log_compaction(self: Arc<Self>) {
-        let mut last = Instant::now();
-        while self.pause(LOG_COMPACTION_INTERVAL).await {
-            let unflushed = self
-                .progress
-                .borrow()
-                .next
-                .saturating_sub(self.raft.snapshot_end());
-            let unflushed_max = self.config.tuning.flush_entries;
-            if flush_is_due(
-                unflushed,
-                unflushed_max,
-                Storage::unflushed_bytes(&self.storage),
-                last.elapsed(),
-            ) {
-                last = Instant::now();
-                self.raft.snapshot().await;
-            }
-            self.purge_log().await;
+pub(super) async fn run(replica: &Replica) {
+    let mut last = Instant::now();
+    while replica.pause(LOG_COMPACTION_INTERVAL).await {
+        let unflushed = replica
+            .progress
+            .borrow()
+            .next
+            .saturating_sub(replica.raft.snapshot_end());
+        let unflushed_max = replica.config.tuning.flush_entries;
+        if flush_is_due(
+            unflushed,
+            unflushed_max,
+            Storage::unflushed_bytes(&replica.storage),
+            last.elapsed(),
+        ) {
+            last = Instant::now();
+            replica.raft.snapshot().await;
         }
+        purge_log(replica).await;
     }
+}
 
-    /// Purges by count or by size, whichever keeps less.
-    async fn purge_log(&self) {
-        let by_size = self
-            .log
-            .last_beyond(self.config.tuning.keep_bytes)
-            .unwrap_or_else(|error| {
-                tracing::warn!(%error, "cannot read the size of the log");
-                None
-            });
-        let by_size = by_size.filter(|last| *last < self.raft.snapshot_end());
-        let last = by_size.max(self.raft.last_surplus());
+/// Purges by count or by size, whichever keeps less.
+async fn purge_log(replica: &Replica) {
+    let by_size = replica
+        .log
+        .last_beyond(replica.config.tuning.keep_bytes)
+        .unwrap_or_else(|error| {
+            tracing::warn!(%error, "cannot read the size of the log");
+            None
+        });
+    let by_size = by_size.filter(|last| *last < replica.raft.snapshot_end());
+    let last = by_size.max(replica.raft.last_surplus());
 
-        let (purged, _) = self.log.bounds();
-        if let Some(last) = last.filter(|last| purged.is_none_or(|purged| purged.index < *last)) {
-            self.raft.purge_log(last).await;
-        }
+    let (purged, _) = replica.log.bounds();
+    if let Some(last) = last.filter(|last| purged.is_none_or(|purged| purged.index < *last)) {
+        replica.raft.purge_log(last).await;
     }
 }
 

@@ -22,7 +22,8 @@ use bytes::Bytes;
 
 use super::member_list::load_peers;
 use super::peer_service::Standing;
-use super::shared::Shared;
+use super::replica::Replica;
+use super::serving::Serving;
 use super::{MemberConfig, StartError};
 use crate::cluster::Address;
 use crate::ids::MemberId;
@@ -149,10 +150,24 @@ async fn ask(
         .flatten()
 }
 
-impl Shared {
+pub(super) struct LostLog {
+    replica: Arc<Replica>,
+    serving: Arc<Serving>,
+    origin: Origin,
+}
+
+impl LostLog {
+    pub(super) fn new(replica: &Arc<Replica>, serving: &Arc<Serving>, origin: Origin) -> Self {
+        Self {
+            replica: replica.clone(),
+            serving: serving.clone(),
+            origin,
+        }
+    }
+
     /// Without certificates, members that know another key never call this one. So it asks them.
-    pub(super) async fn ask_while_unconfirmed(self: Arc<Self>) {
-        while self.origin.is_unconfirmed() && self.pause(REMOVAL_CHECK_INTERVAL).await {
+    pub(super) async fn ask_while_unconfirmed(&self) {
+        while self.origin.is_unconfirmed() && self.replica.pause(REMOVAL_CHECK_INTERVAL).await {
             self.exit_if_known(None).await;
         }
     }
@@ -160,7 +175,12 @@ impl Shared {
     /// Decides whether an unconfirmed member may handle a message of Raft.
     pub(super) async fn screen(&self, from: MemberId, kind: Kind) -> Result<(), String> {
         // One that has joined after these flags were written has no known address.
-        let only = self.config.peers.contains_key(&from).then_some(from);
+        let only = self
+            .replica
+            .config
+            .peers
+            .contains_key(&from)
+            .then_some(from);
         if self.exit_if_known(only).await.is_none() {
             return Err(
                 "this member has a new log, and cannot ask the caller about its past".to_owned(),
@@ -183,19 +203,21 @@ impl Shared {
 
     async fn exit_if_known(&self, only: Option<MemberId>) -> Option<Standing> {
         let standing = ask(
-            &self.config,
-            &self.clients,
+            &self.replica.config,
+            &self.replica.clients,
             only,
-            self.links.stretch(IS_KNOWN_TIMEOUT),
+            self.replica.links.stretch(IS_KNOWN_TIMEOUT),
         )
         .await;
 
         match standing {
             // The name may be the one that this very process has published since it asked.
             _ if !self.origin.is_unconfirmed() => {}
-            Some(Standing::Joined) => exit(&bootstrapped(self.config.id)),
+            Some(Standing::Joined) => exit(&bootstrapped(self.replica.config.id)),
             // The table has forgotten its name, but Raft may still count it as a voter.
-            Some(Standing::Removed) => exit(&StartError::Removed(self.config.id).to_string()),
+            Some(Standing::Removed) => {
+                exit(&StartError::Removed(self.replica.config.id).to_string())
+            }
             Some(Standing::Unknown) | None => {}
         }
         standing
@@ -208,8 +230,8 @@ impl Shared {
         }
 
         let (marker, dir) = (
-            file(&self.config, UNCONFIRMED),
-            self.config.data_dir.join("member"),
+            file(&self.replica.config, UNCONFIRMED),
+            self.replica.config.data_dir.join("member"),
         );
         blocking(move || present(disk().remove(&marker)).and_then(|_| disk().sync_dir(&dir)))
             .await?;
@@ -219,13 +241,14 @@ impl Shared {
 
     /// Whether `caller`, which has this cluster's id, belongs to a second cluster with that id.
     /// This member then exits.
-    pub(super) fn detect_duplicate(self: &Arc<Self>, caller: MemberId, is_certified: bool) -> bool {
-        let me = self.config.id;
-        let table = self.reader.members();
+    pub(super) fn detect_duplicate(&self, caller: MemberId, is_certified: bool) -> bool {
+        let me = self.replica.config.id;
+        let table = self.replica.reader.members();
         let has_only_me = table.iter().all(|(id, _)| id == me) && table.removed().next().is_none();
         if caller == me
             || !has_only_me
             || !self
+                .replica
                 .raft
                 .state()
                 .membership
@@ -238,18 +261,25 @@ impl Shared {
 
         // Anybody can claim an id without a certificate, so that counts only right after a
         // founding.
-        let is_credible =
-            is_certified || (self.origin.is_new && self.started.elapsed() < DUPLICATE_CHECK_TIME);
+        let is_credible = is_certified
+            || (self.origin.is_new && self.replica.started.elapsed() < DUPLICATE_CHECK_TIME);
         // Until then, the table may lack a member that was added just before a restart.
         if is_credible && self.serving.has_begun() {
-            let (marker, reason) = (file(&self.config, DUPLICATE), duplicate(&self.config));
-            self.tasks.spawn(async move {
+            let (marker, reason) = (
+                file(&self.replica.config, DUPLICATE),
+                duplicate(&self.replica.config),
+            );
+            self.replica.tasks.spawn(async move {
                 // If this fails, the next start is found out again.
                 let _ = blocking(move || disk().replace(&marker, b"")).await;
                 exit(&reason);
             });
         }
         true
+    }
+
+    pub(super) fn is_unconfirmed(&self) -> bool {
+        self.origin.is_unconfirmed()
     }
 }
 

@@ -7,13 +7,15 @@ use std::sync::Arc;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 
-use super::shared::Shared;
+use super::read_index::Reads;
+use super::replica::Replica;
 use super::{MemberConfig, Peer, StartError, member_file};
 use crate::cluster::join::{ListedMember, MemberList};
 use crate::codec;
 use crate::ids::MemberId;
 use crate::io::offload::blocking;
-use crate::limits::PEER_CONNECT_TIMEOUT;
+use crate::io::time::timeout;
+use crate::limits::{IS_KNOWN_TIMEOUT, PEER_CONNECT_TIMEOUT};
 use crate::transport::Kind;
 use crate::transport::client::{Clients, call_url};
 
@@ -82,86 +84,93 @@ fn directory(config: &MemberConfig) -> PathBuf {
     config.data_dir.join("member")
 }
 
-impl Shared {
-    /// The applied member table.
-    pub(super) fn local_member_list(&self) -> MemberList {
-        let table = self.reader.members();
-        let members = table.iter().map(|(id, member)| ListedMember {
-            id,
-            name: member.name.clone(),
-            peer_urls: member.peer_ur_ls.clone(),
-        });
-        MemberList {
-            cluster: self.config.cluster_id,
-            members: members.collect(),
-        }
+/// The applied member table.
+pub(super) fn applied(replica: &Replica) -> MemberList {
+    let table = replica.reader.members();
+    let members = table.iter().map(|(id, member)| ListedMember {
+        id,
+        name: member.name.clone(),
+        peer_urls: member.peer_ur_ls.clone(),
+    });
+    MemberList {
+        cluster: replica.config.cluster_id,
+        members: members.collect(),
     }
+}
 
-    /// The peer URLs of `member`: from the member table and Raft's configuration, or from other
-    /// members if this one lags behind. Without `member`, those of all members.
-    pub(super) async fn peer_urls(self: &Arc<Self>, member: Option<MemberId>) -> Vec<String> {
-        let Some(member) = member else {
-            return self
-                .member_list()
-                .await
-                .members
-                .into_iter()
-                .flat_map(|member| member.peer_urls)
-                .collect();
-        };
-        let table = self
-            .reader
-            .members()
-            .get(member)
-            .map(|member| member.peer_ur_ls.clone());
-        let urls: BTreeSet<String> = table
-            .into_iter()
-            .chain(self.address(member).map(|address| address.peer_urls))
-            .flatten()
-            .collect();
-        if !urls.is_empty() {
-            return urls.into_iter().collect();
-        }
-        let known = self
-            .local_member_list()
+/// The member list after a read barrier, because a joining member was added only just now.
+pub(super) async fn current(replica: &Replica, reads: &Arc<Reads>) -> MemberList {
+    // Without a leader, an old list is better than none.
+    let _ = timeout(replica.links.stretch(IS_KNOWN_TIMEOUT), reads.barrier()).await;
+    applied(replica)
+}
+
+/// The peer URLs of `member`: from the member table and Raft's configuration, or from other
+/// members if this one lags behind. Without `member`, those of all members.
+pub(super) async fn peer_urls(
+    replica: &Replica,
+    reads: &Arc<Reads>,
+    member: Option<MemberId>,
+) -> Vec<String> {
+    let Some(member) = member else {
+        return current(replica, reads)
+            .await
             .members
             .into_iter()
-            .filter(|known| known.id != self.config.id);
-        let known: Vec<String> = known.flat_map(|known| known.peer_urls).collect();
-        let found = fetch_peers(&self.config, known.iter().collect(), &self.clients).await;
-        found
-            .and_then(|mut members| members.remove(&member))
-            .map_or_else(Vec::new, |peer| peer.peer_urls)
+            .flat_map(|member| member.peer_urls)
+            .collect();
+    };
+    let table = replica
+        .reader
+        .members()
+        .get(member)
+        .map(|member| member.peer_ur_ls.clone());
+    let urls: BTreeSet<String> = table
+        .into_iter()
+        .chain(replica.address(member).map(|address| address.peer_urls))
+        .flatten()
+        .collect();
+    if !urls.is_empty() {
+        return urls.into_iter().collect();
     }
+    let known = applied(replica)
+        .members
+        .into_iter()
+        .filter(|known| known.id != replica.config.id);
+    let known: Vec<String> = known.flat_map(|known| known.peer_urls).collect();
+    let found = fetch_peers(&replica.config, known.iter().collect(), &replica.clients).await;
+    found
+        .and_then(|mut members| members.remove(&member))
+        .map_or_else(Vec::new, |peer| peer.peer_urls)
+}
 
-    /// Saves the member list and pins the members' keys after every change.
-    pub(super) async fn save_member_list(self: Arc<Self>) {
-        let mut table = self.reader.members_version();
-        let mut last_saved = None;
-        loop {
-            table.borrow_and_update();
-            let list = self.local_member_list();
-            if !list.members.is_empty() && last_saved.as_ref() != Some(&list) {
-                let (dir, saved) = (directory(&self.config), list.clone());
-                let keys = self.clients.dialer().keys().clone();
-                let save = move || {
-                    let joined = saved
-                        .members
-                        .iter()
-                        .filter(|member| !member.name.is_empty());
-                    keys.pin(&joined.map(|member| member.id).collect::<Vec<_>>())?;
-                    member_file::save(&dir, &saved)
-                };
-                match blocking(save).await {
-                    Ok(()) => last_saved = Some(list),
-                    Err(error) => tracing::warn!(%error, "cannot save the member list"),
-                }
+/// Saves the member list and pins the members' keys after every change.
+pub(super) async fn save_changes(replica: &Replica) {
+    let mut table = replica.reader.members_version();
+    let mut last_saved = None;
+    loop {
+        table.borrow_and_update();
+        let list = applied(replica);
+        if !list.members.is_empty() && last_saved.as_ref() != Some(&list) {
+            let (dir, saved) = (directory(&replica.config), list.clone());
+            let keys = replica.clients.dialer().keys().clone();
+            let save = move || {
+                let joined = saved
+                    .members
+                    .iter()
+                    .filter(|member| !member.name.is_empty());
+                keys.pin(&joined.map(|member| member.id).collect::<Vec<_>>())?;
+                member_file::save(&dir, &saved)
+            };
+            match blocking(save).await {
+                Ok(()) => last_saved = Some(list),
+                Err(error) => tracing::warn!(%error, "cannot save the member list"),
             }
-            tokio::select! {
-                biased;
-                () = self.stop.cancelled() => return,
-                changed = table.changed() => if changed.is_err() { return },
-            }
+        }
+        tokio::select! {
+            biased;
+            () = replica.stop.cancelled() => return,
+            changed = table.changed() => if changed.is_err() { return },
         }
     }
 }

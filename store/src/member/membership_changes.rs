@@ -8,8 +8,9 @@ use std::sync::Arc;
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 
-use super::raft_config::{View, configuration};
-use super::shared::{Shared, until};
+use super::propose::Proposer;
+use super::raft_config::{Reconfiguration, configuration};
+use super::replica::{Replica, until};
 use crate::cluster::raft_config::Configuration;
 use crate::cluster::reconfig_check::{self, ConfChange};
 use crate::codec;
@@ -22,7 +23,25 @@ use crate::io::time::{Instant, timeout_at};
 use crate::limits::{MEMBER_SILENT, READ_INDEX_TIMEOUT};
 use crate::transport::{Kind, Lane};
 
-impl Shared {
+pub(super) struct MembershipChanges {
+    replica: Arc<Replica>,
+    proposer: Arc<Proposer>,
+    reconfiguration: Arc<Reconfiguration>,
+}
+
+impl MembershipChanges {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        proposer: &Arc<Proposer>,
+        reconfiguration: &Arc<Reconfiguration>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            proposer: proposer.clone(),
+            reconfiguration: reconfiguration.clone(),
+        }
+    }
+
     /// `peer_urls` must be valid and sorted.
     pub(super) async fn add_member(
         &self,
@@ -39,7 +58,7 @@ impl Shared {
         // second it would be.
         let mut seconds = unix_seconds();
         let mut id = member_id(&peer_urls, &seconds.to_string());
-        while self.reader.members().is_removed(id) {
+        while self.replica.reader.members().is_removed(id) {
             seconds += 1;
             id = member_id(&peer_urls, &seconds.to_string());
         }
@@ -49,12 +68,13 @@ impl Shared {
             is_learner,
             ..pb::Member::default()
         };
-        let max_learners = self.config.membership.max_learners;
-        self.propose(&Command::MemberAdd(AddMember {
-            member: member.clone(),
-            max_learners,
-        }))
-        .await?;
+        let max_learners = self.replica.config.membership.max_learners;
+        self.proposer
+            .propose(&Command::MemberAdd(AddMember {
+                member: member.clone(),
+                max_learners,
+            }))
+            .await?;
         self.await_configuration(|raft| raft.nodes.contains_key(&id))
             .await;
         Ok(member)
@@ -62,7 +82,8 @@ impl Shared {
 
     pub(super) async fn remove_member(&self, id: MemberId) -> Result<(), StoreError> {
         self.check_with_leader(ConfChange::Remove(id)).await?;
-        self.propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
+        self.proposer
+            .propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
             .await?;
         // The operator stops the member next, so it must no longer count for the quorum.
         match self
@@ -84,7 +105,9 @@ impl Shared {
             peer_urls: peer_urls.clone(),
             promote: false,
         };
-        self.propose(&Command::MemberChange(change)).await?;
+        self.proposer
+            .propose(&Command::MemberChange(change))
+            .await?;
         self.await_configuration(|raft| raft.nodes.get(&id) == Some(&peer_urls))
             .await;
         Ok(())
@@ -97,7 +120,9 @@ impl Shared {
             peer_urls: Vec::new(),
             promote: true,
         };
-        self.propose(&Command::MemberChange(change)).await?;
+        self.proposer
+            .propose(&Command::MemberChange(change))
+            .await?;
         self.await_configuration(|raft| !raft.is_joint() && raft.is_voter(id))
             .await;
         Ok(())
@@ -106,28 +131,28 @@ impl Shared {
     /// Waits until Raft's configuration is as `wanted`; false on timeout. The leader keeps working
     /// on it in any case.
     async fn await_configuration(&self, wanted: impl Fn(&Configuration) -> bool) -> bool {
-        let deadline = self.deadline();
-        let mut changes = self.raft.changes();
+        let deadline = self.replica.deadline();
+        let mut changes = self.replica.raft.changes();
         loop {
             if wanted(&configuration(
-                self.raft.state().committed_membership.membership(),
+                self.replica.raft.state().committed_membership.membership(),
             )) {
                 return true;
             }
             tokio::select! {
                 biased;
                 changed = timeout_at(deadline, changes.changed()) => if !matches!(changed, Ok(Ok(()))) { return false },
-                () = self.stop.cancelled() => return false,
+                () = self.replica.stop.cancelled() => return false,
             }
         }
     }
 
     /// Has the leader check `change`, with retries until there is a leader.
     async fn check_with_leader(&self, change: ConfChange) -> Result<(), StoreError> {
-        let strict = self.config.membership.strict_reconfig_check;
-        let deadline = self.deadline();
+        let strict = self.replica.config.membership.strict_reconfig_check;
+        let deadline = self.replica.deadline();
         loop {
-            let leader = self.leader();
+            let leader = self.replica.leader();
             let verdict = match leader {
                 None => None,
                 Some(leader) if leader.is_self => self.check_change(change, strict),
@@ -138,7 +163,7 @@ impl Shared {
             };
             match verdict {
                 Some(verdict) => return verdict,
-                None => self.wait_for_leader(leader, deadline).await?,
+                None => self.replica.wait_for_leader(leader, deadline).await?,
             }
         }
     }
@@ -150,13 +175,13 @@ impl Shared {
         strict: bool,
         deadline: Instant,
     ) -> Option<Result<(), StoreError>> {
-        let client = self.client(leader, Lane::Control)?;
+        let client = self.replica.client(leader, Lane::Control)?;
         let body = codec::encode(&(change, strict)).into();
         let answer = client
             .call(
                 Kind::MayChange,
                 body,
-                until(deadline).min(self.links.stretch(READ_INDEX_TIMEOUT)),
+                until(deadline).min(self.replica.links.stretch(READ_INDEX_TIMEOUT)),
             )
             .await
             .ok()?;
@@ -168,16 +193,16 @@ impl Shared {
     /// Checks `change` as the leader; `None` if this member does not lead, or not long enough to
     /// know who is healthy.
     fn check_change(&self, change: ConfChange, strict: bool) -> Option<Result<(), StoreError>> {
-        let view = View::of(self)?;
-        let verdict = reconfig_check::check(&self.reader.members(), change, strict, &view);
-        let is_new = view.led_for() < self.links.stretch(MEMBER_SILENT);
+        let view = self.reconfiguration.view()?;
+        let verdict = reconfig_check::check(&self.replica.reader.members(), change, strict, &view);
+        let is_new = view.led_for() < self.replica.links.stretch(MEMBER_SILENT);
         match verdict {
             Err(StoreError::UnhealthyCluster | StoreError::LearnerNotReady) if is_new => None,
             verdict => Some(verdict),
         }
     }
 
-    pub(super) fn handle_may_change(self: &Arc<Self>, body: &[u8]) -> Result<Bytes, String> {
+    pub(super) fn handle_may_change(&self, body: &[u8]) -> Result<Bytes, String> {
         let (change, strict) = codec::decode(body).map_err(|error| error.to_string())?;
         let verdict = self.check_change(change, strict).ok_or("not the leader")?;
         Ok(wire::encode_reply(

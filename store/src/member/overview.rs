@@ -3,7 +3,6 @@
 
 use serde::{Deserialize, Serialize};
 
-use super::Member;
 use crate::cluster::join::ListedMember;
 use crate::ids::{ClusterId, LogIndex, MemberId};
 
@@ -31,37 +30,4 @@ pub struct Overview {
     pub format: u16,
     /// From the program that embeds the member.
     pub note: serde_json::Value,
-}
-
-impl Member {
-    #[must_use]
-    pub fn overview(&self) -> Overview {
-        let (shared, status) = (&self.shared, self.status());
-        let own_alarms = self
-            .alarms()
-            .into_iter()
-            .filter(|alarm| alarm.member_id == status.id.0);
-        Overview {
-            id: status.id,
-            cluster: status.cluster_id,
-            leader: status.leader,
-            term: Some(self.leadership().borrow().term.0),
-            committed: status.committed,
-            applied: status.applied,
-            members: shared.local_member_list().members,
-            voters: shared.raft.state().membership.voter_ids().collect(),
-            size_bytes: shared.reader.size().total,
-            quota_bytes: self.quota_bytes().try_into().ok(),
-            alarms: own_alarms
-                .map(|alarm| alarm.alarm().as_str_name().to_owned())
-                .collect(),
-            format: self.format(),
-            note: shared.note.lock().clone(),
-        }
-    }
-
-    /// Replaces [`Overview::note`].
-    pub fn set_note(&self, note: serde_json::Value) {
-        *self.shared.note.lock() = note;
-    }
 }

@@ -8,19 +8,15 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
+use super::member_list;
+use super::parts::Parts;
 use super::read_index::encode_index;
-use super::shared::Shared;
-use crate::cluster::join::MemberList;
-use crate::consensus::fetch::ONLY_LEADER;
-use crate::consensus::transfer::Received;
+use super::replica::Replica;
+use crate::codec;
 use crate::consensus::wire;
 use crate::ids::{LeaseId, MemberId};
-use crate::io::disk_full;
-use crate::io::offload::blocking;
-use crate::io::time::timeout;
 use crate::metrics::PeerTraffic;
-use crate::transport::{Answer, Deferred, Kind, LANES, Service};
-use crate::{codec, limits};
+use crate::transport::{Answer, Deferred, Kind, Service};
 
 /// What a member knows of another member's past.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
@@ -31,7 +27,7 @@ pub(super) enum Standing {
 }
 
 /// Holds the member weakly, because the member's own tasks hold the service.
-pub(super) struct PeerService(pub(super) Weak<Shared>);
+pub(super) struct PeerService(pub(super) Weak<Parts>);
 
 impl Service for PeerService {
     fn call(
@@ -41,16 +37,16 @@ impl Service for PeerService {
         body: Bytes,
         deferred: Deferred,
     ) -> BoxFuture<'static, Option<Answer>> {
-        let Some(shared) = self.0.upgrade() else {
+        let Some(parts) = self.0.upgrade() else {
             return futures::future::ready(Some(Err("stopped".to_owned()))).boxed();
         };
-        if !shared.origin.is_unconfirmed() || !is_of_raft(kind) {
-            return dispatch(shared, from, kind, body, deferred);
+        if !parts.lost_log.is_unconfirmed() || !is_of_raft(kind) {
+            return dispatch(parts, from, kind, body, deferred);
         }
 
         async move {
-            match shared.screen(from, kind).await {
-                Ok(()) => dispatch(shared, from, kind, body, deferred).await,
+            match parts.lost_log.screen(from, kind).await {
+                Ok(()) => dispatch(parts, from, kind, body, deferred).await,
                 Err(reason) => Some(Err(reason)),
             }
         }
@@ -58,42 +54,41 @@ impl Service for PeerService {
     }
 
     fn connected(&self, member: MemberId) {
-        let Some(shared) = self.0.upgrade() else {
+        let Some(parts) = self.0.upgrade() else {
             return;
         };
-        let back = shared.clone();
-        shared.tasks.spawn(async move {
-            back.raft.reset_backoff(member).await;
-            back.connect_to(member).await;
+        let replica = parts.replica.clone();
+        parts.replica.tasks.spawn(async move {
+            replica.raft.reset_backoff(member).await;
+            replica.connect_to(member).await;
         });
     }
 
     fn disconnected(&self, member: MemberId) {
-        if let Some(shared) = self.0.upgrade() {
-            // If the queue is full, disconnects are being handled already.
-            let _ = shared.disconnects.try_send(member);
+        if let Some(parts) = self.0.upgrade() {
+            parts.failover.disconnected(member);
         }
     }
 
     fn is_removed(&self, member: MemberId) -> bool {
-        let Some(shared) = self.0.upgrade() else {
+        let Some(parts) = self.0.upgrade() else {
             return false;
         };
         // A removed member stays connected while Raft still replicates to it.
-        shared.reader.members().is_removed(member) && !shared.is_in_raft(member)
+        parts.replica.reader.members().is_removed(member) && !is_in_raft(&parts.replica, member)
     }
 
     fn is_of_duplicate_cluster(&self, member: MemberId, is_certified: bool) -> bool {
         self.0
             .upgrade()
-            .is_some_and(|shared| shared.detect_duplicate(member, is_certified))
+            .is_some_and(|parts| parts.lost_log.detect_duplicate(member, is_certified))
     }
 
     fn peer_urls(&self, member: Option<MemberId>) -> BoxFuture<'static, Vec<String>> {
-        let shared = self.0.upgrade();
+        let parts = self.0.upgrade();
         async move {
-            match shared {
-                Some(shared) => shared.peer_urls(member).await,
+            match parts {
+                Some(parts) => member_list::peer_urls(&parts.replica, &parts.reads, member).await,
                 None => Vec::new(),
             }
         }
@@ -101,20 +96,18 @@ impl Service for PeerService {
     }
 
     fn page(&self, path: &str) -> Option<http::Response<String>> {
-        self.0.upgrade()?.page(path)
+        self.0.upgrade()?.pages.page(path)
     }
 
     fn traffic(&self, member: MemberId) -> PeerTraffic {
-        self.0
-            .upgrade()
-            .map_or_else(PeerTraffic::default, |shared| {
-                shared.metrics.peers.peer(member)
-            })
+        self.0.upgrade().map_or_else(PeerTraffic::default, |parts| {
+            parts.replica.metrics.peers.peer(member)
+        })
     }
 }
 
 fn dispatch(
-    shared: Arc<Shared>,
+    parts: Arc<Parts>,
     from: MemberId,
     kind: Kind,
     body: Bytes,
@@ -123,14 +116,99 @@ fn dispatch(
     // Frequent calls have small futures of their own; the shared one is as large as its largest
     // branch.
     match kind {
-        Kind::Append => async move { Some(shared.append(body).await) }.boxed(),
-        Kind::Heartbeat => async move { Some(shared.heartbeat(body).await) }.boxed(),
-        Kind::Propose => async move { shared.propose_for(body, deferred).await }.boxed(),
+        Kind::Append => async move { Some(append(&parts, body).await) }.boxed(),
+        Kind::Heartbeat => async move { Some(heartbeat(&parts, body).await) }.boxed(),
+        Kind::Propose => async move { parts.proposer.propose_for(body, deferred).await }.boxed(),
         Kind::Version if !body.is_empty() => {
-            futures::future::ready(Some(Ok(shared.links.report()))).boxed()
+            futures::future::ready(Some(Ok(parts.replica.links.report()))).boxed()
         }
-        _ => async move { Some(shared.call(from, kind, body).await) }.boxed(),
+        _ => async move { Some(call(&parts, from, kind, body).await) }.boxed(),
     }
+}
+
+async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer {
+    match kind {
+        Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `dispatch`"),
+        Kind::Vote | Kind::PreVote => {
+            let request = codec::decode(&body).map_err(text)?;
+            let response = parts.elections.answer_candidate(kind, request).await;
+            Ok(encoded(&response.map_err(text)?))
+        }
+        Kind::TransferLeader => {
+            let request = codec::decode(&body).map_err(text)?;
+            let response = parts.replica.raft.handle_transfer_leader(request).await;
+            Ok(encoded(&response.map_err(text)?))
+        }
+        Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
+            parts.snapshots.receive(from, kind, body).await
+        }
+        Kind::ReadIndex => match parts.reads.read_index().await {
+            Some(index) => Ok(encode_index(index)),
+            None => Err("not the leader".to_owned()),
+        },
+        Kind::KeepAlive | Kind::TimeToLive => {
+            Ok(parts.leases.handle_lease_call(kind, lease(&body)?).await)
+        }
+        Kind::IsKnown => Ok(encoded(&standing(&parts.replica, from))),
+        Kind::MemberList => Ok(encoded(
+            &member_list::current(&parts.replica, &parts.reads).await,
+        )),
+        Kind::MayChange => parts.changes.handle_may_change(&body),
+        Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => {
+            parts.snapshots.clone().send_state(from, kind, body).await
+        }
+        Kind::Moved => parts.moves.handle_move(from, &body),
+        Kind::HashKv => parts.corruption_check.handle_hash_kv(body).await,
+        Kind::Version => Ok(Bytes::from_static(crate::version::ETCD_VERSION.as_bytes())),
+    }
+}
+
+async fn append(parts: &Parts, body: Bytes) -> Answer {
+    let request = wire::decode_append(body).map_err(text)?;
+    parts.contact.heard_from(&request.vote);
+    let response = parts
+        .replica
+        .raft
+        .handle_append(request)
+        .await
+        .map_err(text)?;
+    Ok(wire::encode_append_response(&response))
+}
+
+async fn heartbeat(parts: &Parts, body: Bytes) -> Answer {
+    let request = wire::decode_append(body).map_err(text)?;
+    if !request.entries.is_empty() {
+        return Err("a heartbeat has no entries".to_owned());
+    }
+    parts.contact.heard_from(&request.vote);
+    parts.contact.heartbeat.notify_one();
+    let response = parts
+        .replica
+        .raft
+        .handle_heartbeat(request)
+        .await
+        .map_err(text)?;
+    Ok(wire::encode_append_response(&response))
+}
+
+fn standing(replica: &Replica, member: MemberId) -> Standing {
+    if replica.reader.members().is_removed(member) {
+        Standing::Removed
+    } else if replica.reader.member_attributes(member).is_some() {
+        Standing::Joined
+    } else {
+        Standing::Unknown
+    }
+}
+
+fn is_in_raft(replica: &Replica, member: MemberId) -> bool {
+    replica
+        .raft
+        .state()
+        .membership
+        .membership()
+        .get_node(&member)
+        .is_some()
 }
 
 /// Whether the answer counts for a quorum, or the call changes the log.
@@ -147,164 +225,6 @@ fn text(error: impl Display) -> String {
 
 fn encoded<T: serde::Serialize>(answer: &T) -> Bytes {
     codec::encode(answer).into()
-}
-
-impl Shared {
-    /// Opens all connections between members in advance, because after a change of leader, writes
-    /// would wait for them.
-    pub(super) fn connect_to_all(self: &Arc<Self>) {
-        for member in self
-            .raft
-            .state()
-            .membership
-            .voter_ids()
-            .filter(|member| *member != self.config.id)
-        {
-            let shared = self.clone();
-            self.tasks
-                .spawn(async move { shared.connect_to(member).await });
-        }
-    }
-
-    async fn connect_to(&self, member: MemberId) {
-        let clients = Vec::from_iter(
-            LANES
-                .into_iter()
-                .filter_map(|lane| self.client(member, lane)),
-        );
-        // On failure, a connection is opened when the member comes back or is called.
-        let opened = futures::future::join_all(clients.iter().map(|client| client.open_ahead()));
-        self.stop.run_until_cancelled(opened).await;
-    }
-
-    async fn call(self: Arc<Self>, from: MemberId, kind: Kind, body: Bytes) -> Answer {
-        match kind {
-            Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `dispatch`"),
-            Kind::Vote | Kind::PreVote => {
-                let request = codec::decode(&body).map_err(text)?;
-                Ok(encoded(
-                    &self.answer_candidate(kind, request).await.map_err(text)?,
-                ))
-            }
-            Kind::TransferLeader => {
-                let request = codec::decode(&body).map_err(text)?;
-                Ok(encoded(
-                    &self
-                        .raft
-                        .handle_transfer_leader(request)
-                        .await
-                        .map_err(text)?,
-                ))
-            }
-            Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
-                self.receive_snapshot(from, kind, body).await
-            }
-            Kind::ReadIndex => match self.read_index().await {
-                Some(index) => Ok(encode_index(index)),
-                None => Err("not the leader".to_owned()),
-            },
-            Kind::KeepAlive | Kind::TimeToLive => {
-                Ok(self.handle_lease_call(kind, lease(&body)?).await)
-            }
-            Kind::IsKnown => Ok(encoded(&self.standing(from))),
-            Kind::MemberList => Ok(encoded(&self.member_list().await)),
-            Kind::MayChange => self.handle_may_change(&body),
-            Kind::FetchBegin | Kind::FetchPart | Kind::FetchEnd => {
-                self.send_state(from, kind, body).await
-            }
-            Kind::Moved => self.handle_move(from, &body),
-            Kind::HashKv => self.handle_hash_kv(body).await,
-            Kind::Version => Ok(Bytes::from_static(crate::version::ETCD_VERSION.as_bytes())),
-        }
-    }
-
-    async fn append(&self, body: Bytes) -> Answer {
-        let request = wire::decode_append(body).map_err(text)?;
-        self.heard_from(&request.vote);
-        let response = self.raft.handle_append(request).await.map_err(text)?;
-        Ok(wire::encode_append_response(&response))
-    }
-
-    async fn heartbeat(&self, body: Bytes) -> Answer {
-        let request = wire::decode_append(body).map_err(text)?;
-        if !request.entries.is_empty() {
-            return Err("a heartbeat has no entries".to_owned());
-        }
-        self.heard_from(&request.vote);
-        self.contact.heartbeat.notify_one();
-        let response = self.raft.handle_heartbeat(request).await.map_err(text)?;
-        Ok(wire::encode_append_response(&response))
-    }
-
-    /// The member list after a read barrier, because a joining member was added only just now.
-    pub(super) async fn member_list(self: &Arc<Self>) -> MemberList {
-        // Without a leader, an old list is better than none.
-        let _ = timeout(
-            self.links.stretch(limits::IS_KNOWN_TIMEOUT),
-            self.read_barrier(),
-        )
-        .await;
-        self.local_member_list()
-    }
-
-    fn standing(&self, member: MemberId) -> Standing {
-        if self.reader.members().is_removed(member) {
-            Standing::Removed
-        } else if self.reader.member_attributes(member).is_some() {
-            Standing::Joined
-        } else {
-            Standing::Unknown
-        }
-    }
-
-    fn is_in_raft(&self, member: MemberId) -> bool {
-        self.raft
-            .state()
-            .membership
-            .membership()
-            .get_node(&member)
-            .is_some()
-    }
-
-    async fn send_state(self: Arc<Self>, to: MemberId, kind: Kind, body: Bytes) -> Answer {
-        if self.is_quarantined() {
-            return Err("this member's state is corrupt".to_owned());
-        }
-        if kind == Kind::FetchBegin && *body == *ONLY_LEADER && self.read_index().await.is_none() {
-            return Err("not the leader".to_owned());
-        }
-        let given = blocking(move || match kind {
-            Kind::FetchBegin => self.state_copies.begin(to, &self.storage),
-            Kind::FetchPart => self.state_copies.part(to, body),
-            _ => {
-                self.state_copies.end(to);
-                Ok(Bytes::new())
-            }
-        });
-        given.await.map_err(text)
-    }
-
-    async fn receive_snapshot(&self, from: MemberId, kind: Kind, body: Bytes) -> Answer {
-        let snapshots = self.snapshots.clone();
-        let received = blocking(move || match kind {
-            Kind::SnapshotBegin => snapshots.begin(from, &body).map(|()| None),
-            Kind::SnapshotChunk => snapshots.chunk(from, body).map(|()| None),
-            _ => snapshots.end(from, &body).map(Some),
-        });
-        let received = received.await;
-        if received.as_ref().is_err_and(disk_full::is_full) {
-            let place = disk_full::describe(&self.config.data_dir);
-            tracing::warn!(%from, "{place} has no space for a snapshot; rejecting it");
-        }
-        let Some(Received { vote, meta, dir }) = received.map_err(text)? else {
-            return Ok(Bytes::new());
-        };
-        tracing::info!(%from, %meta, "installing a snapshot");
-        self.metrics.server.snapshots_applying.inc();
-        let installed = self.raft.install_snapshot(vote, meta, dir).await;
-        self.metrics.server.snapshots_applying.dec();
-        Ok(encoded(&installed.map_err(text)?))
-    }
 }
 
 fn lease(body: &[u8]) -> Result<LeaseId, String> {

@@ -6,14 +6,16 @@
 //! first. In that case it is lost for good, because each attempt is valid for one leadership only,
 //! and can be retried.
 
+use std::sync::Arc;
+
 use bytes::{Buf, BufMut, Bytes, BytesMut};
 use tokio::sync::oneshot::error::TryRecvError;
 
-use super::shared::{Leader, Shared, until};
+use super::replica::{Leader, Replica, until};
 use crate::auth::Caller;
 use crate::command::{Command, Reply};
 use crate::consensus::raft::Outcome;
-use crate::consensus::requests::Request;
+use crate::consensus::requests::{Request, Requests};
 use crate::consensus::types::{CommandBytes, LeaderId};
 use crate::error::StoreError;
 use crate::ids::{MemberId, Term};
@@ -63,7 +65,19 @@ fn decode_forward(mut body: Bytes) -> Option<(LeaderId, CommandBytes)> {
     Some((leader, CommandBytes(body)))
 }
 
-impl Shared {
+pub(super) struct Proposer {
+    replica: Arc<Replica>,
+    requests: Arc<Requests>,
+}
+
+impl Proposer {
+    pub(super) fn new(replica: &Arc<Replica>, requests: Arc<Requests>) -> Self {
+        Self {
+            replica: replica.clone(),
+            requests,
+        }
+    }
+
     /// Proposes a command of this member's own, without a permission check.
     pub(super) async fn propose(&self, command: &Command) -> Reply {
         self.propose_as(&Caller::Internal, command).await
@@ -72,7 +86,8 @@ impl Shared {
     pub(super) async fn propose_as(&self, caller: &Caller, command: &Command) -> Reply {
         let since = Stopwatch::start();
         let reply = self.propose_until_known(caller, command).await;
-        self.metrics
+        self.replica
+            .metrics
             .requests
             .note(command.into(), reply.is_ok(), since.elapsed());
         reply
@@ -89,10 +104,10 @@ impl Shared {
         let request = self.requests.register(&Caller::Internal, command);
         let leader = LeaderId {
             term: term.0,
-            node_id: self.config.id,
+            node_id: self.replica.config.id,
         };
         let reply = match self
-            .propose_here(leader, request.bytes(), self.deadline())
+            .propose_here(leader, request.bytes(), self.replica.deadline())
             .await
         {
             Attempt::Answered(reply) => reply,
@@ -100,7 +115,8 @@ impl Shared {
             Attempt::Unknown => Err(StoreError::TimeoutLeaderFailure),
         };
 
-        self.metrics
+        self.replica
+            .metrics
             .requests
             .note(command.into(), reply.is_ok(), since.elapsed());
         reply
@@ -111,11 +127,11 @@ impl Shared {
             return Err(StoreError::TooManyRequests);
         }
 
-        let deadline = self.deadline();
+        let deadline = self.replica.deadline();
         let mut request = self.requests.register(caller, command);
         loop {
-            let Some(leader) = self.leader() else {
-                self.wait_for_leader(None, deadline).await?;
+            let Some(leader) = self.replica.leader() else {
+                self.replica.wait_for_leader(None, deadline).await?;
                 continue;
             };
 
@@ -129,9 +145,9 @@ impl Shared {
 
             match attempt {
                 Attempt::Answered(reply) => return reply,
-                Attempt::Rejected => self.wait_for_leader(Some(leader), deadline).await?,
+                Attempt::Rejected => self.replica.wait_for_leader(Some(leader), deadline).await?,
                 Attempt::Unknown if planted!(UnknownWriteRetried) => {
-                    self.wait_for_leader(Some(leader), deadline).await?
+                    self.replica.wait_for_leader(Some(leader), deadline).await?
                 }
                 Attempt::Unknown => {
                     if let Some(reply) = self.resolve(&mut request, leader.id, deadline).await {
@@ -148,7 +164,7 @@ impl Shared {
         command: CommandBytes,
         deadline: Instant,
     ) -> Attempt {
-        match timeout_at(deadline, self.raft.propose(leader, command)).await {
+        match timeout_at(deadline, self.replica.raft.propose(leader, command)).await {
             Ok(Ok(outcome)) => outcome.into(),
             Ok(Err(_)) => Attempt::Answered(Err(StoreError::Stopped)),
             Err(_) => Attempt::Answered(Err(StoreError::Timeout)),
@@ -167,13 +183,13 @@ impl Shared {
             Outcome::Rejected => deferred.answer(Ok(Bytes::from_static(REJECTED))),
             Outcome::Unknown => deferred.answer(Ok(Bytes::from_static(UNKNOWN))),
         };
-        self.raft.propose_then(leader, command, done).await;
+        self.replica.raft.propose_then(leader, command, done).await;
         None
     }
 
     /// Sends the proposal to the leader and waits until its entry is applied here.
     async fn forward(&self, leader: Leader, request: &mut Request, deadline: Instant) -> Attempt {
-        let Some(client) = self.client(leader.member, Lane::Bulk) else {
+        let Some(client) = self.replica.client(leader.member, Lane::Bulk) else {
             return Attempt::Rejected;
         };
         let body = encode_forward(leader.id, &request.bytes());
@@ -192,7 +208,7 @@ impl Shared {
             },
             // A hung leader never responds and keeps the connection open, so also watch for a new
             // one.
-            () = self.await_successor(leader) => Attempt::Unknown,
+            () = self.replica.await_successor(leader) => Attempt::Unknown,
         }
     }
 
@@ -204,7 +220,7 @@ impl Shared {
         leader: LeaderId,
         deadline: Instant,
     ) -> Option<Reply> {
-        let mut progress = self.progress.clone();
+        let mut progress = self.replica.progress.clone();
         tokio::select! {
             biased;
             reply = &mut request.reply => Some(reply.unwrap_or(Err(StoreError::TimeoutLeaderFailure))),
@@ -218,7 +234,12 @@ impl Shared {
                 Err(_) => Some(Err(StoreError::Stopped)),
             },
             () = sleep_until(deadline) => Some(Err(StoreError::TimeoutLeaderFailure)),
-            () = self.stop.cancelled() => Some(Err(StoreError::Stopped)),
+            () = self.replica.stop.cancelled() => Some(Err(StoreError::Stopped)),
         }
+    }
+
+    /// Number of proposals in flight.
+    pub(super) fn pending(&self) -> usize {
+        self.requests.waiting()
     }
 }

@@ -2,14 +2,16 @@
 //! NOSPACE alarm.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_api::etcdserverpb as pb;
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
 
-use super::Member;
-use super::shared::Shared;
+use super::MemberConfig;
+use super::propose::Proposer;
+use super::replica::Replica;
+use super::snapshots::Snapshots;
 use crate::command::Command;
 use crate::error::StoreError;
 use crate::limits::{QUOTA_BYTES, QUOTA_BYTES_SUGGESTED, QUOTA_CHECK_INTERVAL};
@@ -17,7 +19,7 @@ use crate::maintenance::alarms::Alarm;
 use crate::maintenance::quota::{self, Quota};
 
 /// Parses the setting; warns if it exceeds etcd's recommendation.
-pub(super) fn configured(setting: i64) -> Quota {
+fn configured(setting: i64) -> Quota {
     if setting > QUOTA_BYTES_SUGGESTED {
         tracing::warn!(
             quota_bytes = setting,
@@ -27,7 +29,24 @@ pub(super) fn configured(setting: i64) -> Quota {
     Quota::of(setting)
 }
 
-impl Shared {
+pub(super) struct SpaceQuota {
+    replica: Arc<Replica>,
+    proposer: Arc<Proposer>,
+    quota: Quota,
+    /// A NOSPACE alarm is being proposed.
+    raising_alarm: AtomicBool,
+}
+
+impl SpaceQuota {
+    pub(super) fn new(replica: &Arc<Replica>, proposer: &Arc<Proposer>) -> Self {
+        Self {
+            replica: replica.clone(),
+            proposer: proposer.clone(),
+            quota: configured(replica.config.maintenance.quota_backend_bytes),
+            raising_alarm: AtomicBool::new(false),
+        }
+    }
+
     /// Checks `command` against the quota. If it is exceeded, the alarm is raised before this
     /// returns, so that every member rejects writes from then on.
     ///
@@ -35,7 +54,11 @@ impl Shared {
     /// `NoSpace`.
     pub(super) async fn admit(&self, command: &Command) -> Result<(), StoreError> {
         let cost = quota::cost(command);
-        if cost == 0 || !self.quota.is_exceeded(self.reader.size().total, cost) {
+        if cost == 0
+            || !self
+                .quota
+                .is_exceeded(self.replica.reader.size().total, cost)
+        {
             return Ok(());
         }
         self.raise_no_space().await;
@@ -43,13 +66,13 @@ impl Shared {
     }
 
     async fn raise_no_space(&self) {
-        let alarm = Alarm::new(AlarmType::Nospace, self.config.id);
-        if self.reader.agreed().alarms.cause(alarm).is_some()
+        let alarm = Alarm::new(AlarmType::Nospace, self.replica.config.id);
+        if self.replica.reader.agreed().alarms.cause(alarm).is_some()
             || self.raising_alarm.swap(true, Ordering::AcqRel)
         {
             return;
         }
-        let size = self.reader.size().total;
+        let size = self.replica.reader.size().total;
         tracing::warn!(
             size,
             quota = self.quota.bytes(),
@@ -57,10 +80,10 @@ impl Shared {
         );
         let request = pb::AlarmRequest {
             action: AlarmAction::Activate.into(),
-            member_id: self.config.id.0,
+            member_id: self.replica.config.id.0,
             alarm: AlarmType::Nospace.into(),
         };
-        if let Err(error) = self.propose(&Command::Alarm(request)).await {
+        if let Err(error) = self.proposer.propose(&Command::Alarm(request)).await {
             // The next request retries.
             tracing::warn!(%error, "cannot raise the NOSPACE alarm");
         }
@@ -69,26 +92,23 @@ impl Shared {
 
     /// Raises the alarm when writes through other members exceed this member's quota. It is raised
     /// once per crossing, so that an operator who disarms it has time to free space.
-    pub(super) async fn watch_quota(self: Arc<Self>) {
+    pub(super) async fn run(&self, snapshots: &Snapshots) {
         let mut was_exceeded = false;
-        while self.pause(QUOTA_CHECK_INTERVAL).await {
-            let is_exceeded = self.quota.is_exceeded(self.reader.size().total, 0);
+        while self.replica.pause(QUOTA_CHECK_INTERVAL).await {
+            let is_exceeded = self.quota.is_exceeded(self.replica.reader.size().total, 0);
             if is_exceeded && !was_exceeded {
                 self.raise_no_space().await;
             }
             was_exceeded = is_exceeded;
-            self.state_copies.expire();
+            snapshots.expire_copies();
         }
     }
 }
 
-impl Member {
-    /// The configured quota, or the default.
-    #[must_use]
-    pub fn quota_bytes(&self) -> i64 {
-        match self.shared.config.maintenance.quota_backend_bytes {
-            0 => i64::try_from(QUOTA_BYTES).unwrap_or(i64::MAX),
-            set => set,
-        }
+/// The configured quota, or the default.
+pub(super) fn reported_bytes(config: &MemberConfig) -> i64 {
+    match config.maintenance.quota_backend_bytes {
+        0 => i64::try_from(QUOTA_BYTES).unwrap_or(i64::MAX),
+        set => set,
     }
 }

@@ -5,8 +5,14 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use parking_lot::Mutex;
+
 use super::Leadership;
-use super::shared::Shared;
+use super::force_new_cluster::remove_other_members;
+use super::propose::Proposer;
+use super::read_index::Reads;
+use super::replica::Replica;
+use super::transfer::transfer_leadership;
 use crate::cluster::Address;
 use crate::cluster::activity::{Activity, Contact};
 use crate::cluster::raft_config::{self, Configuration, Replication, Step};
@@ -36,13 +42,13 @@ pub(super) struct View {
 
 impl View {
     /// `None` on a follower.
-    pub(super) fn of(shared: &Shared) -> Option<Self> {
-        let raft = shared.raft.leader_state()?;
-        let now = shared.started.elapsed();
-        let connected = shared.clients.connected();
+    fn of(replica: &Replica, observed: &Mutex<Observed>) -> Option<Self> {
+        let raft = replica.raft.leader_state()?;
+        let now = replica.started.elapsed();
+        let connected = replica.clients.connected();
         let heard = raft.followers.iter().map(|(id, follower)| {
             // An answer is dated to its heartbeat, and the next one comes a round trip later.
-            let under_way = 3 * shared.links.round_trip(*id);
+            let under_way = 3 * replica.links.round_trip(*id);
             let last = follower
                 .silent_for
                 .map(|silent_for| now.saturating_sub(silent_for.saturating_sub(under_way)));
@@ -54,10 +60,10 @@ impl View {
                 },
             )
         });
-        let mut state = shared.reconfiguration.lock();
+        let mut state = observed.lock();
         state.activity.observe(now, heard);
         Some(Self {
-            me: shared.config.id,
+            me: replica.config.id,
             now,
             last_index: raft.last_index,
             matched: raft
@@ -121,7 +127,7 @@ pub(super) fn configuration(membership: &Membership) -> Configuration {
 
 /// State kept between two steps.
 #[derive(Default)]
-pub(super) struct Reconfiguration {
+struct Observed {
     activity: Activity,
     /// When removed members lost their vote.
     removed_since: BTreeMap<MemberId, Duration>,
@@ -129,37 +135,59 @@ pub(super) struct Reconfiguration {
     last_step: Option<Step>,
 }
 
-impl Shared {
-    pub(super) async fn run_reconfiguration(self: Arc<Self>) {
-        let mut leadership = self.leadership.clone();
-        let mut table = self.reader.members_version();
+pub(super) struct Reconfiguration {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    proposer: Arc<Proposer>,
+    observed: Mutex<Observed>,
+}
+
+impl Reconfiguration {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        proposer: &Arc<Proposer>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            reads: reads.clone(),
+            proposer: proposer.clone(),
+            observed: Mutex::default(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        let mut leadership = self.replica.leadership.clone();
+        let mut table = self.replica.reader.members_version();
         let mut caught_up: Option<Leadership> = None;
-        let mut forced = self.config.force_new_cluster;
+        let mut forced = self.replica.config.force_new_cluster;
         loop {
             let now = *leadership.borrow_and_update();
             table.borrow_and_update();
             let mut pause = ACTIVITY_INTERVAL;
             if !now.is_self {
-                *self.reconfiguration.lock() = Reconfiguration::default();
+                *self.observed.lock() = Observed::default();
                 tokio::select! {
                     biased;
-                    () = self.stop.cancelled() => return,
+                    () = self.replica.stop.cancelled() => return,
                     changed = leadership.changed() => if changed.is_err() { return },
                 }
                 continue;
             }
             // Apply the changes of earlier leaders before Raft follows the table.
-            if caught_up != Some(now) && self.read_barrier().await.is_ok() {
+            if caught_up != Some(now) && self.reads.barrier().await.is_ok() {
                 caught_up = Some(now);
             }
             if caught_up == Some(now) && forced {
-                forced = self.remove_other_members().await.is_err();
+                forced = remove_other_members(&self.replica, &self.proposer)
+                    .await
+                    .is_err();
             } else if caught_up == Some(now) && self.reconfigure().await {
                 pause = RECONFIGURE_INTERVAL;
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                () = self.replica.stop.cancelled() => return,
                 () = sleep(pause) => {}
                 changed = table.changed() => if changed.is_err() { return },
                 changed = leadership.changed() => if changed.is_err() { return },
@@ -170,17 +198,17 @@ impl Shared {
     /// Takes the next step, if there is one; returns whether the configuration still differs from
     /// the member table.
     async fn reconfigure(&self) -> bool {
-        let Some(view) = View::of(self) else {
+        let Some(view) = self.view() else {
             return false;
         };
         if view.is_changing {
             return true;
         }
         let (step, is_pending) = {
-            let table = self.reader.members();
+            let table = self.replica.reader.members();
             let removed: BTreeSet<MemberId> =
                 raft_config::removed_learners(&table, &view.raft).collect();
-            let mut state = self.reconfiguration.lock();
+            let mut state = self.observed.lock();
             state.removed_since.retain(|id, _| removed.contains(id));
             removed.iter().for_each(|id| {
                 state.removed_since.entry(*id).or_insert(view.now);
@@ -226,15 +254,20 @@ impl Shared {
                 let to = active
                     .max_by_key(|id| view.matched.get(id))
                     .ok_or("no remaining voter is active")?;
-                return self
-                    .transfer_leadership(Some(to))
+                return transfer_leadership(&self.replica, Some(to))
                     .await
                     .map_err(|error| error.to_string());
             }
         };
-        self.raft
+        self.replica
+            .raft
             .change_membership(changes, view.configured)
             .await
             .map_err(|error| error.to_string())
+    }
+
+    /// `None` on a follower.
+    pub(super) fn view(&self) -> Option<View> {
+        View::of(&self.replica, &self.observed)
     }
 }

@@ -10,67 +10,84 @@ use std::sync::Arc;
 
 use bytes::{Buf, Bytes};
 
-use super::shared::{Leader, Shared};
+use super::replica::{Leader, Replica, until};
+use super::single_flight::SingleFlight;
 use crate::consensus::types::LogId;
 use crate::error::StoreError;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::READ_INDEX_TIMEOUT;
 use crate::transport::{Kind, Lane};
 
-pub(super) type Outcome = Result<(), StoreError>;
+type Outcome = Result<(), StoreError>;
 
-impl Shared {
-    pub(super) async fn read_barrier(self: &Arc<Self>) -> Outcome {
-        let shared = self.clone();
+pub(super) struct Reads {
+    replica: Arc<Replica>,
+    confirmation: Arc<SingleFlight<Outcome>>,
+    leadership_proof: Arc<SingleFlight<Option<LogId>>>,
+}
+
+impl Reads {
+    pub(super) fn new(replica: &Arc<Replica>) -> Self {
+        Self {
+            replica: replica.clone(),
+            confirmation: Arc::default(),
+            leadership_proof: Arc::default(),
+        }
+    }
+
+    /// Returns once everything that was committed before the call is applied here.
+    pub(super) async fn barrier(self: &Arc<Self>) -> Outcome {
+        let reads = self.clone();
         let confirm = move || {
-            let shared = shared.clone();
+            let reads = reads.clone();
             async move {
-                let outcome = shared.confirm().await;
+                let outcome = reads.confirm().await;
                 if outcome.is_err() {
-                    shared.metrics.server.failed_read_indexes.inc();
+                    reads.replica.metrics.server.failed_read_indexes.inc();
                 }
                 outcome
             }
         };
-        self.barrier
-            .run(&self.tasks, confirm)
+        self.confirmation
+            .run(&self.replica.tasks, confirm)
             .await
             .unwrap_or(Err(StoreError::Stopped))
     }
 
     /// Confirms with a quorum that this member leads; returns the newest log id that a client may
     /// have seen, or `None` if this member does not lead.
-    pub(super) async fn prove_leadership(self: &Arc<Self>) -> Option<LogId> {
-        let shared = self.clone();
+    pub(super) async fn prove_leadership(&self) -> Option<LogId> {
+        let replica = self.replica.clone();
         let confirm = move || {
-            let shared = shared.clone();
+            let replica = replica.clone();
             async move {
-                let deadline = Instant::now() + shared.links.stretch(READ_INDEX_TIMEOUT);
-                timeout_at(deadline, shared.raft.read_index())
+                let deadline = Instant::now() + replica.links.stretch(READ_INDEX_TIMEOUT);
+                timeout_at(deadline, replica.raft.read_index())
                     .await
                     .ok()
                     .flatten()
             }
         };
         self.leadership_proof
-            .run(&self.tasks, confirm)
+            .run(&self.replica.tasks, confirm)
             .await
             .flatten()
     }
 
     /// Runs one confirmation, with retries until there is a leader.
     async fn confirm(&self) -> Outcome {
-        let deadline = self.deadline();
-        let mut progress = self.progress.clone();
+        let deadline = self.replica.deadline();
+        let mut progress = self.replica.progress.clone();
         loop {
-            let attempt = deadline.min(Instant::now() + self.links.stretch(READ_INDEX_TIMEOUT));
-            let leader = self.leader();
+            let attempt =
+                deadline.min(Instant::now() + self.replica.links.stretch(READ_INDEX_TIMEOUT));
+            let leader = self.replica.leader();
             let read_index = match leader {
                 Some(leader) => self.fetch_read_index(leader, attempt).await,
                 None => None,
             };
             if read_index.is_none() && Instant::now() >= attempt {
-                self.metrics.server.slow_read_indexes.inc();
+                self.replica.metrics.server.slow_read_indexes.inc();
             }
             if let Some(index) = read_index {
                 return match timeout_at(
@@ -86,21 +103,25 @@ impl Shared {
                     Err(_) => Err(StoreError::Timeout),
                 };
             }
-            self.wait_for_leader(leader, deadline).await?;
+            self.replica.wait_for_leader(leader, deadline).await?;
         }
     }
 
     async fn fetch_read_index(&self, leader: Leader, attempt: Instant) -> Option<u64> {
         if leader.is_self {
-            return timeout_at(attempt, self.while_leading(leader, self.read_index()))
-                .await
-                .ok()
-                .flatten();
+            return timeout_at(
+                attempt,
+                self.replica.while_leading(leader, self.read_index()),
+            )
+            .await
+            .ok()
+            .flatten();
         }
-        let client = self.client(leader.member, Lane::Control)?;
-        let answer = client.call(Kind::ReadIndex, Bytes::new(), super::shared::until(attempt));
+        let client = self.replica.client(leader.member, Lane::Control)?;
+        let answer = client.call(Kind::ReadIndex, Bytes::new(), until(attempt));
         decode_index(
-            self.while_leading(leader, async { answer.await.ok() })
+            self.replica
+                .while_leading(leader, async { answer.await.ok() })
                 .await?,
         )
     }
@@ -109,9 +130,9 @@ impl Shared {
     /// does not lead.
     pub(super) async fn read_index(&self) -> Option<u64> {
         if planted!(ReadWithoutQuorum) {
-            return self.raft.committed();
+            return self.replica.raft.committed();
         }
-        Some(self.raft.read_index().await?.index)
+        Some(self.replica.raft.read_index().await?.index)
     }
 }
 

@@ -5,19 +5,51 @@
 use std::sync::Arc;
 use std::time::Duration;
 
-use super::shared::Shared;
+use super::alarms::Quarantine;
+use super::replica::Replica;
+use super::transfer::transfer_leadership;
 use crate::consensus::fetch::fetch;
+use crate::consensus::rebuild::Rebuilder;
 use crate::error::StoreError;
+use crate::io::checkpoint::Checkpoints;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::{REBUILD_PAUSE, SNAPSHOT_CALL_TIMEOUT};
+use crate::state::State;
 use crate::transport::Lane;
 
-impl Shared {
-    pub(super) async fn run_rebuilds(self: Arc<Self>) {
-        let mut version = self.reader.agreed_version();
+pub(super) struct Rebuild {
+    replica: Arc<Replica>,
+    quarantine: Arc<Quarantine>,
+    checkpoints: Checkpoints,
+    rebuilder: Rebuilder<State>,
+}
+
+impl Rebuild {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        quarantine: &Arc<Quarantine>,
+        checkpoints: Checkpoints,
+        rebuilder: Rebuilder<State>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            quarantine: quarantine.clone(),
+            checkpoints,
+            rebuilder,
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        let mut version = self.replica.reader.agreed_version();
         loop {
             version.mark_unchanged();
-            if self.reader.agreed().alarms.quarantines(self.config.id) {
+            if self
+                .replica
+                .reader
+                .agreed()
+                .alarms
+                .quarantines(self.replica.config.id)
+            {
                 tracing::error!(
                     "this member's data differs from the majority's; rejecting requests until it is rebuilt"
                 );
@@ -28,25 +60,25 @@ impl Shared {
             }
             tokio::select! {
                 biased;
-                () = self.stop.cancelled() => return,
+                () = self.replica.stop.cancelled() => return,
                 changed = version.changed() => if changed.is_err() { return },
             }
         }
     }
 
     /// Returns false when the member stops.
-    async fn rebuild_until_done(self: &Arc<Self>) -> bool {
+    async fn rebuild_until_done(&self) -> bool {
         loop {
             match self.rebuild().await {
                 Ok(()) => break,
                 Err(error) => tracing::warn!(error, "cannot rebuild this member yet, retrying"),
             }
-            if !self.pause(REBUILD_PAUSE).await {
+            if !self.replica.pause(REBUILD_PAUSE).await {
                 return false;
             }
         }
-        while !self.quarantine(self.config.id, false).await {
-            if !self.pause(REBUILD_PAUSE).await {
+        while !self.quarantine.set(self.replica.config.id, false).await {
+            if !self.replica.pause(REBUILD_PAUSE).await {
                 return false;
             }
         }
@@ -54,32 +86,36 @@ impl Shared {
         true
     }
 
-    async fn rebuild(self: &Arc<Self>) -> Result<(), String> {
-        let leader = self.leader().ok_or("no leader")?;
+    async fn rebuild(&self) -> Result<(), String> {
+        let leader = self.replica.leader().ok_or("no leader")?;
         if leader.is_self {
             // The state must come from another member, and a corrupt one must not lead.
-            self.transfer_leadership(None)
+            transfer_leadership(&self.replica, None)
                 .await
                 .map_err(|error: StoreError| error.to_string())?;
             return Err("leadership is transferred first".to_owned());
         }
         let client = self
+            .replica
             .client(leader.member, Lane::Bulk)
             .ok_or("the leader has no address")?;
         let fetched = tokio::select! {
             biased;
-            fetched = fetch(&client, &self.checkpoints, &self.metrics.snapshots, true) => fetched,
-            () = self.stop.cancelled() => return Err("stopping".to_owned()),
+            fetched = fetch(&client, &self.checkpoints, &self.replica.metrics.snapshots, true) => fetched,
+            () = self.replica.stop.cancelled() => return Err("stopping".to_owned()),
         };
         let (dir, upto) = fetched.map_err(|error| error.to_string())?;
-        let mut progress = self.progress.clone();
+        let mut progress = self.replica.progress.clone();
         let reached = progress.wait_for(|progress| progress.next > upto.0);
         let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT.max(Duration::from_secs(1));
         timeout_at(deadline, reached)
             .await
             .map_err(|_| format!("this member has not applied entry {upto} in time"))?
             .map_err(|_| "stopping".to_owned())?;
-        let rebuilt = self.rebuilder.rebuild(self.log.clone(), dir, upto).await;
+        let rebuilt = self
+            .rebuilder
+            .rebuild(self.replica.log.clone(), dir, upto)
+            .await;
         let applied = rebuilt.map_err(|error| error.to_string())?;
         tracing::info!(member = %leader.member, copied = %upto, %applied, "replaced the state with the leader's");
         Ok(())

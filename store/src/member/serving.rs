@@ -9,8 +9,8 @@ use std::sync::Arc;
 
 use tokio_util::sync::CancellationToken;
 
-use super::Member;
-use super::shared::Shared;
+use super::read_index::Reads;
+use super::replica::Replica;
 use crate::io::time::timeout;
 use crate::limits::READY_TIMEOUT;
 
@@ -22,54 +22,38 @@ pub(super) struct Serving {
 }
 
 impl Serving {
-    pub(super) fn has_begun(&self) -> bool {
-        self.begun.is_cancelled()
-    }
-}
-
-impl Shared {
-    pub(super) async fn begin_serving(self: Arc<Self>) {
+    pub(super) async fn begin(&self, replica: &Replica, reads: &Arc<Reads>) {
         tokio::select! {
             biased;
-            () = self.stop.cancelled() => return,
-            caught_up = timeout(READY_TIMEOUT, self.read_barrier()) => if !matches!(caught_up, Ok(Ok(()))) {
+            () = replica.stop.cancelled() => return,
+            caught_up = timeout(READY_TIMEOUT, reads.barrier()) => if !matches!(caught_up, Ok(Ok(()))) {
                 tracing::warn!("no leader confirms the commit index; serving this member's local state");
             },
         }
-        self.serving.begun.cancel();
+        self.begun.cancel();
     }
 
-    pub(super) fn end_serving(&self) {
-        self.serving.ended.cancel();
+    pub(super) fn end(&self) {
+        self.ended.cancel();
     }
-}
 
-impl Member {
-    /// Waits until clients can be served without reading older data than this member has returned
-    /// before a restart. Also returns if the member stops before that.
-    pub async fn ready(&self) {
+    pub(super) async fn ready(&self) {
         tokio::select! {
             biased;
-            () = self.shared.serving.begun.cancelled() => {}
-            () = self.shared.serving.ended.cancelled() => {}
+            () = self.begun.cancelled() => {}
+            () = self.ended.cancelled() => {}
         }
     }
 
-    /// Ends the streams of clients, so that they reconnect to another member. Calls in flight still
-    /// complete.
-    pub fn dismiss_clients(&self) {
-        self.shared.end_serving();
+    pub(super) async fn stopped(&self) {
+        self.ended.cancelled().await;
     }
 
-    /// Whether clients are being served.
-    #[must_use]
-    pub fn serves_clients(&self) -> bool {
-        let Serving { begun, ended } = &self.shared.serving;
-        begun.is_cancelled() && !ended.is_cancelled()
+    pub(super) fn is_active(&self) -> bool {
+        self.begun.is_cancelled() && !self.ended.is_cancelled()
     }
 
-    /// Waits until clients must reconnect elsewhere, because this member stops.
-    pub async fn stopped(&self) {
-        self.shared.serving.ended.cancelled().await;
+    pub(super) fn has_begun(&self) -> bool {
+        self.begun.is_cancelled()
     }
 }

@@ -11,33 +11,26 @@ use std::path::Path;
 use std::sync::Arc;
 use std::sync::atomic::AtomicBool;
 
-use futures::FutureExt;
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::authenticator::Authenticator;
+use super::authenticator::Keys;
 use super::force_new_cluster::append_configuration;
 use super::identity::{StartMode, identify};
-use super::leadership::{self, Contact};
-use super::leases::Leases;
 use super::links::Links;
 use super::lost_log::{self, Origin};
+use super::parts::{Parts, Prepared};
 use super::peer_service::PeerService;
 use super::recovery::{self, Others, Recovered};
-use super::serving::Serving;
-use super::shared::Shared;
-use super::{Leadership, MemberConfig, StartError, quota};
+use super::replica::Replica;
+use super::{Leadership, MemberConfig, StartError};
 use crate::cluster::Address;
 use crate::cluster::versions::Versions;
 use crate::consensus::StateMachine;
-use crate::consensus::fetch::Outgoing;
 use crate::consensus::raft::{Raft, RaftOptions};
 use crate::consensus::requests::Requests;
 use crate::consensus::state_machine::Machine;
-use crate::consensus::transfer::Receiver;
 use crate::ids::MemberId;
-use crate::io::clock::SystemClock;
 use crate::io::essential;
 use crate::io::network::{Listener, Network as PeerNetwork, Tcp};
 use crate::io::offload::blocking;
@@ -52,9 +45,9 @@ use crate::transport::dial::Dialer;
 use crate::transport::keys::Keyring;
 use crate::transport::{Identity, server};
 use crate::url::Address as ListenAddress;
-use crate::{gates, limits, tls};
+use crate::{gates, tls};
 
-pub(super) async fn start(config: MemberConfig) -> Result<Arc<Shared>, StartError> {
+pub(super) async fn start(config: MemberConfig) -> Result<Arc<Parts>, StartError> {
     check(&config)?;
     let versions = open_format(&config).await?;
     let network = peer_network(&config)?;
@@ -65,9 +58,8 @@ pub(super) async fn start_on(
     mut config: MemberConfig,
     versions: Versions,
     network: Arc<dyn PeerNetwork>,
-) -> Result<Arc<Shared>, StartError> {
-    let authenticator =
-        Authenticator::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
+) -> Result<Arc<Parts>, StartError> {
+    let keys = Keys::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
     let seeds = seeds(&config);
     // Listen first: other members call back to verify this member's key.
     let listeners = listen(&config, &*network).await?;
@@ -131,61 +123,42 @@ pub(super) async fn start_on(
     let progress = machine.progress();
     let rebuilder = machine.rebuilder();
     let raft = Raft::start(&raft_options(&config), clients.clone(), wal, machine).await?;
-    let (disconnects, disconnected) = mpsc::channel(limits::LOST_CONNECTIONS_WAITING);
+
     let (leadership_sender, leadership) = watch::channel(Leadership::default());
-    let shared = Arc::new(Shared {
-        leases: Leases::new(
-            reader.clone(),
-            Arc::new(SystemClock::default()),
-            metrics.server.leases_renewed.clone(),
-        ),
-        barrier: Arc::default(),
-        leadership_proof: Arc::default(),
-        contact: Contact::default(),
+    let replica = Replica {
+        config,
+        metrics,
+        raft,
+        log,
+        reader,
+        storage,
+        progress,
+        clients,
         links: Links::default(),
+        leadership,
         started: Instant::now(),
-        reconfiguration: Mutex::default(),
-        note: Mutex::default(),
-        removed: CancellationToken::new(),
-        snapshots: Arc::new(Receiver::new(
-            checkpoints.clone(),
-            metrics.snapshots.clone(),
-        )),
-        quota: quota::configured(config.maintenance.quota_backend_bytes),
-        raising_alarm: AtomicBool::new(false),
-        quarantined: watch::Sender::new(reader.agreed().alarms.quarantines(config.id)),
-        compaction_hashes: Mutex::default(),
-        defragmenting: AtomicBool::new(false),
-        requested_format: watch::Sender::new(0),
-        state_copies: Outgoing::new(checkpoints.clone()),
-        rebuilder,
-        checkpoints,
-        authenticator,
-        serving: Serving::default(),
         stopping: AtomicBool::new(false),
         stop,
         tasks,
-        config,
+    };
+    let prepared = Prepared {
+        keys,
         origin,
-        raft,
-        reader,
-        storage,
-        log,
-        clients,
         requests,
-        metrics,
-        progress,
-        leadership,
-        disconnects,
-    });
+        checkpoints,
+        rebuilder,
+    };
+    let parts = Arc::new(Parts::new(replica, prepared));
+
     admission.open(
-        shared.clients.me(),
-        Arc::new(PeerService(Arc::downgrade(&shared))),
+        parts.replica.clients.me(),
+        Arc::new(PeerService(Arc::downgrade(&parts))),
     );
-    run_tasks(&shared, leadership_sender, disconnected);
-    bootstrap(&shared, is_log_empty, mode).await?;
+    parts.run_tasks(leadership_sender);
+    bootstrap(&parts.replica, is_log_empty, mode).await?;
+
     stop_on_failure.disarm();
-    Ok(shared)
+    Ok(parts)
 }
 
 /// Peer URLs of the other members in `--initial-cluster`; `config.peers` is replaced later.
@@ -305,74 +278,23 @@ fn raft_options(config: &MemberConfig) -> RaftOptions {
     }
 }
 
-fn run_tasks(
-    shared: &Arc<Shared>,
-    leadership: watch::Sender<Leadership>,
-    disconnects: mpsc::Receiver<MemberId>,
-) {
-    let tasks = [
-        (
-            "leadership",
-            leadership::follow(shared.clone(), leadership).boxed(),
-        ),
-        (
-            "election timer",
-            shared.clone().run_election_timer().boxed(),
-        ),
-        ("probes", shared.clone().probe_links().boxed()),
-        (
-            "failover",
-            shared.clone().watch_connections(disconnects).boxed(),
-        ),
-        ("leases", shared.clone().run_leases().boxed()),
-        (
-            "log compaction",
-            shared.clone().run_log_compaction().boxed(),
-        ),
-        ("serving", shared.clone().begin_serving().boxed()),
-        ("publication", shared.clone().publish().boxed()),
-        (
-            "reconfiguration",
-            shared.clone().run_reconfiguration().boxed(),
-        ),
-        ("lost log", shared.clone().ask_while_unconfirmed().boxed()),
-        ("removal", shared.clone().watch_removal().boxed()),
-        ("member list", shared.clone().save_member_list().boxed()),
-        ("alarms", shared.clone().follow_agreed().boxed()),
-        ("rebuild", shared.clone().run_rebuilds().boxed()),
-        ("quota", shared.clone().watch_quota().boxed()),
-        (
-            "corruption check",
-            shared.clone().run_corruption_checks().boxed(),
-        ),
-        (
-            "cluster version",
-            shared.clone().update_cluster_version().boxed(),
-        ),
-        ("format", shared.clone().raise_format().boxed()),
-        (
-            "auto-compaction",
-            shared.clone().run_auto_compaction().boxed(),
-        ),
-    ];
-    for (name, task) in tasks {
-        shared.tasks.spawn(essential::task(name, task));
-    }
-}
-
-async fn bootstrap(shared: &Shared, is_log_empty: bool, mode: StartMode) -> Result<(), StartError> {
+async fn bootstrap(
+    replica: &Replica,
+    is_log_empty: bool,
+    mode: StartMode,
+) -> Result<(), StartError> {
     if !is_log_empty {
-        let membership = shared.raft.state().membership;
-        if membership.voter_ids().eq([shared.config.id]) {
+        let membership = replica.raft.state().membership;
+        if membership.voter_ids().eq([replica.config.id]) {
             // The only voter need not wait for an election timeout.
-            shared.raft.campaign(false).await?;
+            replica.raft.campaign(false).await?;
         }
         return Ok(());
     }
     if mode == StartMode::Join {
         return Ok(());
     }
-    let members: BTreeMap<MemberId, Address> = shared
+    let members: BTreeMap<MemberId, Address> = replica
         .config
         .peers
         .iter()
@@ -385,5 +307,5 @@ async fn bootstrap(shared: &Shared, is_log_empty: bool, mode: StartMode) -> Resu
             )
         })
         .collect();
-    Ok(shared.raft.initialize(members).await?)
+    Ok(replica.raft.initialize(members).await?)
 }

@@ -6,10 +6,11 @@ use std::sync::Arc;
 use http::header::{CONTENT_TYPE, HeaderName};
 use http::{HeaderValue, Response};
 use kontiki_api::etcdserverpb as pb;
+use parking_lot::Mutex;
 use serde::Serialize;
 
-use super::shared::Shared;
-use super::{Member, OVERVIEW_PATH};
+use super::replica::Replica;
+use super::{OVERVIEW_PATH, Overview, alarms, member_list, quota};
 use crate::version::version_json;
 
 const CLUSTER_ID: HeaderName = HeaderName::from_static("x-etcd-cluster-id");
@@ -47,39 +48,74 @@ impl<'a> Listed<'a> {
     }
 }
 
-impl Shared {
-    pub(super) fn page(self: &Arc<Self>, path: &str) -> Option<Response<String>> {
+pub(super) struct StatusPages {
+    replica: Arc<Replica>,
+    note: Mutex<serde_json::Value>,
+}
+
+impl StatusPages {
+    pub(super) fn new(replica: &Arc<Replica>) -> Self {
+        Self {
+            replica: replica.clone(),
+            note: Mutex::default(),
+        }
+    }
+
+    pub(super) fn page(&self, path: &str) -> Option<Response<String>> {
         let mut page = Response::new(match path {
             "/members" => self.members_json(),
             "/version" => version_json(
-                self.reader
+                self.replica
+                    .reader
                     .agreed()
                     .cluster_version
                     .map(|version| version.to_string()),
             ),
-            OVERVIEW_PATH => serde_json::to_string(
-                &Member {
-                    shared: self.clone(),
-                }
-                .overview(),
-            )
-            .ok()?,
+            OVERVIEW_PATH => serde_json::to_string(&self.overview()).ok()?,
             _ => return None,
         });
         let headers = page.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if path == "/members" {
-            let cluster = HeaderValue::from_str(&self.config.cluster_id.to_string());
+            let cluster = HeaderValue::from_str(&self.replica.config.cluster_id.to_string());
             headers.insert(CLUSTER_ID, cluster.expect("an id is a valid header value"));
         }
         Some(page)
     }
 
     fn members_json(&self) -> String {
-        let table = self.reader.members();
+        let table = self.replica.reader.members();
         let members: Vec<Listed<'_>> = table.iter().map(|(_, member)| Listed::of(member)).collect();
         let mut json = serde_json::to_string(&members).expect("encoding into memory cannot fail");
         json.push('\n');
         json
+    }
+
+    pub(super) fn overview(&self) -> Overview {
+        let (replica, status) = (&self.replica, self.replica.status());
+        let own_alarms = alarms::raised(&replica.reader.agreed())
+            .into_iter()
+            .filter(|alarm| alarm.member_id == status.id.0);
+        Overview {
+            id: status.id,
+            cluster: status.cluster_id,
+            leader: status.leader,
+            term: Some(replica.leadership.borrow().term.0),
+            committed: status.committed,
+            applied: status.applied,
+            members: member_list::applied(replica).members,
+            voters: replica.raft.state().membership.voter_ids().collect(),
+            size_bytes: replica.reader.size().total,
+            quota_bytes: quota::reported_bytes(&replica.config).try_into().ok(),
+            alarms: own_alarms
+                .map(|alarm| alarm.alarm().as_str_name().to_owned())
+                .collect(),
+            format: replica.format(),
+            note: self.note.lock().clone(),
+        }
+    }
+
+    pub(super) fn set_note(&self, note: serde_json::Value) {
+        *self.note.lock() = note;
     }
 }

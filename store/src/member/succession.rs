@@ -8,15 +8,17 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use super::shared::Shared;
+use super::leadership::Contact;
+use super::replica::Replica;
 use crate::ids::MemberId;
 use crate::limits::{MEMBER_STABLE, PEER_PROBE_INTERVAL, PROMOTE_LAG_ENTRIES, YIELD_DELAY};
 
 /// For each member that has reported, the members that do not answer it.
 pub(super) type Reports = BTreeMap<MemberId, BTreeSet<MemberId>>;
 
-#[derive(Debug, Default)]
-pub(super) struct Succession {
+pub(super) struct Succession<'a> {
+    replica: &'a Replica,
+    contact: &'a Contact,
     /// For how long there has been a better leader. Counted in rounds of probes, so that a stall
     /// adds nothing.
     outranked_for: Option<Duration>,
@@ -62,10 +64,18 @@ fn successor(
     })
 }
 
-impl Shared {
+impl<'a> Succession<'a> {
+    pub(super) fn new(replica: &'a Replica, contact: &'a Contact) -> Self {
+        Self {
+            replica,
+            contact,
+            outranked_for: None,
+        }
+    }
+
     /// Called once per round of probes.
-    pub(super) async fn yield_to_better_connected(&self, succession: &mut Succession) {
-        let outranked_for = succession
+    pub(super) async fn yield_to_better_connected(&mut self) {
+        let outranked_for = self
             .outranked_for
             .take()
             .map_or(Duration::ZERO, |time| time + PEER_PROBE_INTERVAL);
@@ -74,26 +84,29 @@ impl Shared {
         };
 
         // Reports lag, and a leader that stalls looks unreachable.
-        let delay = self.links.stretch(self.contact.width() * YIELD_DELAY);
-        if outranked_for
-            < if is_urgent {
-                delay
-            } else {
-                delay + MEMBER_STABLE
-            }
-        {
-            succession.outranked_for = Some(outranked_for);
+        let delay = self
+            .replica
+            .links
+            .stretch(self.contact.width() * YIELD_DELAY);
+        let delay = if is_urgent {
+            delay
+        } else {
+            delay + MEMBER_STABLE
+        };
+        if outranked_for < delay {
+            self.outranked_for = Some(outranked_for);
             return;
         }
 
         tracing::warn!(to = %member, "transferring leadership: some members cannot exchange calls with this one");
         // Fails only when Raft has stopped.
-        let _ = self.raft.transfer_leader(member).await;
+        let _ = self.replica.raft.transfer_leader(member).await;
     }
 
     fn better_connected(&self) -> Option<Successor> {
-        self.leader().filter(|leader| leader.is_self)?;
+        self.replica.leader().filter(|leader| leader.is_self)?;
         let raft = self
+            .replica
             .raft
             .leader_state()
             .filter(|raft| raft.is_membership_committed)?;
@@ -108,10 +121,10 @@ impl Shared {
         };
         let candidates = Vec::from_iter(voters.iter().copied().filter(is_caught_up));
         successor(
-            self.config.id,
+            self.replica.config.id,
             &voters,
             &candidates,
-            &self.links.reports(self.config.id),
+            &self.replica.links.reports(self.replica.config.id),
         )
     }
 }

@@ -392,7 +392,7 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
         };
         let (term, last) = (member.status().term, last_accepted(&member));
         let stalled: Vec<_> = followers()
-            .map(|follower| follower.shared.log.stall())
+            .map(|follower| follower.parts.replica.log.stall())
             .collect();
         let written = tokio::spawn(async move { member.propose(put("k", "w")).await });
         until(async || followers().all(|follower| last_accepted(follower) > last)).await;
@@ -418,7 +418,7 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
 
 /// Whether all followers have this leader's whole log on disk.
 fn is_fully_replicated(member: &Member) -> bool {
-    let leader = member.shared.raft.leader_state();
+    let leader = member.parts.replica.raft.leader_state();
     leader.is_some_and(|leader| {
         leader
             .followers
@@ -428,7 +428,7 @@ fn is_fully_replicated(member: &Member) -> bool {
 }
 
 fn last_accepted(member: &Member) -> Option<EntryId> {
-    member.shared.log.bounds().1
+    member.parts.replica.log.bounds().1
 }
 
 #[test]
@@ -438,7 +438,7 @@ fn all_members_are_connected_in_advance() {
         let all_connected = || {
             let ids = || cluster.members.keys().copied();
             cluster.members.iter().all(|(id, member)| {
-                let reaches = |to, lane| member.shared.clients.reaches(to, lane);
+                let reaches = |to, lane| member.parts.replica.clients.reaches(to, lane);
                 ids()
                     .filter(|to| to != id)
                     .all(|to| LANES.into_iter().all(|lane| reaches(to, lane)))

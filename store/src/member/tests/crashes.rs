@@ -82,7 +82,8 @@ impl Drop for Process {
         // A runtime in shutdown rejects blocking work, which looks like a disk failure to Raft.
         // That must not abort the test process.
         self.member
-            .shared
+            .parts
+            .replica
             .stopping
             .store(true, std::sync::atomic::Ordering::SeqCst);
         if let Some(runtime) = self.runtime.take() {
@@ -171,7 +172,7 @@ fn forwarded_writes_in_flight_are_applied_exactly_once() {
         })
         .collect();
     // Kill the leader after some of the writes.
-    let mut progress = process.member.shared.progress.clone();
+    let mut progress = process.member.parts.replica.progress.clone();
     process.runtime().block_on(async {
         within(progress.wait_for(|now| now.next > 300))
             .await
@@ -208,13 +209,14 @@ fn a_member_far_behind_catches_up_with_a_snapshot() {
                 .await
                 .unwrap();
         }
-        let raft = &ahead.shared.raft;
+        let raft = &ahead.parts.replica.raft;
         raft.snapshot().await;
         until(async || raft.snapshot_end() > 90).await;
         raft.purge_log(90).await;
         until(async || {
             ahead
-                .shared
+                .parts
+                .replica
                 .log
                 .bounds()
                 .0

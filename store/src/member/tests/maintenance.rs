@@ -373,7 +373,7 @@ fn a_member_that_differs_is_quarantined_and_rebuilt() {
         let leader = cluster.members[&cluster.leader().await].clone();
         // The member may not be reachable at first.
         until(async || {
-            within(leader.shared.check()).await;
+            within(leader.parts.corruption_check.check()).await;
             member.is_quarantined() || get(&member, "k7").as_deref() == Some("right")
         })
         .await;
@@ -422,7 +422,7 @@ fn a_corrupt_leader_transfers_leadership_and_is_rebuilt() {
         })
         .await;
         until(async || {
-            within(member.shared.check()).await;
+            within(member.parts.corruption_check.check()).await;
             member.alarms().is_empty() && get(&member, "k7").as_deref() == Some("right")
         })
         .await;
@@ -480,7 +480,7 @@ fn two_differing_members_reject_writes_until_an_operator_decides() {
         let member = cluster.members[&MemberId(1)].clone();
         within(member.read_barrier()).await.unwrap();
         until(async || {
-            within(member.shared.check()).await;
+            within(member.parts.corruption_check.check()).await;
             !member.alarms().is_empty()
         })
         .await;

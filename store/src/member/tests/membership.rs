@@ -14,7 +14,6 @@ use crate::cluster::reconfig_check::Health;
 use crate::engine;
 use crate::error::StoreError;
 use crate::ids::{ClusterId, MemberId};
-use crate::member::raft_config::View;
 use crate::member::{Member, MemberConfig, Peer, StartError, Tuning, member_file};
 use crate::url::Url;
 
@@ -117,7 +116,8 @@ impl Cluster {
 
 fn voters(member: &Member) -> Vec<MemberId> {
     member
-        .shared
+        .parts
+        .replica
         .raft
         .state()
         .committed_membership
@@ -281,7 +281,8 @@ fn a_member_that_was_down_when_it_was_removed_learns_of_it_later() {
         let gone = |id| {
             move |member: &Member| {
                 member
-                    .shared
+                    .parts
+                    .replica
                     .raft
                     .state()
                     .membership
@@ -321,12 +322,12 @@ fn a_failed_member_can_be_replaced() {
         let id = cluster.add(&url, false).await;
         // Truncate the logs, so that the new member needs a snapshot.
         for member in cluster.members.values() {
-            let raft = &member.shared.raft;
+            let raft = &member.parts.replica.raft;
             raft.snapshot().await;
             wait_until("the state is flushed", || raft.snapshot_end() > 3).await;
             raft.purge_log(raft.snapshot_end() - 1).await;
             wait_until("the log is truncated", || {
-                member.shared.log.bounds().0.is_some()
+                member.parts.replica.log.bounds().0.is_some()
             })
             .await;
         }
@@ -504,7 +505,11 @@ fn strict_checks_reject_changes_that_endanger_the_quorum() {
         cluster.stop_member(down).await;
         let leading = &cluster.members[&leader];
         wait_until("the leader detects the failure", || {
-            View::of(&leading.shared).is_some_and(|view| !view.is_active(down))
+            leading
+                .parts
+                .reconfiguration
+                .view()
+                .is_some_and(|view| !view.is_active(down))
         })
         .await;
         assert_eq!(
@@ -749,7 +754,7 @@ fn the_peer_port_reveals_no_ids_to_http_clients() {
             r#"{{"id":{learner},"peerURLs":["{url}"],"isLearner":true}}"#,
             learner = learner.0
         );
-        let page = cluster.any().shared.page("/members").unwrap();
+        let page = cluster.any().parts.pages.page("/members").unwrap();
         assert_eq!(page.body(), &format!("[{first},{second}]\n"));
         assert_eq!(
             (

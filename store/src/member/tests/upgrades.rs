@@ -78,7 +78,8 @@ async fn a_new_format_waits_for_the_last_member_and_then_shuts_old_releases_out(
         (first, last, "upgrade the peer"),
     ] {
         let client = cluster.members[&from]
-            .shared
+            .parts
+            .replica
             .client(to, Lane::Control)
             .unwrap();
         let is_refused =

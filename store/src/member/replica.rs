@@ -1,90 +1,53 @@
-//! State shared by a member's handle and its background tasks.
+//! What every part of a member works with: Raft, the log, the state, the other members, and who
+//! leads.
+//!
+//! State that belongs to one feature does not go here, but into that feature's part.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use kontiki_api::etcdserverpb as pb;
-use parking_lot::Mutex;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::authenticator::Authenticator;
-use super::leadership::Contact;
-use super::leases::Leases;
 use super::links::Links;
-use super::lost_log::Origin;
-use super::raft_config::Reconfiguration;
-use super::read_index::Outcome;
-use super::serving::Serving;
-use super::single_flight::SingleFlight;
-use super::{Leadership, MemberConfig};
+use super::{Leadership, MemberConfig, MemberStatus};
 use crate::cluster::Address;
-use crate::consensus::fetch::Outgoing;
 use crate::consensus::raft::Raft;
-use crate::consensus::rebuild::Rebuilder;
-use crate::consensus::requests::Requests;
 use crate::consensus::state_machine::Progress;
-use crate::consensus::transfer::Receiver;
-use crate::consensus::types::{LeaderId, LogId};
+use crate::consensus::types::LeaderId;
 use crate::error::StoreError;
-use crate::ids::{MemberId, Revision};
-use crate::io::checkpoint::Checkpoints;
+use crate::ids::{LogIndex, MemberId, Term};
 use crate::io::task::Tasks;
 use crate::io::time::{Instant, sleep};
 use crate::limits::LEADER_RETRY_PAUSE;
-use crate::maintenance::quota::Quota;
 use crate::metrics::Metrics;
-use crate::state::{Reader, State, Storage};
-use crate::transport::Lane;
+use crate::state::{Reader, Storage};
 use crate::transport::client::{Client, Clients};
+use crate::transport::{LANES, Lane};
 use crate::wal::WalReader;
 
-pub(super) struct Shared {
+pub(super) struct Replica {
     pub(super) config: MemberConfig,
-    pub(super) origin: Origin,
+    pub(super) metrics: Arc<Metrics>,
+
     pub(super) raft: Raft,
+    pub(super) log: WalReader,
     pub(super) reader: Arc<Reader>,
     pub(super) storage: Storage,
-    pub(super) log: WalReader,
-    pub(super) clients: Arc<Clients>,
-    pub(super) requests: Arc<Requests>,
-    pub(super) metrics: Arc<Metrics>,
+    /// How far the log is applied.
     pub(super) progress: watch::Receiver<Progress>,
-    pub(super) leadership: watch::Receiver<Leadership>,
-    pub(super) contact: Contact,
+
+    pub(super) clients: Arc<Clients>,
     pub(super) links: Links,
-    pub(super) barrier: Arc<SingleFlight<Outcome>>,
-    pub(super) leadership_proof: Arc<SingleFlight<Option<LogId>>>,
-    pub(super) leases: Leases,
-    pub(super) authenticator: Authenticator,
-    pub(super) snapshots: Arc<Receiver>,
+    pub(super) leadership: watch::Receiver<Leadership>,
+
     pub(super) started: Instant,
-    pub(super) reconfiguration: Mutex<Reconfiguration>,
-    pub(super) note: Mutex<serde_json::Value>,
-    /// Cancelled once this member has been removed from the cluster and can be shut down.
-    pub(super) removed: CancellationToken,
-    pub(super) checkpoints: Checkpoints,
-    /// Queue of members that have disconnected.
-    pub(super) disconnects: mpsc::Sender<MemberId>,
-    pub(super) serving: Serving,
     /// Set when a shutdown begins; failures are expected from then on.
     pub(super) stopping: AtomicBool,
+    /// Ends the `tasks`, once the leadership is handed over.
     pub(super) stop: CancellationToken,
     pub(super) tasks: Tasks,
-    pub(super) quota: Quota,
-    /// A NOSPACE alarm is being proposed.
-    pub(super) raising_alarm: AtomicBool,
-    /// Set when this member's hash differs from the majority's; it rejects requests until it is
-    /// rebuilt.
-    pub(super) quarantined: watch::Sender<bool>,
-    /// Answers to HashKV at the revisions of recent compactions.
-    pub(super) compaction_hashes: Mutex<BTreeMap<Revision, pb::HashKvResponse>>,
-    pub(super) defragmenting: AtomicBool,
-    pub(super) requested_format: watch::Sender<u16>,
-    pub(super) state_copies: Outgoing,
-    pub(super) rebuilder: Rebuilder<State>,
 }
 
 /// The leader, with Raft's id of this leadership.
@@ -95,7 +58,7 @@ pub(super) struct Leader {
     pub(super) is_self: bool,
 }
 
-impl Shared {
+impl Replica {
     pub(super) fn leader(&self) -> Option<Leader> {
         named(&self.leadership.borrow())
     }
@@ -167,9 +130,7 @@ impl Shared {
             () = self.stop.cancelled() => Err(StoreError::Stopped),
         }
     }
-}
 
-impl Shared {
     /// Waits for a leader with a later term.
     pub(super) async fn await_successor(&self, leader: Leader) {
         let mut leadership = self.leadership.clone();
@@ -192,6 +153,62 @@ impl Shared {
             response = call => response,
             _ = leadership.wait_for(|now| now.leader != Some(leader.member)) => None,
         }
+    }
+
+    /// All members, including learners.
+    pub(super) fn member_ids(&self) -> Vec<MemberId> {
+        self.raft
+            .state()
+            .membership
+            .membership()
+            .nodes()
+            .map(|(id, _)| *id)
+            .collect()
+    }
+
+    /// Opens all connections between members in advance, because after a change of leader, writes
+    /// would wait for them.
+    pub(super) fn connect_to_all(self: &Arc<Self>) {
+        for member in self
+            .raft
+            .state()
+            .membership
+            .voter_ids()
+            .filter(|member| *member != self.config.id)
+        {
+            let replica = self.clone();
+            self.tasks
+                .spawn(async move { replica.connect_to(member).await });
+        }
+    }
+
+    pub(super) async fn connect_to(&self, member: MemberId) {
+        let clients = Vec::from_iter(
+            LANES
+                .into_iter()
+                .filter_map(|lane| self.client(member, lane)),
+        );
+        // On failure, a connection is opened when the member comes back or is called.
+        let opened = futures::future::join_all(clients.iter().map(|client| client.open_ahead()));
+        self.stop.run_until_cancelled(opened).await;
+    }
+
+    pub(super) fn status(&self) -> MemberStatus {
+        let index = |id: Option<u64>| LogIndex(id.unwrap_or(0));
+        MemberStatus {
+            id: self.config.id,
+            cluster_id: self.config.cluster_id,
+            leader: self.leadership.borrow().leader,
+            term: Term(self.raft.vote().leader_id.term),
+            committed: index(self.raft.committed()),
+            applied: index(self.progress.borrow().next.checked_sub(1)),
+            is_learner: self.is_learner(),
+        }
+    }
+
+    /// The newest data format that this member may write or propose.
+    pub(super) fn format(&self) -> u16 {
+        self.clients.dialer().versions().format
     }
 }
 

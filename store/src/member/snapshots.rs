@@ -1,0 +1,108 @@
+//! Copies of the whole state: the snapshots that this member receives, and those that it gives to
+//! other members and to backups.
+
+use std::io;
+use std::sync::Arc;
+
+use bytes::Bytes;
+
+use super::alarms::Quarantine;
+use super::read_index::Reads;
+use super::replica::Replica;
+use crate::codec;
+use crate::consensus::fetch::{ONLY_LEADER, Outgoing};
+use crate::consensus::transfer::{Received, Receiver};
+use crate::ids::MemberId;
+use crate::io::checkpoint::{CheckpointDir, Checkpoints};
+use crate::io::disk_full;
+use crate::io::offload::blocking;
+use crate::transport::{Answer, Kind};
+
+pub(super) struct Snapshots {
+    replica: Arc<Replica>,
+    reads: Arc<Reads>,
+    quarantine: Arc<Quarantine>,
+    checkpoints: Checkpoints,
+    receiver: Arc<Receiver>,
+    copies: Outgoing,
+}
+
+impl Snapshots {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        reads: &Arc<Reads>,
+        quarantine: &Arc<Quarantine>,
+        checkpoints: Checkpoints,
+    ) -> Self {
+        let receiver = Receiver::new(checkpoints.clone(), replica.metrics.snapshots.clone());
+        Self {
+            replica: replica.clone(),
+            reads: reads.clone(),
+            quarantine: quarantine.clone(),
+            receiver: Arc::new(receiver),
+            copies: Outgoing::new(checkpoints.clone()),
+            checkpoints,
+        }
+    }
+
+    pub(super) async fn receive(&self, from: MemberId, kind: Kind, body: Bytes) -> Answer {
+        let receiver = self.receiver.clone();
+        let received = blocking(move || match kind {
+            Kind::SnapshotBegin => receiver.begin(from, &body).map(|()| None),
+            Kind::SnapshotChunk => receiver.chunk(from, body).map(|()| None),
+            _ => receiver.end(from, &body).map(Some),
+        });
+        let received = received.await;
+        if received.as_ref().is_err_and(disk_full::is_full) {
+            let place = disk_full::describe(&self.replica.config.data_dir);
+            tracing::warn!(%from, "{place} has no space for a snapshot; rejecting it");
+        }
+        let Some(Received { vote, meta, dir }) = received.map_err(|error| error.to_string())?
+        else {
+            return Ok(Bytes::new());
+        };
+        tracing::info!(%from, %meta, "installing a snapshot");
+        self.replica.metrics.server.snapshots_applying.inc();
+        let installed = self.replica.raft.install_snapshot(vote, meta, dir).await;
+        self.replica.metrics.server.snapshots_applying.dec();
+        let response = installed.map_err(|error| error.to_string())?;
+        Ok(codec::encode(&response).into())
+    }
+
+    /// Serves a member that rebuilds its state from this one's.
+    pub(super) async fn send_state(
+        self: Arc<Self>,
+        to: MemberId,
+        kind: Kind,
+        body: Bytes,
+    ) -> Answer {
+        if self.quarantine.is_raised() {
+            return Err("this member's state is corrupt".to_owned());
+        }
+        if kind == Kind::FetchBegin
+            && *body == *ONLY_LEADER
+            && self.reads.read_index().await.is_none()
+        {
+            return Err("not the leader".to_owned());
+        }
+        let given = blocking(move || match kind {
+            Kind::FetchBegin => self.copies.begin(to, &self.replica.storage),
+            Kind::FetchPart => self.copies.part(to, body),
+            _ => {
+                self.copies.end(to);
+                Ok(Bytes::new())
+            }
+        });
+        given.await.map_err(|error| error.to_string())
+    }
+
+    /// Deletes the copies that their receivers have abandoned.
+    pub(super) fn expire_copies(&self) {
+        self.copies.expire();
+    }
+
+    pub(super) async fn checkpoint(&self) -> io::Result<CheckpointDir> {
+        let (storage, dir) = (self.replica.storage.clone(), self.checkpoints.outgoing());
+        blocking(move || storage.checkpoint(dir.path()).map(|_| dir)).await
+    }
+}
