@@ -76,9 +76,12 @@ impl Authenticator {
                 revision,
             });
         }
+
         if let Some(caller) = self.token_user(token) {
             return Ok(caller);
         }
+
+        // The token may come from a member that is ahead of this one.
         let index = tokens::index_of(token).ok_or(AuthError::InvalidToken)?;
         let mut progress = self.replica.progress.clone();
         let next = progress.borrow().next;
@@ -91,6 +94,7 @@ impl Authenticator {
             )
             .await;
         }
+
         Ok(self.token_user(token).ok_or(AuthError::InvalidToken)?)
     }
 
@@ -111,6 +115,7 @@ impl Authenticator {
         password: &str,
     ) -> Result<String, StoreError> {
         self.reads.barrier().await?;
+
         for _ in 0..AUTHENTICATE_RETRIES {
             let state = self.replica.reader.auth();
             let hash = state.password_hash(user)?.to_owned();
@@ -123,10 +128,12 @@ impl Authenticator {
                 tracing::info!(user, "authentication failed: wrong password");
                 return Err(AuthError::Failed.into());
             }
+
             let revision = state.revision();
             if let Some(jwt) = &self.keys.jwt {
                 return Ok(jwt.sign(user, revision, unix_seconds())?);
             }
+
             let prefix = credentials::token_letters(&SystemRandom);
             let command = AuthCommand::AssignToken(AssignToken {
                 name: user.to_owned(),
@@ -141,6 +148,7 @@ impl Authenticator {
                 Err(error) => return Err(error),
             }
         }
+
         Err(AuthError::OldRevision.into())
     }
 

@@ -18,6 +18,7 @@ pub(super) async fn run(replica: &Replica, proposer: &Proposer) {
     else {
         return;
     };
+
     while replica
         .pause(schedule.interval().max(Duration::from_millis(1)))
         .await
@@ -26,6 +27,7 @@ pub(super) async fn run(replica: &Replica, proposer: &Proposer) {
         let Some(revision) = schedule.tick(clock.now(), replica.reader.revision().0, leads) else {
             continue;
         };
+
         tracing::info!(revision, ?setting, "starting auto compaction");
         let command = Command::Compact(pb::CompactionRequest {
             revision,

@@ -61,6 +61,7 @@ impl ClusterVersions {
     async fn update_version(&self) {
         let members = self.member_versions().await;
         let agreed = self.replica.reader.agreed();
+
         if let Some(target) = agreed.downgrade
             && members.iter().all(|member| *member == Some(target))
         {
@@ -69,6 +70,7 @@ impl ClusterVersions {
                 .await;
             return;
         }
+
         let decided = version::decide(&members, agreed.downgrade, agreed.cluster_version);
         if let Some(decided) = decided.filter(|_| decided != agreed.cluster_version) {
             self.propose_version(Command::SetClusterVersion(ClusterVersion {

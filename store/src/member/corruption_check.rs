@@ -66,10 +66,12 @@ impl CorruptionCheck {
             took: std::time::Duration::ZERO,
             floor: self.replica.reader.compact_revision().0,
         };
+
         if options.initial_corrupt_check && self.reads.barrier().await.is_ok() {
             self.check().await;
             tracing::info!("finished the initial corruption check");
         }
+
         while self.replica.pause(CHECK_TICK).await {
             let leads = self.replica.leader().is_some_and(|leader| leader.is_self);
             let floor = self.replica.reader.compact_revision().0;
@@ -77,6 +79,7 @@ impl CorruptionCheck {
             if !leads || !schedule.is_due(started, floor, last) {
                 continue;
             }
+
             tokio::select! {
                 biased;
                 () = self.replica.stop.cancelled() => return,
@@ -85,6 +88,7 @@ impl CorruptionCheck {
             if floor > last.floor {
                 tracing::info!(compact_revision = floor, "finished compaction hash check");
             }
+
             last = LastCheck {
                 ended: clock.now(),
                 took: clock.now().saturating_sub(started),
@@ -99,6 +103,7 @@ impl CorruptionCheck {
         if members.len() < 2 || self.quarantine.is_raised() {
             return;
         }
+
         let point = HashPoint {
             revision: self.replica.reader.revision().0,
             floor: self.replica.reader.compact_revision().0,
@@ -110,6 +115,7 @@ impl CorruptionCheck {
             members = members.len(),
             "compared hashes"
         );
+
         let (HashPoint { revision, floor }, verdict) = (point, compare(members.len(), &digests));
         if verdict != Verdict::Consistent {
             let digests: Vec<String> = digests
@@ -124,6 +130,7 @@ impl CorruptionCheck {
                 "found data inconsistency with peers"
             );
         }
+
         match verdict {
             Verdict::Consistent if digests.len() == members.len() => {
                 self.clear_unattributed_alarm().await
@@ -178,7 +185,9 @@ impl CorruptionCheck {
         if self.quarantine.is_raised() {
             return Err("the member is being rebuilt".to_owned());
         }
+
         let mut progress = self.replica.progress.clone();
+
         let reader = self.replica.reader.clone();
         let there = |reader: &crate::state::Reader| {
             reader.revision().0 >= point.revision && reader.compact_revision().0 >= point.floor
@@ -194,6 +203,7 @@ impl CorruptionCheck {
             reader.hash_kv_resting(Revision(point.revision), &mut || breaks.rest())
         });
         let digest = digest.await.map_err(|error| error.to_string())?;
+
         match digest.compact_revision == point.floor {
             true => Ok(digest.hash),
             false => Err("the member has compacted further".to_owned()),

@@ -28,9 +28,11 @@ impl Defragmenter {
         if timeout(DEFRAGMENT_WAIT, compacted).await.is_err() {
             tracing::info!(compact_revision = %floor, "not waiting for the running compaction any longer");
         }
+
         if self.is_running.swap(true, Ordering::AcqRel) {
             return;
         }
+
         let (storage, stop) = (self.replica.storage.clone(), self.replica.stop.clone());
         let is_running = self.is_running.clone();
         self.replica.tasks.spawn(async move {

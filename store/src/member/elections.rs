@@ -42,6 +42,7 @@ impl Elections {
         let (mut known, mut woke, mut is_beat) = (None, Instant::now(), false);
         // When the leader was last heard before the silence that `suspicion` measures.
         let mut suspected = None;
+
         loop {
             let width = timer.width();
             // The next heartbeat ends this sleep, so that an idle follower wakes up once for both.
@@ -60,12 +61,14 @@ impl Elections {
                     Some(length) = &mut suspicion => timer.hiccup(length),
                 }
             }
+
             let (raft, now) = (self.replica.raft.state(), Instant::now());
             let role = self.role(&raft);
             let heard = match role {
                 Role::Leader => self.contact.last_acknowledged(&raft).unwrap_or(now),
                 Role::Follower | Role::Undecided => self.contact.last_heard(),
             };
+
             let leader = raft.vote.leader_id.node_id;
             let round_trip = if role == Role::Follower {
                 self.replica.links.round_trip(leader)

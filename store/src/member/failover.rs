@@ -53,6 +53,7 @@ impl Failover {
                 member = disconnects.recv() => member,
             };
             let Some(member) = member else { return };
+
             if self
                 .replica
                 .leader()
@@ -97,6 +98,7 @@ impl Failover {
 
         let pause = CAMPAIGN_PAUSE + 2 * self.replica.links.farthest();
         let first = Instant::now() + pause * self.rank_without(dead);
+
         for attempt in 0..CAMPAIGNS_MAX {
             tokio::select! {
                 biased;
@@ -106,6 +108,7 @@ impl Failover {
             if self.has_successor(dead) {
                 return;
             }
+
             let started = match attempt {
                 0 => self.take_over(dead).await,
                 _ => self.replica.raft.campaign(true).await.is_ok(),

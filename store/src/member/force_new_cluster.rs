@@ -40,6 +40,7 @@ pub(super) async fn append_configuration(
             "cannot append to a log that ends before the state",
         ));
     }
+
     let vote = wal.reader().vote();
     let vote = match vote.is_empty() {
         true => None,
@@ -53,6 +54,7 @@ pub(super) async fn append_configuration(
         term,
         node_id: config.id,
     };
+
     let nodes = BTreeMap::from([(config.id, own_address(&mark, config))]);
     let membership =
         Membership::new(vec![BTreeSet::from([config.id])], nodes).map_err(io::Error::other)?;
@@ -60,6 +62,7 @@ pub(super) async fn append_configuration(
         log_id: LogId::new(leader, end.map_or(0, |end| end.index + 1)),
         payload: Payload::Membership(membership),
     };
+
     let (voted, appended) = (oneshot::channel(), oneshot::channel());
     let vote = codec::encode(&Vote::new(term, config.id)).into();
     wal.save_vote(vote, Box::new(move || voted.0.send(()).unwrap_or_default()));
@@ -69,6 +72,7 @@ pub(super) async fn append_configuration(
     );
     voted.1.await.map_err(io::Error::other)?;
     appended.1.await.map_err(io::Error::other)?;
+
     tracing::warn!(term, "forced a new cluster with only this member");
     Ok(())
 }
@@ -102,6 +106,7 @@ pub(super) async fn remove_other_members(
         };
         proposer.propose(&Command::MemberChange(promotion)).await?;
     }
+
     let others: Vec<MemberId> = replica
         .reader
         .members()

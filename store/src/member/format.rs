@@ -38,6 +38,7 @@ impl DataFormat {
             {
                 return;
             }
+
             let request = async {
                 requested
                     .wait_for(|format| *format > dialer.versions().format)
@@ -47,6 +48,7 @@ impl DataFormat {
             let Some(Ok(wanted)) = self.replica.stop.run_until_cancelled(request).await else {
                 return;
             };
+
             // Otherwise the member list may lack an old release that has just been added.
             if self.reads.barrier().await.is_err() {
                 continue;
@@ -70,6 +72,7 @@ impl DataFormat {
             if next <= dialer.versions().format {
                 continue;
             }
+
             let dir = self.replica.config.data_dir.clone();
             match blocking(move || format::set(&dir, next)).await {
                 Ok(()) => {

@@ -110,6 +110,7 @@ impl Contact {
                 .map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
             false => self.last_heard().max(since).elapsed().min(self.silence()),
         };
+
         match (SILENT_ELECTIONS * self.election_timeout()).checked_sub(silence) {
             Some(left) => (
                 Leadership {
@@ -153,6 +154,7 @@ impl Contact {
                 }
                 self.current_leadership(&raft, since)
             };
+
             leading.send_if_modified(|known| {
                 let changed = *known != now;
                 if changed && known.leader != now.leader {
@@ -164,6 +166,7 @@ impl Contact {
                 *known = now;
                 changed
             });
+
             tokio::select! {
                 biased;
                 () = self.replica.stop.cancelled() => return,
@@ -172,6 +175,7 @@ impl Contact {
                 () = self.resumed.notified() => {}
             }
         }
+
         if !self.replica.is_stopping() {
             let reason = self
                 .replica

@@ -219,9 +219,11 @@ impl Leases {
                     .renew(self.replica.leadership.borrow().term, lease),
             );
         }
+
         let Some(proof) = self.reads.prove_leadership().await else {
             return encode_times(Lease::NotPrimary);
         };
+
         let (term, mut progress) = (Term(proof.leader_id.term), self.replica.progress.clone());
         let applied = progress.wait_for(|progress| progress.next > proof.index);
         match timeout(self.replica.links.stretch(READ_INDEX_TIMEOUT), applied).await {
@@ -258,6 +260,7 @@ impl Leases {
                     None => None,
                 },
             };
+
             match answer.map_or(Lease::NotPrimary, decode) {
                 Lease::Found(times) => return Ok(Some(times)),
                 Lease::Missing => return Ok(None),
@@ -288,23 +291,27 @@ impl Leases {
         if self.reads.barrier().await.is_err() {
             return;
         }
+
         let mut leadership = self.replica.leadership.clone();
         let mut changes = self.replica.reader.lease_version();
         if *leadership.borrow_and_update() != mine {
             return;
         }
+
         self.deadlines
             .promote(
                 mine.term,
                 self.replica.config.timing.election_max + 2 * self.contact.round_trip(),
             )
             .await;
+
         loop {
             let (expired, next) = self.deadlines.expired();
             if !expired.is_empty() {
                 self.revoke(mine.term, expired).await;
                 continue;
             }
+
             let sleep = async {
                 match next {
                     Some(next) => sleep_until(next).await,
@@ -332,6 +339,7 @@ impl Leases {
             .iter()
             .map(|command| self.proposer.propose_in(term, command));
         let outcomes = futures::future::join_all(proposals).await;
+
         for (lease, outcome) in leases.iter().zip(outcomes) {
             match outcome {
                 // `LeaseNotFound`: a client has just revoked it.

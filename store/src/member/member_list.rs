@@ -120,6 +120,7 @@ pub(super) async fn peer_urls(
             .flat_map(|member| member.peer_urls)
             .collect();
     };
+
     let table = replica
         .reader
         .members()
@@ -133,6 +134,7 @@ pub(super) async fn peer_urls(
     if !urls.is_empty() {
         return urls.into_iter().collect();
     }
+
     let known = applied(replica)
         .members
         .into_iter()
@@ -167,6 +169,7 @@ pub(super) async fn save_changes(replica: &Replica) {
                 Err(error) => tracing::warn!(%error, "cannot save the member list"),
             }
         }
+
         tokio::select! {
             biased;
             () = replica.stop.cancelled() => return,

@@ -54,6 +54,7 @@ impl MembershipChanges {
             ConfChange::Add
         })
         .await?;
+
         // etcd derives the id from URLs and time, so that it is never reused. Within the same
         // second it would be.
         let mut seconds = unix_seconds();
@@ -62,6 +63,7 @@ impl MembershipChanges {
             seconds += 1;
             id = member_id(&peer_urls, &seconds.to_string());
         }
+
         let member = pb::Member {
             id: id.0,
             peer_ur_ls: peer_urls,
@@ -75,6 +77,7 @@ impl MembershipChanges {
                 max_learners,
             }))
             .await?;
+
         self.await_configuration(|raft| raft.nodes.contains_key(&id))
             .await;
         Ok(member)

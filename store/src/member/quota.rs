@@ -72,12 +72,14 @@ impl SpaceQuota {
         {
             return;
         }
+
         let size = self.replica.reader.size().total;
         tracing::warn!(
             size,
             quota = self.quota.bytes(),
             "the space quota is exceeded"
         );
+
         let request = pb::AlarmRequest {
             action: AlarmAction::Activate.into(),
             member_id: self.replica.config.id.0,

@@ -60,6 +60,7 @@ impl View {
                 },
             )
         });
+
         let mut state = observed.lock();
         state.activity.observe(now, heard);
         Some(Self {
@@ -165,6 +166,7 @@ impl Reconfiguration {
             let now = *leadership.borrow_and_update();
             table.borrow_and_update();
             let mut pause = ACTIVITY_INTERVAL;
+
             if !now.is_self {
                 *self.observed.lock() = Observed::default();
                 tokio::select! {
@@ -174,6 +176,7 @@ impl Reconfiguration {
                 }
                 continue;
             }
+
             // Apply the changes of earlier leaders before Raft follows the table.
             if caught_up != Some(now) && self.reads.barrier().await.is_ok() {
                 caught_up = Some(now);
@@ -185,6 +188,7 @@ impl Reconfiguration {
             } else if caught_up == Some(now) && self.reconfigure().await {
                 pause = RECONFIGURE_INTERVAL;
             }
+
             tokio::select! {
                 biased;
                 () = self.replica.stop.cancelled() => return,
@@ -204,6 +208,7 @@ impl Reconfiguration {
         if view.is_changing {
             return true;
         }
+
         let (step, is_pending) = {
             let table = self.replica.reader.members();
             let removed: BTreeSet<MemberId> =
@@ -213,6 +218,7 @@ impl Reconfiguration {
             removed.iter().for_each(|id| {
                 state.removed_since.entry(*id).or_insert(view.now);
             });
+
             let step = raft_config::next(&table, &view.raft, view.me, &view);
             if let Some(step) = &step
                 && state.last_step.as_ref() != Some(step)
@@ -222,6 +228,7 @@ impl Reconfiguration {
             state.last_step.clone_from(&step);
             (step, raft_config::is_pending(&table, &view.raft))
         };
+
         if let Some(step) = step {
             match timeout(RECONFIGURE_TIMEOUT, self.take(step, &view)).await {
                 Ok(Ok(())) => {}

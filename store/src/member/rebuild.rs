@@ -77,6 +77,7 @@ impl Rebuild {
                 return false;
             }
         }
+
         while !self.quarantine.set(self.replica.config.id, false).await {
             if !self.replica.pause(REBUILD_PAUSE).await {
                 return false;
@@ -95,6 +96,7 @@ impl Rebuild {
                 .map_err(|error: StoreError| error.to_string())?;
             return Err("leadership is transferred first".to_owned());
         }
+
         let client = self
             .replica
             .client(leader.member, Lane::Bulk)
@@ -105,6 +107,8 @@ impl Rebuild {
             () = self.replica.stop.cancelled() => return Err("stopping".to_owned()),
         };
         let (dir, upto) = fetched.map_err(|error| error.to_string())?;
+
+        // The copy is brought up to date from this member's log, so it must not be ahead.
         let mut progress = self.replica.progress.clone();
         let reached = progress.wait_for(|progress| progress.next > upto.0);
         let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT.max(Duration::from_secs(1));
@@ -112,6 +116,7 @@ impl Rebuild {
             .await
             .map_err(|_| format!("this member has not applied entry {upto} in time"))?
             .map_err(|_| "stopping".to_owned())?;
+
         let rebuilt = self
             .rebuilder
             .rebuild(self.replica.log.clone(), dir, upto)

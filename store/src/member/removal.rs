@@ -37,6 +37,7 @@ impl Removal {
         let mut table = self.replica.reader.members_version();
         let mut raft = self.replica.raft.changes();
         let rejected = self.replica.clients.removed().clone();
+
         while !self.has_left() && !rejected.is_cancelled() {
             self.refresh_addresses();
             tokio::select! {
@@ -52,6 +53,7 @@ impl Removal {
                 }
             }
         }
+
         tracing::warn!("the member has been permanently removed from the cluster");
         tokio::select! {
             biased;
@@ -107,6 +109,7 @@ impl Removal {
                 .map(|(id, member)| (id, member.peer_ur_ls.clone())),
         );
         others.remove(&self.replica.config.id);
+
         let calls = others.into_iter().map(|(id, peer_urls)| {
             let client = self
                 .replica

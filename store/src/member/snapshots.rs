@@ -57,6 +57,7 @@ impl Snapshots {
             let place = disk_full::describe(&self.replica.config.data_dir);
             tracing::warn!(%from, "{place} has no space for a snapshot; rejecting it");
         }
+
         let Some(Received { vote, meta, dir }) = received.map_err(|error| error.to_string())?
         else {
             return Ok(Bytes::new());
@@ -85,6 +86,7 @@ impl Snapshots {
         {
             return Err("not the leader".to_owned());
         }
+
         let given = blocking(move || match kind {
             Kind::FetchBegin => self.copies.begin(to, &self.replica.storage),
             Kind::FetchPart => self.copies.part(to, body),

@@ -61,6 +61,7 @@ pub(super) async fn start_on(
 ) -> Result<Arc<Parts>, StartError> {
     let keys = Keys::new(&config.auth).map_err(|error| StartError::Config(error.to_string()))?;
     let seeds = seeds(&config);
+
     // Listen first: other members call back to verify this member's key.
     let listeners = listen(&config, &*network).await?;
     let dialer = Dialer::new(network, keyring(&config).await?).with_versions(versions);
@@ -76,8 +77,10 @@ pub(super) async fn start_on(
             server::serve(listener, admission.clone(), stop.clone()),
         ));
     }
+
     let mode = identify(&mut config, &dialer).await?;
     let origin = Origin::examine(&config).await?;
+
     let metrics = Arc::new(Metrics::new());
     for (name, stage, _) in gates::KNOWN {
         metrics
@@ -86,6 +89,7 @@ pub(super) async fn start_on(
             .with_label_values(&[name, stage])
             .set(config.gates.is_enabled(name).into());
     }
+
     let me = Identity {
         cluster: config.cluster_id,
         member: config.id,
@@ -100,10 +104,12 @@ pub(super) async fn start_on(
         state,
         checkpoints,
     } = recovery::recover(&config, &others, &metrics).await?;
+
     let requests = Requests::new(config.id, SystemRandom.next_u64());
     let reader = state.reader();
     let storage = StateMachine::storage(&state);
     let log = wal.reader();
+
     let is_log_empty = log.bounds().1.is_none() && log.vote().is_empty();
     if config.force_new_cluster && !is_log_empty {
         append_configuration(&wal, state.applied(), &config)
@@ -113,6 +119,7 @@ pub(super) async fn start_on(
     if origin.is_unconfirmed() && mode == StartMode::NewCluster {
         lost_log::refuse_if_known(&config, &clients).await?;
     }
+
     let machine = Machine::new(state, checkpoints.clone(), requests.clone())
         .map_err(|error| data(&config.data_dir, &error))?;
     let machine = machine.measured(
@@ -291,9 +298,11 @@ async fn bootstrap(
         }
         return Ok(());
     }
+
     if mode == StartMode::Join {
         return Ok(());
     }
+
     let members: BTreeMap<MemberId, Address> = replica
         .config
         .peers

@@ -12,8 +12,10 @@ pub(super) async fn shutdown(replica: &Replica, serving: &Serving) {
     if replica.stopping.swap(true, Ordering::SeqCst) {
         return replica.tasks.wait().await;
     }
+
     hand_over(replica).await;
     serving.end();
+
     // Stop the tasks first, because they use Raft.
     replica.stop.cancel();
     if replica.raft.shutdown().await.is_err() {
@@ -21,6 +23,7 @@ pub(super) async fn shutdown(replica: &Replica, serving: &Serving) {
     }
     replica.tasks.close();
     replica.tasks.wait().await;
+
     let storage = replica.storage.clone();
     match blocking(move || Storage::flush(&storage)).await {
         Ok(applied) => tracing::info!(applied = %applied.index, "flushed the state"),

@@ -22,6 +22,7 @@ pub(super) async fn transfer_leadership(
     if to == leader.member {
         return Ok(());
     }
+
     let is_voter = replica
         .raft
         .state()
@@ -31,11 +32,13 @@ pub(super) async fn transfer_leadership(
     if !is_voter {
         return Err(StoreError::BadLeaderTransferee);
     }
+
     replica
         .raft
         .transfer_leader(to)
         .await
         .map_err(|_| StoreError::Stopped)?;
+
     let mut leadership = replica.leadership.clone();
     let moved = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader.member));
     match timeout_at(
@@ -58,6 +61,7 @@ pub(super) async fn move_leader(replica: &Replica, to: MemberId) -> Result<(), S
         Ok(()) | Err(StoreError::Timeout) => {}
         Err(error) => return Err(error),
     }
+
     let mut leadership = replica.leadership.clone();
     let moved = leadership.wait_for(|now| now.leader == Some(to));
     match timeout_at(deadline, moved).await {
@@ -89,12 +93,14 @@ pub(super) async fn hand_over(replica: &Replica) {
     if most_recent_follower(replica).is_none() {
         return;
     }
+
     match transfer_leadership(replica, None).await {
         Ok(()) => tracing::info!("transferred leadership"),
         Err(error) => {
             return tracing::warn!(%error, "cannot transfer leadership; the other members will elect a leader");
         }
     }
+
     if !is_succeeded(replica, leader.id).await {
         tracing::warn!("the new leader has not committed an entry yet; stopping anyway");
     }
