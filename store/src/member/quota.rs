@@ -2,11 +2,11 @@
 //! NOSPACE alarm.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_api::etcdserverpb as pb;
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
+use tokio::sync::Mutex;
 
 use super::MemberConfig;
 use super::propose::Proposer;
@@ -33,8 +33,9 @@ pub(super) struct SpaceQuota {
     replica: Arc<Replica>,
     proposer: Arc<Proposer>,
     quota: Quota,
-    /// A NOSPACE alarm is being proposed.
-    raising_alarm: AtomicBool,
+    /// Held while a NOSPACE alarm is proposed. A flag would stay set if that request were
+    /// cancelled.
+    raising_alarm: Mutex<()>,
 }
 
 impl SpaceQuota {
@@ -43,7 +44,7 @@ impl SpaceQuota {
             replica: replica.clone(),
             proposer: proposer.clone(),
             quota: configured(replica.config.maintenance.quota_backend_bytes),
-            raising_alarm: AtomicBool::new(false),
+            raising_alarm: Mutex::new(()),
         }
     }
 
@@ -67,11 +68,12 @@ impl SpaceQuota {
 
     async fn raise_no_space(&self) {
         let alarm = Alarm::new(AlarmType::Nospace, self.replica.config.id);
-        if self.replica.reader.agreed().alarms.cause(alarm).is_some()
-            || self.raising_alarm.swap(true, Ordering::AcqRel)
-        {
+        if self.replica.reader.agreed().alarms.cause(alarm).is_some() {
             return;
         }
+        let Ok(_raising) = self.raising_alarm.try_lock() else {
+            return;
+        };
 
         let size = self.replica.reader.size().total;
         tracing::warn!(
@@ -89,7 +91,6 @@ impl SpaceQuota {
             // The next request retries.
             tracing::warn!(%error, "cannot raise the NOSPACE alarm");
         }
-        self.raising_alarm.store(false, Ordering::Release);
     }
 
     /// Raises the alarm when writes through other members exceed this member's quota. It is raised

@@ -4,6 +4,7 @@
 use std::time::Duration;
 
 use bytes::Bytes;
+use futures::FutureExt as _;
 use kontiki_api::etcdserverpb as pb;
 use pb::AlarmType;
 use pb::alarm_request::AlarmAction;
@@ -133,6 +134,27 @@ fn a_full_store_rejects_puts_until_space_is_freed_and_the_alarm_disarmed() {
         within(member.propose(grant)).await.unwrap();
         drop(member);
         stop_all(&cluster).await;
+    });
+}
+
+#[test]
+fn a_cancelled_request_does_not_keep_later_ones_from_raising_the_alarm() {
+    run(async {
+        let mut cluster = Cluster::layout(1);
+        cluster.maintenance = quota(13 * 4096);
+        cluster.start_member(MemberId(1)).await;
+        let member = cluster.members[&MemberId(1)].clone();
+        within(member.read_barrier()).await.unwrap();
+        let too_big = || member.propose(put("k", &"x".repeat(13 * 4096)));
+
+        // Its client goes away while the alarm is being proposed.
+        assert_eq!(too_big().now_or_never(), None);
+        let disarm = alarm(AlarmAction::Deactivate, 1, AlarmType::Nospace);
+        answered(&member, disarm).await;
+
+        assert_eq!(within(too_big()).await, Err(StoreError::NoSpace));
+        assert_eq!(member.alarms().len(), 1);
+        member.shutdown().await;
     });
 }
 
