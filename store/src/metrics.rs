@@ -15,13 +15,13 @@ mod server;
 mod slow_requests;
 mod snapshot;
 mod state;
-mod text;
 mod wal;
 mod watch;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use kontiki_encodings::metrics::{Notation, Page};
 use prometheus::core::Collector;
 use prometheus::{
     Gauge, Histogram, HistogramOpts, IntCounter, IntCounterVec, IntGauge, IntGaugeVec, Opts,
@@ -83,7 +83,11 @@ impl Metrics {
     /// All metrics in Prometheus' text format.
     #[must_use]
     pub fn text(&self) -> String {
-        text::encode(&self.registry.gather())
+        let mut page = Page::new(Notation::Go);
+        for family in self.registry.gather() {
+            page.add_collected(&family);
+        }
+        page.into_text()
     }
 }
 

@@ -1,8 +1,9 @@
 //! Writes Prometheus' text format, as `expfmt/text_create.go` in `prometheus/common` defines it.
 //!
-//! The encoder of the `prometheus` crate writes 2147483648 where tools made for etcd expect
-//! 2.147483648e+09.
+//! The `prometheus` crate does the counting, but its encoder writes 2147483648 where tools made for
+//! etcd expect 2.147483648e+09. Values that are only read at a scrape go straight to a [`Page`].
 
+mod collected;
 mod metric;
 pub mod standard;
 

@@ -1,11 +1,16 @@
 //! Counters, gauges and histograms that a module declares as statics, and that a scrape writes to a
 //! [`Page`].
 //!
-//! A sample finds its series by a hash of the label values, so only the first one allocates.
+//! Each is a vector of the `prometheus` crate, created on first use. What it adds is a limit on the
+//! number of series, because users choose some of the label values.
 
-use std::collections::BTreeMap;
+use std::collections::BTreeSet;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::sync::{Mutex, MutexGuard, PoisonError};
+use std::sync::{Mutex, MutexGuard, OnceLock, PoisonError};
+
+use prometheus::core::Collector as _;
+use prometheus::proto::LabelPair;
+use prometheus::{CounterVec, GaugeVec, HistogramOpts, HistogramVec, Opts};
 
 use super::{Kind, Page};
 
@@ -20,16 +25,16 @@ pub struct Metric<const N: usize> {
     kind: Kind,
     labels: [&'static str; N],
     bounds: &'static [f64],
-    series: Mutex<BTreeMap<u64, Series<N>>>,
+    vector: OnceLock<Vector>,
+    /// Hashes of the label values that have a series.
+    known: Mutex<BTreeSet<u64>>,
 }
 
 #[derive(Debug)]
-struct Series<const N: usize> {
-    values: [String; N],
-    /// The value, or the sum of a histogram.
-    total: f64,
-    /// Not cumulative. The last one is for samples above all bounds.
-    buckets: Vec<u64>,
+enum Vector {
+    Counters(CounterVec),
+    Gauges(GaugeVec),
+    Histograms(HistogramVec),
 }
 
 /// `COUNT` bounds, each `factor` times the previous one.
@@ -51,26 +56,12 @@ impl<const N: usize> Metric<N> {
         help: &'static str,
         labels: [&'static str; N],
     ) -> Self {
-        Self {
-            name,
-            help,
-            kind: Kind::Counter,
-            labels,
-            bounds: &[],
-            series: Mutex::new(BTreeMap::new()),
-        }
+        Self::new(name, help, Kind::Counter, labels, &[])
     }
 
     #[must_use]
     pub const fn gauge(name: &'static str, help: &'static str, labels: [&'static str; N]) -> Self {
-        Self {
-            name,
-            help,
-            kind: Kind::Gauge,
-            labels,
-            bounds: &[],
-            series: Mutex::new(BTreeMap::new()),
-        }
+        Self::new(name, help, Kind::Gauge, labels, &[])
     }
 
     #[must_use]
@@ -80,91 +71,119 @@ impl<const N: usize> Metric<N> {
         labels: [&'static str; N],
         bounds: &'static [f64],
     ) -> Self {
+        Self::new(name, help, Kind::Histogram, labels, bounds)
+    }
+
+    const fn new(
+        name: &'static str,
+        help: &'static str,
+        kind: Kind,
+        labels: [&'static str; N],
+        bounds: &'static [f64],
+    ) -> Self {
         Self {
             name,
             help,
-            kind: Kind::Histogram,
+            kind,
             labels,
             bounds,
-            series: Mutex::new(BTreeMap::new()),
+            vector: OnceLock::new(),
+            known: Mutex::new(BTreeSet::new()),
         }
     }
 
     /// Changes a counter or a gauge. Adding 0 makes a series appear, so that a rate sees its first
     /// increase.
     pub fn add(&self, values: [&str; N], amount: f64) {
-        self.update(values, |series| series.total += amount);
+        match self.admit(values) {
+            Some(Vector::Counters(counters)) => counters.with_label_values(&values).inc_by(amount),
+            Some(Vector::Gauges(gauges)) => gauges.with_label_values(&values).add(amount),
+            Some(Vector::Histograms(histograms)) => drop(histograms.with_label_values(&values)),
+            None => {}
+        }
     }
 
+    /// Sets a gauge or a counter.
     pub fn set(&self, values: [&str; N], value: f64) {
-        self.update(values, |series| series.total = value);
+        match self.admit(values) {
+            Some(Vector::Gauges(gauges)) => gauges.with_label_values(&values).set(value),
+            Some(Vector::Counters(counters)) => {
+                let counter = counters.with_label_values(&values);
+                counter.reset();
+                counter.inc_by(value);
+            }
+            Some(Vector::Histograms(_)) | None => {}
+        }
     }
 
     /// Adds a sample to a histogram.
     pub fn observe(&self, values: [&str; N], sample: f64) {
-        let bucket = self.bounds.partition_point(|bound| *bound < sample);
-        self.update(values, |series| {
-            series.total += sample;
-            series.buckets[bucket] += 1;
-        });
+        if let Some(Vector::Histograms(histograms)) = self.admit(values) {
+            histograms.with_label_values(&values).observe(sample);
+        }
     }
 
     /// Removes all series.
     pub fn clear(&self) {
-        self.lock().clear();
+        self.known().clear();
+        match self.vector() {
+            Vector::Counters(counters) => counters.reset(),
+            Vector::Gauges(gauges) => gauges.reset(),
+            Vector::Histograms(histograms) => histograms.reset(),
+        }
     }
 
     pub fn write(&self, page: &mut Page) {
-        page.family_of_kind(self.name, self.kind, self.help);
+        // Without labels, the one series exists from the start.
         if N == 0 {
-            self.update([""; N], |_| {});
+            self.add([""; N], 0.0);
         }
-        let all = self.lock();
-        let mut sorted = Vec::from_iter(all.values());
-        sorted.sort_by_key(|series| &series.values);
-        for Series {
-            values,
-            total,
-            buckets,
-        } in sorted
-        {
-            let labels = Vec::from_iter(
-                self.labels
-                    .into_iter()
-                    .zip(values.iter().map(String::as_str)),
-            );
-            match self.kind {
-                Kind::Counter | Kind::Gauge => page.add(&labels, *total),
-                Kind::Histogram => {
-                    let cumulative = buckets.iter().scan(0, |below, count| {
-                        *below += count;
-                        Some(*below)
-                    });
-                    let bounded = self.bounds.iter().copied().zip(cumulative);
-                    page.add_histogram(&labels, bounded, *total, buckets.iter().sum());
-                }
-            }
+
+        let families = match self.vector() {
+            Vector::Counters(counters) => counters.collect(),
+            Vector::Gauges(gauges) => gauges.collect(),
+            Vector::Histograms(histograms) => histograms.collect(),
+        };
+        for mut family in families {
+            family.mut_metric().sort_by(|one, other| {
+                let [one, other] =
+                    [one, other].map(|series| series.get_label().iter().map(LabelPair::value));
+                one.cmp(other)
+            });
+            page.add_collected(&family);
         }
     }
 
-    fn update(&self, values: [&str; N], change: impl FnOnce(&mut Series<N>)) {
+    /// The vector, unless a series for `values` would be one too many.
+    fn admit(&self, values: [&str; N]) -> Option<&Vector> {
         let mut hasher = DefaultHasher::new();
         values.hash(&mut hasher);
         let hash = hasher.finish();
-        let mut all = self.lock();
-        if all.len() >= SERIES_MAX && !all.contains_key(&hash) {
-            return;
+
+        let mut known = self.known();
+        if known.len() < SERIES_MAX {
+            known.insert(hash);
         }
-        let new = || Series {
-            values: values.map(str::to_owned),
-            total: 0.0,
-            buckets: vec![0; self.bounds.len() + 1],
-        };
-        change(all.entry(hash).or_insert_with(new));
+        known.contains(&hash).then(|| self.vector())
     }
 
-    fn lock(&self) -> MutexGuard<'_, BTreeMap<u64, Series<N>>> {
-        self.series.lock().unwrap_or_else(PoisonError::into_inner)
+    fn vector(&self) -> &Vector {
+        self.vector.get_or_init(|| {
+            let options = Opts::new(self.name, self.help);
+            let created = match self.kind {
+                Kind::Counter => CounterVec::new(options, &self.labels).map(Vector::Counters),
+                Kind::Gauge => GaugeVec::new(options, &self.labels).map(Vector::Gauges),
+                Kind::Histogram => {
+                    let options = HistogramOpts::from(options).buckets(self.bounds.to_vec());
+                    HistogramVec::new(options, &self.labels).map(Vector::Histograms)
+                }
+            };
+            created.expect("the names of metrics and labels are valid")
+        })
+    }
+
+    fn known(&self) -> MutexGuard<'_, BTreeSet<u64>> {
+        self.known.lock().unwrap_or_else(PoisonError::into_inner)
     }
 }
 
@@ -197,6 +216,18 @@ mod tests {
             samples(&WAIT),
             [&expected[..], &["h_sum 9", "h_count 3"]].concat()
         );
+    }
+
+    #[test]
+    fn series_are_sorted_by_their_labels_until_they_are_cleared() {
+        let metric = Metric::gauge("g", "G", ["name"]);
+        metric.set(["b"], 3.0);
+        metric.add(["b"], -1.0);
+        metric.add(["a"], 0.0);
+        assert_eq!(samples(&metric), [r#"g{name="a"} 0"#, r#"g{name="b"} 2"#]);
+
+        metric.clear();
+        assert!(samples(&metric).is_empty());
     }
 
     #[test]

@@ -1,12 +1,15 @@
-//! Writes what the `prometheus` crate has gathered, with numbers as etcd writes them.
+//! Writes what the `prometheus` crate has collected.
 
-use kontiki_encodings::metrics::{Kind, Notation, Page};
 use prometheus::proto::{Metric, MetricFamily, MetricType};
 
-/// Encodes all families in the given order.
-pub(super) fn encode(families: &[MetricFamily]) -> String {
-    let mut page = Page::new(Notation::Go);
-    for family in families {
+use super::{Kind, Page};
+
+impl Page {
+    /// Adds a family with its samples, in their order.
+    ///
+    /// # Panics
+    /// For a summary, or a family without a type.
+    pub fn add_collected(&mut self, family: &MetricFamily) {
         let kind = match family.get_field_type() {
             MetricType::COUNTER => Kind::Counter,
             MetricType::GAUGE => Kind::Gauge,
@@ -15,12 +18,12 @@ pub(super) fn encode(families: &[MetricFamily]) -> String {
                 unreachable!("{}: summaries are not used", family.name())
             }
         };
-        page.family_of_kind(family.name(), kind, family.help());
+
+        self.family_of_kind(family.name(), kind, family.help());
         for metric in family.get_metric() {
-            add(&mut page, kind, metric);
+            add(self, kind, metric);
         }
     }
-    page.into_text()
 }
 
 fn add(page: &mut Page, kind: Kind, metric: &Metric) {
@@ -56,6 +59,7 @@ mod tests {
     use prometheus::{Histogram, HistogramOpts, IntGaugeVec, Opts};
 
     use super::*;
+    use crate::metrics::Notation;
 
     #[test]
     fn a_family_has_a_header_and_a_line_for_each_sample() {
@@ -78,9 +82,10 @@ h_count 2
 # TYPE g gauge
 g{a=\"x\",b=\"\\\"\\\\\\n\"} 3e+06
 ";
-        assert_eq!(
-            encode(&[histogram.collect(), gauges.collect()].concat()),
-            expected
-        );
+        let mut page = Page::new(Notation::Go);
+        for family in [histogram.collect(), gauges.collect()].concat() {
+            page.add_collected(&family);
+        }
+        assert_eq!(page.into_text(), expected);
     }
 }
