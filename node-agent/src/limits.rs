@@ -46,13 +46,6 @@ pub const GRACE_DEFAULT_S: i64 = 30;
 
 /// Inputs queued for one pod's worker; a full queue blocks the sender.
 pub const POD_QUEUE_LEN: usize = 64;
-/// Kubernetes Events queued for the API. Further ones are dropped, because recording must never
-/// block a pod.
-pub const EVENT_QUEUE_LEN: usize = 1024;
-/// Event series whose repeats are counted. When full, the oldest is forgotten.
-pub const EVENT_SERIES_MAX: usize = 4096;
-/// A repeat after a longer pause is a new Event. The longest back-off is shorter.
-pub const EVENT_SERIES_AGE: Duration = Duration::from_secs(600);
 
 /// A server that sends no response headers within this time is skipped for the next one.
 pub const API_RESPONSE_TIMEOUT: Duration = Duration::from_secs(8);
@@ -347,8 +340,6 @@ pub const ENV_FILES_BYTES_MAX: usize = 1 << 20;
 
 /// A new pod reports its status once it runs, or after this.
 pub const PENDING_REPORT_DELAY: Duration = Duration::from_millis(100);
-/// Events are written after this, so that they do not compete with the start that they report.
-pub const EVENT_DELAY: Duration = Duration::from_millis(30);
 /// What references may add to a container's environment, to its argv or to its subpaths. With more,
 /// it does not start. By default, the kernel allows no more for environment and argv together.
 pub const EXPANDED_BYTES_MAX: usize = 2 << 20;
@@ -363,11 +354,13 @@ pub const TOKEN_AGE_MAX_S: i64 = 24 * 3600;
 /// Connections to the agent's port from others than API servers and administrators. More replace
 /// idle ones, or are closed.
 pub const GUEST_CONNECTIONS: Limits = Limits {
-    open_max: 128,
-    per_source_max: 32,
+    open_max: GUEST_CONNECTIONS_MAX,
+    per_source_max: GUEST_CONNECTIONS_PER_SOURCE_MAX,
     spare: 8,
     buffered_max: 0,
 };
+const GUEST_CONNECTIONS_MAX: usize = 128;
+const GUEST_CONNECTIONS_PER_SOURCE_MAX: usize = 32;
 /// Requests in flight on such a connection, and its buffer for them. Beyond these, the client waits
 /// or is refused.
 pub const GUEST_STREAMS_MAX: u32 = 8;

@@ -1,7 +1,6 @@
 //! Decides how an Event is written: as a new object, or by counting up the one that says the same.
 //!
-//! The controllers and the node agent each queue their records and send the writes under their own
-//! identity.
+//! `kontiki-events` queues the records and sends the writes.
 
 use std::collections::{HashMap, VecDeque};
 use std::time::Duration;

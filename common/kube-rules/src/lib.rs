@@ -18,6 +18,7 @@ pub mod network;
 pub mod node_labels;
 pub mod quantity;
 pub mod resources;
+pub mod shares;
 pub mod sysctls;
 pub mod taints;
 pub mod text;

@@ -27,10 +27,11 @@ pub mod pods;
 mod recent;
 pub mod request;
 pub mod resource;
-pub mod shares;
 pub mod untyped;
 pub mod volumes;
 pub mod watched;
+
+pub use kontiki_rules::shares;
 
 thread_local! {
     /// Objects that queries have walked over in this thread. Only debug builds count.

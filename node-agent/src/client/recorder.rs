@@ -1,49 +1,24 @@
-//! Records Kubernetes Events.
-//!
-//! Notes pass through a bounded queue to a single task, so a slow API never blocks a pod; when the
-//! queue is full, new notes are dropped. A repeated note increments the count of the existing
-//! Event.
+//! The agent's Events, which [`kontiki_events`] writes under the kubelet's name.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use k8s_openapi::api::core::v1::{Event, ObjectReference, Pod};
+use k8s_openapi::api::core::v1::{ObjectReference, Pod};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_rules::events::{EventRecord, Series, Write};
-use kube::api::{Patch, PatchParams, PostParams};
-use kube::{Api, Client};
-use tokio::sync::mpsc;
-use tokio::time::Instant;
-
-use crate::limits::{EVENT_DELAY, EVENT_QUEUE_LEN, EVENT_SERIES_AGE, EVENT_SERIES_MAX};
+use kontiki_events::{EventRecorder, Source, write_queued};
+use kontiki_rules::events::EventRecord;
+use kube::Client;
 
 const COMPONENT: &str = "kubelet";
 
 #[derive(Debug, Clone)]
-pub(crate) struct Recorder {
-    queue: mpsc::Sender<Entry>,
-}
-
-#[derive(Debug)]
-struct Entry {
-    record: EventRecord,
-    at: Timestamp,
-    due: Instant,
-}
+pub(crate) struct Recorder(EventRecorder);
 
 /// Creates a recorder and the task that writes Events. The task ends when the last clone of the
 /// recorder is dropped.
 pub(crate) fn recorder(client: Client, node_name: String) -> (Recorder, impl Future<Output = ()>) {
-    let (queue, mut notes) = mpsc::channel::<Entry>(EVENT_QUEUE_LEN);
-    let task = async move {
-        let mut series = Series::new(Some(node_name), EVENT_SERIES_MAX, Some(EVENT_SERIES_AGE));
-        while let Some(entry) = notes.recv().await {
-            tokio::time::sleep_until(entry.due).await;
-            if let Err(error) = write(&client, &mut series, &entry.record, entry.at).await {
-                tracing::debug!(%error, "cannot write an Event");
-            }
-        }
-    };
-    (Recorder { queue }, task)
+    let (queue, records) = kontiki_events::queue();
+    let task = write_queued(Source::Node(node_name), Timestamp::now, records);
+    (Recorder(EventRecorder::new(client, &queue)), task)
 }
 
 impl Recorder {
@@ -91,44 +66,7 @@ impl Recorder {
             reason,
             message,
         };
-        if self
-            .queue
-            .try_send(Entry {
-                record,
-                at: Timestamp::now(),
-                due: Instant::now() + EVENT_DELAY,
-            })
-            .is_err()
-        {
-            tracing::debug!("dropping an Event: the queue is full");
-        }
-    }
-}
-
-async fn write(
-    client: &Client,
-    series: &mut Series,
-    record: &EventRecord,
-    at: Timestamp,
-) -> Result<(), kube::Error> {
-    let events = Api::<Event>::namespaced(client.clone(), record.namespace());
-    loop {
-        match series.next_write(record, at) {
-            Write::Create { name, event } => {
-                let created = events.create(&PostParams::default(), &event).await;
-                return created.map(drop).inspect_err(|_| series.forget(&name));
-            }
-            Write::Repeat { name, patch } => {
-                match events
-                    .patch(&name, &PatchParams::default(), &Patch::Merge(patch))
-                    .await
-                {
-                    // The Event has expired, so the next round creates a new one.
-                    Err(kube::Error::Api(status)) if status.code == 404 => series.forget(&name),
-                    other => return other.map(drop),
-                }
-            }
-        }
+        self.0.record(record);
     }
 }
 
