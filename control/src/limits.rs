@@ -193,6 +193,14 @@ pub const JOINING_NODE_NAME_MAX: usize = 64;
 /// How long a joining machine waits for a response.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
+/// Requests in flight on each priority level; further ones wait. Upstream's nominal shares.
+pub(crate) const LEADER_ELECTION_SEATS: usize = 10;
+pub(crate) const NODE_HIGH_SEATS: usize = 40;
+pub(crate) const SYSTEM_SEATS: usize = 30;
+pub(crate) const WORKLOAD_HIGH_SEATS: usize = 40;
+pub(crate) const WORKLOAD_LOW_SEATS: usize = 100;
+pub(crate) const GLOBAL_DEFAULT_SEATS: usize = 20;
+pub(crate) const CATCH_ALL_SEATS: usize = 5;
 /// How long a request waits for a seat. Then 429.
 pub const SEAT_WAIT: Duration = Duration::from_secs(15);
 /// Waiting requests per user and priority level, not counting writes to other namespaces. Further

@@ -22,6 +22,7 @@ mod etcd;
 mod first_build;
 mod fixtures;
 mod layers;
+mod limits;
 mod oracle;
 mod passed;
 mod pinned;
@@ -77,6 +78,7 @@ cargo xtask <command>
   view-speed       measure the web view in Chromium, with 100 and 10,000 pods; takes a program other than this tree's
   aarch64  check that the node agent compiles for aarch64
   layers   check that the modules of no crate form a cycle
+  limits   rewrite docs/reference/limits.md from the constants in the code
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
            the changes since the last run on this machine; with --compare, --program FILE or --etcd-bin FILE only
@@ -112,6 +114,7 @@ fn main() -> ExitCode {
         "view-speed" => web_view::speed(&rest),
         "aarch64" => aarch64::command(),
         "layers" => layers::check(),
+        "limits" => limits::generate(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
         "fixtures" => fixtures::record(&rest),

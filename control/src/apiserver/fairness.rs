@@ -19,6 +19,8 @@ mod tests;
 pub(crate) use classify::classify;
 pub(crate) use seats::{Outcome, Seats, Ticket};
 
+use crate::limits;
+
 /// A priority level.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub(crate) enum Level {
@@ -50,16 +52,17 @@ impl Level {
         Self::CatchAll,
     ];
 
-    /// Concurrent requests. Upstream's nominal shares.
+    /// Concurrent requests.
     #[must_use]
     pub(crate) const fn seats(self) -> usize {
         match self {
-            Self::LeaderElection => 10,
-            Self::NodeHigh | Self::WorkloadHigh => 40,
-            Self::System => 30,
-            Self::WorkloadLow => 100,
-            Self::GlobalDefault => 20,
-            Self::CatchAll => 5,
+            Self::LeaderElection => limits::LEADER_ELECTION_SEATS,
+            Self::NodeHigh => limits::NODE_HIGH_SEATS,
+            Self::System => limits::SYSTEM_SEATS,
+            Self::WorkloadHigh => limits::WORKLOAD_HIGH_SEATS,
+            Self::WorkloadLow => limits::WORKLOAD_LOW_SEATS,
+            Self::GlobalDefault => limits::GLOBAL_DEFAULT_SEATS,
+            Self::CatchAll => limits::CATCH_ALL_SEATS,
         }
     }
 
