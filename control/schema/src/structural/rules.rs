@@ -126,9 +126,9 @@ impl CompiledRule {
             _ => self_type.clone(),
         };
         let variables = [("self", self_type), ("oldSelf", old_type)];
-        let compile = |text: &str, expected: Type<'_>, what: &str| {
+        let compile = |text: &str, expected: Type<'_>, what: &str, step: &str| {
             let compiled = Program::compile(text, &variables, Place::Validation)
-                .map_err(|error| error.to_string())?;
+                .map_err(|error| format!("{step} failed: {error}"))?;
             let is_expected =
                 !matches!(compiled.result, Type::Dyn) && can_be(&compiled.result, &expected);
             let cost = compiled.estimated_cost(Object {
@@ -139,20 +139,11 @@ impl CompiledRule {
                 .then_some((compiled.program, cost))
                 .ok_or_else(|| format!("{what} must evaluate to a {expected}"))
         };
-        let program = compile(&rule.rule, Type::Bool, "cel expression").map_err(|why| {
-            match why.starts_with("ERROR") {
-                true => format!("compilation failed: {why}"),
-                false => why,
-            }
-        });
+
+        let program = compile(&rule.rule, Type::Bool, "cel expression", "compilation");
         let message = (!rule.message_expression.is_empty()).then(|| {
-            compile(&rule.message_expression, Type::String, "messageExpression").map_err(|why| {
-                if why.starts_with("ERROR") {
-                    format!("messageExpression compilation failed: {why}")
-                } else {
-                    why
-                }
-            })
+            let (what, step) = ("messageExpression", "messageExpression compilation");
+            compile(&rule.message_expression, Type::String, what, step)
         });
         let field_path = (!rule.field_path.is_empty())
             .then(|| field_path::resolve(&rule.field_path, schema, true).ok());
