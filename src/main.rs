@@ -116,6 +116,7 @@ fn main() -> ExitCode {
     if arguments.get(1).is_some_and(|first| first == "shim") {
         kontiki_node_agent::runtime::shim_main();
     }
+
     allocator::purge_in_background();
     let code = run(arguments);
     logging::flush();
@@ -134,6 +135,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
     if named_etcd {
         arguments.insert(1, "store".into());
     }
+
     let serves_clients = |first: &OsString| {
         ["store", "server", "control"]
             .iter()
@@ -142,6 +144,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
     if named_etcd || arguments.get(1).is_some_and(serves_clients) {
         kontiki_connections::raise_descriptor_limit();
     }
+
     let arguments = match config_file::expand(arguments, Arguments::command) {
         Ok(arguments) => arguments,
         Err(error) => {
@@ -149,6 +152,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     let result = match Arguments::parse_from(arguments).command {
         Command::Up(arguments) => up::run(&arguments),
         Command::Status(arguments) => return status::run(&arguments),
@@ -190,6 +194,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
         Command::ManPages(arguments) => man_pages::run(&arguments),
     };
+
     match result.and_then(|()| {
         if signals::is_restarting() {
             Err(signals::execute_again())

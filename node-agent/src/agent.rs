@@ -78,6 +78,7 @@ pub fn run(
     Box::pin(async move {
         // The provider is process-wide, so a second agent finds it installed.
         let _ = rustls::crypto::ring::default_provider().install_default();
+
         let files = config.files();
         files.make_directories().map_err(|source| AgentError::Io {
             what: "cannot create the agent's directories".to_owned(),
@@ -85,6 +86,7 @@ pub fn run(
         })?;
         let data_dir = config.data_dir.clone();
         tokio::task::spawn_blocking(move || check::log_findings(&data_dir));
+
         let (lock_out, mut locked_out) = watch::channel(None);
         let what =
             "cannot tell which cluster this node belongs to; without the file, it follows any"
@@ -93,16 +95,19 @@ pub fn run(
             .map_err(|source| AgentError::Io { what, source })?;
         let client = failover::client(config.cluster.clone(), cluster, lock_out);
         let client = client.map_err(|error| AgentError::Client(Box::new(error)))?;
+
         let runtime = Runtime::open(runtime_config(&config)).await?;
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
         for warning in runtime.warnings() {
             tracing::warn!(warning, "this machine limits the runtime");
         }
+
         let devices = Devices::open(&files).map_err(|source| AgentError::Io {
             what: files.device_record().display().to_string(),
             source,
         })?;
         let restored = recover(&runtime, files).await?;
+
         let config = Arc::new(config);
         let agent = Agent {
             config: config.clone(),
@@ -111,6 +116,7 @@ pub fn run(
             images,
             devices,
         };
+
         let lock_out = tokio::select! {
             served = Box::pin(agent.serve(restored, shutdown)) => return served,
             Ok(lock_out) = locked_out.wait_for(Option::is_some) => lock_out.clone().expect("waited for"),
@@ -199,6 +205,8 @@ impl Agent {
             recorder::recorder(self.client.clone(), config.node_name.clone());
         let pod_table = Arc::new(PodTable::default());
         let files = config.files();
+
+        // The port is bound first, because the Node reports it.
         let (access, sessions) = (config.cluster.clone(), Arc::new(self.runtime.clone()));
         let usage = UsageMonitor::new(
             &config.node_name,
@@ -215,6 +223,7 @@ impl Agent {
             usage.clone(),
         )
         .await?;
+
         let network = NetworkReports::default();
         let (pressures, pressures_now) = watch::channel(Vec::new());
         let reporter = Arc::new(NodeReporter::new(
@@ -226,6 +235,7 @@ impl Agent {
             &network,
             (pressures_now, self.devices.counts()),
         ));
+
         let (orders, evictions) = mpsc::channel(EVICTION_QUEUE_LEN);
         let evictor = Evictor {
             config: config.clone(),
@@ -237,10 +247,12 @@ impl Agent {
             orders,
             pressures,
         };
+
         let services = Arc::new(Services::default());
         let (pod_rules, own_pods, host_ports) = PodRules::new();
         let api = KubeApi::new(self.client.clone(), services.clone(), recorder.clone());
         let context = self.context(Arc::new(api), pod_table.clone(), pod_rules)?;
+
         // Large futures are boxed. Each level would copy them on the stack, which stays resident.
         let work = async {
             let node = reporter.register().await;
@@ -286,6 +298,7 @@ impl Agent {
                 self.static_pods(&pod_table, &shutdown)
             );
         };
+
         let serving = server.serve(Reviewer::new(self.client.clone(), &config.node_name));
         let features = futures::future::join4(
             essential("pods, node and network", Box::pin(work)),
@@ -369,6 +382,7 @@ impl Agent {
         let (config, client) = (&self.config, || self.client.clone());
         let (dns, view) = self.listen_for_dns().await;
         let routed = ranges.filter(|_| config.network != Mode::Cni);
+
         let gateways =
             |address| ingress::driver::gateways::serve(client(), address, services.clone());
         let resolve = |dns: DnsListener| {
@@ -388,6 +402,7 @@ impl Agent {
         let route = |ranges| {
             routes::driver::follow(client(), config, node, ranges, outcome, damage.clone())
         };
+
         tokio::join!(
             Box::pin(self.runtime.keep_spare()),
             services.follow(client(), router, host_ports, damage.clone()),
@@ -538,6 +553,7 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
     let images = plans
         .filter_map(|plan| Some((plan.id.clone(), plan.annotations.get(start::IMAGE)?.clone())))
         .collect();
+
     let containers = pod.containers.into_iter().map(|container| {
         let time = |at| Timestamp::try_from(at).ok();
         let (state, started_at) = match container.state {
@@ -563,6 +579,7 @@ fn restore(pod: RecoveredPod) -> (String, Restored) {
             state,
         }
     });
+
     let restored = Restored {
         sandbox_ips: (!pod.lost)
             .then(|| pod.sandbox.ips().iter().map(ToString::to_string).collect()),

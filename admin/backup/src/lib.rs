@@ -102,6 +102,7 @@ pub fn summary(data_dir: &Path) -> Summary {
             };
         }
     };
+
     let directory = record.destination.directory(data_dir);
     let mut names = catalog::in_directory(&directory).unwrap_or_default();
     // Servers may share the directory.
@@ -132,6 +133,7 @@ pub fn disposable(data_dir: &Path) -> Vec<PathBuf> {
     let Ok(record) = Record::load(data_dir) else {
         return Vec::new();
     };
+
     let named = record
         .destination
         .backup_dir
@@ -175,6 +177,7 @@ impl Save {
         let record = Record::load(data_dir)?;
         let destination = self.destination.or(&record.destination);
         let member = record.member.map_or_else(net::host_name, Ok)?;
+
         let directory = self
             .file
             .clone()
@@ -184,6 +187,7 @@ impl Save {
             Some(file) if !file.is_dir() => file.clone(),
             _ => directory.join(name.to_string()),
         };
+
         ensure!(
             !file.starts_with("s3:"),
             "{} is not a file: pass it as --backup-s3",
@@ -194,6 +198,7 @@ impl Save {
             self.confirm
                 .ask(&format!("This replaces {}.", file.display()))?;
         }
+
         let passphrase = destination.passphrase()?;
         let order = Order {
             data_dir,
@@ -202,6 +207,7 @@ impl Save {
             passphrase,
             progress: Progress::shown(),
         };
+
         match server.store().await {
             Ok(store) => save_and_print(store, order).await?,
             Err(unreachable) => {
@@ -217,6 +223,7 @@ impl Save {
                 saved?;
             }
         }
+
         if self.file.is_none() || self.destination.backup_s3.is_some() {
             upload(&destination, &file, &name)
                 .await
@@ -233,6 +240,7 @@ async fn upload(destination: &Destination, file: &Path, name: &Name) -> Result<(
     if destination.backup_passphrase_file.is_none() {
         eprintln!("Warning: {}.", s3::UNENCRYPTED);
     }
+
     bucket
         .upload(file, &name.to_string(), Progress::shown())
         .await?;
@@ -246,6 +254,7 @@ async fn save_and_print(
 ) -> Result<()> {
     let file = order.file;
     let manifest = save::save(store, order).await?;
+
     let encrypted = if manifest.encryption.is_some() {
         "encrypted"
     } else {
@@ -270,6 +279,7 @@ pub async fn before_recovery(
     let destination = given.or(&Record::load(data_dir)?.destination);
     let directory = destination.directory(data_dir);
     let backup = Name::unused(Reason::Recover, name, &directory);
+
     let (file, passphrase) = (
         &directory.join(backup.to_string()),
         destination.passphrase()?,
@@ -282,6 +292,7 @@ pub async fn before_recovery(
         progress: Progress::shown(),
     };
     save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order).await?;
+
     // Only on request: S3 may be as unreachable as the other servers.
     if given.backup_s3.is_some() {
         upload(&destination, file, &backup).await?;

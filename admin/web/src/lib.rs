@@ -55,6 +55,7 @@ impl View {
         let listener = TcpListener::bind(address)
             .await
             .map_err(|error| net::cannot_listen(address, error))?;
+
         let (namespace, gate) = (
             config.default_namespace.clone(),
             gate::Gate::new(listener.local_addr()?.port()),
@@ -62,6 +63,7 @@ impl View {
         // A page shows a failure at once, and its feed tries again.
         config.default_retry = false;
         let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
+
         let (model, feeds, changed) = Default::default();
         Ok(Self {
             listener,

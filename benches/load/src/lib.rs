@@ -186,6 +186,7 @@ pub fn run_beside(arguments: &Arguments, local: LocalStore) -> Result<()> {
         print!("{}", load::list());
         return Ok(());
     }
+
     let owned = arguments.start || arguments.etcd_bin.is_some();
     ensure!(
         owned || arguments.round_trip.is_none(),
@@ -324,6 +325,7 @@ async fn measure_running(
     if measured.is_err() {
         tokio::time::sleep(STRAGGLER_TIME).await;
     }
+
     for server in servers.iter().filter(|_| !arguments.keep_keys) {
         if let Err(error) = signals.interrupt(clean_up::after(loads, server)).await {
             eprintln!(
@@ -384,6 +386,7 @@ async fn measure_all(
         value_bytes: arguments.value_size,
         keys: arguments.keys,
     };
+
     for load in loads.iter() {
         if let Kind::Failover(fault) = load.kind {
             let trials = if load.kind.needs_isolation() {
@@ -403,6 +406,7 @@ async fn measure_all(
             results.failovers.extend(trials);
             continue;
         }
+
         let samples = in_turn(arguments, *load, servers, &plan).await?;
         let comparison = (servers.len() == 2).then(|| Comparison::of(&samples));
         if table {
@@ -432,6 +436,7 @@ async fn fail(arguments: &Arguments, fault: Fault, servers: &mut Servers) -> Res
                 .push(trial.with_context(|| format!("{fault} of {}", servers.get(which).name()))?);
         }
     }
+
     progress.end();
     Ok(trials)
 }
@@ -444,6 +449,7 @@ async fn fail_isolated(
     let isolation = Isolation::for_fault(fault).with_context(|| fault.to_string())?;
     let mut servers = start(arguments, isolation).await?;
     let trials = fail(arguments, fault, &mut servers).await?;
+
     let mut described = servers.describe();
     described
         .iter_mut()
@@ -475,6 +481,7 @@ async fn in_turn(
     } else {
         1
     };
+
     let mut samples = Vec::new();
     let progress = Progress::new();
     for round in 0..rounds {
@@ -482,6 +489,7 @@ async fn in_turn(
         if round % 2 == 1 {
             order.reverse();
         }
+
         for which in order {
             let server = servers.get(which);
             progress.show(&format!(
@@ -489,10 +497,12 @@ async fn in_turn(
                 round + 1,
                 server.name()
             ));
+
             let sample = match load.kind {
                 Kind::Restart => drive::restart(servers.get_mut(which), round).await?,
                 _ => drive::run(load, servers.get(which), plan, round).await?,
             };
+
             let server = servers.get(which);
             if sample.operations == 0 {
                 let error = sample.error.as_deref().unwrap_or("no response in time");
@@ -504,6 +514,7 @@ async fn in_turn(
             samples.push(sample);
         }
     }
+
     progress.end();
     ensure!(!samples.is_empty(), "{load}: no results");
     Ok(samples)

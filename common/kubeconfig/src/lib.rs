@@ -31,6 +31,7 @@ pub async fn direct(
             cluster.proxy_url = Some(PLACEHOLDER.to_owned());
         }
     }
+
     let mut config = kube::Config::from_custom_kubeconfig(file, options).await?;
     match config.proxy_url.take() {
         Some(url) if url != PLACEHOLDER => Err(Error::Proxy),

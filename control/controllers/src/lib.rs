@@ -176,6 +176,7 @@ pub async fn lead(
     shutdown: &CancellationToken,
 ) {
     crate::watchdog::feed_now(watchdog);
+
     // After a jump of the clock, as at the end of a suspend, that no longer holds.
     let mut steady_revision = config.steady_revision;
     let run = |clock, stop| {
@@ -185,6 +186,7 @@ pub async fn lead(
         };
         async move { run_with(clients, &config, watchdog, clock, stop).await }
     };
+
     clock::follow(clock::wall, shutdown, run).await;
     watchdog.stop();
 }
@@ -199,8 +201,11 @@ async fn run_with(
     let client = clients.client(CONTROLLER_MANAGER);
     let cluster = Cluster::new(config);
     let mut tasks = JoinSet::new();
+
     let (events, records) = events::queue();
     tasks.spawn(events::write_queued(clock, records));
+
+    // One watch for each resource feeds all three.
     let (controllers_tx, controller_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
     let (scheduler_tx, scheduler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
     let (autoscalers, autoscaler_events) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
@@ -210,6 +215,8 @@ async fn run_with(
         autoscalers,
     };
     watch::start(&client, &subscribers, &mut tasks);
+
+    // Further kinds come and go with definitions and aggregated APIs.
     let cached = cluster.graph.kinds().cloned().collect();
     let (kinds_tx, served) = tokio::sync::watch::channel(measure::Kinds::default());
     tasks.spawn(kinds::follow(client.clone(), cached, subscribers, kinds_tx));
@@ -220,6 +227,7 @@ async fn run_with(
         controllers_tx,
     ));
 
+    // Each controller writes under its own service account, so that RBAC and audit tell it apart.
     let controllers = controllers(config).into_iter().map(|controller| {
         let client = clients.client(controller.name());
         let executor = Executor::new(
@@ -236,6 +244,7 @@ async fn run_with(
         clock,
     );
     let has_started = driver.has_started();
+
     let scheduler = clients.client(SCHEDULER);
     let recorder = EventRecorder::new(scheduler.clone(), &events);
     let profiles = config.scheduler_profiles.clone();
@@ -247,6 +256,7 @@ async fn run_with(
         scheduler_events,
         shutdown.clone(),
     );
+
     // This task asks and the scheduler's feeds the watchdog, so it starves when either event loop
     // is stuck.
     let wants_feed = Arc::new(Notify::new());
@@ -264,6 +274,7 @@ async fn run_with(
             "the watches and the writer of Events run as long as the controllers"
         );
     };
+
     tokio::join!(
         driver.run(controller_events, shutdown.clone()),
         run_apart(scheduler, Arc::clone(&wants_feed), watchdog.clone()),
@@ -289,6 +300,7 @@ async fn run_apart(
             }
         }
     });
+
     if let Some(Err(error)) = task.join_next().await
         && let Ok(panic) = error.try_into_panic()
     {
@@ -345,6 +357,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(pod_gc::PodGarbageCollector::default()),
         Box::new(garbage_collector::GarbageCollector),
     ];
+
     of_workloads(config)
         .into_iter()
         .chain(others)

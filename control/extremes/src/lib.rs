@@ -52,6 +52,7 @@ pub fn examples() -> Vec<(&'static Kind, Value)> {
     let text = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/examples.yaml"))
         .expect("the examples exist");
     let all = kontiki_schema::strict::plain_yaml(&text).expect("the examples are YAML");
+
     let example = |kind: &Kind| {
         let found = all
             .get(format!("{} {}", kind.api_version(), kind.kind))
@@ -64,6 +65,7 @@ pub fn examples() -> Vec<(&'static Kind, Value)> {
         }
         object
     };
+
     kinds()
         .iter()
         .filter(|kind| kind.is_stored())
@@ -89,6 +91,7 @@ pub fn check(
             read: &mut read,
             failures: Vec::new(),
         };
+
         for (kind, example) in examples() {
             if wanted(kind)
                 && search
@@ -100,6 +103,7 @@ pub fn check(
                 search.kind(kind, &example);
             }
         }
+
         assert!(
             search.failures.is_empty(),
             "failed on:\n{}",
@@ -125,6 +129,7 @@ impl Settings {
             items: 30,
             kind: None,
         };
+
         for setting in std::env::var("KONTIKI_EXTREMES")
             .unwrap_or_default()
             .split_terminator(',')
@@ -181,6 +186,7 @@ impl Search<'_> {
             sent: example.clone(),
             stored,
         };
+
         let items = self.settings.items;
         for site in values::sites(kind, example) {
             // Metadata is the same for all kinds.
@@ -196,6 +202,7 @@ impl Search<'_> {
                 self.read(&case);
             }
         }
+
         for round in 0..self.settings.rounds {
             // Independent of other kinds, so that `kind` reproduces a failure.
             let seed = kind
@@ -216,6 +223,7 @@ impl Search<'_> {
             if random.random() {
                 sites.retain(|site| site.get(&case.sent).is_some());
             }
+
             let site = sites.choose(random).expect("every object has a name");
             let extremes = site.extremes(&case.sent, self.settings.items);
             if let Some(changed) = extremes
@@ -233,6 +241,7 @@ impl Search<'_> {
         let changes = format!("{} {site}={}", case.changes, values::shown(&value));
         let mut sent = case.sent.clone();
         site.set(&mut sent, value);
+
         let stored = guard(&format!("create {changes}"), &mut self.failures, || {
             create(case.kind, &sent, self.plugins)
         });

@@ -37,6 +37,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
             };
         }
     };
+
     // Others had to leave this node for the pod.
     let nominated = view.nomination(&pod.key());
     let mut obvious = nominated
@@ -48,6 +49,8 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
             node: found.view.name.clone(),
         };
     }
+
+    // Filter, until there are enough nodes to compare.
     let enough = compared(nodes, view.profiles.of(pod));
     let mut candidates = Vec::new();
     let mut refusals: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
@@ -59,6 +62,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
     };
     // Their reasons only matter if no node is left.
     let mut excluded = Vec::new();
+
     for position in visits(nodes, tie) {
         if incoming.info.selection.excludes(view.id_at(position)) {
             excluded.push(position);
@@ -73,6 +77,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
             break;
         }
     }
+
     if candidates.is_empty() {
         excluded
             .into_iter()
@@ -82,6 +87,8 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
             message: message(nodes, &refusals),
         };
     }
+
+    // Score, and break ties at random.
     let scores = scores(&incoming, &candidates);
     let best = scores.iter().copied().max().unwrap_or(0);
     let winners: Vec<&Candidate<'_>> = candidates
@@ -113,6 +120,7 @@ fn only_node(pod: &Pod) -> Option<&str> {
     let [term] = terms.as_slice() else {
         return None;
     };
+
     let field = term
         .match_fields
         .iter()

@@ -92,12 +92,15 @@ pub(crate) async fn run(
         resize,
         exit,
     } = process;
+
     let has_ended = CancellationToken::new();
     let ended = async {
         let code = exit.await;
         has_ended.cancel();
         code
     };
+
+    // The exit code goes last, so that the client has all output before it.
     let finished = async {
         let (code, ..) = tokio::join!(
             ended,
@@ -106,6 +109,7 @@ pub(crate) async fn run(
         );
         let _ = output.send(ToClient::Ended(Outcome::Exited(code))).await;
     };
+
     tokio::select! {
         () = finished => {}
         () = feed(stdin, &*resize, input) => {}

@@ -98,12 +98,14 @@ pub(crate) async fn port_forward(
             forward::over_spdy(io, pod).await
         }));
     }
+
     let names = protocol::PORT_PROTOCOLS.map(|(name, _)| name);
     let name = protocol::choose(request.headers(), &SEC_WEBSOCKET_PROTOCOL, &names)
         .map_err(bad_request)?;
     let protocol = protocol::PORT_PROTOCOLS
         .iter()
         .find(|(known, _)| *known == name);
+
     match protocol.expect("one of these names was chosen").1 {
         PortProtocol::Tunnel => {
             websocket(request, name, async move |socket| {

@@ -167,6 +167,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
                 .ordered()
                 .await
                 .map_err(|error| rpc_error(&error))?;
+
             let kind = self.kind;
             let send = move |request| {
                 // Sent here, to keep the order; the future only waits for the response.
@@ -184,6 +185,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             };
             Ok::<_, RPCError<Types>>(pipeline(requests, send))
         };
+
         // As part of the stream, because Raft can cancel only that.
         let results: BoxStream<'s, AppendResult> =
             Box::pin(connected.try_flatten_stream().inspect_err(count_failure));

@@ -73,6 +73,7 @@ impl Journal {
             transaction.preconditions.len(),
         );
         transaction.preconditions.extend(record);
+
         let Transaction {
             key,
             new,
@@ -96,6 +97,8 @@ impl Journal {
                 ttl_s,
             )
         };
+
+        // The history must never be the reason that a write fails for its size.
         Ok(match write(&preconditions).await {
             Err(failure) if preconditions.len() > own && is_for_size(&failure, value.is_none()) => {
                 write(&preconditions[..own]).await?
@@ -110,10 +113,12 @@ impl Journal {
         if recorder.budget == 0 {
             return Vec::new();
         }
+
         let unix_us = clock::unix_us();
         let Some((mut write, object)) = describe(transaction, unix_us) else {
             return Vec::new();
         };
+
         let encode = |write: &Write| serde_json::to_vec(write).expect("JSON values serialize");
         let (mut plain, stored_size) = (
             encode(&write),
@@ -126,6 +131,7 @@ impl Journal {
                 (Value::Null, Value::Null, Some("too large to keep".into()));
             plain = encode(&write);
         }
+
         let subject = Subject {
             resource: qualified_resource(&key.kind.group, &key.kind.resource),
             namespace: key.namespace.unwrap_or_default().to_owned(),
@@ -140,6 +146,7 @@ impl Journal {
             subject,
         }
         .encode();
+
         // Only a deletion gets this far without the key.
         let Ok((value, fence)) = self
             .storage
@@ -149,10 +156,12 @@ impl Journal {
         else {
             return Vec::new();
         };
+
         recorder.added[pool as usize].fetch_add(weight(size), Ordering::Relaxed);
         if recorder.is_due(pool) {
             recorder.has_grown.notify_one();
         }
+
         fence
             .into_iter()
             .chain([Precondition::Put {
@@ -230,11 +239,13 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
     if !is_recorded(key.kind, verb, &options.user.name) {
         return None;
     }
+
     let (before, after) = match (old, new) {
         (Some(old), Some(new)) => delta::between(old, new)?,
         (Some(old), None) => (delta::essence(old), Value::Null),
         (None, _) => (Value::Null, Value::Null),
     };
+
     let (user, api_version, kind) = (
         options.user.name.clone(),
         key.kind.api_version(),

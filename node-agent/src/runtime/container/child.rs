@@ -167,6 +167,7 @@ pub(super) fn at<T>(
 fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcome<Infallible> {
     at(Step::Release, 0, wait_for_release(&ends.release))?;
     at(Step::CgroupNamespace, 0, sys::unshare_cgroup())?;
+
     // Device nodes and directories need the exact modes passed.
     rustix::process::umask(Mode::empty());
     let root = prepared.root.as_fd();
@@ -174,6 +175,7 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     for target in &prepared.writable {
         at(Step::Root, 1, keep_writable(root, target))?;
     }
+
     at(Step::Proc, 0, mount_proc(root))?;
     at(
         Step::Sys,
@@ -181,6 +183,7 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
         mount_sys(root, plan.privileged, prepared.is_unified),
     )?;
     let null = at(Step::Dev, 0, mount_dev(root, prepared))?;
+
     for (index, mount) in prepared.mounts.iter().enumerate() {
         at(Step::Volume, index, attach_volume(root, mount))?;
     }
@@ -188,21 +191,26 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     for (name, target) in &prepared.device_targets {
         at(Step::Dev, 0, attach_device(root, name, target))?;
     }
+
     for (index, target) in prepared.masked.iter().enumerate() {
         at(Step::Mask, index, mask(root, target))?;
     }
     for (index, target) in prepared.read_only.iter().enumerate() {
         at(Step::ReadOnly, index, make_read_only(root, target))?;
     }
+
     at(Step::Cwd, 0, make_cwd(root, &prepared.cwd_target, plan))?;
     at(Step::Pivot, 0, pivot(prepared))?;
+
     at(Step::Stdio, 0, rustix::process::setsid())?;
     at(Step::Stdio, 0, take_stdio(&ends.streams, Some(null)))?;
     at(Step::Stdio, 0, take_terminal(&ends.streams))?;
+
     // The working directory and the command are resolved from here on. A path such as
     // /proc/self/fd/7/../.. would escape through any open directory of the node (CVE-2024-21626).
     // The remaining pipe is harmless.
     at(Step::Stdio, 1, sys::close_all_but(ends.report.as_fd()))?;
+
     drop_privileges(plan, &prepared.process)?;
     Err(exec(&prepared.process))
 }
@@ -276,11 +284,16 @@ pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) 
         )?;
     }
     at(Step::Keyring, 0, sys::join_new_session_keyring())?;
+
+    // Without `no_new_privs`, loading a filter takes CAP_SYS_ADMIN, which is about to go.
     if let (Some(program), false) = (&prepared.seccomp, plan.no_new_privileges) {
         at(Step::Seccomp, 0, sys::load_seccomp(program))?;
     }
+
     let keep = CapabilitySet::from_bits_retain(plan.capabilities.bits());
     at(Step::Capabilities, 0, drop_bounding_set(keep))?;
+
+    // The user comes last, because changing groups takes its privileges.
     let (uid, gid) = (Uid::from_raw(plan.user.uid), Gid::from_raw(plan.user.gid));
     at(
         Step::User,
@@ -297,13 +310,16 @@ pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) 
         2,
         rustix::thread::set_thread_res_uid(uid, uid, uid),
     )?;
+
     let permitted = if uid.is_root() {
         keep
     } else {
         CapabilitySet::empty()
     };
     at(Step::Capabilities, 1, limit_capabilities(permitted))?;
+
     at(Step::Cwd, 1, enter_cwd(&prepared.cwd))?;
+
     if plan.no_new_privileges {
         at(Step::Seccomp, 1, rustix::thread::set_no_new_privs(true))?;
         if let Some(program) = &prepared.seccomp {
