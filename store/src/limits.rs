@@ -168,6 +168,9 @@ pub const ELECTION_TIMEOUT_WIDEST: Duration = Duration::from_millis(2600);
 /// Election timeouts up to which a silence is a hiccup. A longer one is an outage, and widens
 /// nothing.
 pub const HICCUP_TIMEOUTS: u32 = 4;
+/// Time after an outage in which no silence is a hiccup. TCP backs off during the outage, so a
+/// connection stays silent until it is replaced.
+pub(crate) const OUTAGE_RECOVERY: Duration = Duration::from_secs(2);
 /// Time without a hiccup after which a widened election timeout is halved.
 pub const ELECTION_CALM: Duration = Duration::from_secs(60);
 /// Election timeouts that a request with `hasleader` waits for a leader before it fails.

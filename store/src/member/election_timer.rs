@@ -5,6 +5,7 @@
 //! heartbeats that wait in its socket. This one counts only the time in which the member ran. It
 //! also widens after a *hiccup*: a silence that ended by itself after nearly or slightly more than
 //! the timeout. A longer silence is an outage, which no sensible timeout would have outlasted.
+//! The silences that follow it belong to it: connections come back one by one.
 //!
 //! A leader sends a follower's next heartbeat when the last one is answered, so every timeout also
 //! allows for two round trips. `elections` drives the timer, and campaigns when it is due.
@@ -12,7 +13,7 @@
 use std::time::Duration;
 
 use super::Timing;
-use crate::limits::{ELECTION_CALM, ELECTION_TIMEOUT_WIDEST, HICCUP_TIMEOUTS};
+use crate::limits::{ELECTION_CALM, ELECTION_TIMEOUT_WIDEST, HICCUP_TIMEOUTS, OUTAGE_RECOVERY};
 
 /// A leader without a quorum sends heartbeats for one part in this many.
 const PROBE_CYCLE: u32 = 4;
@@ -33,6 +34,8 @@ pub(super) struct ElectionTimer {
     width: u32,
     /// Time since the last hiccup that needed this width.
     calm: Duration,
+    /// Time left in which a silence belongs to the last outage.
+    recovery: Duration,
     role: Role,
     /// Time that this member has run since it last voted or heard from the leader; on the leader,
     /// from a quorum.
@@ -48,11 +51,12 @@ pub(super) struct ElectionTimer {
 
 impl ElectionTimer {
     pub(super) fn new(timing: Timing) -> Self {
-        let [calm, silence, round_trip, retry_at] = [Duration::ZERO; 4];
+        let [calm, recovery, silence, round_trip, retry_at] = [Duration::ZERO; 5];
         Self {
             timing,
             width: 1,
             calm,
+            recovery,
             role: Role::Follower,
             silence,
             failures: 0,
@@ -111,8 +115,15 @@ impl ElectionTimer {
         // Timers are always a little late.
         let ran = elapsed.min(step + self.timing.heartbeat / 4);
         self.calm += ran;
-        self.hiccup(elapsed - ran);
+        self.widen(elapsed - ran);
         self.silence += ran;
+
+        let is_outage = self.silence >= self.hiccup_max() + 3 * self.round_trip;
+        self.recovery = match is_outage {
+            true => OUTAGE_RECOVERY,
+            false => self.recovery.saturating_sub(ran),
+        };
+
         if heard_ago < self.silence {
             if self.failures == 0 {
                 self.hiccup((self.silence - heard_ago).saturating_sub(2 * self.round_trip));
@@ -130,6 +141,12 @@ impl ElectionTimer {
     /// Widens the timeouts so that they outlast a silence of this `length`, which has ended by
     /// itself.
     pub(super) fn hiccup(&mut self, length: Duration) {
+        if self.recovery.is_zero() {
+            self.widen(length);
+        }
+    }
+
+    fn widen(&mut self, length: Duration) {
         if length >= self.hiccup_max() {
             return;
         }
@@ -315,6 +332,21 @@ mod tests {
         let mut stalled = timer(Role::Leader);
         stalled.advance(ms(30), ms(300), ms(300));
         assert_eq!((late.width(), stalled.width()), (2, 2));
+    }
+
+    #[test]
+    fn a_silence_is_no_hiccup_while_connections_recover_from_an_outage() {
+        let mut timer = timer(Role::Leader);
+        silent_until(&mut timer, |timer| timer.silence() >= ms(1000));
+        timer.restart(Role::Follower, 0.0);
+
+        let widths = [ms(30), OUTAGE_RECOVERY].map(|heard_for| {
+            hear(&mut timer, heard_for);
+            silent_until(&mut timer, |timer| timer.silence() >= ms(400));
+            hear(&mut timer, ms(30));
+            timer.width()
+        });
+        assert_eq!(widths, [1, 4]);
     }
 
     #[test]
