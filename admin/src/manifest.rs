@@ -3,6 +3,7 @@
 use std::fmt;
 use std::path::Path;
 
+use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::yaml;
 use kube::api::{Api, DynamicObject, Patch, PatchParams};
 use kube::core::{GroupVersion, GroupVersionKind};
@@ -46,15 +47,18 @@ pub fn parse(text: &[u8]) -> Result<Vec<Object>, String> {
 }
 
 impl Object {
-    fn new(mut value: Value) -> Result<Self, String> {
+    fn new(mut value: Value) -> Result<Self, Invalid> {
         let text = |pointer: &str| {
             let found = value
                 .pointer(pointer)
                 .and_then(Value::as_str)
                 .filter(|text| !text.is_empty());
-            found
-                .map(str::to_owned)
-                .ok_or_else(|| format!("an object has no {}", pointer[1..].replace('/', ".")))
+            found.map(str::to_owned).ok_or_else(|| {
+                Invalid::new(format!(
+                    "an object has no {}",
+                    pointer[1..].replace('/', ".")
+                ))
+            })
         };
         let (version, kind, name) = (
             text("/apiVersion")?,
@@ -63,7 +67,7 @@ impl Object {
         );
         let kind = version
             .parse::<GroupVersion>()
-            .map_err(|error| error.to_string())?
+            .map_err(Invalid::new)?
             .with_kind(&kind);
         // What `kubectl get -o yaml` adds would tie the file to one version of the object.
         for field in ["resourceVersion", "uid", "managedFields"] {

@@ -7,6 +7,7 @@ pub mod bytes;
 pub mod duration;
 #[cfg(any(test, feature = "fuzz"))]
 pub mod fuzz;
+pub mod invalid;
 pub mod jwt;
 pub mod metrics;
 pub mod text;

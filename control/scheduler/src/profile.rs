@@ -6,6 +6,7 @@
 use std::collections::BTreeMap;
 
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::yaml;
 use serde::Deserialize;
 
@@ -126,7 +127,7 @@ impl Profiles {
                     name,
                     entry
                         .profile()
-                        .map_err(|why| format!("profiles[{index}].{why}"))?,
+                        .map_err(|invalid| invalid.within_item("profiles", index))?,
                 )
                 .is_some()
             {
@@ -161,9 +162,12 @@ pub fn scheduler_name(pod: &Pod) -> &str {
 }
 
 impl Entry {
-    fn profile(self) -> Result<Profile, String> {
+    fn profile(self) -> Result<Profile, Invalid> {
         if self.percentage_of_nodes_to_score > 100 {
-            return Err("percentageOfNodesToScore: must be at most 100".to_owned());
+            return Err(Invalid::at(
+                "percentageOfNodesToScore",
+                "must be at most 100",
+            ));
         }
         let mut profile = Profile {
             percentage_of_nodes: self.percentage_of_nodes_to_score,
@@ -175,7 +179,7 @@ impl Entry {
                 continue;
             }
             let score = serde_json::from_value(name.into())
-                .map_err(|error| format!("plugins.score.disabled: {error}"))?;
+                .map_err(|error| Invalid::at("plugins.score.disabled", error))?;
             profile.weights.remove(&score);
         }
         profile.weights.extend(

@@ -153,7 +153,10 @@ fn tracked(
             &created
         }
     };
-    let difference = visible(compare(type_, Some(from), Some(new))?, writer);
+    let difference = visible(
+        compare(type_, Some(from), Some(new)).map_err(|error| error.to_string())?,
+        writer,
+    );
     if difference.is_empty() && (given.is_none() || given.as_ref() == before) {
         return Ok(before.cloned());
     }

@@ -108,29 +108,44 @@ pub fn check_keys(value: &Value) -> Result<(), ApiError> {
 /// The path of the first field that has a wrong type or format, without indices and keys.
 pub fn check_types(type_: TypeRef<'_>, object: &Value) -> Result<(), String> {
     if let TypeRef::Message(message) = type_ {
-        return check_message(message, object);
+        return check_message(message, object).map_err(|wrong| wrong.path());
     }
     let metadata = Table::get()
         .named("meta.v1.ObjectMeta")
         .expect("the table has the metadata");
-    check_message(metadata, &object["metadata"]).map_err(|path| format!(".metadata{path}"))
+    check_message(metadata, &object["metadata"]).map_err(|wrong| wrong.within("metadata").path())
 }
 
-fn check_message(message: &Message, value: &Value) -> Result<(), String> {
-    for (name, value) in value.as_object().ok_or_else(String::new)? {
+/// A value of the wrong type or format, with the names of the fields around it, innermost first.
+#[derive(Default)]
+struct WrongType(Vec<String>);
+
+impl WrongType {
+    fn within(mut self, field: &str) -> Self {
+        self.0.push(field.to_owned());
+        self
+    }
+
+    fn path(&self) -> String {
+        self.0.iter().rev().flat_map(|name| [".", name]).collect()
+    }
+}
+
+fn check_message(message: &Message, value: &Value) -> Result<(), WrongType> {
+    for (name, value) in value.as_object().ok_or_else(WrongType::default)? {
         if let Some(field) = message.field(name).filter(|_| !value.is_null()) {
-            check_field(field, value).map_err(|path| format!(".{name}{path}"))?;
+            check_field(field, value).map_err(|wrong| wrong.within(name))?;
         }
     }
     Ok(())
 }
 
-fn check_field(field: &Field, value: &Value) -> Result<(), String> {
+fn check_field(field: &Field, value: &Value) -> Result<(), WrongType> {
     let one = |value: &Value| check_element(field.element, value);
     let list = |value: &Value| {
         value
             .as_array()
-            .ok_or_else(String::new)?
+            .ok_or_else(WrongType::default)?
             .iter()
             .try_for_each(one)
     };
@@ -139,19 +154,19 @@ fn check_field(field: &Field, value: &Value) -> Result<(), String> {
         Shape::List => list(value),
         Shape::Map => value
             .as_object()
-            .ok_or_else(String::new)?
+            .ok_or_else(WrongType::default)?
             .values()
             .try_for_each(one),
         Shape::MapOfLists => value
             .as_object()
-            .ok_or_else(String::new)?
+            .ok_or_else(WrongType::default)?
             .values()
             .filter(|list| !list.is_null())
             .try_for_each(list),
     }
 }
 
-fn check_element(element: Element, value: &Value) -> Result<(), String> {
+fn check_element(element: Element, value: &Value) -> Result<(), WrongType> {
     let is_int32 = || {
         value
             .as_i64()
@@ -172,7 +187,11 @@ fn check_element(element: Element, value: &Value) -> Result<(), String> {
         Element::IntOrString => value.is_string() || is_int32(),
         Element::Raw | Element::Fields | Element::SchemaOr(..) => true,
     };
-    if is_right { Ok(()) } else { Err(String::new()) }
+    if is_right {
+        Ok(())
+    } else {
+        Err(WrongType::default())
+    }
 }
 
 /// Whether a string has the format of its type.

@@ -31,13 +31,46 @@ pub struct Decoded {
     pub strict_errors: Vec<String>,
 }
 
+/// What strict decoding objects to.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+#[non_exhaustive]
+pub enum StrictError {
+    /// With the path of the field.
+    #[error("unknown field \"{0}\"")]
+    Unknown(String),
+    /// With the path of the field.
+    #[error("duplicate field \"{0}\"")]
+    Duplicate(String),
+    /// In YAML, Go names a duplicate by its line. This is the whole message.
+    #[error("{0}")]
+    DuplicateKey(String),
+}
+
+/// A body without its unknown fields, and its strict decoding errors in document order.
+pub type Checked = (Value, Vec<StrictError>);
+
+impl From<Checked> for Decoded {
+    fn from((value, errors): Checked) -> Self {
+        Self {
+            value,
+            strict_errors: texts(&errors),
+        }
+    }
+}
+
+/// The messages, for warnings or an error.
+#[must_use]
+pub fn texts(errors: &[StrictError]) -> Vec<String> {
+    errors.iter().map(ToString::to_string).collect()
+}
+
 /// Decodes a JSON body as `gvk`. 400 for invalid JSON or a wrong type. Without a schema, the body
 /// is only parsed.
 pub fn check(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
-    read_json(gvk, raw, Walk::of_json())
+    read_json(gvk, raw, Walk::of_json()).map(Decoded::from)
 }
 
-fn read_json(gvk: &Gvk, raw: &[u8], mut walk: Walk) -> Result<Decoded, ApiError> {
+fn read_json(gvk: &Gvk, raw: &[u8], mut walk: Walk) -> Result<Checked, ApiError> {
     let mut text = serde_json::Deserializer::from_slice(raw);
     let read = Node {
         walk: &mut walk,
@@ -52,17 +85,24 @@ fn read_json(gvk: &Gvk, raw: &[u8], mut walk: Walk) -> Result<Decoded, ApiError>
 
 /// Decodes a YAML body. Behaves like `sigs.k8s.io/yaml`, except that it rejects multiple documents.
 pub fn check_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
+    read_typed_yaml(gvk, raw).map(Decoded::from)
+}
+
+fn read_typed_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Checked, ApiError> {
     let mut walk = Walk::default();
     let value = read_yaml(raw, &mut walk, expectation(gvk))?;
-    // In YAML, Go names duplicates by line, and before the unknown fields.
+
+    // Go reports duplicates before the unknown fields.
     let count = walk
         .strict_errors
-        .extract_if(.., |error| error.starts_with("duplicate "))
+        .extract_if(.., |error| matches!(error, StrictError::Duplicate(_)))
         .count();
     if count > 0 {
         walk.strict_errors.splice(
             ..0,
-            yaml::duplicates(raw, count).iter().map(ToString::to_string),
+            yaml::duplicates(raw, count)
+                .iter()
+                .map(|key| StrictError::DuplicateKey(key.to_string())),
         );
     }
     finish(gvk, walk, value)
@@ -71,8 +111,13 @@ pub fn check_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
 /// Decodes a YAML body that is probably JSON, as those of server-side apply are. JSON is faster to
 /// read.
 pub fn check_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
+    read_json_or_yaml(gvk, raw).map(Decoded::from)
+}
+
+/// Like [`check_json_or_yaml`], for a caller that tells the errors apart.
+pub fn read_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Checked, ApiError> {
     match read_json(gvk, raw, Walk::default()) {
-        Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => check_yaml(gvk, raw),
+        Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => read_typed_yaml(gvk, raw),
         decoded => decoded,
     }
 }
@@ -99,7 +144,7 @@ pub fn duplicates(raw: &[u8]) -> Vec<String> {
         expect: Expect::Anything,
     }
     .deserialize(&mut text);
-    walk.strict_errors
+    texts(&walk.strict_errors)
 }
 
 /// Removes and reports unknown fields of a patched object. 400 for a wrong type.
@@ -112,7 +157,7 @@ pub fn prune(gvk: &Gvk, object: &mut Value) -> Result<Vec<String>, ApiError> {
     let value = node
         .deserialize(object.take())
         .map_err(|e| decoding_error(gvk, &e))?;
-    let decoded = finish(gvk, walk, value)?;
+    let decoded = Decoded::from(finish(gvk, walk, value)?);
     *object = decoded.value;
     Ok(decoded.strict_errors)
 }
@@ -130,17 +175,17 @@ pub(crate) fn read_message(
         expect: Expect::Message(message),
     };
     let value = node.deserialize(value).map_err(|error| error.to_string())?;
-    let path = |error: &String| {
-        let path = error
-            .strip_prefix("unknown field \"")
-            .and_then(|error| error.strip_suffix('"'));
-        path.unwrap_or(error).to_owned()
+    let path = |error| match error {
+        StrictError::Unknown(path) => Some(path),
+        // A `Value` has none.
+        StrictError::Duplicate(_) | StrictError::DuplicateKey(_) => None,
     };
+
     match walk.type_error {
         Some(error) => Err(error),
         None => Ok((
             value.unwrap_or(Value::Null),
-            walk.strict_errors.iter().map(path).collect(),
+            walk.strict_errors.into_iter().filter_map(path).collect(),
         )),
     }
 }
@@ -161,14 +206,11 @@ fn expectation(gvk: &Gvk) -> Expect {
         .map_or(Expect::Anything, Expect::Message)
 }
 
-fn finish(gvk: &Gvk, walk: Walk, value: Option<Value>) -> Result<Decoded, ApiError> {
+fn finish(gvk: &Gvk, walk: Walk, value: Option<Value>) -> Result<Checked, ApiError> {
     if let Some(error) = walk.type_error {
         return Err(decoding_error(gvk, &error));
     }
-    Ok(Decoded {
-        value: value.unwrap_or(Value::Null),
-        strict_errors: walk.strict_errors,
-    })
+    Ok((value.unwrap_or(Value::Null), walk.strict_errors))
 }
 
 /// The error for a body that cannot be read as its kind.

@@ -47,6 +47,7 @@ pub use self::schema::{Additional, Limits, ListType, MapType, Rule, Schema, Type
 pub use self::validate::validate;
 use crate::limits;
 use crate::status::FieldError;
+use crate::strict::StrictError;
 
 /// Brings a decoded custom resource into the form of its schema: without unknown fields and
 /// forbidden nulls, and with well-formed metadata. Returns the strict decoding errors:
@@ -67,6 +68,13 @@ pub fn decode_configuration(configuration: &mut Value) -> Result<Vec<String>, St
     coerce_own_metadata(configuration, Origin::Request).map(strict_errors)
 }
 
+/// Like [`decode_configuration`], for a caller that tells the errors apart.
+pub fn read_configuration(configuration: &mut Value) -> Result<Vec<StrictError>, String> {
+    let unknown = coerce_own_metadata(configuration, Origin::Request)?;
+
+    Ok(unknown.into_iter().map(StrictError::Unknown).collect())
+}
+
 /// Like [`decode`], for the result of a server-side apply. As in Kubernetes, that comes after
 /// validation, which refuses forbidden nulls.
 pub fn decode_applied(object: &mut Value, schema: &Schema) -> Result<(), String> {
@@ -84,7 +92,7 @@ fn strict_errors(unknown: Vec<String>) -> Vec<String> {
     unknown
         .into_iter()
         .take(limits::STRICT_ERRORS_MAX)
-        .map(|path| format!("unknown field \"{path}\""))
+        .map(|path| StrictError::Unknown(path).to_string())
         .collect()
 }
 

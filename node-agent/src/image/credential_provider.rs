@@ -29,6 +29,22 @@ use super::reference::Reference;
 use super::registry::excerpt;
 use crate::keyed_lock::KeyedLock;
 
+/// Why a provider gave no credentials.
+#[derive(Debug, thiserror::Error)]
+enum ProviderError {
+    #[error(transparent)]
+    Run(#[from] io::Error),
+    /// Omits the parser's error, which could quote a password.
+    #[error("its output is no CredentialProviderResponse")]
+    Malformed,
+    #[error("its response must have the apiVersion {0}")]
+    ApiVersion(String),
+    #[error("cacheKeyType must be Image, Registry or Global")]
+    CacheKeyType,
+    #[error("invalid cacheDuration")]
+    CacheDuration,
+}
+
 #[derive(Debug)]
 pub struct CredentialProvider {
     program: PathBuf,
@@ -83,7 +99,7 @@ impl CredentialProvider {
         let output = tokio::time::timeout(PROVIDER_TIMEOUT, self.run(image)).await;
         let output = output.unwrap_or_else(|_| Err(io::Error::other("timed out")));
         let credentials = output
-            .map_err(|error| error.to_string())
+            .map_err(ProviderError::Run)
             .and_then(|output| self.accept(image, &output));
         credentials.map_err(|what| format!("credential provider {}: {what}", self.settings.name))
     }
@@ -141,23 +157,19 @@ impl CredentialProvider {
     }
 
     /// Parses and caches a response.
-    fn accept(&self, image: &Reference, output: &[u8]) -> Result<Vec<Credential>, String> {
-        // Omits the parser's error, which could quote a password.
+    fn accept(&self, image: &Reference, output: &[u8]) -> Result<Vec<Credential>, ProviderError> {
         let response = serde_json::from_slice(output)
             .ok()
             .filter(|it: &Response| it.kind == "CredentialProviderResponse");
-        let response = response.ok_or("its output is no CredentialProviderResponse")?;
+        let response = response.ok_or(ProviderError::Malformed)?;
         if response.api_version != self.settings.api_version {
-            return Err(format!(
-                "its response must have the apiVersion {}",
-                self.settings.api_version
-            ));
+            return Err(ProviderError::ApiVersion(self.settings.api_version.clone()));
         }
         let scope = match response.cache_key_type.as_str() {
             "Image" => Scope::Image(image.name()),
             "Registry" => Scope::Registry(image.registry.clone()),
             "Global" => Scope::Global,
-            _ => return Err("cacheKeyType must be Image, Registry or Global".to_owned()),
+            _ => return Err(ProviderError::CacheKeyType),
         };
         let lifetime = match response
             .cache_duration
@@ -167,7 +179,7 @@ impl CredentialProvider {
             // Providers subtract the current time from an expiry, so it may be negative.
             Some(nanos) => Duration::from_nanos(
                 nanos
-                    .map_err(|_| "invalid cacheDuration")?
+                    .map_err(|_| ProviderError::CacheDuration)?
                     .max(0)
                     .unsigned_abs(),
             ),

@@ -7,6 +7,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use k8s_openapi::jiff::SignedDuration;
+use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::{duration, yaml};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{flag, text};
@@ -129,13 +130,13 @@ pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
     let parse = |(index, entry): (usize, Entry)| {
         entry
             .parse()
-            .map_err(|why| format!("authorizers[{index}].{why}"))
+            .map_err(|invalid| invalid.within_item("authorizers", index).into())
     };
     authorizers.into_iter().enumerate().map(parse).collect()
 }
 
 impl Entry {
-    fn parse(self) -> Result<Authorizer, &'static str> {
+    fn parse(self) -> Result<Authorizer, Invalid> {
         match (self.r#type.as_str(), self.webhook) {
             ("Node", None) => Ok(Authorizer::Node),
             ("RBAC", None) => Ok(Authorizer::Rbac),
@@ -146,31 +147,44 @@ impl Entry {
                     ..webhook
                 })))
             }
-            ("Node" | "RBAC" | "Webhook", _) => {
-                Err("webhook: must be set for type Webhook, and only for that")
-            }
-            _ => Err("type: must be Node, RBAC or Webhook"),
+            ("Node" | "RBAC" | "Webhook", _) => Err(Invalid::at(
+                "webhook",
+                "must be set for type Webhook, and only for that",
+            )),
+            _ => Err(Invalid::at("type", "must be Node, RBAC or Webhook")),
         }
     }
 }
 
 impl Webhook {
-    fn check(&self) -> Result<(), &'static str> {
+    fn check(&self) -> Result<(), Invalid> {
         if self.timeout.0.is_zero() || self.timeout.0 > limits::AUTHORIZER_TIMEOUT_MAX {
-            return Err("webhook.timeout: must be above 0s and at most 30s");
+            return Err(Invalid::at(
+                "webhook.timeout",
+                "must be above 0s and at most 30s",
+            ));
         }
         if self.subject_access_review_version != "v1" {
-            return Err("webhook.subjectAccessReviewVersion: must be v1");
+            return Err(Invalid::at(
+                "webhook.subjectAccessReviewVersion",
+                "must be v1",
+            ));
         }
         if self
             .match_condition_subject_access_review_version
             .as_ref()
             .is_some_and(|version| version != "v1")
         {
-            return Err("webhook.matchConditionSubjectAccessReviewVersion: must be v1");
+            return Err(Invalid::at(
+                "webhook.matchConditionSubjectAccessReviewVersion",
+                "must be v1",
+            ));
         }
         if self.connection_info.r#type != "KubeConfigFile" {
-            return Err("webhook.connectionInfo.type: must be KubeConfigFile");
+            return Err(Invalid::at(
+                "webhook.connectionInfo.type",
+                "must be KubeConfigFile",
+            ));
         }
         Ok(())
     }

@@ -1,5 +1,7 @@
 //! Computes how many replicas a workload needs, from the samples of its metrics.
 
+use std::fmt::Display;
+
 use k8s_openapi::api::autoscaling::v2::{
     HPAScalingRules, HorizontalPodAutoscalerSpec, MetricIdentifier, MetricSpec, MetricTarget,
 };
@@ -11,7 +13,7 @@ use kontiki_kinds::catalog::label_selector;
 use kontiki_rules::quantity::{Format, Quantity};
 use serde_json::{Value, json};
 
-use super::per_pod::{Goal, PerPod};
+use super::per_pod::{Goal, PerPod, PodsError};
 use crate::pods;
 
 /// Deviations from the target that cause no scaling.
@@ -117,13 +119,14 @@ impl Workload<'_> {
                 )
             }
         };
-        let failed = |why: String| format!("failed to get {resource} {what}: {why}");
+        let failed = |why: &dyn Display| format!("failed to get {resource} {what}: {why}");
         let samples = samples.map_err(|why| {
-            failed(format!(
+            failed(&format!(
                 "unable to get metrics for resource {resource}: {why}"
             ))
         })?;
-        let per_pod = PerPod::new(self, goal, samples, resource == "cpu").map_err(failed)?;
+        let per_pod =
+            PerPod::new(self, goal, samples, resource == "cpu").map_err(|error| failed(&error))?;
         let format = if resource == "memory" {
             Format::BinarySi
         } else {
@@ -152,7 +155,7 @@ impl Workload<'_> {
         let samples =
             samples.map_err(|why| format!("unable to get metric {}: {why}", metric.name))?;
         let goal = Goal::Average(target.average_value.as_ref().map_or(0, millis));
-        let per_pod = PerPod::new(self, goal, samples, false)?;
+        let per_pod = PerPod::new(self, goal, samples, false).map_err(|error| error.to_string())?;
         let status = json!({"metric": metric, "current": {"averageValue": shown(per_pod.average(), Format::DecimalSi)}});
         Ok(Proposal {
             replicas: per_pod.replicas(self),
@@ -222,9 +225,9 @@ impl Workload<'_> {
             .count())
     }
 
-    pub(super) fn require_pods(&self) -> Result<(), &'static str> {
+    pub(super) fn require_pods(&self) -> Result<(), PodsError> {
         if self.pods.is_empty() {
-            Err("no pods returned by selector while calculating replica count")
+            Err(PodsError::NoPods)
         } else {
             Ok(())
         }

@@ -12,6 +12,25 @@ use kontiki_informers::object::Object;
 use super::metrics::{Workload, millis, rounded_up};
 use crate::pods;
 
+/// Why the pods' samples give no average. The texts are those of Kubernetes.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum PodsError {
+    #[error("no pods returned by selector while calculating replica count")]
+    NoPods,
+    #[error("did not receive metrics for targeted pods (pods might be unready)")]
+    NoSamples,
+    #[error("the pods request nothing")]
+    NothingRequested,
+    #[error("missing request for {resource} in container {container} of Pod {pod}")]
+    MissingRequest {
+        resource: String,
+        container: String,
+        pod: String,
+    },
+    #[error("container {container} not found in Pod {pod}")]
+    MissingContainer { container: String, pod: String },
+}
+
 /// A starting pod's CPU usage says little about its load.
 const CPU_INITIALIZATION: Duration = Duration::from_secs(5 * 60);
 const INITIAL_READINESS_DELAY: Duration = Duration::from_secs(30);
@@ -50,7 +69,7 @@ impl<'a> PerPod<'a> {
         goal: Goal<'a>,
         samples: &[Sample],
         is_cpu: bool,
-    ) -> Result<Self, String> {
+    ) -> Result<Self, PodsError> {
         workload.require_pods()?;
         let samples: BTreeMap<&str, &Sample> = samples
             .iter()
@@ -88,12 +107,10 @@ impl<'a> PerPod<'a> {
             }
         }
         if all.ready.pods == 0 {
-            return Err(
-                "did not receive metrics for targeted pods (pods might be unready)".to_owned(),
-            );
+            return Err(PodsError::NoSamples);
         }
         if matches!(goal, Goal::Utilization { .. }) && all.ready.requested <= 0 {
-            return Err("the pods request nothing".to_owned());
+            return Err(PodsError::NothingRequested);
         }
         Ok(all)
     }
@@ -175,7 +192,7 @@ impl Sum {
 }
 
 /// What a pod or one of its containers requests. Sidecars count, because their usage does.
-fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, String> {
+fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, PodsError> {
     let request = |resources: &Option<ResourceRequirements>| {
         Some(i128::from(millis(
             resources.as_ref()?.requests.as_ref()?.get(resource)?,
@@ -197,21 +214,16 @@ fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, Stri
         .filter(|it| only.is_none_or(|only| only == it.name));
     let mut total = None;
     for container in counted {
-        let missing = || {
-            format!(
-                "missing request for {resource} in container {} of Pod {}",
-                container.name,
-                pod.name()
-            )
+        let missing = || PodsError::MissingRequest {
+            resource: resource.to_owned(),
+            container: container.name.clone(),
+            pod: pod.name().to_owned(),
         };
         total = Some(total.unwrap_or(0) + request(&container.resources).ok_or_else(missing)?);
     }
-    total.ok_or_else(|| {
-        format!(
-            "container {} not found in Pod {}",
-            only.unwrap_or_default(),
-            pod.name()
-        )
+    total.ok_or_else(|| PodsError::MissingContainer {
+        container: only.unwrap_or_default().to_owned(),
+        pod: pod.name().to_owned(),
     })
 }
 

@@ -4,6 +4,7 @@
 use std::cmp::Reverse;
 
 use kontiki_encodings::duration;
+use kontiki_encodings::invalid::Invalid;
 use kontiki_informers::object::{Custom, Object};
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_rules::gateway::{Backend, Filter, Match, PathMatch, Rule, covers};
@@ -183,20 +184,21 @@ impl<'a> Route<'a> {
         for (index, rule) in items(&self.object.spec, "/rules").iter().enumerate() {
             rules.extend(
                 self.rule(rule)
-                    .map_err(|why| ("UnsupportedValue", format!("spec.rules[{index}]: {why}")))?,
+                    .map_err(|invalid| invalid.within_item("spec.rules", index))
+                    .map_err(|invalid| ("UnsupportedValue", invalid.to_string()))?,
             );
         }
         Ok(rules)
     }
 
-    fn rule(self, rule: &Value) -> Result<Vec<Rule>, String> {
+    fn rule(self, rule: &Value) -> Result<Vec<Rule>, Invalid> {
         if let Some((field, _)) = rule
             .as_object()
             .into_iter()
             .flatten()
             .find(|(field, _)| !RULE_FIELDS.contains(&field.as_str()))
         {
-            return Err(format!("{field} is not supported"));
+            return Err(Invalid::new(format!("{field} is not supported")));
         }
         let backend = |reference: &Value| {
             let weight = reference["weight"].as_u64().unwrap_or(1);
@@ -212,7 +214,7 @@ impl<'a> Route<'a> {
             .filter_map(|field| rule["timeouts"][field].as_str());
         let timeouts: Result<Vec<_>, _> = timeouts.map(duration::parse).collect();
         let timeouts = timeouts
-            .map_err(|error| format!("timeouts: {error}"))?
+            .map_err(|error| Invalid::new(format!("timeouts: {error}")))?
             .into_iter();
         let any = Rule {
             hostname: String::new(),
@@ -221,7 +223,7 @@ impl<'a> Route<'a> {
             backends: items(rule, "/backendRefs")
                 .iter()
                 .map(backend)
-                .collect::<Result<_, String>>()?,
+                .collect::<Result<_, Invalid>>()?,
             is_grpc: self.kind == GRPC_ROUTE,
             timeout_ms: timeouts
                 .filter_map(|timeout| timeout.as_millis().try_into().ok())
@@ -287,7 +289,7 @@ fn expanded_size(spec: &Value) -> usize {
 }
 
 /// gRPC calls have the path `/SERVICE/METHOD`.
-fn grpc_match(when: &Value) -> Result<Match, String> {
+fn grpc_match(when: &Value) -> Result<Match, Invalid> {
     let path = match (
         text(when, "/method/type"),
         text(when, "/method/service"),
@@ -297,7 +299,7 @@ fn grpc_match(when: &Value) -> Result<Match, String> {
         ("" | "Exact", service, method) if !service.is_empty() => {
             PathMatch::Exact(format!("/{service}/{method}"))
         }
-        _ => return Err("method needs the type Exact and a service".to_owned()),
+        _ => return Err(Invalid::new("method needs the type Exact and a service")),
     };
     Ok(Match {
         path,
@@ -309,10 +311,10 @@ fn grpc_match(when: &Value) -> Result<Match, String> {
     })
 }
 
-fn filters(of: &Value) -> Result<Vec<Filter>, String> {
+fn filters(of: &Value) -> Result<Vec<Filter>, Invalid> {
     items(of, "/filters").iter().map(parse).collect()
 }
 
-fn parse<T: for<'de> Deserialize<'de>>(value: &Value) -> Result<T, String> {
-    T::deserialize(value).map_err(|error| format!("not supported: {error}"))
+fn parse<T: for<'de> Deserialize<'de>>(value: &Value) -> Result<T, Invalid> {
+    T::deserialize(value).map_err(|error| Invalid::new(format!("not supported: {error}")))
 }

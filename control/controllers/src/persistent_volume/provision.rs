@@ -18,6 +18,17 @@ use super::{CLAIM, COMPONENT, VOLUME, claim_event};
 use crate::cluster::Cluster;
 use crate::plan::{OutcomeEvents, Plan, Step};
 
+/// Why a claim gets no local volume.
+#[derive(Debug, thiserror::Error)]
+enum LocalError {
+    #[error("a local volume {0}")]
+    Unsuitable(String),
+    #[error("no node was selected")]
+    NoNode,
+    #[error("node {0:?} has no directory for volumes")]
+    NoDirectory(String),
+}
+
 /// Tell provisioners which claims are theirs.
 const PROVISIONER: [&str; 2] = [
     "volume.kubernetes.io/storage-provisioner",
@@ -89,12 +100,12 @@ fn local(
     cluster: &Cluster,
     claim: &PersistentVolumeClaim,
     class: &StorageClass,
-) -> Result<Plan, String> {
+) -> Result<Plan, LocalError> {
     if let Some(why) = volumes::local_obstacle(claim, class) {
-        return Err(format!("a local volume {why}"));
+        return Err(LocalError::Unsuitable(why.to_string()));
     }
     let selected = claim.annotation(volumes::SELECTED_NODE);
-    let selected = selected.ok_or("no node was selected")?;
+    let selected = selected.ok_or(LocalError::NoNode)?;
     let Some(node) = cluster.nodes.get(&Key::cluster(selected)) else {
         // Without the annotation, the scheduler selects another node.
         let message = format!("Failed to get target node: node {selected:?} not found");
@@ -103,8 +114,7 @@ fn local(
         return Ok(plan);
     };
     let directory = node.annotation(volumes::VOLUME_DIRECTORY);
-    let directory =
-        directory.ok_or_else(|| format!("node {selected:?} has no directory for volumes"))?;
+    let directory = directory.ok_or_else(|| LocalError::NoDirectory(selected.to_owned()))?;
     let mut plan = Plan::nothing();
     plan.then(
         [create(claim, class, node, directory)]

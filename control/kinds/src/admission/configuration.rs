@@ -4,6 +4,7 @@
 //! what a cluster admits. The exception is EventRateLimit, which hardening guides put into the same
 //! file and which only guards against load.
 
+use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::yaml;
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
@@ -56,15 +57,15 @@ impl Configuration {
         }
         let mut all = Self::default();
         for (index, entry) in plugins.iter().enumerate() {
-            let place = format!("plugins[{index}]");
+            let in_entry = |invalid: Invalid| invalid.within_item("plugins", index);
             if plugins[..index]
                 .iter()
                 .any(|earlier| earlier.name == entry.name)
             {
-                return Err(format!("{place}.name: {:?} is listed twice", entry.name));
+                let twice = Invalid::at("name", format!("{:?} is listed twice", entry.name));
+                return Err(in_entry(twice).into());
             }
-            all.add(entry, &load)
-                .map_err(|why| format!("{place}.{why}"))?;
+            all.add(entry, &load).map_err(in_entry)?;
         }
         Ok(all)
     }
@@ -73,7 +74,7 @@ impl Configuration {
         &mut self,
         entry: &Entry,
         load: impl Fn(&str) -> Result<String, String>,
-    ) -> Result<(), String> {
+    ) -> Result<(), Invalid> {
         match (
             entry.name.as_str(),
             &entry.configuration,
@@ -82,7 +83,7 @@ impl Configuration {
             ("PodSecurity", None, "") => {}
             ("PodSecurity", Some(inline), path) => {
                 self.pod_security = pod_security::Settings::read(inline)
-                    .map_err(|why| format!("configuration: {why}"))?;
+                    .map_err(|why| Invalid::at("configuration", why))?;
                 if !path.is_empty() {
                     self.warnings.push(format!(
                         "PodSecurity has a configuration, so its path {path:?} is ignored"
@@ -92,7 +93,8 @@ impl Configuration {
             ("PodSecurity", None, path) => {
                 let settings =
                     load(path).and_then(|text| pod_security::Settings::read(&strict(&text)?));
-                self.pod_security = settings.map_err(|why| format!("path: {path:?}: {why}"))?;
+                self.pod_security =
+                    settings.map_err(|why| Invalid::at("path", format!("{path:?}: {why}")))?;
             }
             ("EventRateLimit", ..) => {
                 self.warnings.push(
@@ -100,8 +102,9 @@ impl Configuration {
                 );
             }
             (other, ..) => {
-                return Err(format!(
-                    "name: {other:?} cannot be configured; only PodSecurity can"
+                return Err(Invalid::at(
+                    "name",
+                    format!("{other:?} cannot be configured; only PodSecurity can"),
                 ));
             }
         }

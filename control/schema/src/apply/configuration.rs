@@ -7,7 +7,7 @@ use super::element::is_same;
 use super::managed::{self, Entry};
 use super::merge::{merge, remove};
 use super::set::FieldSet;
-use super::walk::{Comparison, compare, field_set, with_parents};
+use super::walk::{Comparison, NoIdentity, compare, field_set, with_parents};
 use super::{
     Writer, last_applied, managed_fields, record_update, set_managed_fields, unowned, validate,
     visible,
@@ -36,24 +36,26 @@ pub fn apply(
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     validate::check(type_, applied)?;
-    let failed =
-        |what: &str, why: String| ApiError::new(500, "", format!("failed to {what}: {why}"));
+    let failed = |what: &str, why: &dyn std::fmt::Display| {
+        ApiError::new(500, "", format!("failed to {what}: {why}"))
+    };
     let created = type_.empty();
     let mut base = live.unwrap_or(&created).clone();
     set_managed_fields(&mut base, None);
     let mut entries = managed::decode(live.and_then(managed_fields))
-        .map_err(|e| failed("decode managed fields", e))?;
+        .map_err(|e| failed("decode managed fields", &e))?;
     if entries.is_empty() {
         let existing = Writer {
             manager: BEFORE_FIRST_APPLY,
             ..*writer
         };
         let difference = compare(type_, Some(&created), Some(&base));
-        let difference = difference.map_err(|e| failed("create manager for existing fields", e))?;
+        let difference =
+            difference.map_err(|e| failed("create manager for existing fields", &e))?;
         record_update(type_, &mut entries, visible(difference, writer), &existing);
     }
 
-    let own = field_set(type_, applied).map_err(|e| failed("get field set", e))?;
+    let own = field_set(type_, applied).map_err(|e| failed("get field set", &e))?;
     let own = own.without_subtrees(&FieldSet::of_paths(writer.resets));
     let mut entry = writer.entry(true, own);
     let last = entries
@@ -61,16 +63,16 @@ pub fn apply(
         .position(|other| other.identity() == entry.identity())
         .map(|at| entries.remove(at));
     let merged = merge(type_, Some(&base), Some(applied))
-        .map_err(|e| failed("merge config", e))?
+        .map_err(|e| failed("merge config", &e))?
         .unwrap_or_default();
     let mut object = match &last {
         Some(last) => prune(type_, merged, &last.fields, &entries, &entry)
-            .map_err(|e| failed("prune fields", e))?,
+            .map_err(|e| failed("prune fields", &e))?,
         None => merged,
     };
 
     let difference =
-        compare(type_, Some(&base), Some(&object)).map_err(|e| failed("compare objects", e))?;
+        compare(type_, Some(&base), Some(&object)).map_err(|e| failed("compare objects", &e))?;
     let Comparison {
         removed,
         modified,
@@ -113,7 +115,7 @@ fn prune(
     last: &FieldSet<'_>,
     others: &[Entry<'_>],
     entry: &Entry<'_>,
-) -> Result<Value, String> {
+) -> Result<Value, NoIdentity> {
     if last.is_empty() {
         return Ok(merged);
     }

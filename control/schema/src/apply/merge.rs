@@ -6,7 +6,7 @@ use serde_json::{Map, Value};
 
 use super::element::Element;
 use super::set::FieldSet;
-use super::walk::{field_type, fields, identity, item_type, items};
+use super::walk::{NoIdentity, field_type, fields, identity, item_type, items};
 use crate::types::{Shape, TypeRef};
 
 /// `live` with everything that `applied` specifies. `None` if nothing is left. Fails for a list
@@ -15,7 +15,7 @@ pub(super) fn merge(
     type_: TypeRef<'_>,
     live: Option<&Value>,
     applied: Option<&Value>,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, NoIdentity> {
     let shape = type_.shape();
     let is_leaf = match shape {
         Shape::Scalar(_) | Shape::Atomic(_) => true,
@@ -41,15 +41,15 @@ fn merge_fields(
     type_: TypeRef<'_>,
     live: Option<&Map<String, Value>>,
     applied: Option<&Map<String, Value>>,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, NoIdentity> {
     let mut merged = Map::new();
     let mut add = |name: &String, live, applied| {
         let value = merge(field_type(type_, name).0, live, applied)
-            .map_err(|why| format!(".{name}{why}"))?;
+            .map_err(|error| error.within(&Element::Field(name.into())))?;
         if let Some(value) = value {
             merged.insert(name.clone(), value);
         }
-        Ok::<(), String>(())
+        Ok::<(), NoIdentity>(())
     };
     for (name, value) in live.into_iter().flatten() {
         add(
@@ -76,7 +76,7 @@ fn merge_items(
     shape: Shape<'_>,
     live: &[Value],
     applied: &[Value],
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, NoIdentity> {
     let identities = |list| identities(shape, list);
     let (live_ids, applied_ids) = (identities(live)?, identities(applied)?);
     let mut live_items: BTreeMap<&Element<'_>, Option<&Value>> = BTreeMap::new();
@@ -95,8 +95,8 @@ fn merge_items(
     let mut merged = Vec::with_capacity(live.len().max(applied.len()));
     let mut done: BTreeSet<&Element<'_>> = BTreeSet::new();
     let mut add = |id: &Element<'_>, live, applied| {
-        merged.extend(merge(item_type(shape), live, applied).map_err(|why| format!("{id}{why}"))?);
-        Ok::<(), String>(())
+        merged.extend(merge(item_type(shape), live, applied).map_err(|error| error.within(id))?);
+        Ok::<(), NoIdentity>(())
     };
     let (mut l, mut a) = (0, 0);
     while l < live.len() || a < applied.len() {
@@ -130,7 +130,7 @@ fn merge_items(
     })
 }
 
-fn identities<'a>(shape: Shape<'a>, list: &'a [Value]) -> Result<Vec<Element<'a>>, String> {
+fn identities<'a>(shape: Shape<'a>, list: &'a [Value]) -> Result<Vec<Element<'a>>, NoIdentity> {
     list.iter()
         .enumerate()
         .map(|(at, item)| identity(shape, at, item))

@@ -10,6 +10,23 @@ use super::set::FieldSet;
 use crate::json::member;
 use crate::types::{Shape, TypeRef};
 
+/// A list item that has no identity. The text is that of Kubernetes.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{path}: element {index}: {reason}")]
+pub(super) struct NoIdentity {
+    /// Of the list, from where the walk began.
+    path: String,
+    index: usize,
+    reason: String,
+}
+
+impl NoIdentity {
+    pub(super) fn within(mut self, parent: &Element<'_>) -> Self {
+        self.path.insert_str(0, &parent.to_string());
+        self
+    }
+}
+
 /// How one object differs from an older one. No field is in two of the sets.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct Comparison<'a> {
@@ -65,7 +82,7 @@ pub(super) fn compare<'a>(
     type_: TypeRef<'a>,
     old: Option<&'a Value>,
     new: Option<&'a Value>,
-) -> Result<Comparison<'a>, String> {
+) -> Result<Comparison<'a>, NoIdentity> {
     let shape = type_.shape();
     let (mut difference, is_leaf) = match shape {
         Shape::Scalar(_) | Shape::Atomic(_) => (Comparison::default(), true),
@@ -107,15 +124,15 @@ fn compare_fields<'a>(
     type_: TypeRef<'a>,
     old: Option<&'a Map<String, Value>>,
     new: Option<&'a Map<String, Value>>,
-) -> Result<Comparison<'a>, String> {
+) -> Result<Comparison<'a>, NoIdentity> {
     let mut children = Children::default();
     let mut compare_field = |name: &'a String, old, new| {
-        let difference =
-            compare(field_type(type_, name).0, old, new).map_err(|why| format!(".{name}{why}"))?;
+        let difference = compare(field_type(type_, name).0, old, new)
+            .map_err(|error| error.within(&Element::Field(name.into())))?;
         if !difference.is_empty() {
             children.push(Element::Field(name.into()), difference);
         }
-        Ok::<(), String>(())
+        Ok::<(), NoIdentity>(())
     };
     for (name, value) in old.into_iter().flatten() {
         let other = new.and_then(|new| member(new, name));
@@ -143,7 +160,7 @@ fn compare_items<'a>(
     shape: Shape<'a>,
     old: &'a [Value],
     new: &'a [Value],
-) -> Result<Comparison<'a>, String> {
+) -> Result<Comparison<'a>, NoIdentity> {
     if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_same(old, new)) {
         return Ok(Comparison::default());
     }
@@ -157,7 +174,7 @@ fn compare_items<'a>(
     let mut children = Children::default();
     for (element, [old, new]) in pairs {
         let compare_one = |old: Option<&&'a Value>, new: Option<&&'a Value>| {
-            compare(item_type, old.copied(), new.copied()).map_err(|why| format!("{element}{why}"))
+            compare(item_type, old.copied(), new.copied()).map_err(|error| error.within(&element))
         };
         let difference = match (old.as_slice(), new.as_slice()) {
             ([] | [_], [] | [_]) => compare_one(old.first(), new.first())?,
@@ -208,8 +225,12 @@ pub(super) fn identity<'a>(
     shape: Shape<'a>,
     at: usize,
     item: &'a Value,
-) -> Result<Element<'a>, String> {
-    let refused = |why: String| format!(": element {at}: {why}");
+) -> Result<Element<'a>, NoIdentity> {
+    let refused = |reason: String| NoIdentity {
+        path: String::new(),
+        index: at,
+        reason,
+    };
     let Shape::ListMap {
         keys,
         item: item_type,
@@ -265,7 +286,10 @@ pub(super) fn identity<'a>(
 }
 
 /// All fields of a valid object that can have owners: its leaves, list items and map entries.
-pub(super) fn field_set<'a>(type_: TypeRef<'a>, value: &'a Value) -> Result<FieldSet<'a>, String> {
+pub(super) fn field_set<'a>(
+    type_: TypeRef<'a>,
+    value: &'a Value,
+) -> Result<FieldSet<'a>, NoIdentity> {
     let shape = type_.shape();
     match (shape, value) {
         (Shape::Struct | Shape::Map(_) | Shape::Untyped, Value::Object(fields)) => {

@@ -5,6 +5,7 @@ use std::fmt;
 use serde::de::{DeserializeSeed, Deserializer, Error, IgnoredAny, MapAccess, SeqAccess, Visitor};
 use serde_json::{Map, Number, Value};
 
+use super::StrictError;
 use super::leaf;
 use crate::limits;
 use crate::status::truncated;
@@ -14,7 +15,7 @@ use crate::table::{Element, Field, Message, Shape, Simpler, Table};
 #[derive(Debug, Default)]
 pub(super) struct Walk {
     /// Without duplicates, at most [`limits::STRICT_ERRORS_MAX`].
-    pub(super) strict_errors: Vec<String>,
+    pub(super) strict_errors: Vec<StrictError>,
     /// Number of values and typed objects so far, aliases included.
     values: usize,
     objects: usize,
@@ -96,11 +97,11 @@ impl Walk {
     }
 
     /// Records `unknown field "…"` or `duplicate field "…"`, up to the limit.
-    fn strict_error(&mut self, what: &str, field: &str) {
+    fn strict_error(&mut self, what: fn(String) -> StrictError, field: &str) {
         if self.lenient_levels > 0 || self.strict_errors.len() >= limits::STRICT_ERRORS_MAX {
             return;
         }
-        let error = format!("{what} field \"{}\"", self.path_to(field));
+        let error = what(self.path_to(field));
         if !self.strict_errors.contains(&error) {
             self.strict_errors.push(error);
         }
@@ -365,7 +366,7 @@ impl<'de> Visitor<'de> for Node<'_> {
         let mut object = Map::new();
         while let Some(key) = map.next_key::<String>()? {
             if object.contains_key(&key) {
-                walk.strict_error("duplicate", &key);
+                walk.strict_error(StrictError::Duplicate, &key);
             }
             walk.path.push(Step::Key(key.clone()));
             let entry = map.next_value_seed(Node {
@@ -393,12 +394,12 @@ fn message_fields<'de, A: MapAccess<'de>>(
             None if message.is_kind && key == "kind" => ("kind", Expect::Anything),
             None => {
                 map.next_value::<IgnoredAny>()?;
-                walk.strict_error("unknown", &key);
+                walk.strict_error(StrictError::Unknown, &key);
                 continue;
             }
         };
         if seen.contains(&name) {
-            walk.strict_error("duplicate", name);
+            walk.strict_error(StrictError::Duplicate, name);
         } else {
             seen.push(name);
         }

@@ -9,26 +9,40 @@ use regex::{Regex, RegexBuilder};
 
 use crate::limits;
 
+/// Why a pattern does not compile. As in Go's `regexp/syntax`, it has a code and the part at fault.
+#[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum PatternError {
+    #[error("error parsing regexp: {code}: `{part}`")]
+    Syntax { code: &'static str, part: String },
+    #[error("error parsing regexp: expression too large")]
+    TooLarge,
+}
+
+fn syntax(code: &'static str, part: impl Into<String>) -> PatternError {
+    PatternError::Syntax {
+        code,
+        part: part.into(),
+    }
+}
+
 type Cache = HashMap<Box<str>, Arc<Regex>>;
 
 /// Definitions repeat their patterns hundreds of times, so compiled ones are shared.
 static COMPILED: LazyLock<Mutex<Cache>> = LazyLock::new(Mutex::default);
 
-/// Compiles a pattern, or returns a compiled one. The error is like Go's.
-pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, String> {
+/// Compiles a pattern, or returns a compiled one.
+pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, PatternError> {
     if let Some(regex) = compiled().get(pattern) {
         return Ok(regex.clone());
     }
-    let translated = translate(pattern).map_err(|why| format!("error parsing regexp: {why}"))?;
+    let translated = translate(pattern)?;
     let regex = RegexBuilder::new(&translated)
         .size_limit(limits::PATTERN_COMPILED_SIZE_MAX)
         .dfa_size_limit(limits::PATTERN_CACHE_SIZE_MAX)
         .build()
         .map_err(|error| match error {
-            regex::Error::CompiledTooBig(_) => {
-                "error parsing regexp: expression too large".to_owned()
-            }
-            _ => format!("error parsing regexp: invalid syntax: `{pattern}`"),
+            regex::Error::CompiledTooBig(_) => PatternError::TooLarge,
+            _ => syntax("invalid syntax", pattern),
         })?;
     let regex = Arc::new(regex);
     let mut compiled = compiled();
@@ -43,7 +57,7 @@ fn compiled() -> MutexGuard<'static, Cache> {
     COMPILED.lock().unwrap_or_else(PoisonError::into_inner)
 }
 
-fn translate(pattern: &str) -> Result<String, String> {
+fn translate(pattern: &str) -> Result<String, PatternError> {
     let mut translation = Translation {
         pattern,
         rest: pattern.chars(),
@@ -56,7 +70,7 @@ fn translate(pattern: &str) -> Result<String, String> {
     }
     match translation.depth {
         0 => Ok(translation.out),
-        _ => Err(format!("missing closing ): `{pattern}`")),
+        _ => Err(syntax("missing closing )", pattern)),
     }
 }
 
@@ -79,7 +93,7 @@ enum Last {
 }
 
 impl Translation<'_> {
-    fn item(&mut self, next: char) -> Result<(), String> {
+    fn item(&mut self, next: char) -> Result<(), PatternError> {
         let before = std::mem::replace(&mut self.last, Last::Expression);
         match next {
             '\\' => self.escape(),
@@ -87,7 +101,7 @@ impl Translation<'_> {
             '(' => self.group(),
             ')' => {
                 let depth = self.depth.checked_sub(1);
-                self.depth = depth.ok_or_else(|| format!("unexpected ): `{}`", self.pattern))?;
+                self.depth = depth.ok_or_else(|| syntax("unexpected )", self.pattern))?;
                 self.out.push(')');
                 Ok(())
             }
@@ -102,7 +116,7 @@ impl Translation<'_> {
                     let text = format!("{{{}", &self.rest.as_str()[..length]);
                     self.rest = self.rest.as_str()[length..].chars();
                     if !is_valid_repetition(&text) {
-                        return Err(format!("invalid repeat count: `{text}`"));
+                        return Err(syntax("invalid repeat count", text));
                     }
                     self.repetition(before, text)
                 }
@@ -118,16 +132,15 @@ impl Translation<'_> {
         }
     }
 
-    fn repetition(&mut self, before: Last, operator: String) -> Result<(), String> {
+    fn repetition(&mut self, before: Last, operator: String) -> Result<(), PatternError> {
         match before {
             Last::Nothing => {
-                return Err(format!(
-                    "missing argument to repetition operator: `{operator}`"
-                ));
+                return Err(syntax("missing argument to repetition operator", operator));
             }
             Last::Repetition(first) => {
-                return Err(format!(
-                    "invalid nested repetition operator: `{first}{operator}`"
+                return Err(syntax(
+                    "invalid nested repetition operator",
+                    format!("{first}{operator}"),
                 ));
             }
             Last::Expression => {}
@@ -141,7 +154,7 @@ impl Translation<'_> {
     }
 
     /// After `(`. Go has no look-around, and fewer flags.
-    fn group(&mut self) -> Result<(), String> {
+    fn group(&mut self) -> Result<(), PatternError> {
         self.depth += 1;
         self.last = Last::Nothing;
         self.out.push('(');
@@ -156,7 +169,7 @@ impl Translation<'_> {
                 .split_once('>')
                 .filter(|(name, _)| !name.is_empty() && is_word(name))
             else {
-                return Err(format!("invalid named capture: `(?{rest}`"));
+                return Err(syntax("invalid named capture", format!("(?{rest}")));
             };
             self.out.push_str(&format!("?P<{name}>"));
             self.rest = after.chars();
@@ -164,9 +177,9 @@ impl Translation<'_> {
         }
         if !flags.starts_with([':', ')']) {
             let length = rest.len() - flags.len() + flags.chars().next().map_or(0, char::len_utf8);
-            return Err(format!(
-                "invalid or unsupported Perl syntax: `(?{}`",
-                &rest[..length]
+            return Err(syntax(
+                "invalid or unsupported Perl syntax",
+                format!("(?{}", &rest[..length]),
             ));
         }
         self.out.push('?');
@@ -179,7 +192,7 @@ impl Translation<'_> {
     }
 
     /// After `\`, outside of a class.
-    fn escape(&mut self) -> Result<(), String> {
+    fn escape(&mut self) -> Result<(), PatternError> {
         let rest = self.rest.as_str();
         match rest.chars().next() {
             Some('Q') => {
@@ -203,7 +216,7 @@ impl Translation<'_> {
     }
 
     /// `\d`, `\pL` and the like, as a class of its own, which may be nested.
-    fn escaped_class(&mut self) -> Result<bool, String> {
+    fn escaped_class(&mut self) -> Result<bool, PatternError> {
         let class = match self.rest.as_str().chars().next() {
             Some('d') => "[0-9]",
             Some('D') => "[^0-9]",
@@ -218,8 +231,8 @@ impl Translation<'_> {
                 } else {
                     rest[1..].chars().next().map(|c| 1 + c.len_utf8())
                 };
-                let length =
-                    length.ok_or_else(|| format!("invalid character class range: `\\{rest}`"))?;
+                let length = length
+                    .ok_or_else(|| syntax("invalid character class range", format!("\\{rest}")))?;
                 self.out.push('\\');
                 self.out.push_str(&rest[..length]);
                 self.rest = rest[length..].chars();
@@ -233,12 +246,12 @@ impl Translation<'_> {
     }
 
     /// The character after `\`.
-    fn escaped_char(&mut self) -> Result<char, String> {
+    fn escaped_char(&mut self) -> Result<char, PatternError> {
         let rest = self.rest.as_str();
         let Some(c) = self.rest.next() else {
-            return Err("trailing backslash at end of expression: ``".to_owned());
+            return Err(syntax("trailing backslash at end of expression", ""));
         };
-        let invalid = || format!("invalid escape sequence: `\\{c}`");
+        let invalid = || syntax("invalid escape sequence", format!("\\{c}"));
         Ok(match c {
             'a' => '\x07',
             'f' => '\x0c',
@@ -282,9 +295,9 @@ impl Translation<'_> {
     }
 
     /// After `[`.
-    fn class(&mut self) -> Result<(), String> {
+    fn class(&mut self) -> Result<(), PatternError> {
         let start = self.rest.as_str();
-        let unclosed = || format!("missing closing ]: `[{start}`");
+        let unclosed = || syntax("missing closing ]", format!("[{start}"));
         self.out.push('[');
         if self.take('^') {
             self.out.push('^');
@@ -318,7 +331,10 @@ impl Translation<'_> {
                 self.rest.next();
                 let high = self.class_char().ok_or_else(unclosed)??;
                 if high < low {
-                    return Err(format!("invalid character class range: `{low}-{high}`"));
+                    return Err(syntax(
+                        "invalid character class range",
+                        format!("{low}-{high}"),
+                    ));
                 }
                 self.out.push('-');
                 self.literal(high);
@@ -326,7 +342,7 @@ impl Translation<'_> {
         }
     }
 
-    fn class_char(&mut self) -> Option<Result<char, String>> {
+    fn class_char(&mut self) -> Option<Result<char, PatternError>> {
         match self.rest.next()? {
             '\\' => Some(self.escaped_char()),
             c => Some(Ok(c)),
@@ -419,7 +435,7 @@ mod tests {
             ("a\\", "trailing backslash at end of expression: ``"),
         ] {
             assert_eq!(
-                compile(pattern).unwrap_err(),
+                compile(pattern).unwrap_err().to_string(),
                 format!("error parsing regexp: {error}")
             );
         }

@@ -1,6 +1,7 @@
 //! Audit policies: the first rule that matches a request decides how much of it is recorded.
 
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::yaml;
 use kontiki_kinds::catalog::User;
 use serde::de::IgnoredAny;
@@ -91,7 +92,7 @@ impl Policy {
         }
         for (index, rule) in rules.iter().enumerate() {
             rule.check()
-                .map_err(|why| format!("rules[{index}].{why}"))?;
+                .map_err(|invalid| invalid.within_item("rules", index))?;
         }
         Ok(policy)
     }
@@ -109,27 +110,36 @@ impl Policy {
 }
 
 impl Rule {
-    fn check(&self) -> Result<(), &'static str> {
+    fn check(&self) -> Result<(), Invalid> {
         let is_path = |url: &str| url.starts_with('/') && !url.trim_end_matches('*').contains('*');
         if self.level.is_none() {
-            return Err("level: is required");
+            return Err(Invalid::at("level", "is required"));
         }
         if !self
             .non_resource_urls
             .iter()
             .all(|url| url == "*" || is_path(url))
         {
-            return Err("nonResourceURLs: must start with '/', and may have '*' only at the end");
+            return Err(Invalid::at(
+                "nonResourceURLs",
+                "must start with '/', and may have '*' only at the end",
+            ));
         }
         if !self.non_resource_urls.is_empty() && self.is_for_resources() {
-            return Err("nonResourceURLs: cannot be combined with resources or namespaces");
+            return Err(Invalid::at(
+                "nonResourceURLs",
+                "cannot be combined with resources or namespaces",
+            ));
         }
         if self
             .resources
             .iter()
             .any(|group| group.resources.is_empty() && !group.resource_names.is_empty())
         {
-            return Err("resources: resourceNames requires at least one resource");
+            return Err(Invalid::at(
+                "resources",
+                "resourceNames requires at least one resource",
+            ));
         }
         Ok(())
     }

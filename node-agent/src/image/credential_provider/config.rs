@@ -4,6 +4,7 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use kontiki_encodings::invalid::Invalid;
 use serde::de::IgnoredAny;
 use serde::{Deserialize, Deserializer};
 
@@ -52,14 +53,18 @@ impl CredentialProvider {
     pub fn read_all(path: &Path, bin_dir: &Path) -> Result<Vec<Self>, String> {
         let mut all: Vec<Self> = Vec::new();
         for path in files(path).map_err(|error| format!("{}: {error}", path.display()))? {
-            let in_file = |what: String| format!("{}: {what}", path.display());
+            let in_file = |invalid: Invalid| format!("{}: {invalid}", path.display());
             let providers = config_file::read(&path)
+                .map_err(Invalid::new)
                 .and_then(File::providers)
                 .map_err(in_file)?;
             for (at, settings) in providers.into_iter().enumerate() {
-                let in_entry = |what: String| in_file(format!("providers[{at}].{what}"));
+                let in_entry = |invalid: Invalid| in_file(invalid.within_item("providers", at));
                 if all.iter().any(|other| other.settings.name == settings.name) {
-                    return Err(in_entry(format!("name: {} is listed twice", settings.name)));
+                    return Err(in_entry(Invalid::at(
+                        "name",
+                        format!("{} is listed twice", settings.name),
+                    )));
                 }
                 let program = settings.check(bin_dir).map_err(in_entry)?;
                 all.push(Self {
@@ -94,13 +99,13 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
 }
 
 impl File {
-    fn providers(self) -> Result<Vec<Provider>, String> {
+    fn providers(self) -> Result<Vec<Provider>, Invalid> {
         check_version(&self.api_version, "kubelet.config.k8s.io")?;
         if self.kind != "CredentialProviderConfig" {
-            return Err("kind: expected CredentialProviderConfig".to_owned());
+            return Err(Invalid::at("kind", "expected CredentialProviderConfig"));
         }
         if self.providers.is_empty() {
-            return Err("providers: at least one is required".to_owned());
+            return Err(Invalid::at("providers", "at least one is required"));
         }
         Ok(self.providers)
     }
@@ -108,42 +113,48 @@ impl File {
 
 impl Provider {
     /// Returns the program. An error starts with the field.
-    fn check(&self, bin_dir: &Path) -> Result<PathBuf, String> {
+    fn check(&self, bin_dir: &Path) -> Result<PathBuf, Invalid> {
         check_version(&self.api_version, "credentialprovider.kubelet.k8s.io")?;
         if self.token_attributes.is_some() {
-            return Err(
-                "tokenAttributes: not supported; a provider gets no ServiceAccount token"
-                    .to_owned(),
-            );
+            return Err(Invalid::at(
+                "tokenAttributes",
+                "not supported; a provider gets no ServiceAccount token",
+            ));
         }
         let is_invalid = |pattern: &String| {
             pattern.is_empty() || pattern.contains("://") || pattern.contains(' ')
         };
         if self.match_images.is_empty() || self.match_images.iter().any(is_invalid) {
-            return Err(
-                "matchImages: expected one or more of HOST[:PORT][/PATH], with * in HOST only"
-                    .to_owned(),
-            );
+            return Err(Invalid::at(
+                "matchImages",
+                "expected one or more of HOST[:PORT][/PATH], with * in HOST only",
+            ));
         }
         if self.name.contains(['/', ' ']) {
-            return Err("name: expected a file name without slashes or spaces".to_owned());
+            return Err(Invalid::at(
+                "name",
+                "expected a file name without slashes or spaces",
+            ));
         }
         let program = bin_dir.join(&self.name);
         match program.metadata() {
             Ok(found) if found.is_file() && found.permissions().mode() & 0o111 != 0 => Ok(program),
-            Ok(_) => Err(format!(
-                "name: {} is not an executable file",
-                program.display()
+            Ok(_) => Err(Invalid::at(
+                "name",
+                format!("{} is not an executable file", program.display()),
             )),
-            Err(error) => Err(format!("name: {}: {error}", program.display())),
+            Err(error) => Err(Invalid::at(
+                "name",
+                format!("{}: {error}", program.display()),
+            )),
         }
     }
 }
 
-fn check_version(api_version: &str, group: &str) -> Result<(), String> {
+fn check_version(api_version: &str, group: &str) -> Result<(), Invalid> {
     match api_version.split_once('/') {
         Some((its_group, version)) if its_group == group && VERSIONS.contains(&version) => Ok(()),
-        _ => Err(format!("apiVersion: expected {group}/v1")),
+        _ => Err(Invalid::at("apiVersion", format!("expected {group}/v1"))),
     }
 }
 

@@ -9,6 +9,7 @@ use std::collections::BTreeMap;
 use std::fmt;
 use std::path::{Path, PathBuf};
 
+use kontiki_encodings::invalid::Invalid;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::de::{MapAccess, Visitor};
@@ -61,9 +62,6 @@ struct Entry {
     password: Option<String>,
 }
 
-/// A field of an entry, and what is wrong with it.
-type Invalid = (&'static str, String);
-
 impl Registries {
     /// Relative paths in the file start at its directory.
     ///
@@ -72,26 +70,27 @@ impl Registries {
     pub fn read(path: &Path) -> Result<Self, String> {
         let dir = path.parent().unwrap_or(path);
         config_file::read(path)
+            .map_err(Invalid::new)
             .and_then(|file| Self::new(file, dir))
             .map_err(|what| format!("{}: {what}", path.display()))
     }
 
-    fn new(file: File, dir: &Path) -> Result<Self, String> {
+    fn new(file: File, dir: &Path) -> Result<Self, Invalid> {
         let mut all = Self::default();
         for (name, entry) in file.registries {
-            let example = image_of(&name).map_err(|what| format!("registries.{name}: {what}"))?;
-            let at = |(field, what): Invalid| format!("registries.{name}.{field}: {what}");
+            let at = |invalid: Invalid| invalid.within(&name).within("registries");
+            let example = image_of(&name).map_err(|what| at(Invalid::new(what)))?;
             if all
                 .hosts
                 .insert(host_key(example.host()), entry.host(dir).map_err(at)?)
                 .is_some()
             {
-                return Err(format!("registries.{name}: this registry is listed twice"));
+                return Err(at(Invalid::new("this registry is listed twice")));
             }
             for mirror in &entry.mirrors {
                 let parsed = format!("{}={mirror}", example.registry).parse::<Mirror>();
                 all.mirrors
-                    .push(parsed.map_err(|what| at(("mirrors", what)))?);
+                    .push(parsed.map_err(|what| at(Invalid::at("mirrors", what)))?);
             }
             all.credentials
                 .extend(entry.credential(&example.registry).map_err(at)?);
@@ -125,15 +124,15 @@ impl Entry {
         let has_tls =
             self.ca_file.is_some() || self.cert_file.is_some() || self.insecure_skip_verify;
         if has_tls && self.plain_http == Some(true) {
-            return Err((
+            return Err(Invalid::at(
                 "plainHttp",
-                "cannot be combined with caFile, certFile or insecureSkipVerify".to_owned(),
+                "cannot be combined with caFile, certFile or insecureSkipVerify",
             ));
         }
         if self.insecure_skip_verify && self.ca_file.is_some() {
-            return Err((
+            return Err(Invalid::at(
                 "insecureSkipVerify",
-                "cannot be combined with caFile".to_owned(),
+                "cannot be combined with caFile",
             ));
         }
         let identity = match (&self.cert_file, &self.key_file) {
@@ -143,8 +142,8 @@ impl Entry {
                     tls::identity(chain, private_key(pem)?)
                 })?)
             }
-            (Some(_), None) => return Err(("keyFile", "required with certFile".to_owned())),
-            (None, Some(_)) => return Err(("certFile", "required with keyFile".to_owned())),
+            (Some(_), None) => return Err(Invalid::at("keyFile", "required with certFile")),
+            (None, Some(_)) => return Err(Invalid::at("certFile", "required with keyFile")),
             (None, None) => None,
         };
         let authorities = self
@@ -174,8 +173,8 @@ impl Entry {
                 username,
                 password,
             })),
-            (Some(_), None) => Err(("password", "required with username".to_owned())),
-            (None, Some(_)) => Err(("username", "required with password".to_owned())),
+            (Some(_), None) => Err(Invalid::at("password", "required with username")),
+            (None, Some(_)) => Err(Invalid::at("username", "required with password")),
             (None, None) => Ok(None),
         }
     }
@@ -190,7 +189,7 @@ fn read<T>(
         .map(kontiki_encodings::text::unmarked)
         .map_err(|error| error.to_string());
     let parsed = bytes.and_then(|bytes| parse(&bytes));
-    parsed.map_err(|what| (field, format!("{}: {what}", path.display())))
+    parsed.map_err(|what| Invalid::at(field, format!("{}: {what}", path.display())))
 }
 
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {

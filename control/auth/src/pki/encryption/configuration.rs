@@ -1,5 +1,6 @@
 //! kube-apiserver's `EncryptionConfiguration`: which providers protect which resources.
 
+use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::{bytes, yaml};
 use serde::Deserialize;
 use serde::de::IgnoredAny;
@@ -94,14 +95,16 @@ impl Configuration {
         for (index, entry) in parsed.resources.into_iter().enumerate() {
             configuration
                 .add(entry)
-                .map_err(|why| format!("resources[{index}]: {why}"))?;
+                .map_err(|invalid| invalid.within_item("resources", index))?;
         }
         Ok(configuration)
     }
 
-    fn add(&mut self, entry: Entry) -> Result<(), String> {
+    fn add(&mut self, entry: Entry) -> Result<(), Invalid> {
         if entry.resources.is_empty() || entry.providers.is_empty() {
-            return Err("at least one resource and one provider are required".to_owned());
+            return Err(Invalid::new(
+                "at least one resource and one provider are required",
+            ));
         }
         let providers = entry
             .providers
@@ -116,10 +119,10 @@ impl Configuration {
                 .iter()
                 .find(|rule| rule.resource == "*" && rule.covers(group, resource))
             {
-                return Err(format!(
+                return Err(Invalid::new(format!(
                     "{name:?} is masked by the earlier \"*.{}\"",
                     mask.group
-                ));
+                )));
             }
             match self
                 .rules
@@ -196,7 +199,7 @@ impl Rule {
 }
 
 /// Splits `resource.group`, and refuses names that would silently match nothing.
-fn split(name: &str) -> Result<(&str, &str), String> {
+fn split(name: &str) -> Result<(&str, &str), Invalid> {
     let (resource, group) = name.split_once('.').unwrap_or((name, ""));
     let why = match (resource, group) {
         _ if name == "*" => {
@@ -209,11 +212,11 @@ fn split(name: &str) -> Result<(&str, &str), String> {
         (resource, "*") if resource != "*" => "only \"*.*\" may span groups",
         _ => return Ok((resource, group)),
     };
-    Err(format!("{name:?}: {why}"))
+    Err(Invalid::new(format!("{name:?}: {why}")))
 }
 
 impl Choice {
-    fn providers(self) -> Result<Vec<Provider>, String> {
+    fn providers(self) -> Result<Vec<Provider>, Invalid> {
         let Self {
             identity,
             aesgcm,
@@ -222,9 +225,9 @@ impl Choice {
             kms,
         } = self;
         if kms.is_some() {
-            return Err(
-                "the provider kms is not supported: use aesgcm, aescbc or secretbox".to_owned(),
-            );
+            return Err(Invalid::new(
+                "the provider kms is not supported: use aesgcm, aescbc or secretbox",
+            ));
         }
         let ciphers = [
             (Cipher::AesGcm, aesgcm),
@@ -239,27 +242,29 @@ impl Choice {
         match (identity, &given[..]) {
             (Some(Identity {}), []) => Ok(vec![None]),
             (None, [(cipher, keys)]) if keys.is_empty() => {
-                Err(format!("{} has no keys", cipher.name()))
+                Err(Invalid::new(format!("{} has no keys", cipher.name())))
             }
             (None, [(cipher, keys)]) => keys
                 .iter()
                 .map(|key| key.decode(*cipher).map(Some))
                 .collect(),
-            _ => Err(
-                "each provider is exactly one of `identity: {}`, aesgcm, aescbc and secretbox"
-                    .to_owned(),
-            ),
+            _ => Err(Invalid::new(
+                "each provider is exactly one of `identity: {}`, aesgcm, aescbc and secretbox",
+            )),
         }
     }
 }
 
 impl NamedSecret {
-    fn decode(&self, cipher: Cipher) -> Result<Key, String> {
+    fn decode(&self, cipher: Cipher) -> Result<Key, Invalid> {
         if self.name.is_empty() {
-            return Err(format!("a key of {} has no name", cipher.name()));
+            return Err(Invalid::new(format!(
+                "a key of {} has no name",
+                cipher.name()
+            )));
         }
         let secret = bytes::decode(&self.secret)
-            .map_err(|_| format!("the key {:?} is not base64", self.name))?;
-        Key::new(cipher, &self.name, secret)
+            .map_err(|_| Invalid::new(format!("the key {:?} is not base64", self.name)))?;
+        Key::new(cipher, &self.name, secret).map_err(Invalid::new)
     }
 }

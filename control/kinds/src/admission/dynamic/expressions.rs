@@ -4,7 +4,9 @@ use std::cell::OnceCell;
 use std::collections::HashMap;
 use std::sync::Arc;
 
-use kontiki_schema::cel::{Budget, Decision, Place, Program, Question, Type, Value as CelValue};
+use kontiki_schema::cel::{
+    Budget, Decision, Error, Place, Program, Question, Type, Value as CelValue,
+};
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 
@@ -151,7 +153,7 @@ impl<'a> Scope<'a> {
         ];
         let value = program
             .run(&values, budget)
-            .map_err(|error| self.explain(error.to_string()))?;
+            .map_err(|error| self.explain(&error))?;
         value.to_json().map_err(|error| error.to_string())
     }
 
@@ -189,14 +191,15 @@ impl<'a> Scope<'a> {
     }
 
     /// Replaces the error of reading a failed variable with its cause.
-    fn explain(&self, error: String) -> String {
+    fn explain(&self, error: &Error) -> String {
         let failed = self
             .failed
             .iter()
-            .find(|(name, _)| error.strip_prefix("no such key: ") == Some(name));
-        failed.map_or(error, |(name, cause)| {
-            format!("composited variable {name:?} fails to evaluate: {cause}")
-        })
+            .find(|(name, _)| *error == Error::no_such_key(name));
+        failed.map_or_else(
+            || error.to_string(),
+            |(name, cause)| format!("composited variable {name:?} fails to evaluate: {cause}"),
+        )
     }
 }
 

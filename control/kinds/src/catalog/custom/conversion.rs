@@ -1,10 +1,33 @@
 //! Conversion between the versions of a custom resource by a webhook: `ConversionReview` requests,
 //! and the checks of its answers. The API server sends them.
 
+use kontiki_encodings::invalid::Invalid;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{items, meta, set_meta, text};
 use crate::catalog::metadata;
+
+/// Why a webhook's answer is no successful review.
+#[derive(Debug, thiserror::Error)]
+enum ReviewError {
+    #[error(
+        "expected webhook response of {expected}, Kind=ConversionReview, got {api_version}, Kind={kind}"
+    )]
+    Kind {
+        expected: String,
+        api_version: String,
+        kind: String,
+    },
+    #[error("no response provided")]
+    NoResponse,
+    #[error("expected response.uid={expected:?}, got {found:?}")]
+    Uid { expected: String, found: String },
+    #[error("response.result.status was '{0}', not 'Success'")]
+    Status(String),
+    /// The webhook's own message.
+    #[error("{0}")]
+    Refused(String),
+}
 
 /// A definition's `spec.conversion.webhook`.
 #[derive(Clone, Debug, PartialEq)]
@@ -83,65 +106,69 @@ impl ConversionWebhook {
         format!("apiextensions.k8s.io/{}", self.review_version)
     }
 
-    fn successful(&self, uid: &str, mut review: Value) -> Result<Value, String> {
-        let expected = (self.group_version(), "ConversionReview");
-        let found = (text(&review, "/apiVersion"), text(&review, "/kind"));
-        // Webhooks of v1beta1 were never held to this.
+    fn successful(&self, uid: &str, mut review: Value) -> Result<Value, ReviewError> {
+        // Webhooks of v1beta1 were never held to the kind or the uid.
         let is_strict = self.review_version == "v1";
-        if is_strict && found != (expected.0.as_str(), expected.1) {
-            let (expected, kind) = expected;
-            return Err(format!(
-                "expected webhook response of {expected}, Kind={kind}, got {}, Kind={}",
-                found.0, found.1
-            ));
+
+        let expected = self.group_version();
+        let (api_version, kind) = (text(&review, "/apiVersion"), text(&review, "/kind"));
+        if is_strict && (api_version != expected || kind != "ConversionReview") {
+            return Err(ReviewError::Kind {
+                expected,
+                api_version: api_version.to_owned(),
+                kind: kind.to_owned(),
+            });
         }
+
         let response = review["response"].take();
         if !response.is_object() {
-            return Err("no response provided".to_owned());
+            return Err(ReviewError::NoResponse);
         }
-        if is_strict && text(&response, "/uid") != uid {
-            return Err(format!(
-                "expected response.uid={uid:?}, got {:?}",
-                text(&response, "/uid")
-            ));
+        let found = text(&response, "/uid");
+        if is_strict && found != uid {
+            return Err(ReviewError::Uid {
+                expected: uid.to_owned(),
+                found: found.to_owned(),
+            });
         }
+
         match (
             text(&response, "/result/status"),
             text(&response, "/result/message"),
         ) {
             ("Success", _) => Ok(response),
-            (status, "") => Err(format!(
-                "response.result.status was '{status}', not 'Success'"
-            )),
-            (_, message) => Err(message.to_owned()),
+            (status, "") => Err(ReviewError::Status(status.to_owned())),
+            (_, message) => Err(ReviewError::Refused(message.to_owned())),
         }
     }
 }
 
-fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), String> {
+fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), Invalid> {
     let found = text(new, "/apiVersion");
     if found != api_version {
-        return Err(format!(
+        return Err(Invalid::new(format!(
             "invalid groupVersion (expected {api_version}, received {found})"
-        ));
+        )));
     }
     if new["kind"] != old["kind"] {
         let (expected, found) = (text(old, "/kind"), text(new, "/kind"));
-        return Err(format!(
+        return Err(Invalid::new(format!(
             "invalid kind (expected {expected}, received {found})"
-        ));
+        )));
     }
     for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
         let (before, after) = (meta(old, field), meta(new, field));
         if before != after {
-            return Err(format!("must have the same {name}: {before} != {after}"));
+            return Err(Invalid::new(format!(
+                "must have the same {name}: {before} != {after}"
+            )));
         }
     }
     Ok(())
 }
 
 /// A webhook may change labels and annotations, but no other metadata.
-fn with_metadata(mut new: Value, old: &Value) -> Result<Value, String> {
+fn with_metadata(mut new: Value, old: &Value) -> Result<Value, Invalid> {
     let changed = std::mem::replace(&mut new["metadata"], old["metadata"].clone());
     for field in ["labels", "annotations"] {
         set_meta(
@@ -153,7 +180,7 @@ fn with_metadata(mut new: Value, old: &Value) -> Result<Value, String> {
     let errors = metadata::validate_texts(&new["metadata"]);
     let error = errors
         .first()
-        .map(|error| format!("{}: {}", error.field, error.message));
+        .map(|error| Invalid::at(&error.field, &error.message));
     error.map_or(Ok(new), Err)
 }
 

@@ -25,6 +25,12 @@ pub enum Error {
 }
 
 impl Error {
+    /// The error of reading `key` from a map that lacks it.
+    #[must_use]
+    pub fn no_such_key(key: &str) -> Self {
+        Self::Failed(format!("no such key: {key}"))
+    }
+
     pub(super) fn failed(why: impl Into<String>) -> Self {
         Self::Failed(why.into())
     }

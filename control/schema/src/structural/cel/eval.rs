@@ -344,9 +344,7 @@ fn select<'v>(operand: Value<'v>, field: &'v str, is_optional: bool) -> Evaluate
         Value::Access(access) if field == "requestResource" => {
             Ok(Value::Access(Rc::new(access.request_resource())))
         }
-        Value::Map(map) => found(map.field(field), is_optional, || {
-            format!("no such key: {field}")
-        }),
+        Value::Map(map) => found(map.field(field), is_optional, || Error::no_such_key(field)),
         _ => Err(no_overload()),
     }
 }
@@ -354,13 +352,13 @@ fn select<'v>(operand: Value<'v>, field: &'v str, is_optional: bool) -> Evaluate
 fn found<'v>(
     value: Option<Evaluated<'v>>,
     is_optional: bool,
-    missing: impl FnOnce() -> String,
+    missing: impl FnOnce() -> Error,
 ) -> Evaluated<'v> {
     match (value, is_optional) {
         (Some(value), true) => Ok(Value::Optional(Some(Rc::new(value?)))),
         (None, true) => Ok(Value::Optional(None)),
         (Some(value), false) => value,
-        (None, false) => Err(Error::failed(missing())),
+        (None, false) => Err(missing()),
     }
 }
 
@@ -381,16 +379,16 @@ fn index_value<'v>(operand: Value<'v>, key: &Value<'v>, is_optional: bool) -> Ev
         Value::Optional(Some(value)) => index_value(Rc::unwrap_or_clone(value), key, true),
         Value::Map(map) => {
             let shown = || functions::to_text(key).unwrap_or_default();
-            found(map.get(key), is_optional, || {
-                format!("no such key: {}", shown())
-            })
+            found(map.get(key), is_optional, || Error::no_such_key(&shown()))
         }
         Value::List(list) => {
             let Some(Key::Int(at)) = Key::new(key) else {
                 return Err(no_overload());
             };
             let item = usize::try_from(at).ok().and_then(|at| list.get(at));
-            found(item, is_optional, || format!("index out of bounds: {at}"))
+            found(item, is_optional, || {
+                Error::failed(format!("index out of bounds: {at}"))
+            })
         }
         _ => Err(no_overload()),
     }

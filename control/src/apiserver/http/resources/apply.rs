@@ -104,20 +104,23 @@ pub(crate) fn configuration(
     require_manager(call)?;
     let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
     let api_version = group_version(&gvk.group, &gvk.version);
-    let decoded = body::blocking(raw.len(), || strict::check_json_or_yaml(gvk, raw))?;
-    let (mut applied, mut errors) = (decoded.value, decoded.strict_errors);
+
+    let (mut applied, mut errors) =
+        body::blocking(raw.len(), || strict::read_json_or_yaml(gvk, raw))?;
     if key.kind.strategy.custom().is_some() && *gvk == key.kind.gvk() {
         errors.extend(
-            structural::decode_configuration(&mut applied)
+            structural::read_configuration(&mut applied)
                 .map_err(|why| strict::decoding_error(gvk, &why))?,
         );
     }
     check_type(&api_version, &gvk.kind, &applied)?;
+
     // Dropping a field would take it from its other owners, so the field validation does not
     // matter.
-    let unknown = errors
-        .iter()
-        .find_map(|error| error.strip_prefix("unknown field \"")?.strip_suffix('"'));
+    let unknown = errors.iter().find_map(|error| match error {
+        strict::StrictError::Unknown(path) => Some(path),
+        _ => None,
+    });
     if let Some(field) = unknown {
         let (namespace, name) = (meta(&applied, "namespace"), meta(&applied, "name"));
         let what = format!("{namespace}/{name}; {api_version}, Kind={}", gvk.kind);
@@ -126,7 +129,9 @@ pub(crate) fn configuration(
         );
         return Err(ApiError::new(500, "", why));
     }
-    call.warnings.extend(validation.enforce(gvk, errors)?);
+    call.warnings
+        .extend(validation.enforce(gvk, strict::texts(&errors))?);
+
     match meta(&applied, "name") {
         "" => set_meta(&mut applied, "name", Some(key.name.into())),
         name if name != key.name => {

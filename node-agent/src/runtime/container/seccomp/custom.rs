@@ -11,6 +11,25 @@ use serde_json::Value;
 use super::abi::{ABIS, Abi};
 use super::{FIRST_ARGUMENT, JUMP_AT_LEAST, JUMP_EQUAL, LOAD, RETURN, by_abi, instruction, skip};
 
+/// Why a profile cannot be compiled.
+#[derive(Debug, thiserror::Error)]
+pub(super) enum ProfileError {
+    #[error(transparent)]
+    Malformed(#[from] serde_json::Error),
+    #[error("flags: {0} is not supported")]
+    Flag(String),
+    #[error("action {0} is not supported")]
+    Action(String),
+    #[error("includes and excludes are not supported")]
+    Conditional,
+    #[error("system calls have no argument {0}")]
+    Argument(u32),
+    #[error("unknown operator {0}")]
+    Operator(String),
+    #[error("too many rules for the kernel")]
+    TooLarge,
+}
+
 const JUMP_ABOVE: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
 const AND: u16 = (libc::BPF_ALU | libc::BPF_AND | libc::BPF_K) as u16;
 const ARGUMENTS: u32 = 6;
@@ -48,15 +67,15 @@ struct Condition {
     value_two: u64,
 }
 
-pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, String> {
-    let profile: Profile = serde_json::from_str(json).map_err(|error| error.to_string())?;
+pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, ProfileError> {
+    let profile: Profile = serde_json::from_str(json)?;
     if let Some(flag) = profile
         .flags
         .iter()
         .flatten()
         .find(|flag| *flag != "SECCOMP_FILTER_FLAG_TSYNC")
     {
-        return Err(format!("flags: {flag} is not supported"));
+        return Err(ProfileError::Flag(flag.clone()));
     }
     let is_named = |abi: &&Abi| {
         profile
@@ -71,16 +90,16 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, String> {
         .chain(ABIS.iter().skip(1).filter(is_named));
     let codes = abis
         .map(|abi| Ok((abi, profile.compile(abi)?)))
-        .collect::<Result<Vec<_>, String>>()?;
+        .collect::<Result<Vec<_>, ProfileError>>()?;
     let program = by_abi(codes.into_iter());
     if program.len() > libc::BPF_MAXINSNS as usize {
-        return Err("too many rules for the kernel".to_owned());
+        return Err(ProfileError::TooLarge);
     }
     Ok(program)
 }
 
 impl Profile {
-    fn compile(&self, abi: &Abi) -> Result<Vec<sock_filter>, String> {
+    fn compile(&self, abi: &Abi) -> Result<Vec<sock_filter>, ProfileError> {
         let otherwise = verdict(&self.default_action, self.default_errno_ret)?;
         let numbers = BTreeMap::from_iter(
             (abi.calls)()
@@ -117,14 +136,14 @@ impl Profile {
 
 impl Rule {
     /// Returns the rule's verdict, or falls through.
-    fn compile(&self) -> Result<Vec<sock_filter>, String> {
+    fn compile(&self) -> Result<Vec<sock_filter>, ProfileError> {
         if self
             .includes
             .iter()
             .chain(&self.excludes)
             .any(|conditions| !conditions.is_empty())
         {
-            return Err("includes and excludes are not supported".to_owned());
+            return Err(ProfileError::Conditional);
         }
         let verdict = verdict(&self.action, self.errno_ret)?;
         let conditions = self.args.as_deref().unwrap_or_default();
@@ -146,9 +165,9 @@ impl Rule {
 impl Condition {
     /// Runs `code` only if the condition holds. BPF compares the two halves of an argument
     /// separately.
-    fn guard(&self, code: Vec<sock_filter>) -> Result<Vec<sock_filter>, String> {
+    fn guard(&self, code: Vec<sock_filter>) -> Result<Vec<sock_filter>, ProfileError> {
         if self.index >= ARGUMENTS {
-            return Err(format!("system calls have no argument {}", self.index));
+            return Err(ProfileError::Argument(self.index));
         }
         let (jump, is_negated) = match self.op.as_str() {
             "SCMP_CMP_EQ" | "SCMP_CMP_MASKED_EQ" => (JUMP_EQUAL, false),
@@ -157,7 +176,7 @@ impl Condition {
             "SCMP_CMP_LE" => (JUMP_ABOVE, true),
             "SCMP_CMP_GE" => (JUMP_AT_LEAST, false),
             "SCMP_CMP_LT" => (JUMP_AT_LEAST, true),
-            other => return Err(format!("unknown operator {other}")),
+            other => return Err(ProfileError::Operator(other.to_owned())),
         };
         let is_masked = self.op == "SCMP_CMP_MASKED_EQ";
         let (mask, value) = if is_masked {
@@ -186,7 +205,7 @@ impl Condition {
     }
 }
 
-fn verdict(action: &str, errno: Option<u16>) -> Result<sock_filter, String> {
+fn verdict(action: &str, errno: Option<u16>) -> Result<sock_filter, ProfileError> {
     let errno = errno.map_or(libc::EPERM.cast_unsigned(), u32::from);
     let value = match action {
         "SCMP_ACT_ALLOW" => libc::SECCOMP_RET_ALLOW,
@@ -196,7 +215,7 @@ fn verdict(action: &str, errno: Option<u16>) -> Result<sock_filter, String> {
         "SCMP_ACT_TRAP" => libc::SECCOMP_RET_TRAP,
         "SCMP_ACT_KILL" | "SCMP_ACT_KILL_THREAD" => libc::SECCOMP_RET_KILL_THREAD,
         "SCMP_ACT_KILL_PROCESS" => libc::SECCOMP_RET_KILL_PROCESS,
-        other => return Err(format!("action {other} is not supported")),
+        other => return Err(ProfileError::Action(other.to_owned())),
     };
     Ok(instruction(RETURN, value, 0, 0))
 }

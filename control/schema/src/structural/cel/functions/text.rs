@@ -106,7 +106,7 @@ fn regex(
     budget: &mut Budget,
 ) -> Result<std::sync::Arc<regex::Regex>, Error> {
     budget.charge((text.len() / 10 + 1).saturating_mul(pattern.len() / 4 + 1))?;
-    pattern::compile(pattern).map_err(Error::failed)
+    pattern::compile(pattern).map_err(|error| Error::failed(error.to_string()))
 }
 
 fn substring<'v>(text: &str, from: i64, to: i64) -> Result<Value<'v>, Error> {
