@@ -339,6 +339,7 @@ impl WatchCache {
         } else {
             scope.as_str()
         };
+
         let revision = self.revision();
         if let Some(key) = filter.key(self.kind.namespaced) {
             let found = state
@@ -352,11 +353,14 @@ impl WatchCache {
                 truncated: None,
             };
         }
+
+        // Every node lists its own pods, which must not cost a walk through all.
         let none = Items::new();
         let candidates = match filter.fields.pinned(NODE_NAME) {
             None | Some("") => &state.items,
             Some(node) => state.by_node.get(node).unwrap_or(&none),
         };
+
         let mut items = Vec::new();
         let mut last = None;
         let mut range = candidates
@@ -366,6 +370,7 @@ impl WatchCache {
             if !filter.accepts(entry) {
                 continue;
             }
+
             if limit > 0 && items.len() == limit {
                 let rest = 1 + range.count();
                 return Snapshot {
@@ -374,9 +379,11 @@ impl WatchCache {
                     truncated: last.map(|key: &str| (key.to_owned(), rest)),
                 };
             }
+
             items.push(entry.clone());
             last = Some(&**key);
         }
+
         Snapshot {
             revision,
             items,
@@ -435,6 +442,7 @@ impl WatchCache {
     ) {
         let mut state = self.state.write();
         let subscribers = self.subscribers.lock();
+
         for (key, change) in changes {
             let mut change = match change {
                 Ok(change) => change,
@@ -444,6 +452,7 @@ impl WatchCache {
                 }
             };
             state.unreadable.remove(&key);
+
             // Prefer the shared cached entry to the store's separate copy.
             let before = match &change.current {
                 Some(entry) => state.items.insert(key.as_str().into(), entry.clone()),
@@ -453,12 +462,14 @@ impl WatchCache {
             state
                 .indexes
                 .change(&self.kind, before.as_ref(), change.current.as_ref());
+
             if before.is_some() {
                 change.previous = before;
             }
             if change.current.is_none() && change.previous.is_none() {
                 continue;
             }
+
             subscribers.announce(
                 &key,
                 &change,
@@ -467,6 +478,7 @@ impl WatchCache {
             state.window_bytes += change_size(&change);
             state.window.push_back((now, change));
         }
+
         state.trim_window(now);
         // Under the lock, so that readers never see objects newer than the revision.
         self.reached.send_if_modified(|reached| {
@@ -485,6 +497,7 @@ impl WatchCache {
         listed: (Instant, u64),
     ) {
         let mut state = self.state.write();
+
         let is_newer = |(key, old): (&str, &Entry)| {
             items
                 .get(key)
@@ -492,6 +505,7 @@ impl WatchCache {
         };
         let is_restored =
             revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));
+
         state.listed = Some(listed);
         state.unreadable = unreadable;
         state.indexes = index::Indexes::default();
@@ -500,13 +514,17 @@ impl WatchCache {
             .iter()
             .for_each(|(key, entry)| state.index(key, None, Some(entry)));
         state.items = items;
+
+        // The changes between the old list and this one are unknown, so no watch can go on.
         state.first_position += state.window.len() as u64;
         state.window.clear();
         state.window_bytes = 0;
         state.complete_after = revision;
         state.epoch += 1;
+
         self.reached.send_modify(|reached| *reached = revision);
         self.subscribers.lock().wake_all();
+
         if is_restored {
             tracing::warn!(
                 resource = &self.kind.resource,

@@ -271,6 +271,7 @@ impl Machine {
             .as_ref()
             .and_then(|status| status.start_time.as_ref())
             .map_or(now, |time| time.0);
+
         let mut machine = Self {
             policy: RestartPolicy::of(spec),
             containers: records,
@@ -294,6 +295,7 @@ impl Machine {
             notes: Vec::new(),
             pod: pod.clone(),
         };
+
         machine.update_pod(pod, now);
         machine
     }

@@ -80,10 +80,12 @@ impl Shim {
         sys::close_all_but(listener.as_fd())?;
         rustix::io::ioctl_fionbio(&listener, true)?;
         let proof = SingleThreaded::check()?;
+
         // Fails only for a process group leader.
         let _ = rustix::process::setsid();
         rustix::process::set_child_subreaper(Some(rustix::process::getpid()))?;
         let _ = rustix::thread::set_name(c"kontiki-shim");
+
         let epoll = epoll::create(epoll::CreateFlags::CLOEXEC)?;
         epoll::add(
             &epoll,
@@ -91,6 +93,7 @@ impl Shim {
             EventData::new_u64(LISTENER),
             EventFlags::IN,
         )?;
+
         Ok(Self {
             proof,
             epoll,
@@ -114,6 +117,7 @@ impl Shim {
         let mut events = Vec::with_capacity(16);
         loop {
             self.kill_overdue();
+
             let timeout = self.next_deadline().map(|delay| rustix::time::Timespec {
                 tv_sec: i64::try_from(delay.as_secs()).unwrap_or(i64::MAX),
                 tv_nsec: i64::from(delay.subsec_nanos()),
@@ -122,9 +126,11 @@ impl Shim {
                 Ok(_) | Err(rustix::io::Errno::INTR) => {}
                 Err(error) => return Err(error.into()),
             }
+
             for event in events.drain(..) {
                 self.handle(event.data.u64(), event.flags)?;
             }
+
             self.reap_orphans();
             if self.close_when_empty() {
                 return Ok(());
@@ -158,6 +164,7 @@ impl Shim {
                 Err(error) => return Err(error.into()),
             };
         rustix::io::ioctl_fionbio(&socket, true)?;
+
         // Closing the old socket removes it from the epoll set.
         self.disconnect();
         epoll::add(
@@ -174,14 +181,17 @@ impl Shim {
         let Some(session) = &mut self.session else {
             return;
         };
+
         let mut requests = Vec::new();
         let mut alive = true;
         if flags.intersects(EventFlags::IN | EventFlags::HUP | EventFlags::ERR) {
             alive = session.read(&mut requests);
         }
+
         for request in requests {
             self.answer(request);
         }
+
         if let Some(session) = &mut self.session {
             alive &= session.flush(&self.epoll, SESSION);
         }
@@ -267,6 +277,7 @@ impl Shim {
                 Answer::Done
             }
         };
+
         self.send(&Message::Reply { number, answer });
     }
 
@@ -327,6 +338,7 @@ impl Shim {
         let Some(period) = request.plan.lease_period else {
             return Ok(());
         };
+
         let plan = &request.plan;
         let pod = FencedPod {
             uid: plan.pod_uid.clone(),
@@ -338,6 +350,7 @@ impl Shim {
             Fence::new(period, plan.fence_delay),
             pod,
         )?;
+
         epoll::add(
             &self.epoll,
             &lease.timer,
@@ -384,6 +397,7 @@ impl Shim {
                 format!("container {:?} is already running", plan.name),
             ));
         }
+
         let key = key_of(&sandbox.pod_uid, &plan);
         let cgroup = sandbox.cgroup.join(&plan.id);
         let log = log::LogFile::open(&plan.log_path, plan.log_limits).map_err(|error| {
@@ -393,6 +407,7 @@ impl Shim {
                 &error,
             )
         })?;
+
         let pids = self.pids_for(&plan, sandbox)?;
         let (mounts, driver, oci_runtime) = (
             &sandbox.mounts,
@@ -413,11 +428,13 @@ impl Shim {
             .warnings
             .iter()
             .for_each(|warning| warn(format_args!("{}: {warning}", plan.name)));
+
         let started = launched.started;
         let stop_signal = running::parse_signal(&plan.stop_signal);
         let token = self.next_token;
         self.next_token += 4;
         let running = Running::new(key.clone(), launched, log, cgroup, stop_signal);
+
         if let Err(error) = running.register(&self.epoll, token) {
             // It must not keep running: the agent deletes the writable layer after a failed start.
             let _ = cgroup::kill_and_remove(
@@ -431,6 +448,7 @@ impl Shim {
                 &error,
             ));
         }
+
         self.record(Record::Started {
             key,
             plan: Box::new(plan),
@@ -452,6 +470,7 @@ impl Shim {
         {
             return done(act(running, self.driver.as_ref()));
         }
+
         // Signalling or stopping an exited container succeeds.
         match self
             .state
@@ -492,11 +511,13 @@ impl Shim {
         let Some(running) = self.running.get(&token) else {
             return Ok(());
         };
+
         let status =
             rustix::process::waitid(WaitId::PidFd(running.pidfd.as_fd()), WaitIdOptions::EXITED)?;
         let status = status.expect("invariant: a readable pidfd means that the process has exited");
         let finished_at = SystemTime::now();
         let oom = self.driver.oom_kills(&running.cgroup) > 0;
+
         // In the node's PID namespace (`hostPID`) other processes of the container survive.
         let _ = self.driver.kill(&running.cgroup);
         for output in [Output::Stdout, Output::Stderr] {
@@ -507,12 +528,14 @@ impl Shim {
                 total += length;
             }
         }
+
         let mut running = self
             .running
             .remove(&token)
             .expect("invariant: nothing above removes the container");
         running.finish_log(finished_at);
         let _ = self.driver.remove_once(&running.cgroup);
+
         let exit = exit_of(
             status.exit_status(),
             status.terminating_signal(),
@@ -595,6 +618,7 @@ impl Shim {
         if self.execs.values().any(|exec| exec.deadline().is_some()) {
             return;
         }
+
         while let Some(pid) = sys::peek_ended_child() {
             let ours = self
                 .running
