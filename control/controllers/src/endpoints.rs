@@ -266,7 +266,12 @@ fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
 /// left out.
 pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
     let mut named = HashMap::new();
-    let containers = pod.spec.iter().flat_map(|spec| &spec.containers);
+    let containers = pod.spec.iter().flat_map(|spec| {
+        let initial = spec.init_containers.iter().flatten();
+        let sidecars =
+            initial.filter(|container| container.restart_policy.as_deref() == Some("Always"));
+        spec.containers.iter().chain(sidecars)
+    });
     for port in containers.flat_map(|container| container.ports.iter().flatten()) {
         named
             .entry((
