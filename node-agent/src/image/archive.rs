@@ -100,12 +100,14 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Re
             n => filled += n,
         }
     }
+    // zstd may begin with a frame of metadata.
+    let is_skippable_frame = matches!(start, [0x50..=0x5f, 0x2a, 0x4d, 0x18, _]);
     let whole = io::Cursor::new(start[..filled].to_vec()).chain(source);
     let inner: Box<dyn Read + 'a> = if start.starts_with(GZIP) {
         Box::new(flate2::read::MultiGzDecoder::new(
             io::BufReader::with_capacity(1 << 16, whole),
         ))
-    } else if start.starts_with(ZSTD) {
+    } else if start.starts_with(ZSTD) || is_skippable_frame {
         Box::new(zstd::stream::read::Decoder::new(whole)?)
     } else if start.starts_with(XZ) || start.starts_with(BZIP2) {
         return Err(io::Error::other(

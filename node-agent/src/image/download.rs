@@ -3,7 +3,7 @@
 use std::io;
 use std::sync::Arc;
 
-use bytes::Bytes;
+use bytes::{Buf as _, Bytes};
 use futures::{Stream, StreamExt as _};
 use http::StatusCode;
 use http_body_util::BodyDataStream;
@@ -18,6 +18,9 @@ struct Download {
     digest: String,
     body: BodyDataStream<Incoming>,
     received: u64,
+    /// Bytes at the start of `body` that were received before.
+    repeated: u64,
+    /// Since the last new data.
     resumes: usize,
 }
 
@@ -32,6 +35,7 @@ pub(crate) async fn download(
         digest,
         body,
         received: 0,
+        repeated: 0,
         resumes: 0,
     };
     Ok(futures::stream::try_unfold(download, Download::next))
@@ -42,8 +46,16 @@ impl Download {
         loop {
             let error = match tokio::time::timeout(STALL_TIMEOUT, self.body.next()).await {
                 Ok(None) => return Ok(None),
-                Ok(Some(Ok(bytes))) => {
+                Ok(Some(Ok(mut bytes))) => {
+                    let known = self.repeated.min(bytes.len() as u64);
+                    self.repeated -= known;
+                    bytes.advance(known as usize);
+                    if bytes.is_empty() {
+                        continue;
+                    }
+
                     self.received += bytes.len() as u64;
+                    self.resumes = 0;
                     return Ok(Some((bytes, self)));
                 }
                 Ok(Some(Err(error))) => io::Error::other(error),
@@ -52,16 +64,19 @@ impl Download {
                     STALL_TIMEOUT.as_secs()
                 )),
             };
+
             if self.resumes == RESUMES_MAX {
                 return Err(error);
             }
             self.resumes += 1;
-            match self.session.blob(&self.digest, self.received).await {
-                Ok(rest) if rest.status() == StatusCode::PARTIAL_CONTENT => {
-                    self.body = BodyDataStream::new(rest.into_body())
-                }
-                _ => return Err(error),
-            }
+
+            let Ok(rest) = self.session.blob(&self.digest, self.received).await else {
+                return Err(error);
+            };
+            // A registry that knows no ranges starts over.
+            let is_partial = rest.status() == StatusCode::PARTIAL_CONTENT;
+            self.repeated = if is_partial { 0 } else { self.received };
+            self.body = BodyDataStream::new(rest.into_body());
         }
     }
 }

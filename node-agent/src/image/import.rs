@@ -96,6 +96,26 @@ struct DockerImage {
     layers: Vec<String>,
 }
 
+/// An image in the index of a layout.
+struct Listed {
+    name: Option<String>,
+    /// Of its manifest, and of the index of all its platforms. A pod may pin either.
+    digests: Vec<Digest>,
+    manifest: Manifest,
+}
+
+impl Listed {
+    fn repo_digests(&self, names: &[Reference]) -> Vec<String> {
+        let pinned = |name: &Reference| {
+            let name = name.name();
+            self.digests
+                .iter()
+                .map(move |digest| format!("{name}@{digest}"))
+        };
+        names.iter().flat_map(pinned).collect()
+    }
+}
+
 impl Importer<'_> {
     fn detect_format(&self) -> Result<Format, ImportError> {
         let (mut layout, mut docker, mut empty) = (false, false, true);
@@ -193,6 +213,9 @@ impl Importer<'_> {
         let images: Vec<DockerImage> = serde_json::from_slice(&text)
             .map_err(|e| self.content(&format!("manifest.json: {e}")))?;
         let single = images.len() == 1;
+        // Only the layout in a newer archive has digests. It may lack blobs, and is then of no use.
+        let listed = self.listed(root).unwrap_or_default();
+
         let mut imported = Vec::new();
         for image in images {
             let config = self.file(root, &image.config)?;
@@ -203,55 +226,73 @@ impl Importer<'_> {
                 .map(|name| self.inside(root, name))
                 .collect();
             let tags = image.repo_tags.unwrap_or_default();
-            let names = self.names(single, tags.iter().map(String::as_str))?;
-            imported.push(self.image(&config, &layers?, &names, Vec::new())?);
+
+            let id = digest::of(&config);
+            let same = Vec::from_iter(
+                listed
+                    .iter()
+                    .filter(|entry| entry.manifest.config.digest.as_str() == id),
+            );
+            // An image that was saved by its digest has no tag.
+            let untagged = same
+                .iter()
+                .filter_map(|entry| entry.name.as_ref())
+                .filter(|_| tags.is_empty());
+            let names = self.names(single, tags.iter().chain(untagged).map(String::as_str))?;
+            let digests = same
+                .iter()
+                .flat_map(|entry| entry.repo_digests(&names))
+                .collect();
+            imported.push(self.image(&config, &layers?, &names, digests)?);
         }
         Ok(imported)
     }
 
     fn layout(&self, root: &Path) -> Result<Vec<Image>, ImportError> {
+        let listed = self.listed(root)?;
+        if listed.is_empty() {
+            return Err(self.content(&format!("no image for linux/{}", arch())));
+        }
+
+        let import = |entry: &Listed| {
+            let Manifest { config, layers, .. } = &entry.manifest;
+            let config = self.blob(root, &config.digest)?;
+            let layers = Vec::from_iter(layers.iter().map(|layer| blob_path(root, &layer.digest)));
+            let names = self.names(listed.len() == 1, entry.name.as_deref().into_iter())?;
+            self.image(&config, &layers, &names, entry.repo_digests(&names))
+        };
+        listed.iter().map(import).collect()
+    }
+
+    /// The images for this machine in the index of a layout.
+    fn listed(&self, root: &Path) -> Result<Vec<Listed>, ImportError> {
         let text = self.file(root, "index.json")?;
         let index: Index =
             serde_json::from_slice(&text).map_err(|e| self.content(&format!("index.json: {e}")))?;
-        let mut found = Vec::new();
+
+        let mut listed = Vec::new();
         for descriptor in &index.manifests {
-            if let Some((manifest_digest, bytes)) = self.manifest(root, descriptor)? {
-                found.push((descriptor, manifest_digest, bytes));
-            }
-        }
-        if found.is_empty() {
-            return Err(self.content(&format!("no image for linux/{}", arch())));
-        }
-        let single = found.len() == 1;
-        let mut imported = Vec::new();
-        for (descriptor, manifest_digest, bytes) in found {
-            let manifest: Manifest = serde_json::from_slice(&bytes)
-                .map_err(|e| self.content(&format!("{manifest_digest}: {e}")))?;
-            let config = self.blob(root, &manifest.config.digest)?;
-            let layers: Vec<PathBuf> = manifest
-                .layers
-                .iter()
-                .map(|layer| blob_path(root, &layer.digest))
-                .collect();
-            let annotation = |key: &str| {
-                descriptor
-                    .annotations
-                    .as_ref()?
-                    .get(key)
-                    .map(String::as_str)
+            let Some((manifest_digest, bytes)) = self.manifest(root, descriptor)? else {
+                continue;
             };
-            let tag = annotation("io.containerd.image.name")
+            let manifest = serde_json::from_slice(&bytes)
+                .map_err(|e| self.content(&format!("{manifest_digest}: {e}")))?;
+
+            let annotation = |key: &str| descriptor.annotations.as_ref()?.get(key);
+            let name = annotation("io.containerd.image.name")
                 .or(annotation("org.opencontainers.image.ref.name"));
             // A bare word is a tag without a repository.
-            let full = tag.filter(|tag| tag.contains(['/', ':']));
-            let names = self.names(single, full.into_iter())?;
-            let digests = names
-                .iter()
-                .map(|name| format!("{}@{manifest_digest}", name.name()))
-                .collect();
-            imported.push(self.image(&config, &layers, &names, digests)?);
+            let name = name.filter(|name| name.contains(['/', ':'])).cloned();
+
+            let mut digests = vec![manifest_digest, descriptor.digest.clone()];
+            digests.dedup();
+            listed.push(Listed {
+                name,
+                digests,
+                manifest,
+            });
         }
-        Ok(imported)
+        Ok(listed)
     }
 
     /// The manifest for this machine that a descriptor refers to, directly or through a nested
@@ -288,8 +329,11 @@ impl Importer<'_> {
         config: &[u8],
         layers: &[PathBuf],
         names: &[Reference],
-        repo_digests: Vec<String>,
+        mut repo_digests: Vec<String>,
     ) -> Result<Image, ImportError> {
+        let mut seen = BTreeSet::new();
+        repo_digests.retain(|digest| seen.insert(digest.clone()));
+
         let parsed = parse_config(config).map_err(|what| self.content(&what))?;
         if parsed.diff_ids.len() != layers.len() {
             let (configured, listed) = (parsed.diff_ids.len(), layers.len());

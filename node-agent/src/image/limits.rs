@@ -33,8 +33,10 @@ pub(crate) const REDIRECTS_MAX: usize = 5;
 pub(crate) const INDEX_DEPTH_MAX: usize = 4;
 /// A longer `Retry-After` fails the pull, instead of delaying it.
 pub(crate) const RETRY_WAIT_MAX: Duration = Duration::from_secs(20);
-/// How often one request is repeated after a `Retry-After`.
+/// How often one request is repeated while the registry is busy.
 pub(crate) const RETRIES_MAX: usize = 3;
+/// The wait before the first repetition, unless the registry names one. It doubles each time.
+pub(crate) const RETRY_DELAY_FIRST: Duration = Duration::from_millis(100);
 /// A request is repeated after this time, even if its `Retry-After` was longer.
 pub(crate) const RETRY_AFTER_KEPT_MAX: Duration = Duration::from_secs(60 * 60);
 /// Requests whose `Retry-After` is remembered. Further ones are repeated after the pod's back-off.
@@ -55,7 +57,7 @@ pub(crate) const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// Fails a layer download that makes no progress.
 pub(crate) const STALL_TIMEOUT: Duration = Duration::from_secs(60);
-/// How often one layer download resumes after a broken connection.
+/// How often in a row the download of a layer resumes without getting new data.
 pub(crate) const RESUMES_MAX: usize = 10;
 
 /// Signatures of an image that are checked. Further ones are ignored.

@@ -37,7 +37,7 @@ use self::throttling::Throttled;
 use self::transport::Transport;
 use self::url::{Endpoint, redacted};
 use super::digest::{self, Digest};
-use super::limits::{REDIRECTS_MAX, RETRIES_MAX, RETRY_WAIT_MAX};
+use super::limits::{REDIRECTS_MAX, RETRIES_MAX, RETRY_DELAY_FIRST, RETRY_WAIT_MAX};
 use super::reference::Reference;
 use super::{Credential, PullError};
 
@@ -184,8 +184,8 @@ impl Session {
             .await
     }
 
-    /// Honours `Retry-After`. It waits if that is short, and otherwise fails, so that the pod's
-    /// status shows the reason.
+    /// Repeats the request while the registry is busy. It waits for a short `Retry-After`. A long one
+    /// is a failure, so that the pod's status shows the reason.
     async fn request(&self, path: &str, ask: Ask) -> Result<Response<Incoming>, PullError> {
         let text = format!("{}/{path}", self.base);
         let (url, key) = (
@@ -195,11 +195,17 @@ impl Session {
         self.registry.throttled.lock().check(&key, Instant::now())?;
         let mut retries = 0;
         loop {
-            let Failure { error, retry_after } = match self.follow(url.clone(), &ask).await {
+            let Failure {
+                error,
+                retry_after,
+                retries_max,
+            } = match self.follow(url.clone(), &ask).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
-            let Some(delay) = retry_after else {
+
+            let backoff = (retries < retries_max).then(|| RETRY_DELAY_FIRST * (1 << retries));
+            let Some(delay) = retry_after.or(backoff) else {
                 return Err(error);
             };
             if delay > RETRY_WAIT_MAX || retries == RETRIES_MAX {

@@ -22,20 +22,25 @@ async fn registry(access: Access, fault: Option<Fault>) -> Registry {
 }
 
 #[tokio::test]
-async fn an_interrupted_layer_is_resumed() {
-    let (registry, dir) = (
-        registry(Access::Token, Some(Fault::Interrupted)).await,
-        tempfile::tempdir().unwrap(),
-    );
-    let image = PullingStore::open(dir.path())
-        .unwrap()
-        .pull(&registry.name("app:1"), &[])
-        .await
-        .unwrap();
-    assert_eq!(
-        std::fs::read(image.layers[0].join("file")).unwrap(),
-        [7; 100_000]
-    );
+async fn a_layer_survives_an_interruption_or_a_passing_error() {
+    let statuses = [408, 429, 500, 503, 504].map(Fault::StatusOnce);
+    for fault in [Fault::Interrupted, Fault::TruncatedOnce]
+        .into_iter()
+        .chain(statuses)
+    {
+        let (registry, dir) = (
+            registry(Access::Token, Some(fault.clone())).await,
+            tempfile::tempdir().unwrap(),
+        );
+        let store = PullingStore::open(dir.path()).unwrap();
+
+        let pulled = store.pull(&registry.name("app:1"), &[]).await;
+        let image = pulled.unwrap_or_else(|error| panic!("{fault:?}: {error}"));
+        assert_eq!(
+            std::fs::read(image.layers[0].join("file")).unwrap(),
+            [7; 100_000]
+        );
+    }
 }
 
 #[tokio::test]

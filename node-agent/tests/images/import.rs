@@ -71,6 +71,38 @@ fn artifact() -> Artifact {
 }
 
 #[test]
+fn an_archive_in_both_formats_keeps_the_digest_of_its_layout() {
+    let (artifact, name) = (artifact(), "example.org/app:1");
+    let path = |digest: String| format!("blobs/{}", digest.replace(':', "/"));
+    let layers = Vec::from_iter(
+        artifact
+            .layers
+            .iter()
+            .map(|layer| path(crate::artifacts::digest(&layer.blob))),
+    );
+    let docker = json!([{"Config": path(artifact.id()), "RepoTags": [name], "Layers": layers}]);
+
+    let mut files = layout(
+        &artifact.blobs(),
+        &[annotated(
+            MANIFEST,
+            &artifact.manifest,
+            CONTAINERD_NAME,
+            name,
+        )],
+    );
+    files.push(("manifest.json".to_owned(), docker.to_string().into_bytes()));
+    let fixture = fixture();
+    fixture.import(&files, None).unwrap();
+
+    assert!(
+        fixture
+            .find(&format!("{name}@{}", artifact.digest()))
+            .is_some()
+    );
+}
+
+#[test]
 fn a_layout_is_imported_from_a_directory_and_from_a_tar() {
     let artifact = artifact();
     let files = layout(

@@ -35,6 +35,10 @@ pub(crate) enum Fault {
     Truncated,
     /// Like `Truncated`, but a request for the rest succeeds.
     Interrupted,
+    /// Like `Truncated` for the first request. Ranges are ignored.
+    TruncatedOnce,
+    /// This status for the first request.
+    StatusOnce(u16),
     /// Nothing follows half of the bytes.
     Stalled,
     /// Other contents.
@@ -157,7 +161,13 @@ impl Registry {
     fn respond(&self, key: &str, bytes: Option<Vec<u8>>) -> Response {
         let mut content = self.0.content.lock();
         *content.served.entry(key.to_owned()).or_default() += 1;
-        match (content.faults.get(key).cloned(), bytes) {
+        let fault = match (content.faults.get(key).cloned(), content.served[key]) {
+            (Some(Fault::TruncatedOnce), 1) => Some(Fault::Truncated),
+            (Some(Fault::StatusOnce(status)), 1) => Some(Fault::Status(status)),
+            (fault, _) => fault,
+        };
+
+        match (fault, bytes) {
             (Some(Fault::Status(status)), _) => {
                 StatusCode::from_u16(status).unwrap().into_response()
             }
@@ -197,9 +207,10 @@ impl Registry {
                     .chain(futures::stream::pending());
                 ([(CONTENT_LENGTH, bytes.len())], Body::from_stream(silent)).into_response()
             }
-            (None | Some(Fault::Throttled { .. }), Some(bytes)) => {
-                ([("docker-content-digest", digest(&bytes))], bytes).into_response()
-            }
+            (
+                None | Some(Fault::TruncatedOnce | Fault::StatusOnce(_) | Fault::Throttled { .. }),
+                Some(bytes),
+            ) => ([("docker-content-digest", digest(&bytes))], bytes).into_response(),
             (_, None) => StatusCode::NOT_FOUND.into_response(),
         }
     }

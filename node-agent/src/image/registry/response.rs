@@ -15,11 +15,13 @@ use serde_json::Value;
 
 use super::url::redacted;
 use crate::image::PullError;
-use crate::image::limits::{DOCUMENT_BYTES_MAX, EXCERPT_CHARS_MAX, RESPONSE_TIMEOUT};
+use crate::image::limits::{DOCUMENT_BYTES_MAX, EXCERPT_CHARS_MAX, RESPONSE_TIMEOUT, RETRIES_MAX};
 
 pub(super) struct Failure {
     pub(super) error: PullError,
     pub(super) retry_after: Option<Duration>,
+    /// How often the request is worth repeating without a `Retry-After`.
+    pub(super) retries_max: usize,
 }
 
 impl From<PullError> for Failure {
@@ -27,6 +29,7 @@ impl From<PullError> for Failure {
         Self {
             error,
             retry_after: None,
+            retries_max: 0,
         }
     }
 }
@@ -58,6 +61,15 @@ pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
     );
     let retry_after = retry_after(response.headers(), Timestamp::now()).filter(|_| is_busy);
+    // The statuses that containerd repeats.
+    let retries_max = match status {
+        StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => RETRIES_MAX,
+        StatusCode::INTERNAL_SERVER_ERROR
+        | StatusCode::SERVICE_UNAVAILABLE
+        | StatusCode::GATEWAY_TIMEOUT => 1,
+        _ => 0,
+    };
+
     let is_text = response
         .headers()
         .get(CONTENT_TYPE)
@@ -78,8 +90,9 @@ pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry
         text = format!("{text}: {message}");
     }
     // These say nothing about the image.
-    let is_unreachable =
-        is_busy || status.is_server_error() || status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
+    let is_unreachable = retries_max > 0
+        || status.is_server_error()
+        || status == StatusCode::PROXY_AUTHENTICATION_REQUIRED;
     Failure {
         error: if is_unreachable {
             PullError::Unreachable(text)
@@ -87,6 +100,7 @@ pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry
             PullError::Refused(text)
         },
         retry_after,
+        retries_max,
     }
 }
 
