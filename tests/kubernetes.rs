@@ -11,6 +11,7 @@ mod host_network;
 mod ingress;
 mod join;
 mod kubectl;
+mod like_a_kubelet;
 mod network;
 mod node;
 mod plan;

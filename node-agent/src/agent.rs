@@ -62,7 +62,7 @@ use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, Runti
 use crate::spec::name_resolution::NodeNames;
 use crate::supervision::essential;
 use crate::volume::csi::Csi;
-use crate::volume::nfs;
+use crate::volume::{kubelet_dir, nfs};
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails
 /// only if the machine or the configuration prevents a start, or the cluster revokes the node's
@@ -96,7 +96,7 @@ pub fn run(
         let client = failover::client(config.cluster.clone(), cluster, lock_out);
         let client = client.map_err(|error| AgentError::Client(Box::new(error)))?;
 
-        let runtime = Runtime::open(runtime_config(&config)).await?;
+        let runtime = open_runtime(&config).await?;
         runtime.limit_pids_of_pods(reporter::pids_of_pods(&config))?;
         for warning in runtime.warnings() {
             tracing::warn!(warning, "this machine limits the runtime");
@@ -150,11 +150,22 @@ async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Rest
 /// Removes all pods from this machine, including those of a previous agent, without contacting the
 /// API.
 pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
-    let runtime = Runtime::open(runtime_config(config)).await?;
+    let runtime = open_runtime(config).await?;
     for pod in runtime.recover().await? {
         runtime.remove_sandbox(&pod.plan.pod_uid).await?;
     }
+    for (pod_uid, error) in runtime.disconnect_orphans().await {
+        tracing::warn!(%error, pod_uid, "a CNI plugin cannot disconnect a former pod");
+    }
+
     let files = config.files();
+    for uid in files.known_pods() {
+        let withdrawn = kubelet_dir::withdraw(&files, &uid);
+        withdrawn.map_err(|source| AgentError::Io {
+            what: format!("cannot unmount a volume of pod {uid}"),
+            source,
+        })?;
+    }
     for uid in files.pods_with_shares() {
         let unmounted = nfs::unmount(&files, &uid).await;
         unmounted.map_err(|source| AgentError::Io {
@@ -164,6 +175,12 @@ pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
     }
     runtime.tear_down().await?;
     Ok(())
+}
+
+async fn open_runtime(config: &AgentConfig) -> Result<Runtime, RuntimeError> {
+    let runtime = Runtime::open(runtime_config(config)).await?;
+    runtime.keep_cni_records_in(config.files().cni_records());
+    Ok(runtime)
 }
 
 fn runtime_config(config: &AgentConfig) -> RuntimeConfig {
@@ -295,6 +312,10 @@ impl Agent {
                 evictor.run(),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),
+                OptionFuture::from(
+                    (config.network == Mode::Cni)
+                        .then(|| Box::pin(self.runtime.keep_disconnecting_orphans()))
+                ),
                 self.static_pods(&pod_table, &shutdown)
             );
         };

@@ -3,7 +3,7 @@
 //! A plugin registers (`registration`) and lists its devices (`plugins`), which the Node then
 //! reports as a resource. A pod gets all its devices when its first container starts, and holds
 //! them until it ends. `inventory` chooses them, and `access` turns the plugin's response into
-//! parts of a container's plan.
+//! parts of a container's plan, with `cdi` for the devices that it only names.
 //!
 //! An assignment is on disk before a container uses it, so no restart of agent or plugin gives a
 //! device to two pods.
@@ -11,6 +11,7 @@
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 mod access;
+mod cdi;
 mod inventory;
 mod messages;
 mod plugins;
@@ -113,7 +114,7 @@ impl Devices {
         if accesses.is_empty() {
             return Ok(Additions::default());
         }
-        blocking(move || Additions::resolve(&accesses))
+        blocking(move || Additions::resolve(&accesses, &cdi::DIRECTORIES.map(PathBuf::from)))
             .await
             .map_err(StartFailure::Create)
     }

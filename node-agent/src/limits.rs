@@ -82,9 +82,10 @@ pub const GRACE_AFTER_WAIT_S: i64 = 2;
 pub const PROBE_ATTEMPTS: u32 = 3;
 /// Redirects that an HTTP probe follows before it fails.
 pub const PROBE_REDIRECTS_MAX: usize = 10;
-/// What the warning about a redirect shows of its body, and how long it waits for that.
+/// What the warning about a redirect shows of its body.
 pub const PROBE_BODY_BYTES_MAX: usize = 512;
-pub const PROBE_BODY_TIMEOUT: Duration = Duration::from_millis(100);
+/// How much of a body a probe waits for, as in the kubelet.
+pub(crate) const PROBE_READ_BYTES_MAX: usize = 10 << 10;
 /// A larger response to a gRPC health check fails the probe.
 pub const HEALTH_RESPONSE_BYTES_MAX: usize = 4096;
 /// Output of a probe's or hook's command that is kept, for the Event. The rest is discarded.
@@ -97,6 +98,8 @@ pub const NODE_IMAGES_MAX: usize = 50;
 /// How long the cluster may take to assign the Node's `podCIDR`. Then the Node shows that it is
 /// missing.
 pub const POD_CIDR_TIMEOUT: Duration = Duration::from_secs(3);
+/// Interval at which a node without a CNI configuration looks for one.
+pub(crate) const CNI_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Connections to the agent's server that do not complete the handshake in time are dropped.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Such connections at once. More replace the oldest, or are closed. One address cannot take the
@@ -117,12 +120,16 @@ pub const STREAM_CHUNKS_IN_FLIGHT: usize = 8;
 pub const STREAM_IDLE_TIMEOUT: Duration = Duration::from_secs(4 * 60 * 60);
 /// How long a client may take to open the streams of an exec. Then the connection is closed.
 pub const STREAMS_TIMEOUT: Duration = Duration::from_secs(30);
-/// How long a client may take to close a connection when everything is sent. Then the agent closes
-/// it.
+/// How long a connection that is ending may take to close. Then the agent closes it.
 pub const CLOSE_LINGER: Duration = Duration::from_secs(2);
+/// How long a client of exec, attach or port-forward may be silent once everything is sent. Megabytes
+/// may still be on their way to it, which a ping to a closed socket would destroy.
+pub(crate) const STREAM_DRAIN_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long a command's output may pause after its exit, if other processes keep it open. Then the
 /// session ends.
 pub const OUTPUT_LINGER: Duration = Duration::from_secs(1);
+/// How long a pod may take to accept the connection of an API server.
+pub(crate) const POD_CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Streams that are open at once in a SPDY connection. Further ones are refused.
 pub const SPDY_STREAMS_MAX: usize = 512;
 /// Size of a SPDY header block, compressed or not. Larger ones end the connection.

@@ -8,6 +8,7 @@
 //! module with `unsafe`.
 
 mod capability;
+mod device_nodes;
 mod error;
 pub mod limits;
 pub mod plan;
@@ -26,6 +27,7 @@ pub(crate) mod container;
 pub(crate) mod network;
 mod sys;
 
+pub(crate) use cgroup::Details;
 pub use cgroup::Usage;
 pub use client::{
     CommandResult, ContainerState, RecoveredContainer, RecoveredPod, Runtime, RuntimeConfig,

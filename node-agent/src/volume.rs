@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod claim;
 pub mod csi;
 pub mod disk;
+pub(crate) mod kubelet_dir;
 pub(crate) mod mount_points;
 pub(crate) mod nfs;
 pub mod plan;

@@ -107,7 +107,7 @@ fn privileges_are_dropped() {
         );
         assert!(log.contains("\n0\n"), "/proc/keys must be masked: {log}");
         assert!(
-            log.contains("Permission denied"),
+            log.contains("'/disk': Operation not permitted"),
             "the device must not open: {log}"
         );
     });

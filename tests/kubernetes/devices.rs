@@ -6,7 +6,9 @@ use std::os::unix::net::UnixStream;
 
 use serde_json::{Value, json};
 
+use super::like_a_kubelet;
 use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::machines::Network;
 use crate::support::{await_eq, wait_for};
 use plugin::{Plugin, RESOURCE};
 
@@ -115,16 +117,57 @@ fn each_device_of_a_plugin_has_one_pod() {
     kubectl.run(&["delete", "pod", "first"]);
     await_report(&kubectl, "third", "b library");
 
-    plugin.list(&[("a", "Healthy"), ("b", "Healthy"), ("cdi", "Healthy")]);
+    plugin.list(&[("a", "Healthy"), ("b", "Healthy"), ("c", "Healthy")]);
     await_counts(&kubectl, "3/3");
-    await_rejection(
-        &kubectl,
-        "with-cdi",
-        "the CDI device \"example.com/widget=0\"",
-    );
     assert_eq!(
         kubectl.field("pod/second", ".status.containerStatuses[0].restartCount"),
         "0"
     );
     dev.stop();
+}
+
+/// Of the shape that `nvidia-ctk cdi generate` writes. The hook reads the state as its hooks do.
+const SPECIFICATION: &str = r#"---
+cdiVersion: 0.7.0
+kind: example.com/widget
+devices:
+- name: "0"
+  containerEdits:
+    deviceNodes:
+    - {path: /dev/widget, hostPath: /dev/kmsg}
+containerEdits:
+  env: [WIDGETS=void]
+  additionalGids: [44]
+  mounts:
+  - {hostPath: /run/library, containerPath: /opt/library.1, options: [ro, nosuid, nodev, bind]}
+  hooks:
+  - hookName: createContainer
+    path: /bin/sh
+    args:
+    - sh
+    - -c
+    - |
+      bundle=$(sed 's/.*"bundle":"\([^"]*\)".*/\1/')
+      root=$(sed 's/.*"path":"\([^"]*\)".*/\1/' $bundle/config.json)
+      test -s $root/opt/library.1 && ln -s library.1 $root/opt/library
+"#;
+
+#[test]
+fn a_cdi_device_brings_its_nodes_mounts_variables_and_hooks() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = like_a_kubelet::start_node(&mut network, dir.path());
+    node.succeed("mkdir /run/cdi && echo library > /run/library");
+    std::fs::write(node.path("/run/cdi/widget.yaml"), SPECIFICATION).unwrap();
+
+    let sockets = node.path("/var/lib/kubelet/device-plugins");
+    wait_for("kubelet.sock", TIMEOUT, || {
+        UnixStream::connect(sockets.join("kubelet.sock")).ok()
+    });
+    let _plugin = Plugin::start(&sockets, dir.path(), &[("cdi", "Healthy")]);
+
+    let fields = json!({"resources": {"limits": {RESOURCE: 1}}, "env": [{"name": "WIDGETS", "value": "all"}]});
+    let reporting = like_a_kubelet::container("c", &format!("{REPORT}; id -G"), fields);
+    like_a_kubelet::run_pod(&node, json!({"containers": [reporting]}));
+    await_eq(|| node.kubectl("logs p"), "void library\n0 44\n");
 }

@@ -253,11 +253,15 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
         busybox_image(dir.path()),
         dir.path().display(),
     );
-    node.spawn_agent(&format!(
+    let agent = format!(
         "{join} --image busybox={} --network cni --cni-conf-dir {here} --cni-bin-dir /usr/lib/cni",
         image.display()
-    ));
-    node.await_node("node");
+    );
+    node.spawn_agent(&agent);
+    let ready =
+        r#"get nodes -o 'jsonpath={.items[*].status.conditions[?(@.type=="Ready")].reason}'"#;
+    await_eq(|| node.kubectl(ready), "KubeletNotReady");
+
     node.apply(
         &["web", "client"]
             .map(|name| web_server(name, "node"))
@@ -272,6 +276,7 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
     let plugins = json!([{"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}}, {"type": "tuning", "mtu": 1300}]);
     let configuration = json!({"cniVersion": "0.4.0", "name": "pods", "plugins": plugins});
     std::fs::write(dir.path().join("pods.conflist"), configuration.to_string()).unwrap();
+    node.await_node("node");
     node.kubectl("expose pod web --port 80");
     await_eq(
         || {
@@ -286,7 +291,18 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
             .to_string()
     };
     assert_eq!(leases(), "2");
-    node.kubectl("delete pods --all");
+    node.kubectl("delete pod client");
+    await_eq(leases, "1");
+
+    // With another data directory, this removes the sandbox but knows nothing of its address.
+    node.kill("agent");
+    node.succeed(&format!(
+        "kontiki node-agent --only-remove-pods --data-dir /run/none --cgroup-parent {}",
+        node.cgroup
+    ));
+    node.kubectl("delete pod web --force");
+    assert_eq!(leases(), "1");
+    node.spawn_agent(&agent);
     await_eq(leases, "0");
 }
 

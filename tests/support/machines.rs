@@ -217,6 +217,7 @@ impl Machine {
             "kontiki node-agent --only-remove-pods --data-dir /run/none --cgroup-parent {}",
             self.cgroup
         ));
+        self.succeed("cut -d' ' -f2 /proc/mounts | grep ^/var/lib/kubelet/ | xargs -r umount -l");
     }
 
     /// Leads to a path of this machine, through its mounts.

@@ -1,61 +1,62 @@
 //! Turns the responses of plugins into the variables, mounts and device nodes of a container.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
-
-use std::io;
-use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
+use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use super::messages::Access;
-use crate::runtime::plan::{Device, Mount, MountSource, Propagation};
+use super::cdi::{CdiError, Registry};
+use super::messages::{Access, CdiDevice};
+use crate::runtime::plan::{ContainerPlan, Device, Hook, Mount, MountSource, Propagation};
 use crate::spec::container_path;
 
 /// What a container gets for its devices.
 #[derive(Debug, Default)]
 pub(crate) struct Additions {
-    /// `NAME=value`.
+    /// `NAME=value`. The pod's own variables override these.
     pub env: Vec<String>,
     pub mounts: Vec<Mount>,
-    pub nodes: Vec<Device>,
+    pub(super) nodes: Vec<Device>,
+    /// Variables of CDI devices, which override the pod's.
+    pub(super) overrides: Vec<String>,
+    /// User and group of CDI's device nodes, by path. The container's are the default.
+    pub(super) owners: BTreeMap<PathBuf, (Option<u32>, Option<u32>)>,
+    pub(super) hooks: Vec<Hook>,
+    pub(super) groups: BTreeSet<u32>,
 }
 
 impl Access {
-    /// Fails if a container would run without its devices.
-    pub(super) fn check(&self) -> Result<(), String> {
+    /// Checks a plugin's response, and collects the CDI devices that older ones put in annotations.
+    pub(super) fn checked(mut self) -> Result<Self, String> {
+        let is_letter = |letter: char| "rwm".contains(letter);
+        if let Some(device) = self
+            .devices
+            .iter()
+            .find(|device| !device.permissions.chars().all(is_letter))
+        {
+            return Err(format!(
+                "the permissions {:?} of {:?}",
+                device.permissions, device.host_path
+            ));
+        }
+
         let annotated = self
             .annotations
             .iter()
             .filter(|(key, _)| key.starts_with("cdi.k8s.io/"));
-        let mut cdi = self
-            .cdi_devices
-            .iter()
-            .map(|device| &device.name)
-            .chain(annotated.map(|(_, names)| names));
-        // Some plugins send both, for runtimes without CDI.
-        if let Some(name) = cdi.next().filter(|_| self.devices.is_empty()) {
-            return Err(format!(
-                "the CDI device {name:?}: this node needs the plugin to pass device nodes instead"
-            ));
-        }
-        match self.devices.iter().find(|device| {
-            !device
-                .permissions
-                .chars()
-                .all(|letter| "rwm".contains(letter))
-        }) {
-            Some(device) => Err(format!(
-                "the permissions {:?} of {:?}",
-                device.permissions, device.host_path
-            )),
-            None => Ok(()),
-        }
+        let names = annotated.flat_map(|(_, names)| names.split(','));
+        self.cdi_devices.extend(names.map(|name| CdiDevice {
+            name: name.to_owned(),
+        }));
+        Ok(self)
     }
 }
 
 impl Additions {
     /// Looks up the node's devices, whose numbers may differ after a reboot. Of two at one path,
     /// the first counts.
-    pub(super) fn resolve(accesses: &[Access]) -> Result<Self, String> {
+    pub(super) fn resolve(
+        accesses: &[Access],
+        cdi_directories: &[PathBuf],
+    ) -> Result<Self, String> {
         let mut all = Self::default();
         for Access {
             envs,
@@ -96,63 +97,79 @@ impl Additions {
                 } else {
                     &device.permissions
                 };
-                let found = nodes(
-                    Path::new(&device.host_path),
-                    container_path(path),
-                    permissions,
-                );
+                let found = Device::all_at(Path::new(&device.host_path), container_path(path));
                 let mut found =
                     found.map_err(|error| format!("device {:?}: {error}", device.host_path))?;
                 if found.is_empty() {
                     return Err(format!("device {:?}: not a device node", device.host_path));
                 }
                 found.retain(|node| all.nodes.iter().all(|other| other.path != node.path));
-                all.nodes.extend(found);
+                all.nodes
+                    .extend(found.into_iter().map(|node| node.permitting(permissions)));
             }
+        }
+
+        if accesses.iter().any(|access| !access.cdi_devices.is_empty()) {
+            all.add_cdi_devices(accesses, cdi_directories)
+                .map_err(|error| error.to_string())?;
         }
         Ok(all)
     }
-}
 
-/// The device at `host`, or as with containerd all devices below that directory.
-fn nodes(host: &Path, path: PathBuf, permissions: &str) -> io::Result<Vec<Device>> {
-    let status = std::fs::metadata(host)?;
-    let kind = status.file_type();
-    if kind.is_dir() {
-        let mut all = Vec::new();
-        for entry in std::fs::read_dir(host)? {
-            let entry = entry?;
-            if !entry.file_type()?.is_symlink() {
-                all.extend(nodes(
-                    &entry.path(),
-                    path.join(entry.file_name()),
-                    permissions,
-                )?);
+    fn add_cdi_devices(
+        &mut self,
+        accesses: &[Access],
+        directories: &[PathBuf],
+    ) -> Result<(), CdiError> {
+        let (mut registry, mut seen) = (Registry::read(directories), BTreeSet::new());
+
+        for access in accesses {
+            for device in access
+                .cdi_devices
+                .iter()
+                .filter(|device| seen.insert(&device.name))
+            {
+                match registry.inject(&device.name, self) {
+                    // Some plugins send both, for nodes without CDI.
+                    Err(CdiError::Unknown { .. }) if !access.devices.is_empty() => {}
+                    result => result?,
+                }
             }
         }
-        return Ok(all);
+        Ok(())
     }
-    let device = Device {
-        path,
-        is_block: kind.is_block_device(),
-        major: rustix::fs::major(status.rdev()),
-        minor: rustix::fs::minor(status.rdev()),
-        mode: status.mode() & 0o777,
-        uid: status.uid(),
-        gid: status.gid(),
-        may_read: permissions.contains('r'),
-        may_write: permissions.contains('w'),
-    };
-    Ok(Vec::from_iter(
-        (kind.is_block_device() || kind.is_char_device()).then_some(device),
-    ))
+
+    /// Adds all but [`Self::env`] and [`Self::mounts`], on which the plan is built.
+    pub(crate) fn complete(self, plan: &mut ContainerPlan) {
+        for entry in self.overrides {
+            let name = entry.split('=').next();
+            plan.env.retain(|other| other.split('=').next() != name);
+            plan.env.push(entry);
+        }
+
+        plan.devices = self.nodes;
+        for device in &mut plan.devices {
+            if let Some((uid, gid)) = self.owners.get(&device.path) {
+                (device.uid, device.gid) =
+                    (uid.unwrap_or(plan.user.uid), gid.unwrap_or(plan.user.gid));
+            }
+        }
+
+        let groups = Vec::from_iter(
+            self.groups
+                .into_iter()
+                .filter(|group| !plan.user.groups.contains(group)),
+        );
+        plan.user.groups.extend(groups);
+        plan.set_hooks(&self.hooks);
+    }
 }
 
 #[cfg(test)]
 mod tests {
     use rustix::fs::{CWD, FileType, Mode, makedev, mknodat};
 
-    use super::super::messages::{CdiDevice, DeviceSpec};
+    use super::super::messages::DeviceSpec;
     use super::*;
 
     fn access(host: &Path, permissions: &str) -> Access {
@@ -182,8 +199,9 @@ mod tests {
         .unwrap();
         std::os::unix::fs::symlink("disk", path("link")).unwrap();
         std::fs::write(path("file"), "").unwrap();
-        let resolve =
-            |name: &str| Additions::resolve(&[access(&path(name), "r"), access(&path(name), "rw")]);
+        let resolve = |name: &str| {
+            Additions::resolve(&[access(&path(name), "r"), access(&path(name), "rw")], &[])
+        };
         for (name, expected) in [("disk", "/dev/x"), ("link", "/dev/x"), ("", "/dev/x/disk")] {
             let [node] = &resolve(name).unwrap().nodes[..] else {
                 panic!("{name}")
@@ -203,36 +221,36 @@ mod tests {
     }
 
     #[test]
-    fn cdi_devices_are_refused_unless_device_nodes_come_with_them() {
-        let cdi_devices = vec![CdiDevice {
-            name: "example.com/gpu=0".to_owned(),
-        }];
-        let annotations = [("cdi.k8s.io/a".to_owned(), "example.com/gpu=0".to_owned())].into();
-        let named = Access {
-            cdi_devices: cdi_devices.clone(),
-            ..Access::default()
+    fn an_unknown_cdi_device_is_refused_unless_device_nodes_come_with_it() {
+        let annotations =
+            BTreeMap::from([("cdi.k8s.io/a".to_owned(), "example.com/gpu=0".to_owned())]);
+        let resolve = |access| {
+            Additions::resolve(
+                &[Access {
+                    annotations: annotations.clone(),
+                    ..access
+                }
+                .checked()?],
+                &[],
+            )
         };
-        for only in [
-            named,
-            Access {
-                annotations,
-                ..Access::default()
-            },
-        ] {
-            assert!(
-                only.check()
-                    .unwrap_err()
-                    .starts_with("the CDI device \"example.com/gpu=0\"")
-            );
-        }
-        assert_eq!(
-            Access {
-                cdi_devices,
-                ..access(Path::new("/dev/x"), "mrw")
-            }
-            .check(),
-            Ok(())
+
+        let error = resolve(Access::default()).unwrap_err();
+        assert!(
+            error.starts_with("unresolvable CDI device \"example.com/gpu=0\""),
+            "{error}"
         );
-        assert!(access(Path::new("/dev/x"), "rx").check().is_err());
+        assert_eq!(
+            resolve(access(Path::new("/dev/null"), "mrw"))
+                .unwrap()
+                .nodes
+                .len(),
+            1
+        );
+        assert!(
+            resolve(access(Path::new("/dev/null"), "rx"))
+                .unwrap_err()
+                .contains("permissions")
+        );
     }
 }

@@ -87,7 +87,7 @@ pub(super) struct Access {
     #[serde(skip)]
     pub annotations: BTreeMap<String, String>,
     #[prost(message, repeated, tag = "5")]
-    #[serde(skip)]
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub cdi_devices: Vec<CdiDevice>,
 }
 
@@ -112,7 +112,7 @@ pub(super) struct DeviceSpec {
     pub permissions: String,
 }
 
-#[derive(Clone, PartialEq, Message)]
+#[derive(Clone, PartialEq, Message, Serialize, Deserialize)]
 pub(super) struct CdiDevice {
     #[prost(string, tag = "1")]
     pub name: String,

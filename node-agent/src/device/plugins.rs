@@ -174,7 +174,7 @@ impl Plugin {
             .into_iter()
             .next()
             .ok_or("no containers in the plugin's response")?;
-        access.check().map(|()| access)
+        access.checked()
     }
 
     pub(super) async fn pre_start(&self, ids: Vec<String>) -> Result<(), String> {

@@ -36,6 +36,22 @@ pub struct Directory {
 /// If it belongs to another user, who could replace its contents, or is sticky and therefore
 /// shared, such as `/tmp`.
 pub fn make_private(path: &Path) -> io::Result<()> {
+    make_own(path, 0o700)
+}
+
+/// Whether `target` is a mount point. It stops there, before the server of a share would be asked.
+pub(crate) fn is_mounted(target: &Path) -> bool {
+    let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
+        return false;
+    };
+    let entered = Directory::open(parent).and_then(|parent| parent.enter_same_mount(name));
+    entered.is_err_and(|error| {
+        rustix::io::Errno::from_io_error(&error) == Some(rustix::io::Errno::XDEV)
+    })
+}
+
+/// Like [`make_private`], with another mode.
+pub(crate) fn make_own(path: &Path, mode: u32) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let directory = Directory::open(path)?;
@@ -53,8 +69,8 @@ pub fn make_private(path: &Path) -> io::Result<()> {
     if status.st_mode & STICKY != 0 {
         return refuse("the directory is shared by all users: choose a dedicated one".to_owned());
     }
-    if status.st_mode & 0o777 != 0o700 {
-        directory.set_mode(0o700)?;
+    if status.st_mode & 0o777 != mode {
+        directory.set_mode(mode)?;
     }
     Ok(())
 }
@@ -116,12 +132,11 @@ impl Directory {
             result => return result,
         }
         let flags = flags | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
-        Ok(File::from(rustix::fs::openat(
-            &self.fd,
-            component(name)?,
-            flags,
-            Mode::from_raw_mode(mode),
-        )?))
+        let mode = Mode::from_raw_mode(mode);
+        let file = rustix::fs::openat(&self.fd, component(name)?, flags, mode)?;
+        // Overrides the umask.
+        rustix::fs::fchmod(&file, mode)?;
+        Ok(file.into())
     }
 
     /// Overwrites a regular file in place, or creates it with `mode`.

@@ -20,6 +20,9 @@ use k8s_openapi::api::core::v1::Pod;
 use super::directory::{self, Directory};
 use super::log_links::LogLinks;
 
+/// As with a kubelet, log collectors in the group 0 may enter.
+const LOGS_MODE: u32 = 0o750;
+
 #[derive(Debug, Clone)]
 pub struct Files {
     data_dir: PathBuf,
@@ -64,6 +67,22 @@ impl Files {
         &self.kubelet_dir
     }
 
+    /// Where backup agents look for the volumes of a pod. `None` if the kubelet's directory is
+    /// inside the data directory, where none does.
+    pub(crate) fn kubelet_volumes(&self, uid: &str) -> Option<PathBuf> {
+        let is_apart = !self.kubelet_dir.starts_with(&self.data_dir);
+        let pod = directory::component(uid.as_ref())
+            .ok()
+            .filter(|_| is_apart)?;
+
+        Some(self.kubelet_dir.join("pods").join(pod).join("volumes"))
+    }
+
+    /// Has a file for each pod that CNI plugins have connected.
+    pub(crate) fn cni_records(&self) -> PathBuf {
+        self.data_dir.join("cni")
+    }
+
     /// Lists the mounted CSI volumes.
     pub fn csi_records(&self) -> PathBuf {
         self.data_dir.join("csi-volumes.json")
@@ -96,21 +115,23 @@ impl Files {
         text.map_err(|error| format!("{}: {error}", path.display()))
     }
 
-    /// Creates the top-level directories with mode 0700. Pods and images can contain set-user-id
+    /// Creates the top-level directories, closed to other users. Pods and images can contain set-user-id
     /// programs, which local users must not be able to run (CVE-2021-41103, CVE-2024-25621).
     ///
     /// # Errors
     /// Those of [`directory::make_private`], with the path.
     pub fn make_directories(&self) -> io::Result<()> {
         let parts = ["pods", "volumes", "scratch"].map(|part| self.data_dir.join(part));
-        for path in [&self.data_dir, &self.run_dir, &self.logs]
-            .into_iter()
-            .chain(&parts)
+        let private = [&self.data_dir, &self.run_dir].into_iter().chain(&parts);
+
+        for (path, mode) in private
+            .map(|path| (path, 0o700))
+            .chain([(&self.logs, LOGS_MODE)])
         {
             let with_path = |error: io::Error| {
                 io::Error::new(error.kind(), format!("{}: {error}", path.display()))
             };
-            directory::make_private(path).map_err(with_path)?;
+            directory::make_own(path, mode).map_err(with_path)?;
         }
         Ok(())
     }

@@ -15,7 +15,7 @@ use super::streaming::channels;
 use super::streaming::options::StreamOptions;
 use super::streaming::protocol::{SocketProtocol, SpdyProtocol};
 use super::streaming::status::{self, Outcome};
-use crate::limits::{CLOSE_LINGER, RESIZE_BYTES_MAX, STREAM_CHUNKS_IN_FLIGHT, STREAMS_TIMEOUT};
+use crate::limits::{RESIZE_BYTES_MAX, STREAM_CHUNKS_IN_FLIGHT, STREAMS_TIMEOUT};
 
 const STDIN: u8 = 0;
 const STDOUT: u8 = 1;
@@ -75,7 +75,7 @@ pub(crate) async fn over_websocket(
     tokio::pin!(working, receiving);
     tokio::select! {
         // The client answers the closing message. Until then, read what it is still sending.
-        () = &mut working => drop(tokio::time::timeout(CLOSE_LINGER, receiving).await),
+        () = &mut working => activity.drain(receiving).await,
         () = &mut receiving => working.await,
         () = activity.ceased() => {}
     }

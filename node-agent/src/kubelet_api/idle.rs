@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use tokio::sync::Notify;
 
-use crate::limits::STREAM_IDLE_TIMEOUT;
+use crate::limits::{STREAM_DRAIN_TIMEOUT, STREAM_IDLE_TIMEOUT};
 
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Activity(Arc<Notify>);
@@ -18,6 +18,14 @@ impl Activity {
     /// Completes once nothing has been seen for the idle timeout.
     pub(crate) async fn ceased(&self) {
         self.ceased_for(STREAM_IDLE_TIMEOUT).await;
+    }
+
+    /// Reads on after everything is sent, until `receiving` ends or the client stops its pings.
+    pub(crate) async fn drain(&self, receiving: impl Future<Output = ()>) {
+        tokio::select! {
+            () = receiving => {}
+            () = self.ceased_for(STREAM_DRAIN_TIMEOUT) => {}
+        }
     }
 
     async fn ceased_for(&self, timeout: Duration) {

@@ -193,7 +193,7 @@ pub(crate) async fn over_channels(
     };
     tokio::pin!(receiving, working);
     tokio::select! {
-        () = &mut working => drop(tokio::time::timeout(CLOSE_LINGER, receiving).await),
+        () = &mut working => activity.drain(receiving).await,
         // The pods still get what the client has sent before it left.
         () = &mut receiving => drop(tokio::time::timeout(CLOSE_LINGER, working).await),
         () = activity.ceased() => {}

@@ -12,7 +12,7 @@ use tokio_util::sync::CancellationToken;
 
 use super::idle::Activity;
 use super::streaming::spdy::{Codec, Headers, Received, Sent};
-use crate::limits::{CLOSE_LINGER, SPDY_STREAMS_MAX, STREAM_CHUNK_BYTES, STREAM_CHUNKS_IN_FLIGHT};
+use crate::limits::{SPDY_STREAMS_MAX, STREAM_CHUNK_BYTES, STREAM_CHUNKS_IN_FLIGHT};
 
 /// A stream that the client has opened.
 #[derive(Debug)]
@@ -101,10 +101,12 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
         write_frames(FramedWrite::new(write, Codec::default()), queue, &activity)
     );
     // Closing a socket with unread data would discard what the client has not received yet.
-    let _ = tokio::time::timeout(CLOSE_LINGER, async {
-        while let Some(Ok(_)) = received.next().await {}
-    })
-    .await;
+    let receiving = async {
+        while let Some(Ok(_)) = received.next().await {
+            activity.seen();
+        }
+    };
+    activity.drain(receiving).await;
 }
 
 async fn write_frames(

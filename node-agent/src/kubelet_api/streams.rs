@@ -10,12 +10,14 @@ use axum::response::{IntoResponse, Response};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::PodStatus;
+use tokio::net::TcpStream;
 
 use super::session::{Pod, Process};
 use super::streaming::options::{self, StreamOptions};
 use super::streaming::protocol::{self, Carrier, PortProtocol};
 use super::{Served, exec, port_forward as forward};
-use crate::limits::{FORWARDED_PORTS_MAX, WEBSOCKET_MESSAGE_BYTES_MAX};
+use crate::limits::{FORWARDED_PORTS_MAX, POD_CONNECT_TIMEOUT, WEBSOCKET_MESSAGE_BYTES_MAX};
+use crate::pod::driver::http_probe::{authority, dial_error};
 use crate::spec::all_containers;
 
 type Parameters = Query<Vec<(String, String)>>;
@@ -135,17 +137,41 @@ pub(crate) async fn connect(
     Path((namespace, name, port)): Path<(String, String, u16)>,
     request: Request,
 ) -> Result<Response, Refused> {
-    let pod = served.pod(&namespace, &name)?.0;
-    let mut stream = pod
-        .sessions
-        .connect(&pod.uid, port)
+    let status = served.pod(&namespace, &name)?.1;
+    let mut stream = dial(&status, port)
         .await
         .map_err(|why| (StatusCode::SERVICE_UNAVAILABLE, why))?;
+
     Ok(upgrade(request, "tcp", async move |mut io| {
         if let Err(error) = tokio::io::copy_bidirectional(&mut io, &mut stream).await {
             tracing::debug!(%error, "a connection to a pod failed");
         }
     }))
+}
+
+/// Connects to the pod's address as a probe does. What listens only on its loopback interface is
+/// private, and takes the right to forward ports.
+async fn dial(status: &PodStatus, port: u16) -> Result<TcpStream, String> {
+    // The address of a pod that has ended may be that of another one by now.
+    let is_running =
+        all_containers(status).any(|container| is_running(status, &container.name).is_ok());
+    let mut failure = "the pod has no running container".to_owned();
+
+    for address in status.pod_ips.iter().flatten().filter(|_| is_running) {
+        let connecting = TcpStream::connect((address.ip.as_str(), port));
+        let connected = tokio::time::timeout(POD_CONNECT_TIMEOUT, connecting).await;
+
+        match connected.unwrap_or_else(|elapsed| Err(elapsed.into())) {
+            Ok(stream) => {
+                return stream
+                    .set_nodelay(true)
+                    .map(|()| stream)
+                    .map_err(|error| error.to_string());
+            }
+            Err(error) => failure = dial_error(&authority(&address.ip, port), &error),
+        }
+    }
+    Err(failure)
 }
 
 impl Served {

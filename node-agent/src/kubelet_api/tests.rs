@@ -253,7 +253,10 @@ async fn without_a_review_only_api_servers_have_access() {
             "/portForward/ns/p?port=80",
             (400, "Upgrade request required"),
         ),
-        ("/connect/ns/p/80", (503, "no port")),
+        (
+            "/connect/ns/p/80",
+            (503, "the pod has no running container"),
+        ),
     ] {
         assert_eq!(
             as_server(path).await,

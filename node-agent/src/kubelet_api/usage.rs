@@ -26,9 +26,7 @@ pub(super) async fn metrics(
             page.into_text()
         }
         Some("resource") => metrics::resource(&usage.sample()),
-        Some("cadvisor") => {
-            metrics::cadvisor(&usage.sample(), |uid| usage.accounting().traffic(uid))
-        }
+        Some("cadvisor") => metrics::cadvisor(&usage.sample(), usage.accounting()),
         Some("probes") => metrics::probes(&pod_table.probe_counts()),
         Some(_) => return StatusCode::NOT_FOUND.into_response(),
     };

@@ -8,3 +8,6 @@ pub use super::{
 pub use kontiki_events::limits::{
     EVENT_DELAY, EVENT_QUEUE_MAX as EVENT_QUEUE_LEN, EVENT_SERIES_AGE, EVENT_SERIES_MAX,
 };
+
+/// No longer applies: a probe waits for the body until its own timeout.
+pub const PROBE_BODY_TIMEOUT: std::time::Duration = std::time::Duration::from_millis(100);

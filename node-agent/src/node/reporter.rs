@@ -37,7 +37,9 @@ use crate::eviction::pressure::{Pressure, Texts, refusal};
 use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
-use crate::limits::{NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME};
+use crate::limits::{
+    CNI_POLL_INTERVAL, NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME,
+};
 use crate::network::host::driver::Obstacle;
 use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::network::routes::{LINK, WIREGUARD_KEY};
@@ -126,6 +128,9 @@ pub(crate) struct NodeReporter {
     pressures: watch::Receiver<Vec<Pressure>>,
     devices: watch::Receiver<BTreeMap<String, Count>>,
     is_shutting_down: AtomicBool,
+    /// Why CNI plugins cannot connect pods yet. Once they could, it stays `None`: an upgrade of the
+    /// plugins may remove their configuration for a moment, which is no reason to replace pods.
+    cni_problem: Mutex<Option<String>>,
     /// Name and labels of the Node, as last seen.
     seen: Mutex<Node>,
 }
@@ -144,6 +149,8 @@ impl NodeReporter {
         ),
     ) -> Self {
         let allocatable = allocatable(&config);
+        let cni_problem = Mutex::new(cni_problem(&config));
+
         Self {
             client,
             config,
@@ -156,6 +163,7 @@ impl NodeReporter {
             pressures,
             devices,
             is_shutting_down: false.into(),
+            cni_problem,
             seen: Mutex::default(),
         }
     }
@@ -271,7 +279,7 @@ impl NodeReporter {
                 };
             }
             let is_unready =
-                matches!(node, Ok(Some(node)) if !is_ready(node)) && !self.is_shutting_down();
+                matches!(node, Ok(Some(node)) if !is_ready(node)) && self.why_not_ready().is_none();
             async move { is_unready }
         }));
         loop {
@@ -283,6 +291,7 @@ impl NodeReporter {
                 Ok(()) = firewall.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = devices.changed() => {}
+                () = self.cni_problem_changed() => {}
             }
             // Until it succeeds: nothing else would make the node ready again before the next
             // interval.
@@ -297,6 +306,26 @@ impl NodeReporter {
             };
             retry("update the node's status", report).await;
         }
+    }
+
+    fn why_not_ready(&self) -> Option<String> {
+        let shutdown = self
+            .is_shutting_down()
+            .then(|| "node is shutting down".to_owned());
+        shutdown.or_else(|| self.cni_problem.lock().clone())
+    }
+
+    /// Polls, because the directory of the configuration may not exist yet.
+    async fn cni_problem_changed(&self) {
+        while self.cni_problem.lock().is_some() {
+            tokio::time::sleep(CNI_POLL_INTERVAL).await;
+
+            let problem = cni_problem(&self.config);
+            if std::mem::replace(&mut *self.cni_problem.lock(), problem.clone()) != problem {
+                return;
+            }
+        }
+        std::future::pending().await
     }
 
     fn labels(&self) -> BTreeMap<String, String> {
@@ -350,7 +379,7 @@ impl NodeReporter {
                 &self.network.borrow(),
                 &self.firewall.borrow(),
                 &self.pressures.borrow(),
-                self.is_shutting_down(),
+                self.why_not_ready().as_deref(),
                 now,
             )),
             daemon_endpoints: Some(NodeDaemonEndpoints {
@@ -400,6 +429,17 @@ impl OwnNode for NodeReporter {
         .ok()?
         .ok()
     }
+}
+
+/// In the words of a kubelet, for which people search.
+fn cni_problem(config: &AgentConfig) -> Option<String> {
+    let error = (config.network == Mode::Cni)
+        .then(|| config.cni.check())?
+        .err()?;
+
+    Some(format!(
+        "container runtime network not ready: NetworkReady=false reason:NetworkPluginNotReady message:{error}"
+    ))
 }
 
 fn addresses(config: &AgentConfig) -> Vec<NodeAddress> {
@@ -485,7 +525,7 @@ fn conditions(
     network: &Outcome,
     firewall: &Obstacle,
     pressures: &[Pressure],
-    is_shutting_down: bool,
+    why_not_ready: Option<&str>,
     now: Timestamp,
 ) -> Vec<NodeCondition> {
     let existing = existing
@@ -524,8 +564,8 @@ fn conditions(
             message,
         )
     };
-    let ready = if is_shutting_down {
-        ("Ready", "False", "KubeletNotReady", "node is shutting down")
+    let ready = if let Some(why) = why_not_ready {
+        ("Ready", "False", "KubeletNotReady", why)
     } else {
         (
             "Ready",

@@ -7,7 +7,7 @@ pub(crate) mod api;
 pub mod context;
 mod grpc_probe;
 pub(crate) mod hooks;
-mod http_probe;
+pub(crate) mod http_probe;
 pub(crate) mod image_pull;
 pub(crate) mod label_check;
 mod leftovers;

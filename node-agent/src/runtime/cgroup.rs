@@ -28,6 +28,7 @@ use rustix::fs::{Mode, OFlags};
 use super::limits::FREEZE_TIMEOUT;
 use super::plan::{CgroupLimits, Device, QosClass};
 use hierarchy::Mounts;
+pub(crate) use usage::Details;
 pub use usage::Usage;
 
 /// Paths are relative to the root of each hierarchy, e.g.
@@ -48,8 +49,11 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     /// Denies processes in `path` all devices except terminals, the standard ones such as
     /// `/dev/null`, and `more`.
     fn restrict_devices(&self, path: &Path, more: &[Device]) -> io::Result<()>;
-    /// The v1 directories in which a container finds its limits, by controller.
-    fn visible_directories(&self, _path: &Path) -> Vec<(&'static str, PathBuf)> {
+    /// Whether [`Self::restrict_devices`] has any effect on this machine.
+    fn has_device_rules(&self) -> bool;
+    /// The v1 directories in which a container finds its limits, by controller. A privileged one
+    /// gets all that it is in.
+    fn visible_directories(&self, _path: &Path, _is_privileged: bool) -> Vec<(String, PathBuf)> {
         Vec::new()
     }
     /// Opens `path` for `CLONE_INTO_CGROUP`. `None` without a unified hierarchy.
@@ -63,6 +67,8 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     fn oom_kills(&self, path: &Path) -> u64;
     /// What the processes in `path` and below use. `None` if it does not exist.
     fn usage(&self, path: &Path) -> Option<Usage>;
+    /// More about `path`, which only monitoring reads.
+    fn details(&self, path: &Path) -> Details;
     /// How much memory the processes in `path` and below may use. Without a limit `None`, or more
     /// than any machine has.
     fn memory_limit(&self, path: &Path) -> Option<u64>;
@@ -183,6 +189,11 @@ fn freeze(directory: &Path, is_frozen: bool) -> io::Result<()> {
 /// Converts v1 shares to a v2 weight with the kubelet's formula.
 fn weight_from_shares(shares: u64) -> u64 {
     1 + (shares.clamp(2, 262_144) - 2) * 9999 / 262_142
+}
+
+/// The inverse of [`weight_from_shares`], as far as its rounding allows.
+fn shares_from_weight(weight: u64) -> u64 {
+    2 + weight.saturating_sub(1) * 262_142 / 9999
 }
 
 /// Writes a control file. Failure is a warning.

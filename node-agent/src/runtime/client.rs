@@ -1,5 +1,6 @@
 //! The agent's side of the runtime: one [`Runtime`] per node, with a connection to each pod's shim.
 
+mod cni_records;
 mod connection;
 mod empty_sandbox;
 mod resize;
@@ -19,6 +20,7 @@ use kontiki_rules::network::Networks;
 use parking_lot::Mutex;
 use tokio::sync::{Notify, mpsc};
 
+use self::cni_records::CniRecords;
 use self::connection::{CallError, Connection};
 use self::empty_sandbox::EmptySandbox;
 pub use self::session::CommandResult;
@@ -30,7 +32,9 @@ use super::journal::{pods_dir, state_dir};
 use super::limits::EVENT_QUEUE_LEN;
 use super::network::{Cni, NodeNetwork};
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Seccomp, Started};
-use super::protocol::{Answer, Call, HAS_DEVICES, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS};
+use super::protocol::{
+    Answer, Call, HAS_DEVICES, HAS_HOOKS, HAS_PROFILES, HAS_RAW_BYTES, SHARES_PIDS,
+};
 use super::{lease, raw_bytes};
 use crate::io::removal::remove_tree;
 
@@ -98,6 +102,7 @@ struct Inner {
     driver: Arc<dyn CgroupDriver>,
     program: ShimProgram,
     network: NodeNetwork,
+    cni_records: CniRecords,
     warnings: Mutex<Vec<String>>,
     pods: Mutex<HashMap<String, Arc<Pod>>>,
     spare: Mutex<Option<EmptySandbox>>,
@@ -151,6 +156,7 @@ impl Runtime {
                 driver,
                 program,
                 network,
+                cni_records: CniRecords::default(),
                 warnings: Mutex::new(warnings),
                 pods: Mutex::default(),
                 spare: Mutex::default(),
@@ -217,22 +223,34 @@ impl Runtime {
             .inner
             .pod(pod_uid)
             .map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
-        if plan.pid_namespace_of.is_some() && pod.shim_version < SHARES_PIDS {
-            let reason = "the pod was started by an older version of the agent, which supports no ephemeral containers";
-            return Err(StartError::new(Stage::Plan, reason));
-        }
-        if matches!(plan.seccomp, Seccomp::Custom(_)) && pod.shim_version < HAS_PROFILES {
-            let reason = "the pod was started by an older version of the agent, which supports no Localhost profiles";
-            return Err(StartError::new(Stage::Plan, reason));
-        }
-        if !plan.devices.is_empty() && pod.shim_version < HAS_DEVICES {
-            let reason =
-                "the pod was started by an older version of the agent, which supports no devices";
+
+        let features = [
+            (
+                plan.pid_namespace_of.is_some(),
+                SHARES_PIDS,
+                "ephemeral containers",
+            ),
+            (
+                matches!(plan.seccomp, Seccomp::Custom(_)),
+                HAS_PROFILES,
+                "Localhost profiles",
+            ),
+            (!plan.devices.is_empty(), HAS_DEVICES, "devices"),
+            (!plan.hooks().is_empty(), HAS_HOOKS, "hooks of devices"),
+        ];
+        if let Some((.., feature)) = features
+            .iter()
+            .find(|(is_used, version, _)| *is_used && pod.shim_version < *version)
+        {
+            let reason = format!(
+                "the pod was started by an older version of the agent, which supports no {feature}"
+            );
             return Err(StartError::new(Stage::Plan, reason));
         }
         if pod.shim_version < HAS_RAW_BYTES {
             (plan.argv, plan.env) = (raw_bytes::lossy(&plan.argv), raw_bytes::lossy(&plan.env));
         }
+
         let scratch = plan.scratch_dir.join(&plan.id);
         let error = match pod
             .connection

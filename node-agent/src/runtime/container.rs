@@ -7,7 +7,9 @@
 )]
 
 mod child;
+mod devices;
 mod filesystems;
+mod hooks;
 mod init;
 mod join;
 mod oci;
@@ -119,7 +121,8 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
             .restrict_devices(cgroup, &plan.devices)
             .map_err(|error| StartError::io(Stage::Cgroup, "cannot restrict devices", &error))?;
     }
-    let prepared = prepare(plan, pod_mounts, &driver.visible_directories(cgroup))?;
+
+    let prepared = prepare(launch, &driver.visible_directories(cgroup, plan.privileged))?;
     let (ends, ours) =
         open_ends(plan, &prepared, pod_mounts.owner(plan.user.uid)).map_err(|error| {
             StartError::io(Stage::Stdio, "cannot open the standard streams", &error)
@@ -127,6 +130,7 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
     let tracker = driver
         .open_tracker(cgroup)
         .map_err(|error| StartError::io(Stage::Cgroup, "cannot open the cgroup", &error))?;
+
     let mut flags = libc::CLONE_NEWNS;
     if matches!(pids, PidNamespace::New) {
         flags |= libc::CLONE_NEWPID;
@@ -144,6 +148,7 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
             )
         })?;
     drop(ends);
+
     let released = release(
         plan,
         driver,
@@ -152,7 +157,12 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
         tracker.is_some(),
         &ours.release,
     );
-    let failure = released.and_then(|()| read_report(ours.report));
+    let hooked = released.and_then(|()| match &ours.mounted {
+        Some(mounted) => run_hooks(launch, &prepared, &child, mounted, &ours.release),
+        None => Ok(()),
+    });
+    let failure = hooked.and_then(|()| read_report(ours.report));
+
     match failure {
         Ok(None) => {
             let Child { pid, pidfd } = child;
@@ -230,6 +240,7 @@ fn within_pids<T>(pids: &PidNamespace<'_>, task: impl FnOnce() -> T) -> io::Resu
 /// The shim's ends of the child's pipes; see [`ChildEnds`].
 struct ShimEnds {
     release: OwnedFd,
+    mounted: Option<OwnedFd>,
     report: OwnedFd,
     streams: Streams,
 }
@@ -241,10 +252,13 @@ fn open_ends(
 ) -> io::Result<(ChildEnds, ShimEnds)> {
     let (release_read, release_write) = pipe_with(PipeFlags::CLOEXEC)?;
     let (report_read, report_write) = pipe_with(PipeFlags::CLOEXEC)?;
+    let mounted = (!plan.hooks().is_empty()).then(|| pipe_with(PipeFlags::CLOEXEC));
+    let (mounted_read, mounted_write) = mounted.transpose()?.unzip();
     let (theirs, ours) = streams::open(plan.tty.then_some(&prepared.pts), plan.stdin)?;
     theirs.give_to(owner)?;
     let ends = ChildEnds {
         release: release_read,
+        mounted: mounted_write,
         report: report_write,
         streams: theirs,
     };
@@ -252,6 +266,7 @@ fn open_ends(
         ends,
         ShimEnds {
             release: release_write,
+            mounted: mounted_read,
             report: report_read,
             streams: ours,
         },
@@ -275,6 +290,28 @@ fn release(
         )
     })?;
     adjust_oom_score(plan, child.pid);
+    resume(release)
+}
+
+/// Runs the hooks once the child has mounted its volumes and devices, then lets it continue.
+fn run_hooks(
+    launch: &Launch<'_>,
+    prepared: &Prepared,
+    child: &Child,
+    mounted: &OwnedFd,
+    release: &OwnedFd,
+) -> Result<(), StartError> {
+    // A child that has failed before then says why in its report.
+    if rustix::io::read(mounted, &mut [0_u8]) != Ok(1) {
+        return Ok(());
+    }
+
+    hooks::run(launch, &prepared.root, child)
+        .map_err(|error| StartError::new(Stage::Mount, error.to_string()))?;
+    resume(release)
+}
+
+fn resume(release: &OwnedFd) -> Result<(), StartError> {
     rustix::io::write(release, &[1]).map_err(|error| {
         StartError::io(
             Stage::Clone,

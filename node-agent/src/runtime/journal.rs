@@ -159,6 +159,11 @@ pub(super) fn state_dir(run_dir: &Path, pod_uid: &str) -> PathBuf {
     pods_dir(run_dir).join(pod_uid)
 }
 
+/// The inverse of [`state_dir`].
+pub(super) fn run_dir_of(state_dir: &Path) -> &Path {
+    state_dir.ancestors().nth(2).unwrap_or(state_dir)
+}
+
 /// The journal's name in the state directory.
 pub(super) const FILE_NAME: &str = "journal";
 

@@ -95,6 +95,8 @@ pub const ARP_ANNOUNCEMENT_INTERVAL: Duration = Duration::from_secs(1);
 pub const VIRTUAL_ADDRESS_LIFETIME: Duration = Duration::from_secs(2);
 /// A CNI plugin that takes longer is killed.
 pub const CNI_TIMEOUT: Duration = Duration::from_secs(60);
+/// Interval at which a DEL that has failed is repeated.
+pub(crate) const CNI_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 
 /// For each command of an OCI runtime, which is then killed. Two must fit into
 /// [`SHIM_REPLY_TIMEOUT`].

@@ -5,6 +5,8 @@
 //! agent that started it, so new fields need `#[serde(default)]` and existing ones never change
 //! their meaning.
 
+mod annotated;
+
 use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::path::PathBuf;
@@ -13,6 +15,7 @@ use std::time::{Duration, SystemTime};
 pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
 
+pub(crate) use self::annotated::{Hook, Moment, PortMapping};
 pub use super::capability::CapabilitySet;
 
 /// What the containers of a pod share: network, IPC and UTS namespaces, `/dev/shm` and a cgroup.
@@ -59,7 +62,7 @@ pub struct SandboxPlan {
     /// Namespaced sysctls in dotted form, e.g. `net.ipv4.ip_unprivileged_port_start`.
     #[serde(default)]
     pub sysctls: BTreeMap<String, String>,
-    /// Stored with the sandbox and returned by `recover`; opaque to the runtime.
+    /// Stored with the sandbox and returned by `recover`. The runtime reads only its ports there.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
 }
@@ -190,7 +193,7 @@ pub struct ContainerPlan {
     /// Mounted after `/proc`, `/sys` and `/dev`, ordered by depth of their destination.
     #[serde(default)]
     pub mounts: Vec<Mount>,
-    /// Besides the standard ones. Ignored with `privileged`, whose `/dev` is the node's.
+    /// Besides the standard ones, and with `privileged` those of the node.
     #[serde(default, skip_serializing_if = "Vec::is_empty")]
     pub devices: Vec<Device>,
     #[serde(default = "default_masked_paths")]
@@ -229,7 +232,7 @@ pub struct ContainerPlan {
     /// Signal that `stop` sends first: a name with or without `SIG`, or a number.
     #[serde(default = "default_stop_signal")]
     pub stop_signal: String,
-    /// Stored with the container and returned by `recover`; opaque to the runtime.
+    /// Stored with the container and returned by `recover`. The runtime reads only its hooks there.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
 }

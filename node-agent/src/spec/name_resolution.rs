@@ -81,8 +81,13 @@ pub fn hosts(
             fe00::1\tip6-allnodes\n\
             fe00::2\tip6-allrouters\n"
             .to_owned();
+        // With `setHostnameAsFQDN`, the host name is the full one, and its first label is an alias.
+        let short = match short.split_once('.') {
+            Some((label, _)) if full == Some(short) => label,
+            _ => short,
+        };
         for ip in ips {
-            match full.filter(|full| *full != short) {
+            match full {
                 Some(full) => out.push_str(&format!("{ip}\t{full}\t{short}\n")),
                 None => out.push_str(&format!("{ip}\t{short}\n")),
             }

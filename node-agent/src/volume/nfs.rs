@@ -26,7 +26,7 @@ use tokio::time::{Instant, timeout, timeout_at};
 
 use self::share::INSTALL;
 pub(crate) use self::share::Share;
-use crate::io::directory::{Directory, component};
+use crate::io::directory::{component, is_mounted};
 use crate::io::files::Files;
 use crate::limits::{NFS_CALL_TIMEOUT, NFS_MOUNT_TIMEOUT};
 
@@ -148,15 +148,6 @@ async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
         Ok(Ok(Err(error))) if error != Errno::INVAL => Err(error.into()),
         _ => Ok(()),
     }
-}
-
-/// Stops at the mount point, before the server would be asked.
-fn is_mounted(target: &Path) -> bool {
-    let (Some(parent), Some(name)) = (target.parent(), target.file_name()) else {
-        return false;
-    };
-    let entered = Directory::open(parent).and_then(|parent| parent.enter_same_mount(name));
-    entered.is_err_and(|error| Errno::from_io_error(&error) == Some(Errno::XDEV))
 }
 
 /// The error is what the program has written. At the deadline, it is killed with its helper.

@@ -1,55 +1,49 @@
-//! Access to the node's devices. Device rules and `nodev` mounts each prevent it, and are tested
-//! independently.
+//! Access to the node's devices. Device rules prevent it, and `nodev` on a machine without them.
 
 use std::os::unix::fs::{MetadataExt as _, PermissionsExt};
+use std::process::Command;
 
 use kontiki_node_agent::runtime::plan::CapabilitySet;
 
-use crate::fixture::{Pod, attack, differing, from_both_pods};
+use crate::fixture::{Pod, from_both_pods};
 
 /// The default pod can create a device node but not open it. The restricted one cannot create it.
-const MKNOD_REFUSALS: [&str; 2] = ["Permission denied", "Operation not permitted"];
-
 #[test]
 fn device_nodes_created_in_a_container_cannot_be_opened() {
     from_both_pods(|mut pods| async move {
-        pods.expect_refusals(&[
-            differing(
-                "mknod /tmp/disk b 7 0 && head -c 1 /tmp/disk",
-                MKNOD_REFUSALS,
-            ),
-            differing(
-                "mknod /dev/shm/disk b 7 0 && head -c 1 /dev/shm/disk",
-                MKNOD_REFUSALS,
-            ),
-            attack(
-                "mknod /dev/disk b 7 0 && head -c 1 /dev/disk",
-                "Permission denied",
-            ),
-            attack(
-                "mknod /dev/mem c 1 1 && head -c 1 /dev/mem",
-                "Permission denied",
-            ),
-            attack(
-                "mknod /dev/kmsg c 1 11 && head -c 1 /dev/kmsg",
-                "Permission denied",
-            ),
-            // The device rules allow this device, so only `nodev` denies it.
-            differing(
-                "mknod /tmp/zero c 1 5 && head -c 1 /tmp/zero",
-                MKNOD_REFUSALS,
-            ),
-            differing(
-                "mknod /dev/shm/zero c 1 5 && head -c 1 /dev/shm/zero",
-                MKNOD_REFUSALS,
-            ),
-            attack(
-                "mknod /dev/zero2 c 1 5 && head -c 1 /dev/zero2",
-                "Permission denied",
-            ),
-        ])
-        .await;
+        for pod in Pod::ALL {
+            let script = "for place in /tmp /dev /dev/shm; do for device in 'b 7 0' 'c 1 1' 'c 1 11'; do
+                rm -f $place/node; mknod $place/node $device && true >> $place/node && echo opened; done; done";
+            let output = pods.run_script(pod, script).await.output;
+
+            let is_refusal =
+                |line: &&str| line.contains("Permission denied") || line.contains("not permitted");
+            assert_eq!(
+                output.lines().filter(is_refusal).count(),
+                9,
+                "{pod:?}: {output}"
+            );
+        }
     });
+}
+
+/// Repeats the test above where no hierarchy of cgroup v1 offers rules. With v2, eBPF always does.
+#[test]
+fn device_nodes_cannot_be_opened_without_device_rules_either() {
+    let hide = "umount /sys/fs/cgroup/devices /sys/fs/cgroup/unified 2>/dev/null; exec \"$0\" --exact \"$1\"";
+    let mut command = Command::new("unshare");
+    command
+        .args(["--mount", "sh", "-c", hide])
+        .arg(std::env::current_exe().unwrap());
+
+    let output = command
+        .arg("devices::device_nodes_created_in_a_container_cannot_be_opened")
+        .output()
+        .unwrap();
+    assert!(
+        String::from_utf8_lossy(&output.stdout).contains(" 1 passed"),
+        "{output:?}"
+    );
 }
 
 /// A container with `CAP_SYS_ADMIN` can mount a file system without `nodev`, so only the device
@@ -71,16 +65,18 @@ fn device_rules_hold_without_nodev() {
 }
 
 #[test]
-fn every_file_system_that_can_hold_devices_is_mounted_nodev() {
+fn a_privileged_container_has_the_devices_of_the_node_but_not_its_directory() {
     from_both_pods(|mut pods| async move {
-        for pod in Pod::ALL {
-            // Bind mounts of single device nodes, and devpts, where `mknod` is impossible.
-            let usual = r"/dev/(null|zero|full|random|urandom|tty|pts) |/proc/[a-z_]+ ";
-            let script =
-                format!("cut -d' ' -f2- /proc/mounts | grep -vE '{usual}' | grep -v nodev");
-            let outcome = pods.run_script(pod, &script).await;
-            assert_eq!(outcome.output, "", "{pod:?}");
-        }
+        let probe = format!("/dev/kontiki-test-{}", std::process::id());
+        let mut plan = pods.shell(Pod::Default, &format!("touch {probe} && true >> /dev/kmsg"));
+        plan.privileged = true;
+
+        let outcome = pods.run(Pod::Default, plan).await;
+        assert!(
+            std::fs::remove_file(probe).is_err(),
+            "the file is on the node"
+        );
+        assert_eq!(outcome.code, 0, "{outcome:?}");
     });
 }
 

@@ -196,7 +196,7 @@ fn another_file_in_place_of_the_null_device_is_refused() {
             plan.capabilities = CapabilitySet::default().with("SYS_ADMIN").unwrap()
         };
         for script in [
-            "umount -l /dev/null",
+            "rm /dev/null && touch /dev/null",
             "mount -o bind /dev/zero /dev/null",
             "mount -t tmpfs none /dev",
         ] {

@@ -211,30 +211,29 @@ fn users_of_the_node_cannot_reach_what_pods_write() {
 /// Another pod, or a user of the node, may have placed devices and set-user-id programs on a
 /// volume.
 #[test]
-fn volumes_are_mounted_nosuid_and_nodev() {
+fn volumes_are_nosuid_and_their_devices_do_not_open() {
     from_both_pods(|mut pods| async move {
         let path = pods.node.directory.join("v");
         make_empty_dir(&path, None).unwrap();
-        let device = rustix::fs::makedev(1, 5);
+        let device = rustix::fs::makedev(1, 11);
         let kind = rustix::fs::FileType::CharacterDevice;
         rustix::fs::mknodat(
             rustix::fs::CWD,
-            path.join("zero"),
+            path.join("kmsg"),
             kind,
             0o666.into(),
             device,
         )
         .unwrap();
         for pod in Pod::ALL {
-            let mut plan = pods.shell(pod, "grep ' /v ' /proc/self/mountinfo; head -c 1 /v/zero");
+            let mut plan = pods.shell(pod, "grep ' /v ' /proc/self/mountinfo; true >> /v/kmsg");
             plan.mounts = mount(Place::Path(path.clone()), json!({"mountPath": "/v"}));
             let outcome = pods.run(pod, plan).await;
+            assert!(outcome.output.contains("rw,nosuid"), "{pod:?}: {outcome:?}");
             assert!(
-                outcome.output.contains("rw,nosuid,nodev"),
-                "{pod:?}: {outcome:?}"
-            );
-            assert!(
-                outcome.output.contains("Permission denied"),
+                ["Operation not permitted", "Permission denied"]
+                    .iter()
+                    .any(|why| outcome.output.contains(why)),
                 "{pod:?}: {outcome:?}"
             );
         }

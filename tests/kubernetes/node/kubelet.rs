@@ -67,7 +67,7 @@ fn unsuitable_pods_are_rejected(node: &Machine) {
 
 fn a_pod_runs_with_warnings(node: &Machine) {
     let script = "cat /proc/sys/net/core/somaxconn; stat -Lc %u,%a /var/run/secrets/*/*/token; \
-        exec nc -ll -p 80 -e sh -c 'read line; printf \"HTTP/1.0 302 Found\\r\\n\\r\\n\"; cat >/dev/null'";
+        exec nc -ll -p 80 -e sh -c 'read line; printf \"HTTP/1.0 302 Found\\r\\nContent-Length: 0\\r\\n\\r\\n\"; cat >/dev/null'";
     let mut web = pod("web", script);
     web["metadata"]["labels"] = json!({"app": "web"});
     let spec = &mut web["spec"];

@@ -12,7 +12,7 @@ use parking_lot::Mutex;
 use super::{Account, PodAccount, Report, Sample, base};
 use crate::limits::USAGE_INTERVAL;
 use crate::pod::driver::pod_table::PodTable;
-use crate::runtime::{Runtime, Usage};
+use crate::runtime::{Details, Runtime, Usage};
 use crate::spec::all_containers;
 
 /// Where usage is read from, implemented by [`Runtime`].
@@ -24,6 +24,10 @@ pub(crate) trait Accounting: Send + Sync {
     fn memory_limits(&self) -> Vec<(u64, u64)>;
     /// `/proc/net/dev` of a pod with its own network.
     fn traffic(&self, _uid: &str) -> Option<String> {
+        None
+    }
+    /// More about a container.
+    fn details(&self, _uid: &str, _container_id: &str) -> Option<Details> {
         None
     }
 }
@@ -43,6 +47,10 @@ impl Accounting for Runtime {
 
     fn traffic(&self, uid: &str) -> Option<String> {
         self.pod_traffic(uid)
+    }
+
+    fn details(&self, uid: &str, container_id: &str) -> Option<Details> {
+        self.container_details(uid, container_id)
     }
 }
 

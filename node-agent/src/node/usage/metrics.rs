@@ -9,8 +9,12 @@ use k8s_openapi::api::core::v1::Pod;
 use kontiki_encodings::metrics::Page;
 use kube::ResourceExt as _;
 
+use super::driver::Accounting;
 use super::{Account, PodAccount, Sample};
+use crate::io::machine;
 use crate::pod::probe::ProbeSeries;
+use crate::runtime::Details;
+use crate::runtime::plan::CPU_PERIOD_US;
 
 /// The end of the name, the help text, and the value.
 type Metric = (&'static str, &'static str, fn(&Account) -> f64);
@@ -55,6 +59,28 @@ const CADVISOR: [Metric; 10] = [
     }),
 ];
 
+/// Like [`Metric`], for a value that a container may lack.
+type Detail = (&'static str, &'static str, fn(&Details) -> Option<f64>);
+
+/// As in cAdvisor, no limit of memory or threads is 0, and no CPU quota has no series.
+#[rustfmt::skip]
+const DETAILS: [Detail; 14] = [
+    ("cpu_user_seconds_total", "CPU time in user mode", |of| Some(of.user_ns as f64 / 1e9)),
+    ("cpu_system_seconds_total", "CPU time in the kernel", |of| Some(of.system_ns as f64 / 1e9)),
+    ("cpu_cfs_throttled_seconds_total", "Time throttled", |of| Some(of.throttled_ns as f64 / 1e9)),
+    ("spec_cpu_quota", "Microseconds per period", |of| Some(of.cpu_quota_us? as f64)),
+    ("spec_cpu_period", "Period in microseconds", |_| Some(CPU_PERIOD_US as f64)),
+    ("spec_cpu_shares", "CPU shares", |of| Some(of.cpu_shares as f64)),
+    ("spec_memory_limit_bytes", "Limit", |of| Some(of.memory_limit_bytes.unwrap_or(0) as f64)),
+    ("memory_max_usage_bytes", "Highest usage", |of| Some(of.memory_peak_bytes as f64)),
+    ("memory_failcnt", "How often the limit was hit", |of| Some(of.memory_limit_hits as f64)),
+    ("memory_mapped_file", "Mapped files, in bytes", |of| Some(of.mapped_file_bytes as f64)),
+    ("memory_total_active_file_bytes", "Active cache", |of| Some(of.active_file_bytes as f64)),
+    ("memory_total_inactive_file_bytes", "Other cache", |of| Some(of.inactive_file_bytes as f64)),
+    ("oom_events_total", "Processes killed for memory", |of| Some(of.oom_kills as f64)),
+    ("threads_max", "Limit of threads", |of| Some(of.threads_max.unwrap_or(0) as f64)),
+];
+
 /// `/metrics/resource`, for metrics-server.
 pub(crate) fn resource(sample: &Sample) -> String {
     let mut page = Page::default();
@@ -94,32 +120,82 @@ pub(crate) fn resource(sample: &Sample) -> String {
     page.into_text()
 }
 
-/// `/metrics/cadvisor`. `traffic` returns `/proc/net/dev` of a pod by its uid.
-pub(crate) fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>) -> String {
+/// `/metrics/cadvisor`
+pub(crate) fn cadvisor(sample: &Sample, accounting: &dyn Accounting) -> String {
     let mut page = Page::default();
+
     for (name, help, value) in CADVISOR {
         page.family(&format!("container_{name}"), help);
         for (pod, each) in containers(sample) {
-            let own = [
-                ("container", &*each.name),
-                ("image", &each.image),
-                ("name", &each.id),
-            ];
+            page.add(&labels(pod, each), value(each));
+        }
+    }
+    page.family("container_last_seen", "Unix time of this sample");
+    for (pod, each) in containers(sample) {
+        page.add(&labels(pod, each), sample.at.as_second() as f64);
+    }
+    add_details(&mut page, sample, accounting);
+    add_traffic(&mut page, sample, accounting);
+
+    let machine = machine::resources("/".as_ref());
+    page.family("machine_cpu_cores", "Logical CPUs")
+        .add(&[], machine.cpu_milli as f64 / 1e3);
+    page.family("machine_memory_bytes", "Installed memory")
+        .add(&[], machine.memory_bytes as f64);
+    page.into_text()
+}
+
+fn labels<'a>(pod: &'a PodAccount, container: &'a Account) -> [(&'static str, &'a str); 5] {
+    [
+        ("container", &container.name),
+        ("image", &container.image),
+        ("name", &container.id),
+        ("namespace", &pod.namespace),
+        ("pod", &pod.total.name),
+    ]
+}
+
+fn add_details(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
+    let detailed = Vec::from_iter(containers(sample).filter_map(|(pod, each)| {
+        Some((
+            labels(pod, each),
+            accounting.details(&pod.total.id, &each.id)?,
+        ))
+    }));
+
+    for (name, help, value) in DETAILS {
+        page.family(&format!("container_{name}"), help);
+        for (labels, details) in &detailed {
+            if let Some(value) = value(details) {
+                page.add(labels, value);
+            }
+        }
+    }
+
+    page.family("container_memory_failures_total", "Page faults");
+    for (labels, details) in &detailed {
+        for (kind, count) in [
+            ("pgfault", details.page_faults),
+            ("pgmajfault", details.major_page_faults),
+        ] {
             page.add(
                 &[
-                    &own[..],
-                    &[("namespace", &pod.namespace), ("pod", &pod.total.name)],
+                    &labels[..],
+                    &[("failure_type", kind), ("scope", "container")],
                 ]
                 .concat(),
-                value(each),
+                count as f64,
             );
         }
     }
+}
+
+fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
     let pods = Vec::from_iter(
         sample
             .pods
             .iter()
-            .filter_map(|pod| Some((pod, counters(&traffic(&pod.total.id)?)?))),
+            .filter_map(|pod| Some((pod, counters(&accounting.traffic(&pod.total.id)?)?))),
     );
     for (direction, first_column) in [("receive", 0), ("transmit", 8)] {
         for (column, what) in
@@ -141,7 +217,6 @@ pub(crate) fn cadvisor(sample: &Sample, traffic: impl Fn(&str) -> Option<String>
             }
         }
     }
-    page.into_text()
 }
 
 /// `/metrics/probes`

@@ -11,29 +11,50 @@ use kontiki_connections::unverified_tls;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
+use tokio::time::{Instant, timeout_at};
 
-use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_BODY_TIMEOUT, PROBE_REDIRECTS_MAX};
+use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_READ_BYTES_MAX, PROBE_REDIRECTS_MAX};
 use crate::pod::probe_url::Url;
 
+pub(super) const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
+
+/// Why an HTTP probe did not succeed. The text is the message of the Event.
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+pub(crate) enum ProbeError {
+    #[error("{0}")]
+    Failed(String),
+    /// The response has begun, but its body is late or cut off. A kubelet discards such a result.
+    #[error("{0}")]
+    Body(String),
+}
+
+/// The start of a body, or why it could not be read.
+type Body = Result<String, String>;
+
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same
-/// host. Returns a warning about a redirect that was not followed. The error is the message of the
-/// Event.
+/// host. Returns a warning about a redirect that was not followed.
 pub(crate) async fn probe(
     action: &HTTPGetAction,
     pod_ip: &str,
     container: &Container,
-) -> Result<Option<String>, String> {
-    let response = follow(action, first_url(action, pod_ip, container)?, "probe").await?;
-    match response.status() {
+    deadline: Instant,
+) -> Result<Option<String>, ProbeError> {
+    let url = first_url(action, pod_ip, container).map_err(ProbeError::Failed)?;
+    // At the deadline, the request gets the first word: it knows whether only the body is late.
+    let response = timeout_at(deadline, follow(action, url, "probe", Some(deadline))).await;
+    let response = response.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.to_owned()));
+
+    let (head, body) = response.map_err(ProbeError::Failed)?.into_parts();
+    let body = body.map_err(ProbeError::Body)?;
+    match head.status {
         status if status.is_success() => Ok(None),
         status if status.is_redirection() => Ok(Some(format!(
-            "Probe terminated redirects, Response body: {}",
-            response.body()
+            "Probe terminated redirects, Response body: {body}"
         ))),
-        status => Err(format!(
+        status => Err(ProbeError::Failed(format!(
             "HTTP probe failed with statuscode: {}",
             status.as_u16()
-        )),
+        ))),
     }
 }
 
@@ -45,10 +66,10 @@ pub(crate) async fn call_hook(
     container: &Container,
 ) -> Result<(), String> {
     let mut url = first_url(action, pod_ip, container)?;
-    match follow(action, url.clone(), "lifecycle").await {
+    match follow(action, url.clone(), "lifecycle", None).await {
         Err(_) if url.scheme == "https" => {
             url.scheme = "http".to_owned();
-            follow(action, url, "lifecycle").await.map(drop)
+            follow(action, url, "lifecycle", None).await.map(drop)
         }
         result => result.map(drop),
     }
@@ -73,17 +94,19 @@ fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Res
     ))
 }
 
-/// Follows redirects on the same host, as Go's client does, and returns the last response.
+/// Follows redirects on the same host, as Go's client does, and returns the last response. Without
+/// `body_deadline`, its body is not read.
 async fn follow(
     action: &HTTPGetAction,
     mut url: Url,
     purpose: &str,
-) -> Result<Response<String>, String> {
+    body_deadline: Option<Instant>,
+) -> Result<Response<Body>, String> {
     let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
     let (mut host, mut referer) = (own.get(HOST).filter(|host| !host.is_empty()).cloned(), None);
     for _ in 0..PROBE_REDIRECTS_MAX {
         let failed = |error: String| format!("Get \"{url}\": {error}");
-        let response = get(&url, own.clone(), host.clone(), referer)
+        let response = get(&url, own.clone(), host.clone(), referer, body_deadline)
             .await
             .map_err(failed)?;
         let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
@@ -128,7 +151,8 @@ async fn get(
     mut headers: HeaderMap,
     host: Option<HeaderValue>,
     referer: Option<HeaderValue>,
-) -> Result<Response<String>, String> {
+    body_deadline: Option<Instant>,
+) -> Result<Response<Body>, String> {
     let port = match url.scheme.as_str() {
         "http" => url.port.unwrap_or(80),
         "https" => url.port.unwrap_or(443),
@@ -150,9 +174,9 @@ async fn get(
         let stream = unverified_tls::connect(stream, name)
             .await
             .map_err(|error| error.to_string())?;
-        return exchange(stream, request).await;
+        return exchange(stream, request, body_deadline).await;
     }
-    exchange(stream, request).await
+    exchange(stream, request, body_deadline).await
 }
 
 /// The pod's headers replace the defaults. An empty `Accept` removes it.
@@ -184,20 +208,19 @@ pub(crate) fn user_agent(purpose: &str) -> String {
     format!("kube-{purpose}/kontiki")
 }
 
-/// Only the body of a redirect is read, for its warning.
 async fn exchange(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
     request: Request<Empty<bytes::Bytes>>,
-) -> Result<Response<String>, String> {
+    body_deadline: Option<Instant>,
+) -> Result<Response<Body>, String> {
     let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
         .await
         .map_err(|error| error.to_string())?;
     let response = async {
         let (head, body) = sender.send_request(request).await?.into_parts();
-        let text = if head.status.is_redirection() {
-            start_of(body).await
-        } else {
-            String::new()
+        let text = match body_deadline {
+            Some(deadline) => start_of(body, deadline).await,
+            None => Ok(String::new()),
         };
         Ok::<_, hyper::Error>(Response::from_parts(head, text))
     };
@@ -210,19 +233,23 @@ async fn exchange(
     response.map_err(|error| error.to_string())
 }
 
-async fn start_of(mut body: Incoming) -> String {
+async fn start_of(mut body: Incoming, deadline: Instant) -> Body {
     let mut bytes = Vec::new();
-    let read = async {
-        while bytes.len() < PROBE_BODY_BYTES_MAX
-            && let Some(Ok(frame)) = body.frame().await
-        {
-            bytes.extend(frame.into_data().unwrap_or_default());
-        }
-    };
-    // The probe has succeeded, even if the body never ends.
-    let _ = tokio::time::timeout(PROBE_BODY_TIMEOUT, read).await;
+    while bytes.len() < PROBE_READ_BYTES_MAX {
+        let frame = timeout_at(deadline, body.frame())
+            .await
+            .map_err(|_| format!("{DEADLINE_EXCEEDED} while reading body"))?;
+        let Some(frame) = frame else { break };
+        bytes.extend(
+            frame
+                .map_err(|error| error.to_string())?
+                .into_data()
+                .unwrap_or_default(),
+        );
+    }
+
     bytes.truncate(PROBE_BODY_BYTES_MAX);
-    String::from_utf8_lossy(&bytes).into_owned()
+    Ok(String::from_utf8_lossy(&bytes).into_owned())
 }
 
 pub(crate) async fn connect(
@@ -273,6 +300,8 @@ fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
 
 #[cfg(test)]
 mod tests {
+    use std::time::Duration;
+
     use super::*;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -300,7 +329,47 @@ mod tests {
             last
         };
         let container = Container::default();
-        tokio::join!(probe(&action, "127.0.0.1", &container), serve)
+        let deadline = Instant::now() + Duration::from_secs(60);
+        let (result, last) = tokio::join!(probe(&action, "127.0.0.1", &container, deadline), serve);
+        (result.map_err(|error| error.to_string()), last)
+    }
+
+    #[tokio::test]
+    async fn a_body_that_is_late_or_cut_off_is_no_success() {
+        let long = "x".repeat(PROBE_READ_BYTES_MAX);
+        for (sent, closes, is_success) in [
+            ("x", true, false),
+            ("x", false, false),
+            (&*long, false, true),
+        ] {
+            let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+            let port = IntOrString::Int(listener.local_addr().unwrap().port().into());
+            let (action, container) = (
+                HTTPGetAction {
+                    port,
+                    ..HTTPGetAction::default()
+                },
+                Container::default(),
+            );
+            let serve = async {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                assert!(socket.read(&mut [0; 1024]).await.unwrap() > 0);
+                let response = format!("HTTP/1.1 200 OK\r\ncontent-length: 99999\r\n\r\n{sent}");
+                socket.write_all(response.as_bytes()).await.unwrap();
+                (!closes).then_some(socket)
+            };
+
+            // Only the server that hangs makes the probe wait that long.
+            let deadline =
+                Instant::now() + Duration::from_secs(if is_success || closes { 60 } else { 3 });
+            let (result, _socket) =
+                tokio::join!(probe(&action, "127.0.0.1", &container, deadline), serve);
+            match result {
+                Ok(None) => assert!(is_success),
+                Err(ProbeError::Body(_)) => assert!(!is_success),
+                other => panic!("{other:?}"),
+            }
+        }
     }
 
     #[tokio::test]

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::context::Context;
+use super::http_probe::{DEADLINE_EXCEEDED, ProbeError};
 use super::{grpc_probe, http_probe, quarantine};
 use crate::client::recorder::Note;
 use crate::limits::{POD_QUEUE_LEN, PROBE_ATTEMPTS};
@@ -270,20 +271,23 @@ impl ProbeTask {
                 .map(|()| None)
                 .map_err(Failure::Unhealthy);
         }
-        let request = async {
-            if let Some(action) = &probe.http_get {
-                http_probe::probe(action, &self.ip, &self.container).await
-            } else if let Some(action) = &probe.tcp_socket {
-                http_probe::connect(action, &self.ip, &self.container)
-                    .await
-                    .map(|()| None)
-            } else {
-                Err("missing probe handler".to_owned())
-            }
+        if let Some(action) = &probe.http_get {
+            let deadline = tokio::time::Instant::now() + timeout;
+            let result = http_probe::probe(action, &self.ip, &self.container, deadline).await;
+            return result.map_err(|error| match error {
+                ProbeError::Failed(why) => Failure::Unhealthy(why),
+                ProbeError::Body(why) => Failure::Impossible(why),
+            });
+        }
+
+        let Some(action) = &probe.tcp_socket else {
+            return Err(Failure::Unhealthy("missing probe handler".to_owned()));
         };
-        let result = tokio::time::timeout(timeout, request).await;
+        let connecting = http_probe::connect(action, &self.ip, &self.container);
+        let result = tokio::time::timeout(timeout, connecting).await;
         result
-            .unwrap_or_else(|_| Err("context deadline exceeded".to_owned()))
+            .unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.to_owned()))
+            .map(|()| None)
             .map_err(Failure::Unhealthy)
     }
 

@@ -3,17 +3,20 @@
 use std::path::PathBuf;
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{NodeRuntimeHandler, NodeRuntimeHandlerFeatures, Pod};
+use k8s_openapi::api::core::v1::{
+    ContainerPort, NodeRuntimeHandler, NodeRuntimeHandlerFeatures, Pod,
+};
 use kontiki_rules::fencing;
 use kube::ResourceExt as _;
 
 use super::context::Context;
 use crate::client::api_backoff::retry;
 use crate::io::machine;
-use crate::runtime::plan::{CgroupLimits, NetworkMode, SandboxPlan, TmpfsPlan};
-use crate::spec::{name_resolution, resources, spec_of};
+use crate::runtime::plan::{CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan};
+use crate::spec::{containers_of, name_resolution, resources, spec_of};
 use crate::volume::disk::empty_dir_mode;
 
+const STICKY: u32 = 0o1000;
 const BUILT_IN: &str = "kontiki";
 const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 
@@ -23,11 +26,13 @@ pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<Stri
         oci_runtime(context, pod).await?,
         lease_period(context, pod).await?,
     );
-    let plan = SandboxPlan {
+    let mut plan = SandboxPlan {
         oci_runtime,
         lease_period,
         ..plan(context, pod)
     };
+    plan.set_port_mappings(&port_mappings(pod));
+
     let addresses = context
         .containers
         .create_sandbox(plan)
@@ -71,7 +76,8 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
             volume.name.clone(),
             TmpfsPlan {
                 size,
-                mode: empty_dir_mode(group),
+                // As in a kubelet's, which keeps the default of tmpfs.
+                mode: empty_dir_mode(group) | STICKY,
                 group,
             },
         ))
@@ -108,6 +114,21 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         namespace,
         name,
     }
+}
+
+fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
+    let ports =
+        containers_of(spec_of(pod)).flat_map(|(_, container)| container.ports.iter().flatten());
+
+    let mapping = |port: &ContainerPort| {
+        Some(PortMapping {
+            host_port: port.host_port.filter(|number| *number > 0)?,
+            container_port: port.container_port,
+            protocol: port.protocol.as_deref().unwrap_or("TCP").to_lowercase(),
+            host_ip: port.host_ip.clone().unwrap_or_default(),
+        })
+    };
+    ports.filter_map(mapping).collect()
 }
 
 /// The current period of the node's lease, if the pod is fenced.

@@ -19,7 +19,6 @@ use rand::RngCore as _;
 use super::context::Context;
 use super::volumes::{make_missing_host_paths, place, probe_shares};
 use crate::client::recorder::Note;
-use crate::device::Additions;
 use crate::image::Image;
 use crate::io::blocking;
 use crate::io::directory::Directory;
@@ -113,12 +112,11 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let config = StartFailure::Config;
     let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
     let spec = spec_of(pod);
-    let Additions {
-        env: of_devices,
-        mut mounts,
-        nodes,
-    } = context.devices.prepare(pod, &container.name).await?;
-    let defaults = [image.config.env.as_slice(), &of_devices].concat();
+
+    let mut devices = context.devices.prepare(pod, &container.name).await?;
+    let mut mounts = std::mem::take(&mut devices.mounts);
+    let defaults = [image.config.env.as_slice(), &devices.env].concat();
+
     let mut objects = context
         .fetch(pod, &environment::references(container))
         .await
@@ -135,11 +133,13 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     };
     let services =
         services::variables(services.iter().map(|service| &**service), &namespace, links);
+
     let user = image_user(context, spec, container, image).await?;
     let privileges = security::resolve(pod, container, &user, |name| {
         context.files.seccomp_profile(name)
     })
     .map_err(|error| config(error.to_string()))?;
+
     let (short, full) = name_resolution::names(spec, &pod.name_any(), &namespace, &context.names);
     let facts = context.facts(&start.ips);
     let inputs = Inputs {
@@ -161,6 +161,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         &env,
     );
     let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
+
     let place = |name: &str| place(&context.files, pod, name);
     mounts.extend(plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?);
     probe_shares(&context.files, pod, container)
@@ -169,6 +170,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     make_missing_host_paths(pod, container)
         .await
         .map_err(StartFailure::Create)?;
+
     let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
     let (resolv_conf, warning) =
         name_resolution::resolv_conf(spec, &namespace, &context.names, &cluster_dns);
@@ -183,6 +185,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
             },
         );
     }
+
     let texts = [
         (mount_points::HOSTS, context.files.hosts(uid_of(pod)), hosts),
         (
@@ -197,14 +200,14 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         ),
     ];
     mounts.extend(
-        managed_files(texts, &mounts)
+        managed_files(texts, &mounts, privileges.read_only_root)
             .await
             .map_err(StartFailure::Create)?,
     );
-    Ok(ContainerPlan {
-        devices: nodes,
-        ..assemble(context, start, &privileges, argv, env, mounts)
-    })
+
+    let mut plan = assemble(context, start, &privileges, argv, env, mounts);
+    devices.complete(&mut plan);
+    Ok(plan)
 }
 
 /// Reads the files of `fileKeyRef`, without following the pod's symlinks. A missing one is empty.
@@ -285,6 +288,7 @@ async fn image_user(
 async fn managed_files(
     texts: [(&'static str, PathBuf, String); 3],
     mounts: &[Mount],
+    is_root_read_only: bool,
 ) -> Result<Vec<Mount>, String> {
     let wanted: Vec<_> = texts
         .into_iter()
@@ -300,7 +304,8 @@ async fn managed_files(
             Ok(Mount {
                 destination: target.into(),
                 source: MountSource::Bind(path),
-                read_only: false,
+                // A kubelet mounts `/etc/hosts` itself, and always writable.
+                read_only: is_root_read_only && target != mount_points::HOSTS,
                 propagation: Propagation::Private,
             })
         };

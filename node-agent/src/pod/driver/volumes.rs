@@ -29,7 +29,7 @@ use crate::io::files::Files;
 use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::driver::context::Context;
 use crate::volume::plan::Place;
-use crate::volume::{disk, nfs, plan};
+use crate::volume::{disk, kubelet_dir, nfs, plan};
 
 /// The directory of links to persistent, NFS and CSI volumes.
 const CLAIMS: &str = "kontiki~claim";
@@ -184,8 +184,13 @@ pub(crate) async fn probe_shares(
     Ok(())
 }
 
-/// Waits until the pod's NFS and CSI volumes are unmounted.
+/// Waits until the pod's volumes are unmounted.
 pub(crate) async fn unmount(context: &Context, uid: &str) {
+    retry("unmount a volume in the kubelet's directory", || {
+        let (files, uid) = (context.files.clone(), uid.to_owned());
+        blocking(move || kubelet_dir::withdraw(&files, &uid).map_err(|error| error.to_string()))
+    })
+    .await;
     retry("unmount an NFS share", || {
         Box::pin(nfs::unmount(&context.files, uid))
     })
@@ -209,7 +214,7 @@ pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
     if let Some(source) = &volume.empty_dir {
         return Some(match source.medium.as_deref() {
             Some("Memory") => Place::Memory(name.to_owned()),
-            _ => Place::Path(files.volume_dir(uid, "kubernetes.io~empty-dir", name)),
+            _ => Place::Path(files.volume_dir(uid, kubelet_dir::EMPTY_DIR, name)),
         });
     }
     if let Some(source) = &volume.host_path {
@@ -259,8 +264,13 @@ async fn prepare_volume(
         return Ok(());
     };
     if volume.empty_dir.is_some() {
+        let (files, pod, name) = (context.files.clone(), pod.clone(), volume.name.clone());
         return blocking(move || {
-            disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))
+            disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))?;
+
+            let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+            kubelet_dir::publish(&files, uid, kubelet_dir::EMPTY_DIR, &name, &path);
+            Ok(())
         })
         .await;
     }

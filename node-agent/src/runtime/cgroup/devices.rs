@@ -1,8 +1,8 @@
 //! Device rules for containers: the `devices` controller on cgroup v1, an eBPF program on v2.
 //!
-//! They keep a container with `CAP_MKNOD` from reading the node's disks. A second, independent
-//! barrier is that every file system a container can write to is mounted `nodev`. `mknod` itself is
-//! allowed, as in runc, because package installers use it.
+//! They keep a container with `CAP_MKNOD` from reading the node's disks. On a machine that has
+//! neither, every file system that a container can write to is mounted `nodev` instead. `mknod`
+//! itself is allowed, as in runc, because package installers use it.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -17,7 +17,7 @@ use crate::runtime::plan::Device;
 use crate::runtime::sys::{self, BpfInstruction};
 
 /// Character devices that may be opened, by major and minor number. `None` is any minor.
-const ALLOWED: [(i32, Option<i32>); 8] = [
+const ALLOWED: [(i32, Option<i32>); 9] = [
     // null, zero, full, random, urandom
     (1, Some(3)),
     (1, Some(5)),
@@ -28,6 +28,8 @@ const ALLOWED: [(i32, Option<i32>); 8] = [
     (5, Some(0)),
     (5, Some(2)),
     (136, None),
+    // tun, which is of no use without CAP_NET_ADMIN
+    (10, Some(200)),
 ];
 
 /// The mechanism that this machine supports.
@@ -80,6 +82,10 @@ impl DeviceRules {
             }
             Self::Missing(_) => Ok(()),
         }
+    }
+
+    pub(super) fn are_enforced(&self) -> bool {
+        !matches!(self, Self::Missing(_))
     }
 
     pub(super) fn warning(&self) -> Option<String> {
@@ -234,7 +240,7 @@ mod tests {
     fn rules_have_the_controllers_format() {
         let rules: Vec<String> = rules(&[]).collect();
         assert_eq!(rules[..3], ["c *:* m", "b *:* m", "c 1:3 rwm"]);
-        assert_eq!(rules.last().unwrap(), "c 136:* rwm");
+        assert_eq!(rules[rules.len() - 2..], ["c 136:* rwm", "c 10:200 rwm"]);
     }
 
     /// Also runs on hybrid machines, whose unified hierarchy supports device programs too.

@@ -25,6 +25,27 @@ pub struct Usage {
     pub throttled_periods: u64,
 }
 
+/// Further counters of a cgroup, and its limits. 0 for what the kernel does not account.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub(crate) struct Details {
+    pub user_ns: u64,
+    pub system_ns: u64,
+    pub throttled_ns: u64,
+    pub cpu_quota_us: Option<u64>,
+    pub cpu_shares: u64,
+    pub memory_limit_bytes: Option<u64>,
+    pub memory_peak_bytes: u64,
+    /// How often the usage has reached the limit.
+    pub memory_limit_hits: u64,
+    pub mapped_file_bytes: u64,
+    pub active_file_bytes: u64,
+    pub inactive_file_bytes: u64,
+    pub page_faults: u64,
+    pub major_page_faults: u64,
+    pub oom_kills: u64,
+    pub threads_max: Option<u64>,
+}
+
 /// Names of the keys in `memory.stat`, for a cgroup with its descendants.
 pub(super) struct MemoryKeys {
     pub(super) inactive_file: &'static str,
@@ -70,7 +91,11 @@ impl Usage {
                 * 1024
         };
         let memory_bytes = bytes("MemTotal").saturating_sub(bytes("MemFree"));
-        let working_set_bytes = memory_bytes.saturating_sub(bytes("Inactive(file)"));
+        // The kernel frees its caches of directory entries and inodes on demand too. Walking many
+        // files can fill most of the memory with them.
+        let reclaimable = bytes("Inactive(file)") + bytes("SReclaimable");
+        let working_set_bytes = memory_bytes.saturating_sub(reclaimable);
+
         Self {
             memory_bytes,
             working_set_bytes,
@@ -114,7 +139,7 @@ mod tests {
 
     #[test]
     fn the_memory_of_the_machine_comes_from_meminfo() {
-        let meminfo = "MemTotal: 100 kB\nMemFree: 40 kB\nInactive: 30 kB\nInactive(file): 20 kB\nAnonPages: 10 kB\n";
+        let meminfo = "MemTotal: 100 kB\nMemFree: 40 kB\nInactive: 30 kB\nInactive(file): 20 kB\nAnonPages: 10 kB\nSReclaimable: 15 kB\n";
         let usage = Usage {
             cpu_ns: 5,
             ..Usage::default()
@@ -123,7 +148,7 @@ mod tests {
         let expected = Usage {
             cpu_ns: 5,
             memory_bytes: 60 << 10,
-            working_set_bytes: 40 << 10,
+            working_set_bytes: 25 << 10,
             rss_bytes: 10 << 10,
             ..Usage::default()
         };

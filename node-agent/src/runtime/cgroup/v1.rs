@@ -6,14 +6,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
-use super::usage::{MemoryKeys, Usage, number};
+use super::usage::{Details, MemoryKeys, Usage, number};
 use super::{CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set};
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 use crate::runtime::sys;
@@ -166,15 +166,30 @@ impl CgroupDriver for V1 {
         self.devices.apply(path, more)
     }
 
-    fn visible_directories(&self, path: &Path) -> Vec<(&'static str, PathBuf)> {
-        let own = |name: &'static str| Some((name, self.mounts.controllers.get(name)?.join(path)));
+    fn has_device_rules(&self) -> bool {
+        self.devices.are_enforced()
+    }
+
+    fn visible_directories(&self, path: &Path, is_privileged: bool) -> Vec<(String, PathBuf)> {
+        let has_limits = |name: &str| ["memory", "cpu", "cpuacct", "pids"].contains(&name);
+        let controllers = self.mounts.controllers.iter();
+        let controllers = controllers
+            .filter(|(name, _)| is_privileged || has_limits(name))
+            .map(|(name, root)| (name.clone(), root.join(path)));
+
+        let named = self.mounts.named.iter().filter(|_| is_privileged);
+        let named = named
+            .filter_map(|root| Some((root.file_name()?.to_str()?.to_owned(), root.join(path))));
+
         // Containers have no cpuset of their own, but Java ignores all limits unless it finds one.
-        let cpuset = self.mounts.cpuset.clone().map(|root| ("cpuset", root));
-        ["memory", "cpu", "cpuacct", "pids"]
-            .into_iter()
-            .filter_map(own)
-            .chain(cpuset)
-            .collect()
+        let cpuset = self
+            .mounts
+            .cpuset
+            .clone()
+            .map(|root| ("cpuset".to_owned(), root));
+
+        // A hierarchy may be mounted twice.
+        Vec::from_iter(BTreeMap::from_iter(named.chain(controllers).chain(cpuset)))
     }
 
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
@@ -243,6 +258,43 @@ impl CgroupDriver for V1 {
             swap_bytes,
             ..usage
         })
+    }
+
+    fn details(&self, path: &Path) -> Details {
+        /// `cpuacct.stat` counts in `USER_HZ`, which is 100 on all architectures.
+        const TICK_NS: u64 = 10_000_000;
+        /// No limit reads as almost `i64::MAX`.
+        const MEMORY_LIMIT_MAX: u64 = 1 << 62;
+
+        let file = |name: &str| self.control_file(name.split('.').next()?, path, name);
+        let value = |name| number(&file(name)?);
+        let text = |name| {
+            file(name)
+                .and_then(|file| std::fs::read_to_string(file).ok())
+                .unwrap_or_default()
+        };
+        let (times, cpu, memory) = (text("cpuacct.stat"), text("cpu.stat"), text("memory.stat"));
+        let stat = |text, key| keyed_value(text, key).unwrap_or(0);
+
+        Details {
+            user_ns: stat(&times, "user") * TICK_NS,
+            system_ns: stat(&times, "system") * TICK_NS,
+            throttled_ns: stat(&cpu, "throttled_time"),
+            cpu_quota_us: value("cpu.cfs_quota_us"),
+            cpu_shares: value("cpu.shares").unwrap_or(0),
+            memory_limit_bytes: self
+                .memory_limit(path)
+                .filter(|limit| *limit < MEMORY_LIMIT_MAX),
+            memory_peak_bytes: value("memory.max_usage_in_bytes").unwrap_or(0),
+            memory_limit_hits: value("memory.failcnt").unwrap_or(0),
+            mapped_file_bytes: stat(&memory, "total_mapped_file"),
+            active_file_bytes: stat(&memory, "total_active_file"),
+            inactive_file_bytes: stat(&memory, "total_inactive_file"),
+            page_faults: stat(&memory, "total_pgfault"),
+            major_page_faults: stat(&memory, "total_pgmajfault"),
+            oom_kills: self.oom_kills(path),
+            threads_max: value("pids.max"),
+        }
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {

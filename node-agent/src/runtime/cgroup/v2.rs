@@ -18,10 +18,10 @@ use std::time::Duration;
 
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
-use super::usage::{MemoryKeys, Usage, number};
+use super::usage::{Details, MemoryKeys, Usage, number};
 use super::{
     CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set,
-    weight_from_shares,
+    shares_from_weight, weight_from_shares,
 };
 use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
 
@@ -199,6 +199,10 @@ impl CgroupDriver for V2 {
         self.devices.apply(path, more)
     }
 
+    fn has_device_rules(&self) -> bool {
+        self.devices.are_enforced()
+    }
+
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
         open(&self.root.join(path)).map(Some)
     }
@@ -243,6 +247,35 @@ impl CgroupDriver for V2 {
             swap_bytes,
             ..usage
         })
+    }
+
+    fn details(&self, path: &Path) -> Details {
+        let directory = self.root.join(path);
+        let value = |name| number(&directory.join(name));
+        let text = |name| std::fs::read_to_string(directory.join(name)).unwrap_or_default();
+        let (cpu, memory, events) = (text("cpu.stat"), text("memory.stat"), text("memory.events"));
+        let stat = |text, key| keyed_value(text, key).unwrap_or(0);
+
+        Details {
+            user_ns: stat(&cpu, "user_usec") * 1000,
+            system_ns: stat(&cpu, "system_usec") * 1000,
+            throttled_ns: stat(&cpu, "throttled_usec") * 1000,
+            cpu_quota_us: text("cpu.max")
+                .split(' ')
+                .next()
+                .and_then(|quota| quota.parse().ok()),
+            cpu_shares: value("cpu.weight").map_or(0, shares_from_weight),
+            memory_limit_bytes: self.memory_limit(path),
+            memory_peak_bytes: value("memory.peak").unwrap_or(0),
+            memory_limit_hits: stat(&events, "max"),
+            mapped_file_bytes: stat(&memory, "file_mapped"),
+            active_file_bytes: stat(&memory, "active_file"),
+            inactive_file_bytes: stat(&memory, "inactive_file"),
+            page_faults: stat(&memory, "pgfault"),
+            major_page_faults: stat(&memory, "pgmajfault"),
+            oom_kills: stat(&events, "oom_kill"),
+            threads_max: value("pids.max"),
+        }
     }
 
     fn memory_limit(&self, path: &Path) -> Option<u64> {

@@ -214,9 +214,8 @@ impl Inner {
                 .ranges
                 .get()
                 .ok_or(RuntimeError::NetworkNotReady)?;
-            let directory = state_dir(&self.config.run_dir, &plan.pod_uid);
-            return cni
-                .add(&directory, plan, shim_pid, ranges)
+            return self
+                .cni_add(cni, plan, shim_pid, ranges)
                 .await
                 .map_err(RuntimeError::io("CNI"));
         }
@@ -265,6 +264,7 @@ fn fits_spare(plan: &SandboxPlan) -> bool {
         oci_runtime,
         qos,
         limits,
+        annotations,
         ..
     } = plan.clone();
     *plan
@@ -277,6 +277,7 @@ fn fits_spare(plan: &SandboxPlan) -> bool {
             oci_runtime,
             qos,
             limits,
+            annotations,
             ..SandboxPlan::plain(pod_uid)
         }
 }

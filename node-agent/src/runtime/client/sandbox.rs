@@ -16,12 +16,12 @@ use super::{
     expect_done, remove_directory,
 };
 use crate::limits::HOSTNAME_BYTES_MAX;
+use crate::runtime::cgroup;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::journal::{ContainerRecord, FILE_NAME, ShimState, pods_dir, state_dir};
 use crate::runtime::limits::{CGROUP_EMPTY_TIMEOUT, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT};
 use crate::runtime::plan::{QosClass, Sandbox, SandboxPlan};
 use crate::runtime::protocol::{Answer, Call, VERSION};
-use crate::runtime::{Cni, cgroup};
 
 impl Runtime {
     /// Starts a shim and creates the pod's linux namespaces, shared mounts and cgroup in it.
@@ -83,11 +83,7 @@ impl Runtime {
         if let Some(pod) = pod {
             qos = Some(pod.plan.qos);
             // If it fails, `clean_up` tries again.
-            let _ = Cni::delete(
-                &state_dir(&inner.config.run_dir, pod_uid),
-                pod.shim.live_pid().await,
-            )
-            .await;
+            let _ = inner.cni_delete(pod_uid, pod.shim.live_pid().await).await;
             pod.removing.store(true, Ordering::SeqCst);
             if let Err(error) = expect_done(&pod, pod.connection.call(Call::RemoveSandbox).await) {
                 tracing::warn!(%error, pod_uid, "killing a shim that failed to remove its sandbox");
@@ -265,7 +261,7 @@ impl Inner {
                 .await
                 .map_err(RuntimeError::io("cannot remove the pod's cgroup"))?;
         }
-        if let Err(error) = Cni::delete(&directory, None).await {
+        if let Err(error) = self.cni_delete(pod_uid, None).await {
             tracing::warn!(%error, pod_uid, "a CNI plugin cannot disconnect the pod");
         }
         for container in &state.containers {

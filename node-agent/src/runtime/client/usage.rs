@@ -2,10 +2,10 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use super::{Inner, Runtime};
-use crate::runtime::cgroup::{self, Usage};
+use crate::runtime::cgroup::{self, Details, Usage};
 use crate::runtime::plan::NetworkMode;
 
 impl Runtime {
@@ -48,10 +48,24 @@ impl Runtime {
     /// What a pod uses, or one of its containers. `None` if it is not running.
     #[must_use]
     pub fn pod_usage(&self, pod_uid: &str, container_id: Option<&str>) -> Option<Usage> {
-        let pod = self.inner.pod(pod_uid).ok()?;
-        let path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
         self.inner
             .driver
-            .usage(&container_id.map_or_else(|| path.clone(), |id| path.join(id)))
+            .usage(&self.cgroup_of(pod_uid, container_id)?)
+    }
+
+    /// Like [`Self::pod_usage`], for what only monitoring reads.
+    pub(crate) fn container_details(&self, pod_uid: &str, container_id: &str) -> Option<Details> {
+        Some(
+            self.inner
+                .driver
+                .details(&self.cgroup_of(pod_uid, Some(container_id))?),
+        )
+    }
+
+    fn cgroup_of(&self, pod_uid: &str, container_id: Option<&str>) -> Option<PathBuf> {
+        let pod = self.inner.pod(pod_uid).ok()?;
+        let mut path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
+        path.extend(container_id);
+        Some(path)
     }
 }

@@ -17,8 +17,7 @@ use rustix::mount::{UnmountFlags, unmount};
 use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 
 use super::filesystems::{
-    attach, attach_device, attach_volume, existing, keep_writable, make_read_only, mask, mount_dev,
-    mount_proc, mount_sys,
+    attach, attach_volume, existing, keep_writable, make_read_only, mask, mount_proc, mount_sys,
 };
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
@@ -135,6 +134,9 @@ impl Failure {
 pub(super) struct ChildEnds {
     /// Delivers a byte once the child is in its cgroups, or end of file if the shim has died.
     pub(super) release: OwnedFd,
+    /// For a container with hooks: receives a byte once its volumes and devices are mounted. The
+    /// child then waits for another release.
+    pub(super) mounted: Option<OwnedFd>,
     /// Receives a [`Failure`].
     pub(super) report: OwnedFd,
     pub(super) streams: ProcessStreams,
@@ -182,14 +184,23 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
         0,
         mount_sys(root, plan.privileged, prepared.is_unified),
     )?;
-    let null = at(Step::Dev, 0, mount_dev(root, prepared))?;
+    let Prepared {
+        devices, pts, shm, ..
+    } = prepared;
+    let null = at(Step::Dev, 0, devices.mount(root, pts, shm, plan.tty))?;
 
     for (index, mount) in prepared.mounts.iter().enumerate() {
         at(Step::Volume, index, attach_volume(root, mount))?;
     }
-    // After the volumes, which may include a directory of the same devices, but are `nodev`.
+    // After the volumes, which may include a directory of the same devices.
     for (name, target) in &prepared.device_targets {
-        at(Step::Dev, 0, attach_device(root, name, target))?;
+        at(Step::Dev, 0, devices.attach(root, name, target))?;
+    }
+
+    // The shim runs the hooks meanwhile.
+    if let Some(mounted) = &ends.mounted {
+        at(Step::Release, 1, rustix::io::write(mounted, &[1]))?;
+        at(Step::Release, 2, wait_for_release(&ends.release))?;
     }
 
     for (index, target) in prepared.masked.iter().enumerate() {

@@ -211,7 +211,7 @@ fn execute(process: &PreparedProcess, ends: &JoinEnds) {
 }
 
 /// Opens the container's `/dev/null`. The node's would let a container change its mode. Another
-/// file in its place, which takes `CAP_SYS_ADMIN`, is rejected.
+/// file in its place is rejected.
 fn open_null() -> Result<OwnedFd, Errno> {
     let flags = OFlags::RDONLY | OFlags::NONBLOCK | OFlags::NOCTTY | OFlags::CLOEXEC;
     let null = openat2(

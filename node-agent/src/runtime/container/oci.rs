@@ -12,7 +12,7 @@
     reason = "reads the clock, starts processes and uses the disk"
 )]
 
-mod bundle;
+pub(super) mod bundle;
 
 use std::fs::File;
 use std::io::{self, Read as _};
@@ -20,7 +20,7 @@ use std::os::fd::{AsRawFd as _, OwnedFd};
 use std::os::unix::net::UnixListener;
 use std::path::Path;
 use std::process::{Command, Stdio};
-use std::time::SystemTime;
+use std::time::{Duration, SystemTime};
 
 use rustix::event::{PollFd, PollFlags, poll};
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
@@ -35,14 +35,13 @@ use crate::runtime::plan::Started;
 use crate::runtime::sys::{receive_descriptors, unshare_mounts_of_thread};
 
 pub(super) fn launch(program: &Path, launch: &Launch<'_>) -> Result<Launched, StartError> {
-    let prepared = prepare(launch.plan, launch.mounts, &[])?;
-    let bundle = launch.plan.scratch_dir.join(&launch.plan.id).join("bundle");
+    let prepared = prepare(launch, &[])?;
     let written = unshare_mounts_of_thread()
         .and_then(|()| hide_unified_controllers())
-        .and_then(|()| bundle::write(&bundle, launch, &prepared));
+        .and_then(|()| bundle::write(launch, &prepared));
     let launched = written
         .map_err(|error| StartError::io(Stage::Mount, "cannot create the bundle", &error))
-        .and_then(|()| {
+        .and_then(|bundle| {
             let started = OciRuntime {
                 program,
                 bundle: &bundle,
@@ -93,6 +92,7 @@ impl OciRuntime<'_> {
         run(
             self.command("start").arg(&plan.id).stderr(theirs.stderr),
             &errors,
+            OCI_RUNTIME_TIMEOUT,
         )?;
         let started = Started {
             pid,
@@ -123,7 +123,7 @@ impl OciRuntime<'_> {
             .stdout(theirs.stdout)
             .stderr(theirs.stderr);
         if !plan.tty {
-            return run(create.arg(&plan.id), &ours).map(|()| ours);
+            return run(create.arg(&plan.id), &ours, OCI_RUNTIME_TIMEOUT).map(|()| ours);
         }
         // The real path is too long for a socket.
         let directory = open_directory(self.bundle)?;
@@ -134,7 +134,11 @@ impl OciRuntime<'_> {
         );
         let console = UnixListener::bind(&path)?;
         console.set_nonblocking(true)?;
-        run(create.args(["--console-socket", &path, &plan.id]), &ours)?;
+        run(
+            create.args(["--console-socket", &path, &plan.id]),
+            &ours,
+            OCI_RUNTIME_TIMEOUT,
+        )?;
         let [master] = receive_descriptors(&OwnedFd::from(console.accept()?.0))?
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         rustix::io::ioctl_fionbio(&master, true)?;
@@ -156,12 +160,12 @@ impl OciRuntime<'_> {
 }
 
 /// The error is what the command has written to the stderr of `streams`.
-fn run(command: &mut Command, streams: &Streams) -> io::Result<()> {
+pub(super) fn run(command: &mut Command, streams: &Streams, timeout: Duration) -> io::Result<()> {
     let mut child = command.spawn()?;
     let pidfd = pidfd_open(Pid::from_child(&child), PidfdFlags::empty())?;
     if poll(
         &mut [PollFd::new(&pidfd, PollFlags::IN)],
-        OCI_RUNTIME_TIMEOUT.try_into().ok().as_ref(),
+        timeout.try_into().ok().as_ref(),
     )? == 0
     {
         child.kill()?;

@@ -5,12 +5,12 @@
 //! callers continue with the descriptor instead of the path (CVE-2021-30465, CVE-2024-45310).
 
 use std::ffi::{OsStr, OsString};
-use std::os::fd::{AsFd, AsRawFd as _, BorrowedFd, OwnedFd};
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Component, Path, PathBuf};
 
 use rustix::fs::{
-    AtFlags, CWD, FileType, Mode, OFlags, ResolveFlags, chmodat, fstat, mkdirat, openat, readlinkat,
+    FileType, Mode, OFlags, ResolveFlags, fchmod, fstat, mkdirat, openat, readlinkat,
 };
 use rustix::io::{Errno, Result};
 
@@ -120,15 +120,13 @@ pub(super) fn make_file(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd
 /// in it.
 pub(super) fn make_directory_like(root: BorrowedFd<'_>, target: &Target) -> Result<OwnedFd> {
     let mode = Mode::from_raw_mode(fstat(root)?.st_mode & 0o7777);
-    // A descriptor of `O_PATH` has no `fchmod`. Regardless of the umask.
+
+    // Regardless of the umask. `O_PATH` has no `fchmod`, and the pod's mount namespace no `/proc`.
     let set_mode = |made: &OwnedFd| {
-        chmodat(
-            CWD,
-            format!("/proc/self/fd/{}", made.as_raw_fd()),
-            mode,
-            AtFlags::empty(),
-        )
+        let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
+        fchmod(openat(made, c".", flags, Mode::empty())?, mode)
     };
+
     make(root, target, FileType::Directory, 0, set_mode)
 }
 

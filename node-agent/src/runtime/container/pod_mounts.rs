@@ -8,7 +8,7 @@
 use std::ffi::CStr;
 use std::io;
 use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::{CWD, Mode, OFlags, mkdirat};
 use rustix::mount::{MoveMountFlags, UnmountFlags, move_mount, unmount};
@@ -18,7 +18,8 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::filesystems::{NO_SUID_EXEC, new_mount};
 use super::paths::open_directory;
 use super::users::UserNamespace;
-use super::volumes::tmpfs;
+use super::volumes::{clone_tree, tmpfs};
+use crate::runtime::journal;
 use crate::runtime::plan::{SandboxPlan, TmpfsPlan};
 use crate::runtime::sys::{MountAttributes, set_mount_attributes, unshare_mounts_of_thread};
 
@@ -64,6 +65,8 @@ pub(in crate::runtime) struct PodMounts {
     pod: MountNamespace,
     /// Those to whom the containers' files belong, if they are not the node's.
     pub(super) users: Option<UserNamespace>,
+    /// The agent's, which has the volumes that must not reach a disk.
+    pub(super) run_dir: PathBuf,
 }
 
 impl PodMounts {
@@ -82,7 +85,7 @@ impl PodMounts {
         format!("/volume-{name}")
     }
 
-    /// Creates the pod's mount namespace. `on` is any directory of the node, used as a temporary
+    /// Creates the pod's mount namespace. `on` is the pod's state directory, used as a temporary
     /// mount point.
     pub(in crate::runtime) fn create(
         plan: &SandboxPlan,
@@ -97,6 +100,7 @@ impl PodMounts {
             node,
             pod: pod?,
             users,
+            run_dir: journal::run_dir_of(on).to_owned(),
         })
     }
 
@@ -106,14 +110,11 @@ impl PodMounts {
             return Ok(());
         };
         users.map(
-            tmpfs(
-                &TmpfsPlan {
-                    size: Some(EMPTY_SIZE),
-                    mode: 0o700,
-                    group: None,
-                },
-                false,
-            )?
+            tmpfs(&TmpfsPlan {
+                size: Some(EMPTY_SIZE),
+                mode: 0o700,
+                group: None,
+            })?
             .as_fd(),
         )
     }
@@ -141,27 +142,16 @@ impl PodMounts {
 fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     let namespace = current_namespace()?;
     // Open to the users of a pod that has its own.
-    let root = tmpfs(
-        &TmpfsPlan {
-            size: Some(EMPTY_SIZE),
-            mode: 0o711,
-            group: None,
-        },
-        false,
-    )?;
+    let root = tmpfs(&TmpfsPlan {
+        size: Some(EMPTY_SIZE),
+        mode: 0o711,
+        group: None,
+    })?;
     move_mount(&root, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
     for path in [PodMounts::DEVICES, PodMounts::ROOT] {
         create_directory(root.as_fd(), path)?;
     }
-    mount(
-        root.as_fd(),
-        PodMounts::SHM,
-        &TmpfsPlan {
-            size: Some(plan.shm_size),
-            mode: 0o1777,
-            group: None,
-        },
-    )?;
+    attach_at(root.as_fd(), PodMounts::SHM, shared_memory(plan)?)?;
     let empty = mount(
         root.as_fd(),
         PodMounts::EMPTY,
@@ -181,6 +171,7 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     for tree in [&empty, &root] {
         set_mount_attributes(tree.as_fd(), MountAttributes::READ_ONLY)?;
     }
+
     fchdir(&root)?;
     pivot_root(c".", c".")?;
     unmount(c".", UnmountFlags::DETACH)?;
@@ -213,9 +204,35 @@ fn mount_kernel_views(root: BorrowedFd<'_>) -> io::Result<()> {
 /// For a tmpfs that holds only directories. 0 would be unlimited.
 const EMPTY_SIZE: u64 = 4096;
 
+/// POSIX shared memory consists of the files in `/dev/shm`, so `hostIPC` includes the node's.
+fn shared_memory(plan: &SandboxPlan) -> io::Result<OwnedFd> {
+    let tree = if plan.host_ipc {
+        clone_tree("/dev/shm")?
+    } else {
+        tmpfs(&TmpfsPlan {
+            size: Some(plan.shm_size),
+            mode: 0o1777,
+            group: None,
+        })?
+    };
+
+    let set = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV;
+    set_mount_attributes(
+        tree.as_fd(),
+        MountAttributes {
+            set,
+            ..MountAttributes::PRIVATE
+        },
+    )?;
+    Ok(tree)
+}
+
 fn mount(root: BorrowedFd<'_>, path: &CStr, plan: &TmpfsPlan) -> io::Result<OwnedFd> {
+    attach_at(root, path, tmpfs(plan)?)
+}
+
+fn attach_at(root: BorrowedFd<'_>, path: &CStr, tree: OwnedFd) -> io::Result<OwnedFd> {
     let name = create_directory(root, path)?;
-    let tree = tmpfs(plan, false)?;
     move_mount(
         &tree,
         c"",

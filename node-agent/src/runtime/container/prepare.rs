@@ -7,17 +7,16 @@ use std::os::fd::{AsFd as _, OwnedFd};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::{Path, PathBuf};
 
-use rustix::fs::CWD;
-use rustix::mount::{OpenTreeFlags, open_tree};
 use rustix::process::{Resource, Rlimit};
 use rustix::thread::Gid;
 
-use super::filesystems::{NO_SUID_EXEC, TTY_GROUP, make_nodes, new_mount, node_name};
+use super::devices::{Devices, node_name};
+use super::filesystems::{NO_SUID_EXEC, TTY_GROUP, new_mount};
 use super::paths::Target;
 use super::pod_mounts::PodMounts;
 use super::users::UserNamespace;
 use super::volumes::{PreparedMount, cgroup_mounts, clone_tree, mounts};
-use super::{overlay, seccomp, user};
+use super::{Launch, overlay, seccomp, user};
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::ContainerPlan;
 use crate::runtime::raw_bytes;
@@ -25,14 +24,6 @@ use crate::runtime::sys::{MountAttributes, StringVector, set_mount_attributes};
 
 /// Used if neither the image nor the pod sets `PATH`.
 const DEFAULT_PATH: &str = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
-
-/// What becomes the container's `/dev`.
-pub(super) enum Devices {
-    /// The node's, for a privileged container.
-    Node(OwnedFd),
-    /// The standard ones, and those of the plan.
-    Own(OwnedFd),
-}
 
 /// Input of the child.
 pub(super) struct Prepared {
@@ -43,7 +34,7 @@ pub(super) struct Prepared {
     /// A new devpts instance, so that the container cannot open terminals of the node.
     pub(super) pts: OwnedFd,
     pub(super) devices: Devices,
-    /// The name of each of the plan's devices in [`Devices::Own`], and its place in the container.
+    /// The name of each of the plan's devices in [`Devices`], and its place in the container.
     pub(super) device_targets: Vec<(CString, Target)>,
     /// Whether the node has cgroup v2 only.
     pub(super) is_unified: bool,
@@ -68,19 +59,25 @@ pub(super) struct PreparedProcess {
 }
 
 pub(super) fn prepare(
-    plan: &ContainerPlan,
-    pod_mounts: &PodMounts,
-    cgroups: &[(&str, PathBuf)],
+    launch: &Launch<'_>,
+    cgroups: &[(String, PathBuf)],
 ) -> Result<Prepared, StartError> {
+    let (plan, pod_mounts) = (launch.plan, launch.mounts);
     let users = pod_mounts.users.as_ref();
     check_ids(plan, users)?;
-    let root = mount_root(plan, pod_mounts)?;
+
+    // Without device rules, only this flag keeps `mknod` from reaching the node's disks.
+    let is_nodev = !plan.privileged && !launch.driver.has_device_rules();
+    let root = mount_root(plan, pod_mounts, is_nodev)?;
     let env = environment(plan, &root);
+
     let cannot_mount = |path: &'static str| {
         move |error| StartError::io(Stage::Mount, format!("cannot mount {path}"), &error)
     };
-    let cgroups = cgroup_mounts(cgroups).map_err(cannot_mount("/sys/fs/cgroup"))?;
+    let cgroups =
+        cgroup_mounts(cgroups, plan.privileged).map_err(cannot_mount("/sys/fs/cgroup"))?;
     let writable = plan.writable_paths.iter().filter(|_| plan.read_only_root);
+
     Ok(Prepared {
         root_read_only: plan.read_only_root,
         writable: writable.filter_map(|path| Target::parse(path)).collect(),
@@ -88,14 +85,14 @@ pub(super) fn prepare(
             .and_then(|shm| mapped(shm, users))
             .map_err(cannot_mount("/dev/shm"))?,
         pts: terminals(users).map_err(cannot_mount("/dev/pts"))?,
-        devices: devices(plan, users).map_err(cannot_mount("/dev"))?,
-        device_targets: (plan.devices.iter().filter(|_| !plan.privileged).enumerate())
+        devices: Devices::prepare(plan, users, is_nodev).map_err(cannot_mount("/dev"))?,
+        device_targets: (plan.devices.iter().enumerate())
             .map(|(index, device)| Ok((node_name(index), target(&device.path)?)))
             .collect::<Result<_, StartError>>()?,
         is_unified: Path::new("/sys/fs/cgroup/cgroup.controllers").exists(),
         mounts: cgroups
             .into_iter()
-            .chain(mounts(plan, pod_mounts)?)
+            .chain(mounts(plan, pod_mounts, is_nodev)?)
             .collect(),
         masked: if plan.privileged {
             Vec::new()
@@ -177,19 +174,6 @@ fn groups(plan: &ContainerPlan) -> Vec<Gid> {
         .collect()
 }
 
-fn devices(plan: &ContainerPlan, users: Option<&UserNamespace>) -> io::Result<Devices> {
-    if plan.privileged {
-        // Not recursive.
-        let flags = OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC;
-        let devices = open_tree(CWD, c"/dev", flags)?;
-        // Under systemd, the clone is a peer of the node's `/dev`: the pod's terminals would cover
-        // those of the node.
-        set_mount_attributes(devices.as_fd(), MountAttributes::PRIVATE)?;
-        return Ok(Devices::Node(devices));
-    }
-    Ok(Devices::Own(mapped(make_nodes(&plan.devices)?, users)?))
-}
-
 fn terminals(users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
     let group = users
         .and_then(|users| users.on_node(TTY_GROUP))
@@ -210,7 +194,11 @@ pub(super) fn mapped(tree: OwnedFd, users: Option<&UserNamespace>) -> io::Result
     Ok(tree)
 }
 
-fn mount_root(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<OwnedFd, StartError> {
+fn mount_root(
+    plan: &ContainerPlan,
+    pod_mounts: &PodMounts,
+    is_nodev: bool,
+) -> Result<OwnedFd, StartError> {
     let scratch = plan.scratch_dir.join(&plan.id);
     let mount = || {
         let root = overlay::mount_writable(
@@ -219,18 +207,9 @@ fn mount_root(plan: &ContainerPlan, pod_mounts: &PodMounts) -> Result<OwnedFd, S
             &pod_mounts.node,
             pod_mounts.users.as_ref(),
         )?;
-        let set = if plan.privileged {
-            0
-        } else {
-            libc::MOUNT_ATTR_NODEV
-        };
-        set_mount_attributes(
-            root.as_fd(),
-            MountAttributes {
-                set,
-                ..MountAttributes::default()
-            },
-        )?;
+        if is_nodev {
+            set_mount_attributes(root.as_fd(), MountAttributes::NODEV)?;
+        }
         Ok(root)
     };
     mount().map_err(|error: io::Error| {

@@ -58,7 +58,16 @@ fn open_key_link(root: BorrowedFd<'_>, target: &Target) -> Option<OwnedFd> {
 pub(super) fn mounts(
     plan: &ContainerPlan,
     pod_mounts: &PodMounts,
+    is_nodev: bool,
 ) -> Result<Vec<PreparedMount>, StartError> {
+    // `nosuid` ignores set-user-id programs that others have placed on a volume.
+    let nosuid = if plan.privileged {
+        0
+    } else {
+        libc::MOUNT_ATTR_NOSUID
+    };
+    let flags = nosuid | if is_nodev { libc::MOUNT_ATTR_NODEV } else { 0 };
+
     let mut prepared = Vec::new();
     for (index, mount) in plan.mounts.iter().enumerate() {
         let target = target(&mount.destination)?;
@@ -68,34 +77,28 @@ pub(super) fn mounts(
                 "a volume cannot be mounted on /",
             ));
         }
+
         let scratch = plan
             .scratch_dir
             .join(&plan.id)
             .join(format!("volume-{index}"));
         let tree = check_propagation(mount, plan.privileged)
-            .and_then(|()| source_tree(&mount.source, &scratch, pod_mounts, plan.privileged))
-            .and_then(|tree| {
-                set_volume_attributes(tree, mount.read_only, mount.propagation, plan.privileged)
-            })
+            .and_then(|()| source_tree(&mount.source, &scratch, pod_mounts))
+            .and_then(|tree| set_volume_attributes(tree, flags, mount.read_only, mount.propagation))
             .map_err(|error| StartError::io(Stage::Mount, describe_mount(mount), &error))?;
         prepared.push(prepared_mount(tree, target)?);
     }
+
     if let Some(log) = &plan.termination_log {
+        let what = || format!("cannot mount {}", log.host_path.display());
         let tree = make_termination_log(&log.host_path)
             .and_then(|()| clone_tree(&log.host_path))
             .and_then(|tree| mapped(tree, pod_mounts.users.as_ref()))
-            .and_then(|tree| {
-                set_volume_attributes(tree, false, Propagation::Private, plan.privileged)
-            })
-            .map_err(|error| {
-                StartError::io(
-                    Stage::Mount,
-                    format!("cannot mount {}", log.host_path.display()),
-                    &error,
-                )
-            })?;
+            .and_then(|tree| set_volume_attributes(tree, flags, false, Propagation::Private))
+            .map_err(|error| StartError::io(Stage::Mount, what(), &error))?;
         prepared.push(prepared_mount(tree, target(&log.container_path)?)?);
     }
+
     // Parents before children, or the parent would hide them.
     prepared.sort_by_key(|mount| mount.target.depth());
     make_nested_mount_points(plan, &prepared);
@@ -146,36 +149,39 @@ fn open_object_volume(source: &MountSource) -> Option<OwnedFd> {
     .ok()
 }
 
-/// The container's own v1 cgroups in `/sys/fs/cgroup`, read-only. Language runtimes size their
-/// heaps and pools by them.
-pub(super) fn cgroup_mounts(directories: &[(&str, PathBuf)]) -> io::Result<Vec<PreparedMount>> {
+/// The container's own v1 cgroups in `/sys/fs/cgroup`. Language runtimes size their heaps and pools
+/// by them. If they are writable, it can create more below them, as Docker and systemd do.
+pub(super) fn cgroup_mounts(
+    directories: &[(String, PathBuf)],
+    is_writable: bool,
+) -> io::Result<Vec<PreparedMount>> {
     if directories.is_empty() {
         return Ok(Vec::new());
     }
-    let read_only = |tree, name: &str| -> io::Result<PreparedMount> {
+
+    let flags = libc::MOUNT_ATTR_NOSUID | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOEXEC;
+    let mount = |tree, name: &str| -> io::Result<PreparedMount> {
         let target = Target::parse(&Path::new("/sys/fs/cgroup").join(name))
             .expect("invariant: the path is absolute");
         Ok(PreparedMount {
-            tree: set_volume_attributes(tree, true, Propagation::Private, false)?,
+            tree: set_volume_attributes(tree, flags, !is_writable, Propagation::Private)?,
             target,
             is_directory: true,
         })
     };
-    let parent = tmpfs(
-        &TmpfsPlan {
-            size: None,
-            mode: 0o755,
-            group: None,
-        },
-        false,
-    )?;
-    directories
-        .iter()
-        .try_for_each(|(name, _)| rustix::fs::mkdirat(&parent, *name, Mode::RWXU))?;
+
+    let parent = tmpfs(&TmpfsPlan {
+        size: None,
+        mode: 0o755,
+        group: None,
+    })?;
+    for (name, _) in directories {
+        rustix::fs::mkdirat(&parent, name, Mode::RWXU)?;
+    }
     let each = directories
         .iter()
-        .map(|(name, directory)| read_only(clone_tree(directory)?, name));
-    [read_only(parent, "")].into_iter().chain(each).collect()
+        .map(|(name, directory)| mount(clone_tree(directory)?, name));
+    [mount(parent, "")].into_iter().chain(each).collect()
 }
 
 /// A storage driver whose mounts do not reach the node would leave pods writing to the empty mount
@@ -237,7 +243,6 @@ fn source_tree(
     source: &MountSource,
     scratch: &Path,
     pod_mounts: &PodMounts,
-    privileged: bool,
 ) -> io::Result<OwnedFd> {
     let tree = match source {
         MountSource::Image { layers, sub_path } => {
@@ -245,13 +250,28 @@ fn source_tree(
         }
         MountSource::Bind(path) => clone_tree(path),
         MountSource::BindBelow { root, sub_path } => clone_below(root, sub_path),
-        MountSource::Tmpfs(plan) => tmpfs(plan, privileged),
+        MountSource::Tmpfs(plan) => tmpfs(plan),
         MountSource::SandboxTmpfs { name, sub_path } => pod_mounts.within(|| match sub_path {
             None => clone_tree(PodMounts::volume(name)),
             Some(sub_path) => clone_below(PodMounts::volume(name).as_ref(), sub_path),
         })?,
-    };
-    mapped(tree?, pod_mounts.users.as_ref())
+    }?;
+
+    // Secrets lie in `/run` only to stay off the disk, and must not inherit its restrictions.
+    if let MountSource::Bind(path) | MountSource::BindBelow { root: path, .. } = source
+        && path.starts_with(&pod_mounts.run_dir)
+    {
+        let clear = libc::MOUNT_ATTR_NOEXEC | libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID;
+        // Fails for an agent in a user namespace, where the flags are locked.
+        let _ = set_mount_attributes(
+            tree.as_fd(),
+            MountAttributes {
+                clear,
+                ..MountAttributes::default()
+            },
+        );
+    }
+    mapped(tree, pod_mounts.users.as_ref())
 }
 
 /// Mounted like a container's root, which works for a single layer and maps the pod's users.
@@ -313,14 +333,15 @@ fn clone_below(root: &Path, sub_path: &Path) -> io::Result<OwnedFd> {
         }
         result => result?,
     };
-    Ok(open_tree(
-        &found,
-        c"",
-        CLONE | OpenTreeFlags::AT_EMPTY_PATH,
-    )?)
+    clone_tree_at(found.as_fd())
 }
 
-pub(super) fn tmpfs(plan: &TmpfsPlan, privileged: bool) -> io::Result<OwnedFd> {
+/// Like [`clone_tree`], for an open file or directory.
+pub(super) fn clone_tree_at(found: BorrowedFd<'_>) -> io::Result<OwnedFd> {
+    Ok(open_tree(found, c"", CLONE | OpenTreeFlags::AT_EMPTY_PATH)?)
+}
+
+pub(super) fn tmpfs(plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     let context = fsopen("tmpfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
     if let Some(size) = plan.size {
         fsconfig_set_string(&context, "size", size.to_string())?;
@@ -330,47 +351,41 @@ pub(super) fn tmpfs(plan: &TmpfsPlan, privileged: bool) -> io::Result<OwnedFd> {
         fsconfig_set_string(&context, "gid", group.to_string())?;
     }
     fsconfig_create(&context)?;
-    let mut flags = MountAttrFlags::MOUNT_ATTR_NOSUID;
-    if !privileged {
-        flags |= MountAttrFlags::MOUNT_ATTR_NODEV;
-    }
-    Ok(fsmount(&context, FsMountFlags::FSMOUNT_CLOEXEC, flags)?)
+    Ok(fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::empty(),
+    )?)
 }
 
-/// Sets the attributes of a volume. `nodev`, as on the root, keeps a container with `CAP_MKNOD`
-/// from opening devices that it creates, even without device rules in the cgroup. `nosuid` ignores
-/// set-user-id programs that others placed on the volume.
+/// `flags` are `MOUNT_ATTR_…` bits. All attributes also apply to the mounts below.
 fn set_volume_attributes(
     tree: OwnedFd,
+    flags: u64,
     read_only: bool,
     propagation: Propagation,
-    privileged: bool,
 ) -> io::Result<OwnedFd> {
     let propagation = match propagation {
         Propagation::Private => libc::MS_PRIVATE,
         Propagation::HostToContainer => libc::MS_SLAVE,
         Propagation::Bidirectional => libc::MS_SHARED,
     };
-    let set = if privileged {
-        0
-    } else {
-        libc::MOUNT_ATTR_NODEV | libc::MOUNT_ATTR_NOSUID
-    };
-    let recursive = MountAttributes {
-        set,
-        propagation,
-        recursive: true,
-    };
-    set_mount_attributes(tree.as_fd(), recursive)?;
-    if read_only {
-        set_mount_attributes(
-            tree.as_fd(),
-            MountAttributes {
-                recursive: true,
-                ..MountAttributes::READ_ONLY
-            },
-        )?;
-    }
+    let set = flags
+        | if read_only {
+            libc::MOUNT_ATTR_RDONLY
+        } else {
+            0
+        };
+
+    set_mount_attributes(
+        tree.as_fd(),
+        MountAttributes {
+            set,
+            clear: 0,
+            propagation,
+            recursive: true,
+        },
+    )?;
     Ok(tree)
 }
 

@@ -17,7 +17,7 @@ use super::nftables::{
     interface, protocol_and_port,
 };
 use super::tunnels::VXLAN_PORT;
-use super::{sysctls, table_name};
+use super::{DNS_ONLY, sysctls, table_name};
 
 /// The ranges of all pods: mask and first address.
 const PODS: &str = "pods";
@@ -103,6 +103,23 @@ fn check_addresses(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Ne
             "arriving",
             &[from_pods(bridge), [condition, E::Verdict(Verdict::Drop)]].concat(),
         );
+    }
+
+    // The same for the interfaces of CNI plugins, on which `portmap` sets `route_localnet`.
+    if own == DNS_ONLY {
+        let from_outside = [
+            E::Meta {
+                key: libc::NFT_META_IIFNAME,
+                to: 0,
+            },
+            E::Different {
+                from: 0,
+                value: &interface("lo"),
+            },
+            E::Within(Destination, Network::LOOPBACK),
+            E::Verdict(Verdict::Drop),
+        ];
+        transaction.add_rule("arriving", &from_outside);
     }
 }
 

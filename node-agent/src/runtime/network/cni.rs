@@ -1,7 +1,7 @@
 //! Connects pods with CNI plugins instead of the built-in network (specification 0.4 to 1.1).
 //!
 //! The configuration is read for each pod, because a DaemonSet usually installs it after the agent
-//! has started. A copy stays with the pod, so the same plugins disconnect it.
+//! has started. A copy is recorded for the pod, so the same plugins disconnect it.
 
 #![allow(
     clippy::disallowed_methods,
@@ -13,6 +13,7 @@ use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
+use kontiki_data_dir::durable;
 use kontiki_rules::network::Networks;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
@@ -21,9 +22,7 @@ use tokio::process::Command;
 
 use super::POD_INTERFACE;
 use crate::runtime::limits::CNI_TIMEOUT;
-use crate::runtime::plan::SandboxPlan;
-
-const FILE_NAME: &str = "cni.json";
+use crate::runtime::plan::{PortMapping, SandboxPlan};
 
 #[derive(Debug, Clone)]
 pub struct Cni {
@@ -42,37 +41,40 @@ struct Attachment {
 }
 
 impl Cni {
-    /// Connects the shim's network namespace, and returns the pod's addresses. `directory` is the
-    /// pod's state directory.
+    /// Connects the shim's network namespace, and returns the pod's addresses. Writes the file
+    /// `record` first.
     pub(in crate::runtime) async fn add(
         &self,
-        directory: &Path,
-        SandboxPlan {
+        record: &Path,
+        plan: &SandboxPlan,
+        shim_pid: u32,
+        ranges: Networks,
+    ) -> io::Result<Vec<IpAddr>> {
+        let SandboxPlan {
             pod_uid,
             namespace,
             name,
             ..
-        }: &SandboxPlan,
-        shim_pid: u32,
-        ranges: Networks,
-    ) -> io::Result<Vec<IpAddr>> {
+        } = plan;
         let names =
             format!("K8S_POD_NAMESPACE={namespace};K8S_POD_NAME={name};K8S_POD_UID={pod_uid}");
         let mut attachment = Attachment {
             bin_dir: self.bin_dir.clone(),
             pod_uid: pod_uid.clone(),
             arguments: format!("IgnoreUnknown=1;{names};K8S_POD_INFRA_CONTAINER_ID={pod_uid}"),
-            plugins: plugins(&self.configuration()?, ranges),
+            plugins: plugins(&self.configuration()?, ranges, &plan.port_mappings()),
             result: None,
         };
-        attachment.save(directory)?;
+
+        attachment.save(record).await?;
         for plugin in attachment.plugins.clone() {
             let output = attachment
                 .call("ADD", &plugin, &format!("/proc/{shim_pid}/ns/net"))
                 .await?;
             attachment.result = Some(serde_json::from_slice(&output)?);
         }
-        attachment.save(directory)?;
+        attachment.save(record).await?;
+
         let ips = attachment
             .result
             .iter()
@@ -91,11 +93,8 @@ impl Cni {
     }
 
     /// Undoes [`Cni::add`], if it was called. Without `shim_pid`, the network namespace is gone.
-    pub(in crate::runtime) async fn delete(
-        directory: &Path,
-        shim_pid: Option<u32>,
-    ) -> io::Result<()> {
-        let Ok(saved) = std::fs::read(directory.join(FILE_NAME)) else {
+    pub(in crate::runtime) async fn delete(record: &Path, shim_pid: Option<u32>) -> io::Result<()> {
+        let Ok(saved) = std::fs::read(record) else {
             return Ok(());
         };
         let attachment: Attachment = serde_json::from_slice(&saved)?;
@@ -106,7 +105,12 @@ impl Cni {
         for plugin in attachment.plugins.iter().rev() {
             outcome = outcome.and(attachment.call("DEL", plugin, &namespace).await.map(drop));
         }
-        outcome.and_then(|()| std::fs::remove_file(directory.join(FILE_NAME)))
+        outcome.and_then(|()| std::fs::remove_file(record))
+    }
+
+    /// Fails while no pod can be connected for lack of a configuration.
+    pub(crate) fn check(&self) -> io::Result<()> {
+        self.configuration().map(drop)
     }
 
     /// The first file by name, as other runtimes choose it.
@@ -118,8 +122,11 @@ impl Cni {
             .map(|entry| entry.path());
         let first = files
             .filter(|file| {
-                file.extension()
-                    .is_some_and(|kind| kind == "conflist" || kind == "conf")
+                file.extension().is_some_and(|kind| {
+                    ["conflist", "conf", "json"]
+                        .iter()
+                        .any(|known| kind == *known)
+                })
             })
             .min();
         let file = first.ok_or_else(|| {
@@ -134,7 +141,15 @@ impl Cni {
 }
 
 /// The input of each plugin of a list, or of a single one.
-fn plugins(configuration: &Value, ranges: Networks) -> Vec<Value> {
+fn plugins(configuration: &Value, ranges: Networks, ports: &[PortMapping]) -> Vec<Value> {
+    let ranges = ranges
+        .iter()
+        .map(|range| json!([{"subnet": range.to_string()}]));
+    let offered = [
+        ("ipRanges", Value::from_iter(ranges)),
+        ("portMappings", json!(ports)),
+    ];
+
     let mut plugins = configuration["plugins"]
         .as_array()
         .cloned()
@@ -144,22 +159,30 @@ fn plugins(configuration: &Value, ranges: Networks) -> Vec<Value> {
         for field in ["name", "cniVersion"] {
             plugin[field] = configuration[field].clone();
         }
-        if plugin["capabilities"]["ipRanges"] == true {
-            let ranges: Value = ranges
-                .iter()
-                .map(|range| json!([{"subnet": range.to_string()}]))
-                .collect();
-            plugin["runtimeConfig"] = json!({"ipRanges": ranges});
+
+        let wanted = offered
+            .iter()
+            .filter(|(name, _)| plugin["capabilities"][name] == true);
+        let wanted = serde_json::Map::from_iter(
+            wanted.map(|(name, value)| ((*name).to_owned(), value.clone())),
+        );
+        if !wanted.is_empty() {
+            plugin["runtimeConfig"] = wanted.into();
         }
     }
     plugins
 }
 
 impl Attachment {
-    fn save(&self, directory: &Path) -> io::Result<()> {
-        let new = directory.join(FILE_NAME).with_extension("new");
-        std::fs::write(&new, serde_json::to_vec(self)?)?;
-        std::fs::rename(new, directory.join(FILE_NAME))
+    /// Durably, because what the plugins allocate outlasts a power loss too.
+    async fn save(&self, record: &Path) -> io::Result<()> {
+        let (record, bytes) = (record.to_owned(), serde_json::to_vec(self)?);
+        let write = move || {
+            record.parent().map_or(Ok(()), durable::create_dir)?;
+            durable::write(&record, &bytes)
+        };
+
+        tokio::task::spawn_blocking(write).await?
     }
 
     async fn call(&self, operation: &str, plugin: &Value, namespace: &str) -> io::Result<Vec<u8>> {

@@ -87,7 +87,8 @@ impl LineSplitter {
     }
 }
 
-const DIRECTORY_MODE: u32 = 0o700;
+/// As with a kubelet, so that a log collector needs only the group 0.
+const DIRECTORY_MODE: u32 = 0o755;
 const FILE_MODE: u32 = 0o640;
 
 /// The log file of a container instance and its rotated predecessors. They are accessed by name in

@@ -27,6 +27,8 @@ pub fn thaw_filesystem(on: BorrowedFd<'_>) -> io::Result<()> {
 pub(in crate::runtime) struct MountAttributes {
     /// `MOUNT_ATTR_…` bits to set.
     pub(in crate::runtime) set: u64,
+    /// `MOUNT_ATTR_…` bits to clear.
+    pub(in crate::runtime) clear: u64,
     /// `MS_PRIVATE`, `MS_SLAVE`, `MS_SHARED` or 0.
     pub(in crate::runtime) propagation: u64,
     pub(in crate::runtime) recursive: bool,
@@ -36,12 +38,19 @@ impl MountAttributes {
     /// Not recursive.
     pub(in crate::runtime) const READ_ONLY: Self = Self {
         set: libc::MOUNT_ATTR_RDONLY,
+        clear: 0,
         propagation: 0,
         recursive: false,
+    };
+    /// Not recursive.
+    pub(in crate::runtime) const NODEV: Self = Self {
+        set: libc::MOUNT_ATTR_NODEV,
+        ..Self::READ_ONLY
     };
     /// Recursive: mounts and unmounts do not propagate in either direction.
     pub(in crate::runtime) const PRIVATE: Self = Self {
         set: 0,
+        clear: 0,
         propagation: libc::MS_PRIVATE,
         recursive: true,
     };
@@ -54,12 +63,13 @@ pub(in crate::runtime) fn set_mount_attributes(
 ) -> io::Result<()> {
     let MountAttributes {
         set,
+        clear,
         propagation,
         recursive,
     } = attributes;
     let argument = libc::mount_attr {
         attr_set: set,
-        attr_clr: 0,
+        attr_clr: clear,
         propagation,
         userns_fd: 0,
     };

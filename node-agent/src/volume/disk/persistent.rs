@@ -25,8 +25,10 @@ pub fn make(path: &Path, own: &Path, is_new: bool) -> io::Result<()> {
 }
 
 /// Lets a group use everything in the volume at `root`. With `if_needed`, only if the root does not
-/// belong to it.
+/// belong to it. A failure names one of the files that were left out.
 pub fn share(root: &Path, group: u32, if_needed: bool) -> io::Result<()> {
+    // The administrator chooses the path, which may be a link. Those below it are the pods'.
+    let root = &root.canonicalize()?;
     let (Some(parent), Some(name)) = (root.parent(), root.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
@@ -45,24 +47,23 @@ pub fn share(root: &Path, group: u32, if_needed: bool) -> io::Result<()> {
             directory.each_name(|name| match directory.share(name, group) {
                 Ok(true) => pending.push(path.join(name)),
                 Ok(false) => {}
-                Err(error) => note(&mut failure, error),
+                Err(error) => note(&mut failure, &path.join(name), &error),
             })
         };
         if let Err(error) = volume.enter(&path).and_then(visit) {
-            note(&mut failure, error);
+            note(&mut failure, &path, &error);
         }
     }
-    if let Some(error) = failure {
-        return Err(error);
-    }
+
     // Last, so that an interrupted run is repeated.
-    Directory::open(parent)?.share(name, group).map(drop)
+    Directory::open(parent)?.share(name, group)?;
+    failure.map_or(Ok(()), Err)
 }
 
 /// Another pod may use the volume and delete files meanwhile.
-fn note(failure: &mut Option<io::Error>, error: io::Error) {
+fn note(failure: &mut Option<io::Error>, path: &Path, error: &io::Error) {
     if error.kind() != io::ErrorKind::NotFound {
-        *failure = Some(error);
+        *failure = Some(io::Error::new(error.kind(), format!("{path:?}: {error}")));
     }
 }
 
@@ -130,6 +131,10 @@ mod tests {
         );
         share(&root, 1234, false).unwrap();
         assert_eq!(state(&root.join("new")).1, 0o660);
+
+        symlink(&root, dir.path().join("alias")).unwrap();
+        share(&dir.path().join("alias"), 99, false).unwrap();
+        assert_eq!(std::fs::metadata(&root).unwrap().gid(), 99);
     }
 
     #[test]

@@ -50,6 +50,7 @@ const OF_AGENT: &[&str] = &[
     CREDENTIALS,
     kontiki_backup::FORMER_CREDENTIALS,
     footprint::FILE,
+    "cni",
     "csi-volumes.json",
     "devices.json",
     "images",

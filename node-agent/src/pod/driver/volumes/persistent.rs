@@ -10,8 +10,8 @@ use crate::io::blocking;
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, Source};
 use crate::volume::csi::{CsiVolume, Mounted};
-use crate::volume::disk;
 use crate::volume::nfs::{self, Share};
+use crate::volume::{disk, kubelet_dir};
 
 /// Whether the pod has a local PersistentVolume, which ties it to this node.
 pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
@@ -21,7 +21,7 @@ pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, Stri
         .flat_map(|spec| spec.volumes.iter().flatten())
     {
         if let Some((name, _)) = claim::claim_of(pod, volume)
-            && let Source::Local { .. } = claim_source(context, pod, volume, &name).await?
+            && let (Source::Local { .. }, _) = claim_source(context, pod, volume, &name).await?
         {
             return Ok(true);
         }
@@ -29,12 +29,13 @@ pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, Stri
     Ok(false)
 }
 
+/// Also returns the name of the PersistentVolume.
 async fn claim_source(
     context: &Context,
     pod: &Pod,
     volume: &Volume,
     name: &str,
-) -> Result<Source, String> {
+) -> Result<(Source, String), String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let found = context.api.claim(namespace, name).await;
     let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
@@ -44,7 +45,8 @@ async fn claim_source(
     let found =
         found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
     let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
-    claim::source(&claim, &persistent).map_err(|error| error.to_string())
+    let source = claim::source(&claim, &persistent).map_err(|error| error.to_string())?;
+    Ok((source, name.to_owned()))
 }
 
 /// For a volume that lies outside the pod's directory: whether it is read-only.
@@ -67,7 +69,7 @@ pub(super) async fn prepare(
     is_read_only: bool,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let source = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
+    let (source, name) = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
         (Some((name, _)), _) => {
             claim_source(context, pod, volume, &name)
                 .await
@@ -78,13 +80,15 @@ pub(super) async fn prepare(
                     )
                 })?
         }
-        (None, Some(source)) => Source::Nfs(Share::new(source, &[])),
-        (None, None) => Source::Csi(Box::new(CsiVolume::inline(
-            pod,
-            &volume.name,
-            volume.csi.clone().unwrap_or_default(),
-        ))),
+        (None, Some(source)) => (Source::Nfs(Share::new(source, &[])), volume.name.clone()),
+        (None, None) => {
+            let inline =
+                CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default());
+            (Source::Csi(Box::new(inline)), volume.name.clone())
+        }
     };
+
+    let is_local = matches!(source, Source::Local { .. });
     let (path, group) = match source {
         Source::HostPath { path, type_ } => {
             let prepare = move || {
@@ -123,6 +127,7 @@ pub(super) async fn prepare(
             (path, group)
         }
     };
+
     let security = pod
         .spec
         .as_ref()
@@ -130,10 +135,22 @@ pub(super) async fn prepare(
     let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref())
         == Some("OnRootMismatch");
     let link = context.files.volume_dir(uid, CLAIMS, &volume.name);
+    let (files, uid) = (context.files.clone(), uid.to_owned());
+
     blocking(move || {
         // Only once: the pod may have chosen stricter modes since.
-        if let Some(group) = group.filter(|_| !link.is_symlink()) {
-            disk::share(&path, group, if_needed).map_err(|error| with_path(&path, &error))?;
+        if let Some(group) = group.filter(|_| !link.is_symlink())
+            && let Err(error) = disk::share(&path, group, if_needed)
+        {
+            // As with a kubelet, the pod starts. It may not need the file that is immutable.
+            tracing::warn!(
+                pod = uid,
+                error = with_path(&path, &error),
+                "cannot apply fsGroup to all files"
+            );
+        }
+        if is_local {
+            kubelet_dir::publish(&files, &uid, kubelet_dir::LOCAL, &name, &path);
         }
         disk::link(&link, &path).map_err(|error| with_path(&link, &error))
     })

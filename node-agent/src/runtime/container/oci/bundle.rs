@@ -6,56 +6,72 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io;
 use std::os::fd::{AsRawFd as _, OwnedFd};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use rustix::fs::StatVfsMountFlags as Flags;
 use serde_json::{Value, json};
 
 use crate::runtime::container::filesystems::attach;
-use crate::runtime::container::prepare::{Devices, Prepared};
+use crate::runtime::container::prepare::Prepared;
 use crate::runtime::container::volumes::tmpfs;
-use crate::runtime::container::{Launch, PidNamespace, seccomp};
-use crate::runtime::plan::{ContainerPlan, Device, Propagation, TmpfsPlan};
+use crate::runtime::container::{Launch, PidNamespace, devices, seccomp};
+use crate::runtime::plan::{ContainerPlan, Device, Hook, Moment, Propagation, TmpfsPlan};
 use crate::runtime::raw_bytes;
 
-pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> io::Result<()> {
-    let plan = launch.plan;
+pub(in crate::runtime::container) const VERSION: &str = "1.0.2";
+
+/// Mounts an empty bundle with this root file system, and returns its path.
+pub(in crate::runtime::container) fn create(
+    plan: &ContainerPlan,
+    root: &OwnedFd,
+) -> io::Result<PathBuf> {
+    let bundle = plan.scratch_dir.join(&plan.id).join("bundle");
+
     mount(
-        &tmpfs(
-            &TmpfsPlan {
-                size: None,
-                mode: 0o711,
-                group: None,
-            },
-            false,
-        )?,
-        bundle,
+        &tmpfs(&TmpfsPlan {
+            size: None,
+            mode: 0o711,
+            group: None,
+        })?,
+        &bundle,
         true,
     )?;
-    mount(&prepared.root, &bundle.join("rootfs"), true)?;
+    mount(root, &bundle.join("rootfs"), true)?;
+    Ok(bundle)
+}
+
+/// Returns the path of the bundle.
+pub(super) fn write(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<PathBuf> {
+    let plan = launch.plan;
+    let bundle = create(plan, &prepared.root)?;
+
     let is_shared = plan
         .mounts
         .iter()
         .any(|mount| mount.propagation == Propagation::Bidirectional);
-    let (nodes, rules): (Vec<_>, Vec<_>) = plan
-        .devices
-        .iter()
-        .filter(|_| !plan.privileged)
-        .map(device)
-        .unzip();
-    let rules = [
-        vec![json!({"allow": plan.privileged, "access": "rwm"})],
-        rules,
-    ]
-    .concat();
+    let mut devices = if plan.privileged {
+        devices::of_node()?
+    } else {
+        Vec::new()
+    };
+    devices.retain(|device| plan.devices.iter().all(|own| own.path != device.path));
+    let (nodes, mut rules): (Vec<_>, Vec<_>) =
+        devices.iter().chain(&plan.devices).map(device).unzip();
+    if plan.privileged {
+        rules.clear();
+    }
+    rules.insert(0, json!({"allow": plan.privileged, "access": "rwm"}));
+
     let mut config = json!({
-        "ociVersion": "1.0.2",
+        "ociVersion": VERSION,
         "root": {"path": "rootfs", "readonly": plan.read_only_root},
         "process": process(plan, prepared)?,
-        "mounts": mounts(bundle, plan, prepared)?,
+        "mounts": mounts(&bundle, plan, prepared)?,
+        "hooks": hooks(plan),
         "linux": {
             "namespaces": namespaces(launch.pids)?,
             // It already has its limits.
@@ -70,7 +86,17 @@ pub(super) fn write(bundle: &Path, launch: &Launch<'_>, prepared: &Prepared) -> 
     if let Some(profile) = seccomp::oci::profile(plan)? {
         config["linux"]["seccomp"] = profile;
     }
-    fs::write(bundle.join("config.json"), config.to_string())
+
+    fs::write(bundle.join("config.json"), config.to_string())?;
+    Ok(bundle)
+}
+
+fn hooks(plan: &ContainerPlan) -> BTreeMap<Moment, Vec<Hook>> {
+    let mut by_moment = BTreeMap::<_, Vec<_>>::new();
+    for hook in plan.hooks() {
+        by_moment.entry(hook.moment).or_default().push(hook);
+    }
+    by_moment
 }
 
 /// The device node, and its rule for the cgroup.
@@ -154,10 +180,7 @@ fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Resul
         new("proc", "/proc", &["nodev"]),
         new("sysfs", "/sys", &["nodev", access]),
         new("cgroup", "/sys/fs/cgroup", &["nodev", access]),
-        match &prepared.devices {
-            Devices::Node(devices) => bind(devices, "/dev", true)?,
-            Devices::Own(_) => new("tmpfs", "/dev", &["mode=755", "size=65536k"]),
-        },
+        json!({"destination": "/dev", "type": "tmpfs", "source": "tmpfs", "options": ["nosuid", "mode=755", "size=65536k"]}),
         bind(&prepared.pts, "/dev/pts", true)?,
         bind(&prepared.shm, "/dev/shm", true)?,
         new("mqueue", "/dev/mqueue", &["nodev"]),

@@ -48,7 +48,7 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     (
         "VolumeMount",
         "bindMountOptions",
-        "volumes are always mounted with nodev and nosuid",
+        "volumes are mounted with nosuid, unless the container is privileged",
     ),
     ("HTTPGetAction", "protocol", "probes use HTTP/1.1"),
     ("GRPCAction", "mode", "probes do not use TLS"),

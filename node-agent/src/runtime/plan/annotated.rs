@@ -1,0 +1,86 @@
+//! Parts of plans that few pods have. They travel as JSON in the annotations, because programs
+//! build plans from their public fields and would not compile with more of those.
+
+use std::collections::BTreeMap;
+use std::path::PathBuf;
+
+use serde::de::DeserializeOwned;
+use serde::{Deserialize, Serialize};
+
+use super::{ContainerPlan, SandboxPlan};
+
+const HOOKS: &str = "kontiki/hooks";
+const PORT_MAPPINGS: &str = "kontiki/port-mappings";
+
+/// A program of the node that runs while a container is created. Its JSON is that of CDI and OCI.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Hook {
+    #[serde(rename = "hookName")]
+    pub moment: Moment,
+    pub path: PathBuf,
+    /// Starts with the program's name.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub args: Vec<String>,
+    /// `NAME=value`.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub env: Vec<String>,
+    /// In seconds.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub timeout: Option<u64>,
+}
+
+/// The kinds of hooks that run before `pivot_root`, in their order. Later ones are not supported.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) enum Moment {
+    Prestart,
+    CreateRuntime,
+    CreateContainer,
+}
+
+/// A `hostPort`. Its JSON is that of CNI's capability `portMappings`.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub(crate) struct PortMapping {
+    pub host_port: i32,
+    pub container_port: i32,
+    /// In lower case.
+    pub protocol: String,
+    #[serde(rename = "hostIP")]
+    pub host_ip: String,
+}
+
+impl ContainerPlan {
+    pub(crate) fn hooks(&self) -> Vec<Hook> {
+        read(&self.annotations, HOOKS)
+    }
+
+    pub(crate) fn set_hooks(&mut self, hooks: &[Hook]) {
+        write(&mut self.annotations, HOOKS, hooks);
+    }
+}
+
+impl SandboxPlan {
+    pub(crate) fn port_mappings(&self) -> Vec<PortMapping> {
+        read(&self.annotations, PORT_MAPPINGS)
+    }
+
+    pub(crate) fn set_port_mappings(&mut self, mappings: &[PortMapping]) {
+        write(&mut self.annotations, PORT_MAPPINGS, mappings);
+    }
+}
+
+fn read<T: DeserializeOwned>(annotations: &BTreeMap<String, String>, key: &str) -> Vec<T> {
+    annotations
+        .get(key)
+        .and_then(|json| serde_json::from_str(json).ok())
+        .unwrap_or_default()
+}
+
+fn write<T: Serialize>(annotations: &mut BTreeMap<String, String>, key: &str, items: &[T]) {
+    if !items.is_empty() {
+        let json =
+            serde_json::to_string(items).expect("invariant: their paths were read from JSON");
+        annotations.insert(key.to_owned(), json);
+    }
+}

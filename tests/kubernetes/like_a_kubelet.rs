@@ -1,0 +1,187 @@
+//! What programs in pods and tools on the node expect of a kubelet with runc. `tests/pods` compares
+//! with the real ones.
+
+use std::path::Path;
+
+use serde_json::{Value, json};
+
+use crate::support::await_eq;
+use crate::support::images::busybox_image;
+use crate::support::machines::{Machine, Network};
+
+/// A machine with a server and an agent, whose `/run` is `noexec` as on Debian.
+pub(crate) fn start_node(network: &mut Network, dir: &Path) -> Machine {
+    let node = Machine::boot(network, dir, "node");
+    node.succeed("mount -o remount,bind,noexec /run");
+
+    let join = &node.create_cluster("")[1];
+    node.spawn_agent(&format!(
+        "{join} --image busybox={}",
+        busybox_image(dir).display()
+    ));
+    node.await_node("node");
+    node
+}
+
+pub(crate) fn container(name: &str, script: &str, mut fields: Value) -> Value {
+    fields["name"] = name.into();
+    fields["image"] = "busybox".into();
+    fields["imagePullPolicy"] = "Never".into();
+    fields["command"] = json!(["sh", "-c", format!("{script}; exec sleep 1000")]);
+    fields
+}
+
+/// Starts the pod `p`, and waits until it is ready.
+pub(crate) fn run_pod(node: &Machine, mut spec: Value) {
+    spec["terminationGracePeriodSeconds"] = 0.into();
+    let metadata = json!({"name": "p", "labels": {"app": "p"}});
+
+    node.apply(
+        &json!({"apiVersion": "v1", "kind": "Pod", "metadata": metadata, "spec": spec}).to_string(),
+    );
+    await_eq(
+        || {
+            node.kubectl(
+                r#"get pod p -o 'jsonpath={.status.conditions[?(@.type=="Ready")].status}'"#,
+            )
+        },
+        "True",
+    );
+}
+
+#[test]
+fn programs_in_pods_may_do_what_runc_allows() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = start_node(&mut network, dir.path());
+    node.kubectl("create secret generic scripts '--from-literal=hello=echo hello'");
+
+    let mounts = json!([
+        {"name": "scripts", "mountPath": "/scripts"},
+        {"name": "scripts", "mountPath": "/proc/meminfo", "subPath": "hello"},
+        {"name": "memory", "mountPath": "/new", "subPath": "new"},
+    ]);
+    let sidecar =
+        json!({"restartPolicy": "Always", "ports": [{"name": "side", "containerPort": 81}]});
+    let serve = "mkdir /www; echo served > /www/index.html; httpd -h /www -p $(hostname -i):81; httpd -h /www -p 127.0.0.1:82";
+    run_pod(
+        &node,
+        json!({
+            "initContainers": [container("sidecar", serve, sidecar)],
+            "containers": [
+                container("plain", "true", json!({"volumeMounts": mounts})),
+                container("privileged", "true", json!({"securityContext": {"privileged": true}})),
+            ],
+            "volumes": [
+                {"name": "scripts", "secret": {"secretName": "scripts", "defaultMode": 0o755}},
+                {"name": "memory", "emptyDir": {"medium": "Memory"}},
+            ],
+        }),
+    );
+
+    for (name, script, expected) in [
+        ("plain", "/scripts/hello", "hello\n"),
+        ("plain", "cat /proc/meminfo", "echo hello"),
+        ("plain", "stat -c %a /new", "1777\n"),
+        ("plain", "mknod /null c 1 3 && cat /null", ""),
+        (
+            "plain",
+            "mknod /kmsg c 1 11 && (true >> /kmsg) 2>&1 | grep -c permitted",
+            "1\n",
+        ),
+        // The kernel may lack the driver, which is not the runtime's refusal.
+        (
+            "plain",
+            "mknod /dev/tun c 10 200 && ! head -c 0 /dev/tun 2>&1 | grep -i permi",
+            "",
+        ),
+        (
+            "privileged",
+            "cd /sys/fs/cgroup; ! test -d pids || cd pids; mkdir below && rmdir below",
+            "",
+        ),
+    ] {
+        assert_eq!(
+            node.kubectl(&format!("exec p -c {name} -- sh -c '{script}'")),
+            expected,
+            "{script}"
+        );
+    }
+
+    node.kubectl("expose pod p --port 80 --target-port side");
+    await_eq(
+        || {
+            node.kubectl(
+                "get endpoints p --ignore-not-found -o 'jsonpath={.subsets[*].ports[*].port}'",
+            )
+        },
+        "81",
+    );
+
+    let proxy = |port: u16| {
+        node.kubectl(&format!(
+            "get --raw /api/v1/namespaces/default/pods/p:{port}/proxy/ || echo failed"
+        ))
+    };
+    await_eq(|| proxy(81), "served\n");
+    await_eq(
+        || node.kubectl("exec p -c plain -- wget -qO- 127.0.0.1:82 || true"),
+        "served\n",
+    );
+    assert_eq!(proxy(82), "failed\n");
+}
+
+#[test]
+fn tools_on_the_node_find_volumes_logs_and_metrics() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = start_node(&mut network, dir.path());
+    let claim =
+        json!({"accessModes": ["ReadWriteOnce"], "resources": {"requests": {"storage": "1Mi"}}});
+    node.apply(&json!({"apiVersion": "v1", "kind": "PersistentVolumeClaim", "metadata": {"name": "data"}, "spec": claim}).to_string());
+
+    let fields = json!({
+        "volumeMounts": [{"name": "empty", "mountPath": "/empty"}, {"name": "data", "mountPath": "/data"}],
+        "resources": {"limits": {"cpu": "500m", "memory": "64Mi"}},
+    });
+    run_pod(
+        &node,
+        json!({
+            "containers": [container("c", "echo one > /empty/file; echo two > /data/file; echo logged", fields)],
+            "volumes": [{"name": "empty", "emptyDir": {}}, {"name": "data", "persistentVolumeClaim": {"claimName": "data"}}],
+        }),
+    );
+
+    let volume = node.kubectl("get pvc data -o 'jsonpath={.spec.volumeName}'");
+    let backup =
+        format!("cd /var/lib/kubelet/pods/*/volumes && cat */empty/file */{volume}/file || true");
+    await_eq(|| node.succeed(&backup), "one\ntwo\n");
+
+    let collect = "setpriv --reuid 1000 --regid 0 --clear-groups sh -c 'cut -d\" \" -f4 /var/log/containers/p_*' || true";
+    await_eq(|| node.succeed(collect), "logged\n");
+
+    let page = node.kubectl("get --raw /api/v1/nodes/node/proxy/metrics/cadvisor");
+    for (name, expected) in [
+        ("spec_memory_limit_bytes", f64::from(64 << 20)),
+        ("spec_cpu_quota", 50_000.0),
+        ("oom_events_total", 0.0),
+    ] {
+        let line = page
+            .lines()
+            .find(|line| line.starts_with(&format!("container_{name}{{")));
+        assert_eq!(
+            line.and_then(|line| line.rsplit(' ').next()?.parse().ok()),
+            Some(expected),
+            "{name} in {page}"
+        );
+    }
+
+    node.kubectl("delete pod p");
+    await_eq(|| node.succeed("ls /var/lib/kubelet/pods"), "");
+    assert_eq!(
+        node.succeed(&format!(
+            "cat /var/lib/kontiki/node-agent/volumes/{volume}/file"
+        )),
+        "two\n"
+    );
+}
