@@ -12,13 +12,15 @@ const RUFF: &str = "ruff==0.17.8";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 4] = [
+const PYTHON_SCRIPTS: [&str; 5] = [
     "tests/conformance",
     "tests/containerd",
+    "tests/pods",
     "tests/soak",
     "tests/web_view",
 ];
-const SHELL_SCRIPTS: [&str; 2] = [
+const SHELL_SCRIPTS: [&str; 3] = [
+    "tests/pods/probe.sh",
     "xtask/src/systemd.sh",
     "tests/compatibility/record-cluster.sh",
 ];

@@ -26,6 +26,7 @@ mod limits;
 mod oracle;
 mod passed;
 mod pinned;
+mod pods;
 mod process;
 mod programs;
 mod release;
@@ -62,6 +63,7 @@ cargo xtask <command>
                    reboot; takes a package or a program other than this tree's
   upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
                    another commit or program to start from
+  pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
@@ -101,6 +103,7 @@ fn main() -> ExitCode {
         "test" => test::command(&rest),
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
+        "pod-test" => pods::test(&rest),
         "vm-test" => vm::test(&rest),
         "systemd-test" => crate::systemd::test(&rest),
         "upgrade-test" => upgrade::test(&rest),

@@ -90,6 +90,8 @@ pub const CONTAINERD: Release = Release {
 
 /// kubelet and kube-proxy, on conda-forge.
 pub const KUBELET: &str = "kubernetes-node=1.34.3";
+/// The control plane of the same release.
+pub const KUBERNETES_SERVER: &str = "kubernetes-server=1.34.3";
 
 /// Installs a package unless its `program` exists in the cache. Returns the directory of its
 /// programs.

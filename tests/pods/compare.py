@@ -1,0 +1,106 @@
+"""Runs generated pods under a kubelet with containerd and runc, and under Kontiki, and compares what can be seen.
+
+`cargo xtask pod-test` starts it.
+"""
+
+import argparse
+import json
+import os
+import random
+import re
+import signal
+import subprocess
+import sys
+import tempfile
+from collections import defaultdict
+from pathlib import Path
+
+import generate
+import machine
+import observe
+from deliberate import is_deliberate
+
+SIDES = ["kubelet", "kontiki"]
+ISOLATE = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
+
+
+def main():
+    parser = argparse.ArgumentParser(prog="cargo xtask pod-test", description=__doc__.split(".")[0])
+    parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
+    parser.add_argument("--count", type=int, default=300, help="how many pods")
+    parser.add_argument("--seed", type=int, default=random.getrandbits(32))
+    parser.add_argument("--keep", type=Path, help="store what was seen here, and reuse what the kubelet's pods saw")
+    parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
+    options = parser.parse_args()
+    if options.count < 1:
+        parser.error("--count must be at least 1")
+
+    cases = [generate.case(f"pod-{at:03}", random.Random(f"{options.seed} {at}")) for at in range(options.count)]
+    if options.inside:
+        return run_inside(options.inside[0], Path(options.inside[1]), options.program, cases)
+
+    print(f"--seed {options.seed}", flush=True)
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    theirs, ours = (seen_under(side, options) for side in SIDES)
+    return report(cases, theirs, ours)
+
+
+def seen_under(side, options):
+    kept = options.keep and options.keep / f"{side}-{options.seed}-{options.count}.json"
+    if kept and kept.exists() and side == "kubelet":
+        return json.loads(kept.read_text())
+
+    print(f"==> {options.count} pods under {side}", flush=True)
+    with tempfile.TemporaryDirectory(prefix="kontiki-pods-", dir="/var/tmp") as scratch:
+        scratch = Path(scratch)
+        again = [sys.executable, "-B", __file__, f"--seed={options.seed}", f"--count={options.count}"]
+        try:
+            subprocess.run([*ISOLATE, *again, "--program", options.program.resolve(), "--inside", side, scratch], check=True)
+        except subprocess.CalledProcessError:
+            for log in scratch.glob("*.log"):
+                print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
+            sys.exit(f"the pods did not run under {side}")
+        finally:
+            machine.remove_cgroup(scratch.name)
+        seen = (scratch / "seen.json").read_text()
+
+    if kept:
+        kept.parent.mkdir(parents=True, exist_ok=True)
+        kept.write_text(seen)
+    return json.loads(seen)
+
+
+def run_inside(side, scratch, program, cases):
+    if os.getpid() != 1:
+        sys.exit("--inside needs new namespaces")
+    os.umask(0o022)
+    archive = machine.build_image(scratch)
+    machine.enter(scratch)
+    if side == "kubelet":
+        machine.start_kubernetes(archive, scratch.name)
+    else:
+        machine.start_kontiki(program, archive, scratch.name)
+    (scratch / "seen.json").write_text(json.dumps(observe.run(cases)))
+
+
+def report(cases, theirs, ours):
+    """Prints each kind of difference once, with the pods that have it. Returns whether there is any."""
+    differences, compared = defaultdict(list), 0
+    for case in cases:
+        expected, found = theirs[case.name], ours[case.name]
+        for key in expected.keys() | found.keys():
+            compared += 1
+            pair = expected.get(key), found.get(key)
+            if pair[0] != pair[1] and not is_deliberate(key, *pair, case):
+                kind = re.sub(r"/v\d\b|-v\d\b", "/vN", re.sub(r"^(main|init|sidecar): ", "", key))
+                differences[kind, *map(str, pair)].append(case.name)
+
+    for (kind, expected, found), pods in sorted(differences.items()):
+        print(f"{kind}: kubelet {expected!r}, kontiki {found!r} ({len(pods)} times, first {pods[0]})")
+    different = {pod for pods in differences.values() for pod in pods}
+    print(f"{len(cases) - len(different)} pods agree and {len(different)} differ, in {compared} observations")
+    return bool(different)
+
+
+if __name__ == "__main__":
+    sys.exit(main())
