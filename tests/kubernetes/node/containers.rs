@@ -27,8 +27,9 @@ fn the_same_pod_runs_under_each_runtime() {
     }
     let refusals = || node.kubectl("get events | grep -o 'youki, not runsc' | uniq");
     await_eq(refusals, "youki, not runsc\n");
+    // The agent itself shows the volume there.
     assert_eq!(
-        node.succeed("cat /proc/mounts"),
+        node.succeed("grep -v ' /var/lib/kubelet/pods/[^ ]*~empty-dir/v ' /proc/mounts"),
         mounts,
         "a pod's mounts have reached the node"
     );
