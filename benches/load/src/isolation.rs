@@ -1,7 +1,7 @@
 //! Isolation of members: all share the machine, or each has its own network or disk, which can fail
 //! alone.
 
-use std::net::{Ipv4Addr, SocketAddr, TcpListener};
+use std::net::{Ipv4Addr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -83,11 +83,7 @@ impl Isolation {
 }
 
 fn free_ports(count: usize) -> std::io::Result<Vec<u16>> {
-    let listeners: Vec<TcpListener> = (0..count)
-        .map(|_| TcpListener::bind("127.0.0.1:0"))
-        .collect::<Result<_, _>>()?;
-    listeners
-        .iter()
-        .map(|listener| listener.local_addr().map(|address| address.port()))
+    std::iter::repeat_with(kontiki_connections::ports::reserve)
+        .take(count)
         .collect()
 }

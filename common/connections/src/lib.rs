@@ -14,11 +14,12 @@
 //! store's client ports use this crate.
 //!
 //! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate, and
-//! [`verifier`] builds every other rule of trust.
+//! [`verifier`] builds every other rule of trust. [`ports`] finds ports for child processes.
 
 mod gate;
 pub mod limits;
 mod on_wake;
+pub mod ports;
 mod request_body;
 mod response_body;
 pub mod semaphores;

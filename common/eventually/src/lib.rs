@@ -1,13 +1,9 @@
 //! Waits for a condition in a test, instead of sleeping for a guessed time, and finds ports without
 //! a race. Only a dev-dependency.
 
-mod ports;
-
 use std::time::Duration;
 
 use tokio::time::{sleep, timeout};
-
-pub use self::ports::free_port;
 
 /// Generous, for busy machines.
 const TIMEOUT: Duration = Duration::from_secs(60);
@@ -43,4 +39,12 @@ async fn in_time(what: &str, polling: impl Future<Output = ()>) {
         timeout(TIMEOUT, polling).await.is_ok(),
         "timed out waiting until {what}"
     );
+}
+
+/// A port that no other test gets while this process lives.
+///
+/// # Panics
+/// If none is left.
+pub fn free_port() -> u16 {
+    kontiki_connections::ports::reserve().expect("a port is free")
 }

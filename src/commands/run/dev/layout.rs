@@ -389,18 +389,7 @@ const INGRESS_PORTS: [IngressPorts; 2] = [
 impl Ports {
     fn choose(arguments: &Arguments) -> Result<Self> {
         let count = arguments.servers;
-        // Keeps all ports bound until the end, so that none is chosen twice.
-        let mut held = Vec::new();
-        let mut any = || -> Result<u16> {
-            let listener =
-                TcpListener::bind(("127.0.0.1", 0)).context("cannot find a free port")?;
-            let port = listener
-                .local_addr()
-                .context("cannot find a free port")?
-                .port();
-            held.push(listener);
-            Ok(port)
-        };
+        let any = || kontiki_connections::ports::reserve().context("cannot find a free port");
         let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
         let mut usual = INGRESS_PORTS
             .into_iter()
