@@ -86,8 +86,9 @@ fn has_quorum(count: Count) -> bool {
 
 fn ready_to_add(table: &MemberTable) -> Result<(), StoreError> {
     let before = count(table, None, 0);
-    // A single member can always be extended, or no cluster could grow.
-    let alone = before.started == 1 && before.voters == 1;
+    // A single member can always be extended, or no cluster could grow. It runs this check, so it
+    // has started, even if it serves clients a moment before its name is published.
+    let alone = before.voters == 1;
     match alone
         || has_quorum(Count {
             voters: before.voters + 1,
@@ -234,6 +235,7 @@ mod tests {
     #[test]
     fn a_voter_can_be_added_to_a_healthy_cluster() {
         check("1", ConfChange::Add, Ok(()));
+        check("1-", ConfChange::Add, Ok(()));
         check("1 2-", ConfChange::Add, NOT_ENOUGH);
         check("1 2", ConfChange::Add, Ok(()));
         check("1 2 3", ConfChange::Add, Ok(()));
