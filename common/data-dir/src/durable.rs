@@ -4,6 +4,7 @@ use std::fs::{self, DirBuilder, File, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, OpenOptionsExt as _};
 use std::path::Path;
+use std::sync::atomic::{AtomicU64, Ordering};
 
 const FILE_MODE: u32 = 0o600;
 
@@ -20,7 +21,11 @@ pub fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
             .and_then(|()| sync_parent(path));
     }
 
-    let next = path.with_added_extension(format!("{}.next", std::process::id()));
+    // Threads that write the same file must not rename or remove each other's copy.
+    static WRITES: AtomicU64 = AtomicU64::new(0);
+    let (pid, serial) = (std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed));
+    let next = path.with_added_extension(format!("{pid}-{serial}.next"));
+
     // A crashed process with the same id may have left one, with other permissions.
     let _ = fs::remove_file(&next);
     let mut file = OpenOptions::new()
@@ -105,6 +110,23 @@ mod tests {
         assert!(!is_replaced(b"old") && is_replaced(b"new"));
         fs::set_permissions(&file, fs::Permissions::from_mode(0o644)).unwrap();
         assert!(is_replaced(b"new"));
+    }
+
+    #[test]
+    fn concurrent_writes_all_succeed_and_leave_a_whole_file() {
+        let root = tempfile::tempdir().unwrap();
+        let file = &root.path().join("file");
+
+        std::thread::scope(|scope| {
+            for byte in 0..4 {
+                scope.spawn(move || {
+                    for _ in 0..20 {
+                        write(file, &[byte; 1000]).unwrap();
+                        assert_eq!(fs::read(file).unwrap().len(), 1000);
+                    }
+                });
+            }
+        });
     }
 
     #[test]

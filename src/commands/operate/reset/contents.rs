@@ -156,7 +156,7 @@ fn name(path: &Path) -> &str {
     path.file_name().and_then(OsStr::to_str).unwrap_or_default()
 }
 
-/// A crash during a durable write leaves `NAME.PID.next`.
+/// A crash during a durable write leaves `NAME.ID.next`.
 fn is_among(path: &Path, names: &[&str]) -> bool {
     let unfinished = name(path)
         .strip_suffix(".next")
