@@ -169,12 +169,7 @@ impl Machine {
     fn on_started(&mut self, container: usize, attempt: u32, container_id: String, at: Timestamp) {
         let has_hook = self.post_start_of(container).is_some();
         let name = self.containers[container].name.clone();
-        self.note(
-            Some(container),
-            false,
-            "Created",
-            format!("Created container: {name}"),
-        );
+        self.note_created(container);
         self.note(
             Some(container),
             false,
@@ -207,6 +202,11 @@ impl Machine {
         if !has_hook {
             self.on_up(container);
         }
+    }
+
+    fn note_created(&mut self, container: usize) {
+        let message = format!("Created container: {}", self.containers[container].name);
+        self.note(Some(container), false, "Created", message);
     }
 
     /// Without probes, a container is ready as soon as it is up.
@@ -278,6 +278,7 @@ impl Machine {
                 record.attempt = Some(attempt);
                 record.start_retry.succeeded();
                 record.restarts_for_update = false;
+                self.note_created(container);
                 self.note(Some(container), true, "Failed", format!("Error: {message}"));
                 let termination = Termination {
                     attempt,

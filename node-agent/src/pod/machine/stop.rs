@@ -22,6 +22,12 @@ impl Machine {
             .iter()
             .any(|record| record.kind != ContainerKind::Sidecar && record.is_active());
         let may_serve = self.may_serve();
+        // Nobody waits for the sidecars of a pod that has finished by itself, so they can end cleanly.
+        let full_grace_s = match self.ending {
+            None => self.stop_grace_s.max(GRACE_AFTER_WAIT_S),
+            Some(_) => self.stop_grace_s,
+        };
+
         for container in (0..self.containers.len()).rev() {
             let record = &mut self.containers[container];
             if !record.is_running() {
@@ -35,7 +41,7 @@ impl Machine {
                 self.note(Some(container), false, "Killing", message);
             }
             self.begin_stop(container, deadline, now, next);
-            self.signal(container, is_turn, self.stop_grace_s, now, next);
+            self.signal(container, is_turn, full_grace_s, now, next);
         }
     }
 

@@ -311,6 +311,7 @@ fn a_command_that_does_not_exist_is_a_start_error() {
         },
     );
     replay.script(expect![[r#"
+        1: "Created: Created container: c"
         1: "Failed: Error: exec: "x": executable file not found in $PATH"
         1: RemoveSandbox
     "#]]);

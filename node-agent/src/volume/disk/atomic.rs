@@ -81,6 +81,14 @@ fn write_version(version: &Directory, contents: &Contents, group: Option<u32>) -
         let path = Path::new(path);
         let name = path.file_name().ok_or(io::ErrorKind::InvalidInput)?;
         let parent = version.make(path.parent().unwrap_or(Path::new("")), DIRECTORY_MODE)?;
+        if group.is_some() {
+            for directory in path.ancestors().skip(1) {
+                let directory = version.enter(directory)?;
+                directory.set_group(group)?;
+                directory.set_mode(DIRECTORY_MODE | libc::S_ISGID)?;
+            }
+        }
+
         // As with a kubelet, the owner and members of the fsGroup can read, whatever the mode.
         let mode = if group.is_some() { mode | 0o440 } else { *mode };
         parent.write_new_file(name, bytes, mode, *owner, group)?;

@@ -189,3 +189,23 @@ fn a_deletion_does_not_repeat_the_hook_of_a_restart() {
         "7: Stop { container: 1, grace_s: 28 }"
     );
 }
+
+#[test]
+fn a_sidecar_of_a_finished_pod_can_end_cleanly_without_a_grace_period() {
+    let sidecar = json!({"name": "s", "restartPolicy": "Always"});
+    let mut replay = Replay::new(pod(json!({
+        "restartPolicy": "Never", "terminationGracePeriodSeconds": 0,
+        "initContainers": [sidecar], "containers": [{"name": "c"}],
+    })));
+    replay
+        .prepared(0)
+        .started(0, 0, 0)
+        .image(0, 1)
+        .started(0, 1, 0)
+        .starts_and_stops();
+
+    assert_eq!(
+        replay.exited(5, 1, 0, 0).starts_and_stops(),
+        "5: Stop { container: 0, grace_s: 2 }"
+    );
+}

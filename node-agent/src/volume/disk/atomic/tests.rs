@@ -50,13 +50,13 @@ fn the_fs_group_can_read_but_not_write() {
     };
     write(
         &volume,
-        &Contents::from([("token".to_owned(), token)]),
+        &Contents::from([("a/token".to_owned(), token)]),
         Some(group),
     )
     .unwrap();
     assert_eq!(
-        std::fs::metadata(volume.join("token")).unwrap().mode() & 0o777,
-        0o640
+        ["a", "a/token"].map(|path| std::fs::metadata(volume.join(path)).unwrap().mode() & 0o7777),
+        [0o2755, 0o640]
     );
 }
 
