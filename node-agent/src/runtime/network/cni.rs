@@ -94,8 +94,9 @@ impl Cni {
 
     /// Undoes [`Cni::add`], if it was called. Without `shim_pid`, the network namespace is gone.
     pub(in crate::runtime) async fn delete(record: &Path, shim_pid: Option<u32>) -> io::Result<()> {
-        let Ok(saved) = std::fs::read(record) else {
-            return Ok(());
+        let saved = match std::fs::read(record) {
+            Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
+            saved => saved?,
         };
         let attachment: Attachment = serde_json::from_slice(&saved)?;
         let namespace = shim_pid
