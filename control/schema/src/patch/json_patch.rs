@@ -1,6 +1,8 @@
 //! JSON patch (RFC 6902), with limits on the size and depth of the result.
 
-use json_patch::{Patch, PatchOperation};
+mod leniency;
+
+use json_patch::PatchOperation;
 use serde_json::Value;
 
 use super::does_not_apply;
@@ -8,7 +10,7 @@ use crate::status::ApiError;
 use crate::{limits, nesting};
 
 pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
-    let Patch(ops) = serde_json::from_slice(ops)
+    let ops = leniency::decode(ops)
         .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     if ops.len() > limits::JSON_PATCH_OPERATIONS_MAX {
         let (max, got) = (limits::JSON_PATCH_OPERATIONS_MAX, ops.len());
@@ -18,7 +20,11 @@ pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
     }
     let mut patched = doc.clone();
     let (mut copied_size, mut moved_items) = (0, 0);
-    for op in &ops {
+    for op in ops {
+        let Some(op) = &leniency::to_standard(&patched, op) else {
+            continue;
+        };
+
         check_growth(&patched, op, &mut copied_size)?;
         check_effort(&patched, op, &mut moved_items)?;
         json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op))
@@ -131,6 +137,63 @@ mod tests {
             ),
         ] {
             assert_eq!(patched(&doc, &ops), Ok(expected), "{ops}");
+        }
+    }
+
+    #[test]
+    fn what_kubernetes_tolerates_beyond_the_rfc_works() {
+        let doc = json!({"l": [{"a": 1}, 2]});
+        for (op, expected) in [
+            (
+                json!({"op": "replace", "path": "/b", "value": 3}),
+                Ok(json!({"l": [{"a": 1}, 2], "b": 3})),
+            ),
+            (
+                json!({"op": "replace", "path": "/l/2", "value": 3}),
+                Err(422),
+            ),
+            (
+                json!({"op": "replace", "path": "/l"}),
+                Ok(json!({"l": null})),
+            ),
+            (
+                json!({"op": "test", "path": "/b", "value": null}),
+                Ok(doc.clone()),
+            ),
+            (json!({"op": "test", "path": "/b", "value": []}), Err(422)),
+            (
+                json!({"op": "test", "path": "/b/c", "value": null}),
+                Err(422),
+            ),
+            (json!({"op": "test", "path": "/l", "value": null}), Err(422)),
+            (
+                json!({"op": "copy", "from": "/b", "path": "/l"}),
+                Ok(json!({"l": null})),
+            ),
+            (json!({"op": "move", "from": "/b", "path": "/l"}), Err(422)),
+            (
+                json!({"op": "remove", "path": "/l/-1"}),
+                Ok(json!({"l": [{"a": 1}]})),
+            ),
+            (
+                json!({"op": "remove", "path": "/l/-2/a"}),
+                Ok(json!({"l": [{}, 2]})),
+            ),
+            (json!({"op": "remove", "path": "/l/-3"}), Err(422)),
+            (
+                json!({"op": "add", "path": "/l/-1", "value": 3}),
+                Ok(json!({"l": [{"a": 1}, 2, 3]})),
+            ),
+            (
+                json!({"op": "add", "path": "/-1", "value": 3}),
+                Ok(json!({"l": [{"a": 1}, 2], "-1": 3})),
+            ),
+            (
+                json!({"op": "move", "from": "/l/-2", "path": "/l/-1"}),
+                Ok(json!({"l": [2, {"a": 1}]})),
+            ),
+        ] {
+            assert_eq!(patched(&doc, &json!([op])), expected, "{op}");
         }
     }
 
