@@ -24,7 +24,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{
-    CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass,
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::{Change, Index, ObjectCache, WatchEvent};
@@ -96,6 +96,7 @@ pub struct Cluster {
     pub attributes_classes: ObjectCache<VolumeAttributesClass>,
     pub csi_nodes: ObjectCache<CSINode>,
     pub csi_drivers: ObjectCache<CSIDriver>,
+    pub capacities: ObjectCache<CSIStorageCapacity>,
     pub attachments: ObjectCache<VolumeAttachment>,
     pub jobs: ObjectCache<Job>,
     pub cron_jobs: ObjectCache<CronJob>,
@@ -160,6 +161,7 @@ impl Cluster {
             attributes_classes: ObjectCache::default(),
             csi_nodes: ObjectCache::default(),
             csi_drivers: ObjectCache::default(),
+            capacities: ObjectCache::new(kontiki_informers::capacity::index),
             attachments: ObjectCache::new(indexes::attachment),
             jobs: ObjectCache::new(indexes::job),
             cron_jobs: ObjectCache::default(),

@@ -241,6 +241,8 @@ impl World {
         (view.storage.claims, view.storage.volumes) = (cluster.claims, cluster.volumes);
         (view.storage.classes, view.storage.csi_nodes) =
             (cluster.storage_classes, cluster.csi_nodes);
+        (view.storage.csi_drivers, view.storage.capacities) =
+            (cluster.csi_drivers, cluster.capacities);
         cluster
             .nodes
             .iter()

@@ -14,6 +14,7 @@
 
 pub mod action;
 pub mod cache;
+pub mod capacity;
 pub mod clock;
 pub mod events;
 mod index;

@@ -20,7 +20,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{
-    CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass,
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference, Time};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
@@ -171,7 +171,8 @@ objects!(
     VolumeAttributesClass,
     VolumeAttachment,
     CSIDriver,
-    CSINode
+    CSINode,
+    CSIStorageCapacity
 );
 
 /// The reference by which events refer to an object.

@@ -64,6 +64,12 @@ impl Resource {
     );
     pub const CSI_NODE: Self = Self::built_in("storage.k8s.io", "CSINode", "csinodes", false);
     pub const CSI_DRIVER: Self = Self::built_in("storage.k8s.io", "CSIDriver", "csidrivers", false);
+    pub const CSI_STORAGE_CAPACITY: Self = Self::built_in(
+        "storage.k8s.io",
+        "CSIStorageCapacity",
+        "csistoragecapacities",
+        true,
+    );
     pub const VOLUME_ATTACHMENT: Self = Self::built_in(
         "storage.k8s.io",
         "VolumeAttachment",

@@ -19,7 +19,7 @@ use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
 use k8s_openapi::api::storage::v1::{
-    CSIDriver, CSINode, StorageClass, VolumeAttachment, VolumeAttributesClass,
+    CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
@@ -50,6 +50,7 @@ macro_rules! with_kinds {
             VolumeAttributesClass, attributes_classes, VolumeAttributesClass, Resource::VOLUME_ATTRIBUTES_CLASS;
             CSINode, csi_nodes, CSINode, Resource::CSI_NODE;
             CSIDriver, csi_drivers, CSIDriver, Resource::CSI_DRIVER;
+            CSIStorageCapacity, capacities, CSIStorageCapacity, Resource::CSI_STORAGE_CAPACITY;
             VolumeAttachment, attachments, VolumeAttachment, Resource::VOLUME_ATTACHMENT;
             Job, jobs, Job, Resource::JOB;
             CronJob, cron_jobs, CronJob, Resource::CRON_JOB;

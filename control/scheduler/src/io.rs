@@ -65,6 +65,15 @@ pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>>
             &mut view.storage.csi_nodes,
             list(client, &Resource::CSI_NODE).await?,
         );
+
+        let drivers = list(client, &Resource::CSI_DRIVER).await;
+        let capacities = list(client, &Resource::CSI_STORAGE_CAPACITY).await;
+        // Only few explanations depend on these, so a user without the rights gets all others.
+        if let (Ok(drivers), Ok(capacities)) = (drivers, capacities) {
+            fill(&mut view.storage.csi_drivers, drivers);
+            fill(&mut view.storage.capacities, capacities);
+        }
+
         for pod in list::<Pod>(client, &Resource::POD).await? {
             view.update(&pod, false);
         }

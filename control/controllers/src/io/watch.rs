@@ -53,6 +53,8 @@ impl Subscribers {
                 | Watched::PersistentVolume(_)
                 | Watched::StorageClass(_)
                 | Watched::CSINode(_)
+                | Watched::CSIDriver(_)
+                | Watched::CSIStorageCapacity(_)
         );
         if is_scheduled_by && self.scheduler.send(watched.clone()).await.is_err() {
             return false;

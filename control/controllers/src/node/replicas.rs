@@ -64,6 +64,8 @@ impl StrandedReplicas {
         view.storage.volumes = cluster.volumes.clone();
         view.storage.classes = cluster.storage_classes.clone();
         view.storage.csi_nodes = cluster.csi_nodes.clone();
+        view.storage.csi_drivers = cluster.csi_drivers.clone();
+        view.storage.capacities = cluster.capacities.clone();
         cluster
             .nodes
             .iter()

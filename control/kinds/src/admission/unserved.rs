@@ -49,11 +49,6 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
         "its devices are not allocated",
     ),
     (
-        "storage.k8s.io",
-        "csistoragecapacities",
-        "the scheduler does not read it",
-    ),
-    (
         "storagemigration.k8s.io",
         "storageversionmigrations",
         "nothing is migrated",

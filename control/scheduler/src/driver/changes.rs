@@ -61,6 +61,16 @@ impl Driver {
                 self.view.storage.csi_nodes.feed(feed);
                 self.queue.cluster_changed(self.clock.now());
             }
+            Watched::CSIDriver(feed) => {
+                self.view.storage.csi_drivers.feed(feed);
+                self.queue.cluster_changed(self.clock.now());
+            }
+            Watched::CSIStorageCapacity(feed) => {
+                let changes = self.view.storage.capacities.feed(feed);
+                if changes.iter().any(|change| change.new.is_some()) {
+                    self.queue.cluster_changed(self.clock.now());
+                }
+            }
             Watched::StorageClass(feed) => {
                 let changes = self.view.storage.classes.feed(feed);
                 if changes.iter().any(|change| change.new.is_some()) {

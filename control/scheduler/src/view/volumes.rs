@@ -10,12 +10,12 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod};
-use k8s_openapi::api::storage::v1::{CSINode, StorageClass};
+use k8s_openapi::api::storage::v1::{CSIDriver, CSINode, CSIStorageCapacity, StorageClass};
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::{Change, Index, ObjectCache};
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
-use kontiki_informers::{object, volumes};
+use kontiki_informers::{capacity, object, volumes};
 use kontiki_rules::kubelet::is_kubelet;
 use serde_json::json;
 
@@ -24,6 +24,7 @@ use crate::refusal::Refusal;
 /// Why a node cannot run a pod, in upstream's words.
 const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity";
 const NOTHING_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
+const NO_ROOM: &str = "node(s) did not have enough free storage";
 const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
                      another pod";
 const VOLUME_MISSING: &str =
@@ -36,6 +37,8 @@ pub struct Storage {
     pub volumes: ObjectCache<PersistentVolume>,
     pub classes: ObjectCache<StorageClass>,
     pub csi_nodes: ObjectCache<CSINode>,
+    pub csi_drivers: ObjectCache<CSIDriver>,
+    pub capacities: ObjectCache<CSIStorageCapacity>,
     /// By claim and pod uid, the nodes of pods whose [`Self::binding`] is being written.
     assumed: BTreeMap<(Key, String), String>,
 }
@@ -47,6 +50,8 @@ impl Default for Storage {
             volumes: ObjectCache::new(volumes::index),
             classes: ObjectCache::default(),
             csi_nodes: ObjectCache::default(),
+            csi_drivers: ObjectCache::default(),
+            capacities: ObjectCache::new(capacity::index),
             assumed: BTreeMap::new(),
         }
     }
@@ -86,6 +91,8 @@ impl Storage {
             && self.volumes.is_listed()
             && self.classes.is_listed()
             && self.csi_nodes.is_listed()
+            && self.csi_drivers.is_listed()
+            && self.capacities.is_listed()
     }
 
     /// The first claim that the pod refers to and that is unknown. It may exist, because the pod
@@ -168,12 +175,20 @@ impl Storage {
             return None;
         }
         let is_elsewhere = |volume: &&Arc<PersistentVolume>| !volumes::is_reachable(volume, node);
+        let sources = self.sources(&found.waiting, node);
+        let lacks_room =
+            found
+                .waiting
+                .iter()
+                .zip(sources.iter().flatten())
+                .any(|(claim, source)| {
+                    matches!(source, Source::Provisioner) && !self.has_room(claim, node)
+                });
+
         let reasons = [
             (found.bound.iter().flatten().any(is_elsewhere), WRONG_NODE),
-            (
-                self.sources(&found.waiting, node).is_none(),
-                NOTHING_TO_BIND,
-            ),
+            (sources.is_none(), NOTHING_TO_BIND),
+            (lacks_room, NO_ROOM),
             (found.bound.iter().any(Option::is_none), VOLUME_MISSING),
         ];
         let reasons: Vec<_> = reasons
@@ -312,6 +327,24 @@ impl Storage {
             });
         }
         Some(sources)
+    }
+
+    /// True if the claim's driver does not publish its capacity.
+    fn has_room(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {
+        let is_published = |class: &&Arc<StorageClass>| {
+            let driver = self.csi_drivers.get(&Key::cluster(&class.provisioner));
+            driver.is_some_and(|driver| driver.spec.storage_capacity == Some(true))
+        };
+
+        let class = volumes::class_of(claim, &self.classes).filter(is_published);
+        class.is_none_or(|class| {
+            capacity::has_room(
+                &self.capacities,
+                class.name(),
+                volumes::requested_size(claim),
+                node,
+            )
+        })
     }
 
     fn can_provision(&self, claim: &PersistentVolumeClaim, node: &Node) -> bool {

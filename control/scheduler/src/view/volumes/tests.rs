@@ -269,3 +269,50 @@ fn a_node_takes_no_more_volumes_than_its_driver_allows() {
     view.place(&pod("other"), "b");
     assert_eq!(decided(&view), "b", "the volume is already there");
 }
+
+#[test]
+fn a_driver_that_publishes_its_capacity_provisions_only_where_the_volume_fits() {
+    let decided_with = |publishes: bool, fields: Value| {
+        let mut claim = claim("later", "");
+        claim["spec"]["resources"] = json!({"requests": {"storage": "2Gi"}});
+        let mut view = view([claim]);
+
+        let driver = json!({"metadata": {"name": "example.org/p", "uid": "d"}, "spec": {"storageCapacity": publishes}});
+        let mut capacity = json!({
+            "metadata": {"name": "c", "namespace": "driver", "uid": "c"},
+            "storageClassName": "later", "capacity": "2Gi", "nodeTopology": {"matchLabels": {"host": "b"}},
+        });
+        capacity
+            .as_object_mut()
+            .unwrap()
+            .extend(fields.as_object().unwrap().clone());
+
+        let storage = &mut view.storage;
+        storage
+            .csi_drivers
+            .feed(WatchEvent::Apply(serde_json::from_value(driver).unwrap()));
+        storage
+            .capacities
+            .feed(WatchEvent::Apply(serde_json::from_value(capacity).unwrap()));
+        decided(&view)
+    };
+    let not_b =
+        json!({"matchExpressions": [{"key": "host", "operator": "NotIn", "values": ["b"]}]});
+
+    assert_eq!(decided_with(true, json!({})), "b");
+    assert_eq!(decided_with(true, json!({"nodeTopology": not_b})), "a");
+    for fields in [
+        json!({"capacity": "1Gi"}),
+        json!({"capacity": null}),
+        json!({"maximumVolumeSize": "1Gi"}),
+        json!({"storageClassName": "now"}),
+        json!({"nodeTopology": null}),
+    ] {
+        let refused = decided_with(true, fields.clone());
+        assert!(
+            refused.contains(&format!("2 {NO_ROOM}")),
+            "{fields}: {refused}"
+        );
+        assert!(["a", "b"].contains(&&*decided_with(false, fields)));
+    }
+}
