@@ -1,9 +1,10 @@
 //! Device plugins: gives containers devices such as GPUs, through the kubelet's API `v1beta1`.
 //!
-//! A plugin registers (`registration`) and lists its devices (`plugins`), which the Node then
-//! reports as a resource. A pod gets all its devices when its first container starts, and holds
+//! A plugin registers and lists its devices (`plugins`), which the Node then reports as a
+//! resource. A pod gets all its devices when its first container starts, and holds
 //! them until it ends. `inventory` chooses them, and `access` turns the plugin's response into
-//! parts of a container's plan, with `cdi` for the devices that it only names.
+//! parts of a container's plan, with `cdi` for the devices that it only names. Exporters of
+//! metrics ask `pod_resources` who holds which.
 //!
 //! An assignment is on disk before a container uses it, so no restart of agent or plugin gives a
 //! device to two pods.
@@ -15,7 +16,7 @@ mod cdi;
 mod inventory;
 mod messages;
 mod plugins;
-mod registration;
+mod pod_resources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;

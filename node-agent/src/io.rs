@@ -5,6 +5,7 @@ pub(crate) mod confined;
 pub mod directory;
 pub mod files;
 pub(crate) mod grpc;
+pub(crate) mod grpc_server;
 mod log_links;
 pub(crate) mod machine;
 pub mod removal;

@@ -336,10 +336,9 @@ pub const DEVICE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The devices of a plugin that has stopped are unhealthy for this long, and then leave the Node's
 /// capacity.
 pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(300);
-/// Connections to `kubelet.sock`. Further ones wait.
+/// Connections to each `kubelet.sock`. Further ones wait.
 pub const DEVICE_REGISTRATIONS_MAX: usize = 256;
-/// Size of a plugin's registration, which is also HTTP/2's default for frames. More closes the
-/// connection.
+/// Size of a request to a `kubelet.sock`. A larger one is refused.
 pub const DEVICE_REQUEST_BYTES_MAX: usize = 16 << 10;
 
 /// Size of all `fileKeyRef` files of a container. With more, it does not start.

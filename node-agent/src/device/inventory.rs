@@ -99,7 +99,7 @@ impl Inventory {
 }
 
 impl Resource {
-    fn healthy(&self) -> impl Iterator<Item = &String> {
+    pub(super) fn healthy(&self) -> impl Iterator<Item = &String> {
         let devices = self.plugin.iter().flat_map(|plugin| &plugin.devices);
         devices
             .filter(|(_, is_healthy)| **is_healthy)

@@ -1,29 +1,27 @@
 //! Accepts device plugins, follows their lists of devices, and calls them.
 
-#![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
+#![allow(clippy::disallowed_methods, reason = "spawns tasks")]
 
-use std::io;
-use std::os::unix::fs::FileTypeExt as _;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use futures::StreamExt as _;
+use futures::TryFutureExt as _;
 use kontiki_rules::names::qualified_name;
 use prost::Message;
-use tokio::net::{UnixListener, UnixStream};
+use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
-use tokio_stream::wrappers::UnixListenerStream;
+use tonic::Status;
 
+use super::Devices;
 use super::inventory::Plugin;
 use super::messages::{
     Access, AllocateResponse, Candidates, DeviceList, Ids, IdsOfContainers, Options,
     PreferenceRequest, RegisterRequest,
 };
-use super::{Devices, registration};
 use crate::io::grpc;
+use crate::io::grpc_server::{self, Call, Reply};
 use crate::limits::{
-    DEVICE_CALL_TIMEOUT, DEVICE_PLUGIN_GRACE, DEVICE_REGISTRATIONS_MAX, DEVICE_RETRY_DELAY,
-    DEVICE_WAIT_TIMEOUT,
+    DEVICE_CALL_TIMEOUT, DEVICE_PLUGIN_GRACE, DEVICE_RETRY_DELAY, DEVICE_WAIT_TIMEOUT,
 };
 
 const VERSION: &str = "v1beta1";
@@ -33,26 +31,18 @@ impl Devices {
     /// Serves `kubelet.sock`. Returns only if that is impossible, which leaves the node without
     /// plugins.
     pub(crate) async fn serve(self: &Arc<Self>) {
-        let listener = match listen(&self.sockets_dir).await {
-            Ok(listener) => listener,
-            Err(error) => {
-                return tracing::warn!(directory = %self.sockets_dir.display(), %error, "cannot serve device plugins");
-            }
-        };
-        let serve = |accepted: io::Result<UnixStream>| async move {
-            // Such as when descriptors are short.
-            let Ok(connection) = accepted else {
-                return sleep(DEVICE_RETRY_DELAY).await;
-            };
-            if let Err(error) =
-                registration::serve(connection, |request| self.register(request)).await
-            {
-                tracing::debug!(%error, "a device plugin's connection has ended");
-            }
-        };
-        UnixListenerStream::new(listener)
-            .for_each_concurrent(DEVICE_REGISTRATIONS_MAX, serve)
-            .await;
+        let route = |call| self.clone().route(call);
+        if let Err(error) = grpc_server::serve(&self.sockets_dir, route).await {
+            tracing::warn!(directory = %self.sockets_dir.display(), %error, "cannot serve device plugins");
+        }
+    }
+
+    async fn route(self: Arc<Self>, call: Call) -> Reply {
+        let register = |request| self.register(request).map_err(Status::unknown);
+        match call.uri().path() {
+            "/v1beta1.Registration/Register" => grpc_server::unary(call, register).await,
+            _ => grpc_server::unimplemented(&call),
+        }
     }
 
     async fn register(self: &Arc<Self>, request: RegisterRequest) -> Result<(), String> {
@@ -212,31 +202,12 @@ async fn await_options(socket: &Path) -> Result<Options, String> {
     call(socket, "GetDevicePluginOptions", ()).await
 }
 
-/// Deletes all sockets first. That, or the new `kubelet.sock`, tells running plugins to register
-/// again.
-async fn listen(dir: &Path) -> io::Result<UnixListener> {
-    let path = dir.join("kubelet.sock");
-    if UnixStream::connect(&path).await.is_ok() {
-        return Err(io::Error::other(
-            "another agent or a kubelet serves them: choose another --kubelet-dir",
-        ));
-    }
-    kontiki_data_dir::durable::create_dir(dir)?;
-    for entry in std::fs::read_dir(dir)?.flatten() {
-        if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
-            // Its plugin may be faster.
-            let _ = std::fs::remove_file(entry.path());
-        }
-    }
-    UnixListener::bind(path)
-}
-
 async fn call<T: Message + Default + 'static>(
     socket: &Path,
     method: &str,
     request: impl Message + 'static,
 ) -> Result<T, String> {
-    grpc::call(socket, SERVICE, method, request, DEVICE_CALL_TIMEOUT).await
+    Ok(grpc::call(socket, SERVICE, method, request, DEVICE_CALL_TIMEOUT).await?)
 }
 
 #[cfg(test)]
@@ -263,16 +234,5 @@ mod tests {
         ] {
             assert!(check(name, &versions).is_err(), "{name}");
         }
-    }
-
-    #[tokio::test]
-    async fn only_the_sockets_of_an_agent_that_is_gone_are_taken_over() {
-        let dir = tempfile::tempdir().unwrap();
-        let first = listen(dir.path()).await.unwrap();
-        let _plugin = UnixListener::bind(dir.path().join("plugin.sock")).unwrap();
-        assert!(listen(dir.path()).await.is_err() && dir.path().join("plugin.sock").exists());
-        // Unlike closing, this also reaches the copies in children that other tests are starting.
-        rustix::net::shutdown(&first, rustix::net::Shutdown::Both).unwrap();
-        assert!(listen(dir.path()).await.is_ok() && !dir.path().join("plugin.sock").exists());
     }
 }

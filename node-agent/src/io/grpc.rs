@@ -9,8 +9,22 @@ use http::uri::PathAndQuery;
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
-use tonic::{Request, Response, Status, Streaming};
+use tonic::{Code, Request, Response, Status, Streaming};
 use tonic_prost::ProstCodec;
+
+#[derive(Debug, PartialEq, Eq, thiserror::Error)]
+#[error("{message}")]
+pub(crate) struct CallError {
+    pub code: Code,
+    pub message: String,
+}
+
+/// For callers that only pass the message on to an Event.
+impl From<CallError> for String {
+    fn from(error: CallError) -> Self {
+        error.message
+    }
+}
 
 pub(crate) async fn call<T: Message + Default + 'static>(
     socket: &Path,
@@ -18,7 +32,7 @@ pub(crate) async fn call<T: Message + Default + 'static>(
     method: &str,
     request: impl Message + 'static,
     timeout: Duration,
-) -> Result<T, String> {
+) -> Result<T, CallError> {
     let mut request = Request::new(request);
     request.set_timeout(timeout);
     let response = connect(socket)
@@ -35,7 +49,7 @@ pub(crate) async fn stream<T: Message + Default + 'static>(
     socket: &Path,
     service: &str,
     method: &str,
-) -> Result<Streaming<T>, String> {
+) -> Result<Streaming<T>, CallError> {
     let mut client = connect(socket).await?;
     let response = client
         .server_streaming(
@@ -49,8 +63,11 @@ pub(crate) async fn stream<T: Message + Default + 'static>(
         .map_err(|status| failure(method, &status))
 }
 
-async fn connect(socket: &Path) -> Result<Grpc<Channel>, String> {
-    let unreachable = |_| format!("cannot connect to {}", socket.display());
+async fn connect(socket: &Path) -> Result<Grpc<Channel>, CallError> {
+    let unreachable = |_| CallError {
+        code: Code::Unavailable,
+        message: format!("cannot connect to {}", socket.display()),
+    };
     let endpoint =
         Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(unreachable)?;
     let mut client = Grpc::new(endpoint.connect().await.map_err(unreachable)?);
@@ -65,10 +82,11 @@ fn path(service: &str, method: &str) -> PathAndQuery {
 }
 
 /// In the words of Go's gRPC library.
-pub(crate) fn failure(method: &str, status: &Status) -> String {
-    format!(
-        "{method}: rpc error: code = {:?} desc = {}",
-        status.code(),
+pub(crate) fn failure(method: &str, status: &Status) -> CallError {
+    let code = status.code();
+    let message = format!(
+        "{method}: rpc error: code = {code:?} desc = {}",
         status.message()
-    )
+    );
+    CallError { code, message }
 }

@@ -25,7 +25,7 @@ use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationS
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::{Note, Recorder};
 use crate::device::Devices;
-use crate::io::grpc;
+use crate::io::grpc::{self, CallError};
 use crate::limits::{
     API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL,
     CSI_REGISTRATION_TIMEOUT,
@@ -79,8 +79,8 @@ impl Driver {
         &self,
         method: &str,
         request: impl Message + 'static,
-    ) -> Result<(), String> {
-        call(&self.socket, NODE, method, request).await
+    ) -> Result<(), CallError> {
+        grpc::call(&self.socket, NODE, method, request, CSI_CALL_TIMEOUT).await
     }
 
     fn topology(&self) -> impl Iterator<Item = (&String, &String)> {
@@ -278,5 +278,5 @@ async fn call<T: Message + Default + 'static>(
     method: &str,
     request: impl Message + 'static,
 ) -> Result<T, String> {
-    grpc::call(socket, service, method, request, CSI_CALL_TIMEOUT).await
+    Ok(grpc::call(socket, service, method, request, CSI_CALL_TIMEOUT).await?)
 }

@@ -1,0 +1,273 @@
+//! Serves the kubelet's gRPC services on Unix sockets.
+//!
+//! Most clients dial with Go's library and a bare path, which it then sends as `:authority`. That is
+//! no valid authority, so the `h2` crate would reset every such request. The frames of a client
+//! therefore pass a filter that removes it.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::convert::Infallible;
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+
+use bytes::Bytes;
+use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
+use h2::Codec;
+use h2::frame::{Data, Frame, Headers};
+use hyper::body::Incoming;
+use hyper::server::conn::http2;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use prost::Message;
+use tokio::io::{
+    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, empty, join, sink,
+};
+use tokio::net::{UnixListener, UnixStream};
+use tokio_stream::wrappers::UnixListenerStream;
+use tonic::Status;
+use tonic_prost::ProstCodec;
+
+use crate::limits::{DEVICE_REGISTRATIONS_MAX, DEVICE_REQUEST_BYTES_MAX, DEVICE_RETRY_DELAY};
+
+pub(crate) type Call = http::Request<Incoming>;
+pub(crate) type Reply = http::Response<tonic::body::Body>;
+
+const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+
+/// Serves `kubelet.sock` in `dir`. Returns only if that is impossible.
+pub(crate) async fn serve<F>(dir: &Path, route: impl Fn(Call) -> F) -> io::Result<()>
+where
+    F: Future<Output = Reply> + Send + 'static,
+{
+    let serve_one = async |accepted: io::Result<UnixStream>| {
+        // Such as when descriptors are short.
+        let Ok(connection) = accepted else {
+            return tokio::time::sleep(DEVICE_RETRY_DELAY).await;
+        };
+        if let Err(error) = serve_connection(connection, &route).await {
+            tracing::debug!(%error, directory = %dir.display(), "a gRPC connection has failed");
+        }
+    };
+
+    UnixListenerStream::new(listen(dir).await?)
+        .for_each_concurrent(DEVICE_REGISTRATIONS_MAX, serve_one)
+        .await;
+    Ok(())
+}
+
+/// Answers a call of a unary method.
+pub(crate) async fn unary<Request, Response, F>(call: Call, handle: impl Fn(Request) -> F) -> Reply
+where
+    Request: Message + Default + 'static,
+    Response: Message + 'static,
+    F: Future<Output = Result<Response, Status>>,
+{
+    let service = tower::service_fn(move |request: tonic::Request<Request>| {
+        handle(request.into_inner()).map(|result| result.map(tonic::Response::new))
+    });
+
+    tonic::server::Grpc::new(ProstCodec::default())
+        .max_decoding_message_size(DEVICE_REQUEST_BYTES_MAX)
+        .unary(service, call)
+        .await
+}
+
+pub(crate) fn unimplemented(call: &Call) -> Reply {
+    Status::unimplemented(format!("unknown method {}", call.uri().path())).into_http()
+}
+
+/// Removes all sockets first. That tells device plugins to register again.
+async fn listen(dir: &Path) -> io::Result<UnixListener> {
+    let path = dir.join("kubelet.sock");
+    if UnixStream::connect(&path).await.is_ok() {
+        return Err(io::Error::other(
+            "another agent or a kubelet listens there: choose another --kubelet-dir",
+        ));
+    }
+
+    kontiki_data_dir::durable::create_dir(dir)?;
+    for entry in std::fs::read_dir(dir)?.flatten() {
+        if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
+            // Its plugin may be faster.
+            let _ = std::fs::remove_file(entry.path());
+        }
+    }
+    UnixListener::bind(path)
+}
+
+async fn serve_connection<F>(connection: UnixStream, route: impl Fn(Call) -> F) -> io::Result<()>
+where
+    F: Future<Output = Reply> + Send + 'static,
+{
+    let (from_client, to_client) = connection.into_split();
+    let (filtered, to_server) = duplex(DEVICE_REQUEST_BYTES_MAX);
+
+    let service = hyper::service::service_fn(|call| route(call).map(Ok::<_, Infallible>));
+    let serving = http2::Builder::new(TokioExecutor::new())
+        .serve_connection(TokioIo::new(join(filtered, to_client)), service);
+
+    tokio::select! {
+        served = serving => served.map_err(io::Error::other),
+        ended = filter(from_client, to_server) => ended,
+    }
+}
+
+/// Copies a client's frames until it closes the connection.
+async fn filter(
+    mut client: impl AsyncRead + Unpin,
+    mut server: impl AsyncWrite + Unpin,
+) -> io::Result<()> {
+    let mut preface = [0; PREFACE.len()];
+    client.read_exact(&mut preface).await?;
+    server.write_all(&preface).await?;
+
+    let mut frames = Codec::<_, Bytes>::new(join(client, sink()));
+    let mut server = Codec::<_, Bytes>::new(join(empty(), server));
+    while let Some(frame) = frames.next().await {
+        let frame = frame.map_err(|error| io::Error::other(error.to_string()))?;
+        if let Some(frame) = without_authority(frame) {
+            server.send(frame).await.map_err(io::Error::other)?;
+        }
+    }
+    Ok(())
+}
+
+/// Builds frames anew, because the codec writes neither padding nor priorities, but keeps their flags.
+fn without_authority(frame: Frame) -> Option<Frame> {
+    match frame {
+        Frame::Headers(old) => {
+            let (stream, is_last) = (old.stream_id(), old.is_end_stream());
+            let (mut pseudo, fields) = old.into_parts();
+            pseudo.authority = None;
+
+            let mut new = Headers::new(stream, pseudo, fields);
+            if is_last {
+                new.set_end_stream();
+            }
+            Some(new.into())
+        }
+        Frame::Data(old) => {
+            let mut new = Data::new(old.stream_id(), old.payload().clone());
+            new.set_end_stream(old.is_end_stream());
+            Some(new.into())
+        }
+        Frame::Priority(_) | Frame::PushPromise(_) => None,
+        other => Some(other),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::time::Duration;
+
+    use super::*;
+    use crate::io::grpc;
+
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
+    /// `/test/Repeat` returns its text a thousand times, and refuses an empty one.
+    async fn route(call: Call) -> Reply {
+        let repeat = async |text: String| match text.as_str() {
+            "" => Err(Status::unknown("100% leer")),
+            text => Ok(text.repeat(1000)),
+        };
+        match call.uri().path() {
+            "/test/Repeat" => unary(call, repeat).await,
+            _ => unimplemented(&call),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_client_gets_large_responses_and_errors() {
+        let dir = tempfile::tempdir().unwrap();
+        let socket = dir.path().join("kubelet.sock");
+        let call = |method, length| {
+            grpc::call::<String>(&socket, "/test", method, "x".repeat(length), TIMEOUT)
+        };
+
+        let calls = async {
+            kontiki_eventually::wait_until("the socket", || socket.exists()).await;
+            assert_eq!(call("Repeat", 3000).await.unwrap().len(), 3_000_000);
+            assert_eq!(
+                call("Repeat", 0).await.unwrap_err().message,
+                "Repeat: rpc error: code = Unknown desc = 100% leer"
+            );
+            assert_eq!(
+                call("Repeat", 20_000).await.unwrap_err().code,
+                tonic::Code::OutOfRange
+            );
+            assert_eq!(
+                call("Other", 1).await.unwrap_err().code,
+                tonic::Code::Unimplemented
+            );
+        };
+        tokio::select! {
+            served = serve(dir.path(), route) => panic!("{served:?}"),
+            () = calls => {}
+        }
+    }
+
+    #[tokio::test]
+    async fn the_authority_may_be_a_path_and_the_request_may_come_padded_and_in_parts() {
+        const DATA: u8 = 0;
+        const HEADERS: u8 = 1;
+        const SETTINGS: u8 = 4;
+        const END_STREAM: u8 = 1;
+        const END_HEADERS: u8 = 4;
+        const PADDED: u8 = 8;
+        let frame = |kind, flags, stream, payload: &[u8]| {
+            [
+                &[0, 0, payload.len() as u8, kind, flags, 0, 0, 0, stream],
+                payload,
+            ]
+            .concat()
+        };
+        let headers = [
+            (":method", "POST"),
+            (":scheme", "http"),
+            (":path", "/test/Repeat"),
+            (":authority", "%2Fvar%2Flib%2Fkubelet.sock"),
+        ]
+        .map(|(name, value)| {
+            format!(
+                "\0{}{name}{}{value}",
+                name.len() as u8 as char,
+                value.len() as u8 as char
+            )
+        });
+
+        let (mut client, server) = UnixStream::pair().unwrap();
+        tokio::spawn(serve_connection(server, route));
+        let frames = [
+            PREFACE.to_vec(),
+            frame(SETTINGS, 0, 0, &[]),
+            frame(HEADERS, END_HEADERS, 1, headers.concat().as_bytes()),
+            frame(DATA, PADDED, 1, &[2, 0, 0, 0, 0, 3, 0, 0]),
+            frame(DATA, END_STREAM, 1, &"x".to_owned().encode_to_vec()),
+        ];
+        client.write_all(&frames.concat()).await.unwrap();
+
+        let mut replies = Codec::<_, Bytes>::new(client);
+        let data = loop {
+            match replies.next().await.unwrap().unwrap() {
+                Frame::Data(data) => break data.into_payload(),
+                Frame::Settings(_) | Frame::WindowUpdate(_) => {}
+                Frame::Headers(head) if !head.is_end_stream() => {}
+                other => panic!("{other:?}"),
+            }
+        };
+        assert_eq!(String::decode(&data[5..]).unwrap(), "x".repeat(1000));
+    }
+
+    #[tokio::test]
+    async fn only_the_sockets_of_an_agent_that_is_gone_are_taken_over() {
+        let dir = tempfile::tempdir().unwrap();
+        let first = listen(dir.path()).await.unwrap();
+        let _plugin = UnixListener::bind(dir.path().join("plugin.sock")).unwrap();
+        assert!(listen(dir.path()).await.is_err() && dir.path().join("plugin.sock").exists());
+
+        // Unlike closing, this also reaches the copies in children that other tests are starting.
+        rustix::net::shutdown(&first, rustix::net::Shutdown::Both).unwrap();
+        assert!(listen(dir.path()).await.is_ok() && !dir.path().join("plugin.sock").exists());
+    }
+}
