@@ -1,6 +1,6 @@
 //! The volumes of pods.
 //!
-//! [`plan`] and [`claim`] decide what a volume holds, and are pure. A pod's driver prepares and
+//! [`plan`] and [`claim`] decide what a volume holds, [`expansion`] when it grows; they are pure. A pod's driver prepares and
 //! refreshes volumes, through [`disk`] for directories of this machine, [`nfs`] for shares, and
 //! [`csi`] for the volumes of storage drivers.
 
@@ -8,6 +8,7 @@ pub(crate) mod certificates;
 pub(crate) mod claim;
 pub mod csi;
 pub mod disk;
+pub(crate) mod expansion;
 pub(crate) mod kubelet_dir;
 pub(crate) mod mount_points;
 pub(crate) mod nfs;

@@ -7,6 +7,7 @@ use kontiki_rules::annotations::VOLUME_USED;
 
 use super::csi::CsiVolume;
 use super::nfs::Share;
+use crate::spec::{containers_of, spec_of};
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
 /// The predecessor of `spec.mountOptions`, which it overrides.
@@ -22,6 +23,10 @@ pub(crate) enum ClaimError {
     Foreign { claim: String, pod: String },
     #[error("PersistentVolume {0:?} is bound to another claim")]
     Misbound(String),
+    #[error("volume {0} has volumeMode Block, but is specified in volumeMounts")]
+    NoFilesystem(String),
+    #[error("volume {0} has volumeMode Filesystem, but is specified in volumeDevices")]
+    NoDevice(String),
     #[error("PersistentVolume {volume:?} has {what}, which this node does not support")]
     Unsupported { volume: String, what: &'static str },
 }
@@ -29,7 +34,7 @@ pub(crate) enum ClaimError {
 /// The source of a persistent volume.
 #[derive(Debug, Clone, PartialEq)]
 pub(crate) enum Source {
-    /// A directory. Unlike a `hostPath`, it follows the pod's `fsGroup`.
+    /// A block device, or a directory. Unlike a `hostPath`, that follows the pod's `fsGroup`.
     Local {
         path: PathBuf,
         /// It was provisioned for the claim, and no pod has run with it. Only then may the
@@ -101,6 +106,31 @@ pub(crate) fn volume_of<'a>(
     name.filter(|_| is_bound).ok_or(ClaimError::Unbound)
 }
 
+pub(crate) fn is_block(volume: &PersistentVolume) -> bool {
+    let mode = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.volume_mode.as_deref());
+    mode == Some("Block")
+}
+
+/// Checks that containers mount the pod's volume `name` if it has a file system, and take it as a
+/// device otherwise.
+pub(crate) fn check_use(pod: &Pod, name: &str, is_block: bool) -> Result<(), ClaimError> {
+    for (_, container) in containers_of(spec_of(pod)) {
+        let mut mounts = container.volume_mounts.iter().flatten();
+        if is_block && mounts.any(|mount| mount.name == name) {
+            return Err(ClaimError::NoFilesystem(name.to_owned()));
+        }
+
+        let mut devices = container.volume_devices.iter().flatten();
+        if !is_block && devices.any(|device| device.name == name) {
+            return Err(ClaimError::NoDevice(name.to_owned()));
+        }
+    }
+    Ok(())
+}
+
 /// The source of the claim's volume.
 ///
 /// # Errors
@@ -120,8 +150,8 @@ pub(crate) fn source(
             what,
         })
     };
-    if spec.volume_mode.as_deref() == Some("Block") {
-        return unsupported("volumeMode Block");
+    if is_block(volume) && spec.csi.is_none() && spec.local.is_none() {
+        return unsupported("volumeMode Block with a source other than csi and local");
     }
     if let Some(source) = spec.csi {
         let (access_modes, mount_options) = (
@@ -147,7 +177,7 @@ pub(crate) fn source(
             .or(spec.mount_options.as_deref());
         return Ok(Source::Nfs(Share::new(source, options.unwrap_or_default())));
     }
-    if spec.mount_options.iter().flatten().next().is_some() {
+    if !is_block(volume) && spec.mount_options.iter().flatten().next().is_some() {
         return unsupported("mount options");
     }
     match (spec.local, spec.host_path) {
@@ -225,6 +255,32 @@ mod tests {
     }
 
     #[test]
+    fn a_device_is_not_mounted_and_a_file_system_is_no_device() {
+        let container = json!({
+            "name": "c",
+            "volumeMounts": [{"name": "files", "mountPath": "/files"}],
+            "volumeDevices": [{"name": "raw", "devicePath": "/dev/raw"}],
+        });
+        let pod = serde_json::from_value(
+            json!({"spec": {"initContainers": [container], "containers": []}}),
+        )
+        .unwrap();
+
+        assert_eq!(
+            check_use(&pod, "files", false).and(check_use(&pod, "raw", true)),
+            Ok(())
+        );
+        assert_eq!(
+            check_use(&pod, "files", true),
+            Err(ClaimError::NoFilesystem("files".into()))
+        );
+        assert_eq!(
+            check_use(&pod, "raw", false),
+            Err(ClaimError::NoDevice("raw".into()))
+        );
+    }
+
+    #[test]
     fn local_and_host_path_volumes_are_supported() {
         let claim = serde_json::from_value(json!({"metadata": {"uid": "c1"}})).unwrap();
         let found = |spec: Value| {
@@ -257,8 +313,8 @@ mod tests {
                 "a source other than csi, nfs, local and hostPath",
             ),
             (
-                json!({"local": {"path": "/x"}, "volumeMode": "Block"}),
-                "volumeMode Block",
+                json!({"hostPath": {"path": "/x"}, "volumeMode": "Block"}),
+                "volumeMode Block with a source other than csi and local",
             ),
             (
                 json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}),

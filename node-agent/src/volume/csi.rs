@@ -13,6 +13,7 @@
 )]
 
 mod drivers;
+pub(crate) mod expansion;
 mod messages;
 mod records;
 mod volume;
@@ -34,12 +35,15 @@ use serde_json::json;
 use self::drivers::{Driver, Registrar};
 use self::messages::{Feature, PublishRequest, StageRequest, Texts, UnmountRequest};
 use self::records::{Record, Records};
+pub(crate) use self::volume::Access;
 pub use self::volume::CsiVolume;
 use crate::client::outage::warn_unless_outage;
 use crate::client::pod_api::PodApi;
 use crate::io::files::Files;
 use crate::keyed_lock::KeyedLock;
 use crate::limits::{CSI_ATTACH_TIMEOUT, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
+
+const PLUGIN_DIR: &str = "plugins/kubernetes.io/csi";
 
 pub struct Csi {
     client: Client,
@@ -88,6 +92,16 @@ impl Csi {
         volume: &CsiVolume,
         group: Option<u32>,
     ) -> Result<Mounted, String> {
+        self.publish(pod, volume, Access::Mount { group }).await
+    }
+
+    /// The path of a block volume is that of its device.
+    pub(crate) async fn publish(
+        &self,
+        pod: &Pod,
+        volume: &CsiVolume,
+        access: Access,
+    ) -> Result<Mounted, String> {
         let source = &volume.source;
         let driver = self.driver(&source.driver)?;
         let found = Api::<CSIDriver>::all(self.client.clone())
@@ -96,14 +110,12 @@ impl Csi {
             .map_err(message)?;
         let spec = found.unwrap_or_default().spec;
         volume.check_mode(&spec)?;
-        let record = self.record(pod, volume, &driver, &spec);
-        let drivers_group = group.filter(|_| driver.has(Feature::MountGroup));
+
+        let record = self.record(pod, volume, access, &driver, &spec);
         let mut publish = PublishRequest {
             volume_id: record.handle.clone(),
             target_path: record.target.display().to_string(),
-            volume_capability: Some(
-                volume.capability(driver.has(Feature::SingleNodeMultiWriter), drivers_group),
-            ),
+            volume_capability: Some(volume.capability(&driver, access)),
             readonly: source.read_only == Some(true),
             secrets: self.secret(source.node_publish_secret_ref.as_ref()).await?,
             volume_context: volume.context(pod, &spec),
@@ -145,9 +157,14 @@ impl Csi {
         // The driver creates the mount point itself.
         create_private(&record.target.with_file_name(""))?;
         driver.call("NodePublishVolume", publish).await?;
+
+        let group = match access {
+            Access::Mount { group } if !driver.has(Feature::MountGroup) => group,
+            Access::Mount { .. } | Access::Block => None,
+        };
         Ok(Mounted {
             path: record.target,
-            group: group.filter(|_| drivers_group.is_none() && volume.follows_fs_group(&spec)),
+            group: group.filter(|_| volume.follows_fs_group(&spec)),
         })
     }
 
@@ -203,22 +220,31 @@ impl Csi {
         &self,
         pod: &Pod,
         volume: &CsiVolume,
+        access: Access,
         driver: &Driver,
         spec: &CSIDriverSpec,
     ) -> Record {
         let (pod_uid, source) = (pod.uid().unwrap_or_default(), &volume.source);
-        let staging = format!(
-            "plugins/kubernetes.io/csi/{}/{}/globalmount",
-            source.driver,
-            hash(&[&source.volume_handle])
-        );
+        let name = &volume.name;
+        let (staging, target) = match access {
+            Access::Block => (
+                format!("{PLUGIN_DIR}/volumeDevices/staging/{name}"),
+                format!("{PLUGIN_DIR}/volumeDevices/publish/{name}/{pod_uid}"),
+            ),
+            Access::Mount { .. } => (
+                format!(
+                    "{PLUGIN_DIR}/{}/{}/globalmount",
+                    source.driver,
+                    hash(&[&source.volume_handle])
+                ),
+                format!("pods/{pod_uid}/volumes/kubernetes.io~csi/{name}/mount"),
+            ),
+        };
+
         Record {
             driver: source.driver.clone(),
             handle: source.volume_handle.clone(),
-            target: self.kubelet_dir.join(format!(
-                "pods/{pod_uid}/volumes/kubernetes.io~csi/{}/mount",
-                volume.name
-            )),
+            target: self.kubelet_dir.join(target),
             staging: (!volume.is_inline && driver.has(Feature::Staging))
                 .then(|| self.kubelet_dir.join(staging)),
             needs_attachment: !volume.is_inline && spec.attach_required != Some(false),
@@ -262,7 +288,7 @@ impl Csi {
             .take(2)
             .chain(path.ancestors().filter(|dir| dir.starts_with(&pod_dir)))
         {
-            if std::fs::remove_dir(dir)
+            if remove_mount_point(dir)
                 .is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
             {
                 return Err(format!("{} is still mounted after {method}", dir.display()));
@@ -378,6 +404,16 @@ impl Csi {
             );
         }
         Ok(())
+    }
+}
+
+/// That of a block volume is a file.
+fn remove_mount_point(path: &Path) -> io::Result<()> {
+    match std::fs::remove_dir(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotADirectory && !path.is_symlink() => {
+            std::fs::remove_file(path)
+        }
+        removed => removed,
     }
 }
 

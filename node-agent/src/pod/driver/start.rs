@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 use rand::RngCore as _;
 
 use super::context::Context;
-use super::volumes::{make_missing_host_paths, place, probe_shares};
+use super::volumes::{block, make_missing_host_paths, place, probe_shares};
 use crate::client::recorder::Note;
 use crate::image::Image;
 use crate::io::blocking;
@@ -164,6 +164,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
 
     let place = |name: &str| place(&context.files, pod, name);
     mounts.extend(plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?);
+    let block_devices = block::devices(&context.files, pod, container).map_err(config)?;
     probe_shares(&context.files, pod, container)
         .await
         .map_err(config)?;
@@ -207,6 +208,9 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
 
     let mut plan = assemble(context, start, &privileges, argv, env, mounts);
     devices.complete(&mut plan);
+    plan.devices
+        .retain(|device| block_devices.iter().all(|own| own.path != device.path));
+    plan.devices.extend(block_devices);
     Ok(plan)
 }
 

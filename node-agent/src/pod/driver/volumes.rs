@@ -5,6 +5,8 @@
     reason = "uses the disk and reads the clock"
 )]
 
+pub(crate) mod block;
+mod expansion;
 mod image;
 pub(crate) mod metrics;
 mod persistent;
@@ -46,6 +48,8 @@ pub(crate) struct State {
     tokens: BTreeMap<String, (String, Timestamp)>,
     /// By the index of their source.
     credentials: BTreeMap<usize, pod_certificate::Credential>,
+    /// The size of a claim's volume, as far as this node has expanded it.
+    size_bytes: Option<i64>,
 }
 
 pub(crate) fn states(pod: &Pod) -> States {
@@ -101,6 +105,8 @@ async fn make_ready(
     let labels = ["false", "volume_mount", status, metrics::plugin(volume)];
     crate::metrics::STORAGE.observe(labels, started.elapsed().as_secs_f64());
     prepared.map_err(message)?;
+
+    expansion::follow(context, pod, volume, state).await;
     state.lock().is_ready = true;
     Ok(())
 }
@@ -112,6 +118,13 @@ fn volumes_of(pod: &Pod) -> &[Volume] {
         .unwrap_or_default()
 }
 
+/// Whether [`refresh`] may have something to do.
+pub(crate) fn needs_refresh(context: &Context, pod: &Pod) -> bool {
+    volumes_of(pod).iter().any(plan::is_refreshed)
+        || !context.csi.republished(pod).is_empty()
+        || context.csi.may_expand(pod)
+}
+
 /// Updates the volumes whose API objects have changed.
 pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
     let republished = context.csi.republished(&pod);
@@ -120,8 +133,9 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
         matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
     };
     let volumes = volumes_of(&pod).iter().zip(&*states);
-    for (volume, state) in
-        volumes.filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume))
+    for (volume, state) in volumes
+        .clone()
+        .filter(|(volume, _)| plan::is_refreshed(volume) || is_republished(volume))
     {
         if let Err(error) = prepare_volume(&context, &pod, volume, state).await {
             warn_unless_outage!(
@@ -131,6 +145,10 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
                 "cannot refresh the volume"
             );
         }
+    }
+
+    for (volume, state) in volumes {
+        expansion::follow(&context, &pod, volume, state).await;
     }
 }
 

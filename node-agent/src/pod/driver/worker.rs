@@ -42,7 +42,6 @@ use crate::runtime::RuntimeError;
 use crate::runtime::plan::{ContainerKey, Exit};
 use crate::spec::resources::{Amounts, container_limits, pod_limits};
 use crate::supervision::contain_async;
-use crate::volume::plan::is_refreshed;
 
 /// Events from the API and the runtime.
 #[derive(Debug)]
@@ -537,14 +536,7 @@ impl Worker {
         self.machine.volumes == Volumes::Ready
             && !self.is_refreshing
             && self.machine.finished.is_none()
-            && (self
-                .machine
-                .spec()
-                .volumes
-                .iter()
-                .flatten()
-                .any(is_refreshed)
-                || !self.context.csi.republished(&self.machine.pod).is_empty())
+            && super::volumes::needs_refresh(&self.context, &self.machine.pod)
     }
 
     fn refresh(&mut self) {

@@ -11,6 +11,7 @@ pub(crate) type Texts = BTreeMap<String, String>;
 #[derive(Clone, Copy)]
 pub(crate) enum Feature {
     Staging = 1,
+    Expansion = 3,
     SingleNodeMultiWriter = 5,
     MountGroup = 6,
 }
@@ -82,6 +83,9 @@ pub(crate) struct Choice {
 
 #[derive(Clone, PartialEq, Message)]
 pub(crate) struct VolumeCapability {
+    /// Either this or `mount` is set.
+    #[prost(message, optional, tag = "1")]
+    pub block: Option<()>,
     #[prost(message, optional, tag = "2")]
     pub mount: Option<MountVolume>,
     #[prost(message, optional, tag = "3")]
@@ -132,6 +136,28 @@ pub(crate) struct PublishRequest {
     pub secrets: Texts,
     #[prost(btree_map = "string, string", tag = "8")]
     pub volume_context: Texts,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct ExpandRequest {
+    #[prost(string, tag = "1")]
+    pub volume_id: String,
+    #[prost(string, tag = "2")]
+    pub volume_path: String,
+    #[prost(message, optional, tag = "3")]
+    pub capacity_range: Option<CapacityRange>,
+    #[prost(string, tag = "4")]
+    pub staging_target_path: String,
+    #[prost(message, optional, tag = "5")]
+    pub volume_capability: Option<VolumeCapability>,
+    #[prost(btree_map = "string, string", tag = "6")]
+    pub secrets: Texts,
+}
+
+#[derive(Clone, PartialEq, Message)]
+pub(crate) struct CapacityRange {
+    #[prost(int64, tag = "1")]
+    pub required_bytes: i64,
 }
 
 /// For both `NodeUnpublishVolume` and `NodeUnstageVolume`.

@@ -7,7 +7,8 @@ use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kontiki_rules::csi::hash;
 use kube::ResourceExt as _;
 
-use super::messages::{AccessMode, Choice, MountVolume, Texts, VolumeCapability};
+use super::drivers::Driver;
+use super::messages::{AccessMode, Choice, Feature, MountVolume, Texts, VolumeCapability};
 use crate::spec::spec_of;
 
 #[derive(Debug, Clone, Default, PartialEq)]
@@ -19,6 +20,16 @@ pub struct CsiVolume {
     pub mount_options: Vec<String>,
     /// Lives as long as its pod, and is neither attached nor staged.
     pub is_inline: bool,
+}
+
+/// CSI's access type.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) enum Access {
+    Block,
+    /// `group` is the pod's `fsGroup`.
+    Mount {
+        group: Option<u32>,
+    },
 }
 
 impl CsiVolume {
@@ -66,9 +77,8 @@ impl CsiVolume {
         ))
     }
 
-    /// `counts_writers` if the driver tells one pod from several on a node. It applies `group`
-    /// itself.
-    pub(super) fn capability(&self, counts_writers: bool, group: Option<u32>) -> VolumeCapability {
+    pub(super) fn capability(&self, driver: &Driver, access: Access) -> VolumeCapability {
+        let counts_writers = driver.has(Feature::SingleNodeMultiWriter);
         let mode = match self.access_modes.first().map(String::as_str) {
             Some("ReadWriteMany") => AccessMode::MultiNodeMultiWriter,
             Some("ReadOnlyMany") => AccessMode::MultiNodeReaderOnly,
@@ -76,13 +86,21 @@ impl CsiVolume {
             Some("ReadWriteOncePod") => AccessMode::SingleNodeSingleWriter,
             _ => AccessMode::SingleNodeMultiWriter,
         };
-        let mount = MountVolume {
-            fs_type: self.source.fs_type.clone().unwrap_or_default(),
-            mount_flags: self.mount_options.clone(),
-            volume_mount_group: group.map(|group| group.to_string()).unwrap_or_default(),
+
+        let mount = match access {
+            Access::Block => None,
+            Access::Mount { group } => Some(MountVolume {
+                fs_type: self.source.fs_type.clone().unwrap_or_default(),
+                mount_flags: self.mount_options.clone(),
+                volume_mount_group: group
+                    .filter(|_| driver.has(Feature::MountGroup))
+                    .map(|group| group.to_string())
+                    .unwrap_or_default(),
+            }),
         };
         VolumeCapability {
-            mount: Some(mount),
+            block: mount.is_none().then_some(()),
+            mount,
             access_mode: Some(Choice { value: mode as i32 }),
         }
     }

@@ -107,8 +107,12 @@ impl Strategy for PersistentVolume {
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let secrets = ["nodeStageSecretRef", "nodePublishSecretRef"]
-            .map(|field| &object["spec"]["csi"][field]);
+        let secrets = [
+            "nodeStageSecretRef",
+            "nodePublishSecretRef",
+            "nodeExpandSecretRef",
+        ]
+        .map(|field| &object["spec"]["csi"][field]);
         let key = |secret: &Value| {
             Some(format!(
                 "{}/{}",

@@ -2,10 +2,11 @@
 
 use std::io::ErrorKind;
 
-use k8s_openapi::api::core::v1::{Pod, Volume};
+use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use kontiki_rules::volumes::has_run;
+use kube::ResourceExt as _;
 
-use super::{CLAIMS, fs_group, with_path};
+use super::{CLAIMS, block, fs_group, with_path};
 use crate::io::blocking;
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, Source};
@@ -21,7 +22,7 @@ pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, Stri
         .flat_map(|spec| spec.volumes.iter().flatten())
     {
         if let Some((name, _)) = claim::claim_of(pod, volume)
-            && let (Source::Local { .. }, _) = claim_source(context, pod, volume, &name).await?
+            && let Source::Local { .. } = bound(context, pod, volume, &name).await?.source
         {
             return Ok(true);
         }
@@ -29,24 +30,39 @@ pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, Stri
     Ok(false)
 }
 
-/// Also returns the name of the PersistentVolume.
-async fn claim_source(
+/// A claim with its volume.
+pub(super) struct Bound {
+    pub claim: PersistentVolumeClaim,
+    pub volume: PersistentVolume,
+    pub source: Source,
+}
+
+/// Reads the claim `name`, which backs the pod's `volume`.
+pub(super) async fn bound(
     context: &Context,
     pod: &Pod,
     volume: &Volume,
     name: &str,
-) -> Result<(Source, String), String> {
+) -> Result<Bound, String> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let found = context.api.claim(namespace, name).await;
     let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
     let claim = found.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
+
     let name = claim::volume_of(pod, volume, &claim).map_err(|error| error.to_string())?;
     let found = context.api.volume(name).await;
     let found =
         found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
     let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
-    let source = claim::source(&claim, &persistent).map_err(|error| error.to_string())?;
-    Ok((source, name.to_owned()))
+
+    let source = claim::check_use(pod, &volume.name, claim::is_block(&persistent))
+        .and_then(|()| claim::source(&claim, &persistent))
+        .map_err(|error| error.to_string())?;
+    Ok(Bound {
+        claim,
+        volume: persistent,
+        source,
+    })
 }
 
 /// For a volume that lies outside the pod's directory: whether it is read-only.
@@ -69,24 +85,32 @@ pub(super) async fn prepare(
     is_read_only: bool,
 ) -> Result<(), String> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
-    let (source, name) = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
+    let (mut source, name, is_block) = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
         (Some((name, _)), _) => {
-            claim_source(context, pod, volume, &name)
+            let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
+            let Bound { volume, source, .. } = bound(context, pod, volume, &name)
                 .await
-                .map_err(|error| {
-                    format!(
-                        "error processing PVC {}/{name}: {error}",
-                        pod.metadata.namespace.as_deref().unwrap_or_default()
-                    )
-                })?
+                .map_err(|error| format!("error processing PVC {namespace}/{name}: {error}"))?;
+            (source, volume.name_any(), claim::is_block(&volume))
         }
-        (None, Some(source)) => (Source::Nfs(Share::new(source, &[])), volume.name.clone()),
+        (None, Some(source)) => (
+            Source::Nfs(Share::new(source, &[])),
+            volume.name.clone(),
+            false,
+        ),
         (None, None) => {
             let inline =
                 CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default());
-            (Source::Csi(Box::new(inline)), volume.name.clone())
+            (Source::Csi(Box::new(inline)), volume.name.clone(), false)
         }
     };
+
+    if let Source::Csi(csi) = &mut source {
+        csi.source.read_only = Some(is_read_only || csi.source.read_only == Some(true));
+    }
+    if is_block {
+        return block::prepare(context, pod, &volume.name, source).await;
+    }
 
     let is_local = matches!(source, Source::Local { .. });
     let (path, group) = match source {
@@ -121,8 +145,7 @@ pub(super) async fn prepare(
                 None,
             )
         }
-        Source::Csi(mut csi) => {
-            csi.source.read_only = Some(is_read_only || csi.source.read_only == Some(true));
+        Source::Csi(csi) => {
             let Mounted { path, group } = context.csi.mount(pod, &csi, fs_group(pod)).await?;
             (path, group)
         }

@@ -23,16 +23,6 @@ const UNSERVED: &[(&str, &str, &str)] = &[
         "each pod is scheduled by itself",
     ),
     (
-        "Container",
-        "volumeDevices",
-        "block devices are not supported",
-    ),
-    (
-        "EphemeralContainer",
-        "volumeDevices",
-        "block devices are not supported",
-    ),
-    (
         "PodSecurityContext",
         "appArmorProfile",
         "profiles are not applied",

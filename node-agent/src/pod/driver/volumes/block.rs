@@ -1,0 +1,85 @@
+//! Raw block volumes. A container gets a device node of its own, which its cgroup lets it open.
+
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+
+use std::io;
+use std::os::unix::fs::FileTypeExt as _;
+use std::path::Path;
+
+use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice};
+
+use super::persistent::linked;
+use super::{volumes_of, with_path};
+use crate::io::blocking;
+use crate::io::files::Files;
+use crate::pod::driver::context::Context;
+use crate::runtime::plan::Device;
+use crate::spec::container_path;
+use crate::volume::claim::Source;
+use crate::volume::csi::Access;
+use crate::volume::disk;
+
+/// The directory of links to devices. Those to directories are elsewhere, so that a container gets
+/// neither as the other.
+const DEVICES: &str = "kontiki~device";
+
+/// Prepares the pod's volume `name`, and a link by which [`devices`] finds it.
+pub(super) async fn prepare(
+    context: &Context,
+    pod: &Pod,
+    name: &str,
+    source: Source,
+) -> Result<(), String> {
+    let path = match source {
+        Source::Local { path, .. } => path,
+        Source::Csi(csi) => context.csi.publish(pod, &csi, Access::Block).await?.path,
+        Source::HostPath { .. } | Source::Nfs(_) => {
+            unreachable!("invariant: only local and CSI volumes are accepted as block volumes")
+        }
+    };
+
+    let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let link = context.files.volume_dir(uid, DEVICES, name);
+    blocking(move || {
+        check(&path).map_err(|error| with_path(&path, &error))?;
+        disk::link(&link, &path).map_err(|error| with_path(&link, &error))
+    })
+    .await
+}
+
+/// The container's `volumeDevices`. Their numbers are looked up at each start.
+pub(crate) fn devices(
+    files: &Files,
+    pod: &Pod,
+    container: &Container,
+) -> Result<Vec<Device>, String> {
+    let mut all = Vec::new();
+    for VolumeDevice { name, device_path } in container.volume_devices.iter().flatten() {
+        let volume = volumes_of(pod).iter().find(|volume| volume.name == *name);
+        let is_read_only = volume.and_then(|volume| linked(pod, volume)) != Some(false);
+
+        let link = files.volume_dir(
+            pod.metadata.uid.as_deref().unwrap_or_default(),
+            DEVICES,
+            name,
+        );
+        let found = check(&link)
+            .and_then(|()| Device::all_at(&link, container_path(device_path)))
+            .map_err(|error| format!("cannot find the device of volume {name:?}: {error}"))?;
+
+        let permissions = if is_read_only { "r" } else { "rw" };
+        all.extend(
+            found
+                .into_iter()
+                .map(|device| device.permitting(permissions)),
+        );
+    }
+    Ok(all)
+}
+
+fn check(path: &Path) -> io::Result<()> {
+    if std::fs::metadata(path)?.file_type().is_block_device() {
+        return Ok(());
+    }
+    Err(io::Error::other("not a block device"))
+}
