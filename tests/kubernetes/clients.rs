@@ -19,6 +19,8 @@ mod go {
     mod csi;
     #[path = "../operators.rs"]
     mod operators;
+    #[path = "../pod_resources.rs"]
+    mod pod_resources;
 
     use super::*;
     use crate::support::images::image_of;

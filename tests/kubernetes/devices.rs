@@ -1,6 +1,6 @@
 //! Device plugins on a whole cluster: kubectl, a server, a node agent and a plugin.
 
-mod plugin;
+pub(super) mod plugin;
 
 use std::os::unix::net::UnixStream;
 

@@ -11,7 +11,7 @@ use crate::process::{Failure, cache, create_dir, on_path, output, run, step, wor
 use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 10] = [
+const GO_PROGRAMS: [(&str, &str); 12] = [
     ("everyday", "./everyday"),
     ("operator", "./operator"),
     ("kubectl", "./kubectl"),
@@ -19,6 +19,7 @@ const GO_PROGRAMS: [(&str, &str); 10] = [
     ("echo", "sigs.k8s.io/gateway-api/conformance/echo-basic"),
     ("helm3", "helm.sh/helm/v3/cmd/helm"),
     ("helm4", "helm.sh/helm/v4/cmd/helm"),
+    ("pod-resources", "./pod-resources"),
     ("csi-driver", "./csi-driver"),
     (
         "csi-registrar",
@@ -27,6 +28,10 @@ const GO_PROGRAMS: [(&str, &str); 10] = [
     (
         "csi-provisioner",
         "github.com/kubernetes-csi/external-provisioner/v6/cmd/csi-provisioner",
+    ),
+    (
+        "csi-resizer",
+        "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
     ),
 ];
 /// Built in its own module, because it needs older Kubernetes libraries.

@@ -1,11 +1,14 @@
-//! A CSI driver in a pod, with upstream's registrar and provisioner.
+//! A CSI driver in a pod, with upstream's registrar, provisioner and resizer.
+
+use std::path::Path;
 
 use serde_json::{Value, json};
 
 use super::clients;
+use crate::kubernetes::block_volumes::{apply_claim, attach_disk, pod_with_device};
 use crate::kubernetes::node::{AGENT, await_log, boot, pod};
 use crate::support::await_eq;
-use crate::support::machines::Network;
+use crate::support::machines::{Machine, Network};
 
 fn pod_with(name: &str, script: &str, mut volume: Value) -> String {
     let mut pod = pod(name, script);
@@ -16,20 +19,29 @@ fn pod_with(name: &str, script: &str, mut volume: Value) -> String {
     pod.to_string()
 }
 
-#[test]
-fn a_volume_is_provisioned_attached_shared_and_released() {
-    let dir = tempfile::tempdir().unwrap();
-    let mut network = Network::enter().unwrap();
-    let node = boot(&mut network, dir.path());
-    node.apply(
-        &std::fs::read_to_string("tests/kubernetes/clients/csi.yaml")
-            .unwrap()
-            .replace("CLIENTS", clients().to_str().unwrap()),
-    );
+fn boot_with_driver(network: &mut Network, dir: &Path, attaches: bool) -> Machine {
+    let node = boot(network, dir);
+    let manifest = std::fs::read_to_string("tests/kubernetes/clients/csi.yaml")
+        .unwrap()
+        .replace("CLIENTS", clients().to_str().unwrap())
+        .replace(
+            "attachRequired: true",
+            &format!("attachRequired: {attaches}"),
+        );
+
+    node.apply(&manifest);
     await_eq(
         || node.kubectl("get csinodes -o jsonpath={..nodeID}"),
         "machine-1",
     );
+    node
+}
+
+#[test]
+fn a_volume_is_provisioned_attached_shared_and_released() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = boot_with_driver(&mut network, dir.path(), true);
     let claim = json!({"persistentVolumeClaim": {"claimName": "data"}});
     node.apply(&pod_with(
         "writer",
@@ -91,6 +103,85 @@ fn a_volume_is_provisioned_attached_shared_and_released() {
     await_log(&node, "driver -c driver", calls);
     assert_eq!(
         node.succeed("grep kubelet /proc/mounts; ls /var/lib/kubelet/pods"),
+        ""
+    );
+}
+
+#[test]
+fn a_volume_grows_while_it_is_used_and_before_its_next_pod() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = boot_with_driver(&mut network, dir.path(), false);
+    let start = |name: &str| {
+        let claim = json!({"persistentVolumeClaim": {"claimName": "data"}});
+        node.apply(&pod_with(name, "echo started; sleep 1000", claim));
+        await_log(&node, name, "started\n");
+    };
+    let status = || {
+        node.kubectl("get pvc data -o jsonpath={.status.capacity.storage}/{.status.allocatedResourceStatuses.storage}")
+    };
+    let request = |size: &str| {
+        node.kubectl(&format!("patch pvc data --type=merge -p 'spec: {{resources: {{requests: {{storage: {size}}}}}}}'"));
+    };
+    // An annotation brings the pod's next refresh forward.
+    let hurried = || {
+        node.kubectl(
+            "annotate pods --field-selector metadata.name!=driver --overwrite at=$(date +%s%N)",
+        );
+        status()
+    };
+
+    start("first");
+    request("2Mi");
+    await_eq(hurried, "2Mi/");
+
+    node.kubectl("delete pod first");
+    request("3Mi");
+    await_eq(status, "2Mi/NodeResizePending");
+    start("second");
+    assert_eq!(status(), "3Mi/");
+    assert_eq!(
+        node.kubectl("logs driver -c driver | grep expand"),
+        "expand 2097152 beanstalk\nexpand 3145728 beanstalk\n"
+    );
+
+    request("2Gi");
+    await_eq(hurried, "3Mi/NodeResizeInfeasible");
+    await_eq(
+        || {
+            node.kubectl(
+                "events --for pod/second | grep -o 'VolumeResizeFailed\\|too large' || true",
+            )
+        },
+        "VolumeResizeFailed\ntoo large\n",
+    );
+}
+
+#[test]
+fn a_block_volume_is_provisioned_where_it_fits() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let node = boot_with_driver(&mut network, dir.path(), false);
+    attach_disk(&node, "/var/lib/disks/device");
+
+    for (name, size) in [("small", "1Mi"), ("large", "2Gi")] {
+        apply_claim(&node, name, "disks", size);
+        node.apply(
+            &pod_with_device(name, name, "head -c 5 /dev/disk; echo; sleep 1000").to_string(),
+        );
+    }
+    await_log(&node, "small", "label\n");
+    let refusal = node.kubectl("get pod large -o jsonpath={.status.conditions[0].message}");
+    assert!(
+        refusal.contains("did not have enough free storage"),
+        "{refusal}"
+    );
+
+    node.kubectl("delete pod small");
+    let calls = "create\nstage  sesame []\npublish small\nunpublish\nunstage\n";
+    await_log(&node, "driver -c driver", calls);
+    assert_eq!(
+        node.succeed("find /var/lib/kubelet/plugins -path '*pvc-*'"),
         ""
     );
 }

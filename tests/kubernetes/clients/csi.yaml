@@ -2,7 +2,9 @@ apiVersion: storage.k8s.io/v1
 kind: CSIDriver
 metadata: {name: disks.example.com}
 spec:
+  attachRequired: true
   podInfoOnMount: true
+  storageCapacity: true
   fsGroupPolicy: File
   volumeLifecycleModes: [Persistent, Ephemeral]
   tokenRequests: [{audience: disks}]
@@ -12,15 +14,23 @@ kind: Secret
 metadata: {name: disks, namespace: kube-system}
 stringData: {password: sesame}
 ---
+apiVersion: v1
+kind: Secret
+metadata: {name: growth, namespace: kube-system}
+stringData: {password: beanstalk}
+---
 apiVersion: storage.k8s.io/v1
 kind: StorageClass
 metadata: {name: disks}
 provisioner: disks.example.com
 volumeBindingMode: WaitForFirstConsumer
+allowVolumeExpansion: true
 mountOptions: [noatime]
 parameters:
   csi.storage.k8s.io/node-stage-secret-name: disks
   csi.storage.k8s.io/node-stage-secret-namespace: kube-system
+  csi.storage.k8s.io/node-expand-secret-name: growth
+  csi.storage.k8s.io/node-expand-secret-namespace: kube-system
 ---
 apiVersion: v1
 kind: PersistentVolumeClaim
@@ -59,5 +69,10 @@ spec:
       volumeMounts: [*programs, *socket, {name: registry, mountPath: /registration}]
     - name: provisioner
       image: busybox:1
-      command: [/programs/csi-provisioner, --csi-address=/csi/csi.sock]
+      command: [/programs/csi-provisioner, --csi-address=/csi/csi.sock, --enable-capacity, --capacity-ownerref-level=-1]
+      env: [{name: NAMESPACE, value: default}]
+      volumeMounts: [*programs, *socket]
+    - name: resizer
+      image: busybox:1
+      command: [/programs/csi-resizer, --csi-address=/csi/csi.sock]
       volumeMounts: [*programs, *socket]

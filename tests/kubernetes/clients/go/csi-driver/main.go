@@ -1,4 +1,5 @@
-// A CSI driver whose volumes are directories in /disks, or a tmpfs if they are inline. It prints each change.
+// A CSI driver whose volumes are directories in /disks, a tmpfs if they are inline, or /disks/device if they are
+// block volumes. It prints each change.
 package main
 
 import (
@@ -13,6 +14,8 @@ import (
 
 	"github.com/container-storage-interface/spec/lib/go/csi"
 	"google.golang.org/grpc"
+	"google.golang.org/grpc/codes"
+	"google.golang.org/grpc/status"
 )
 
 type driver struct {
@@ -51,13 +54,29 @@ func (*driver) GetPluginCapabilities(context.Context, *csi.GetPluginCapabilities
 	return &csi.GetPluginCapabilitiesResponse{Capabilities: []*csi.PluginCapability{
 		service(csi.PluginCapability_Service_CONTROLLER_SERVICE),
 		service(csi.PluginCapability_Service_VOLUME_ACCESSIBILITY_CONSTRAINTS),
+		{Type: &csi.PluginCapability_VolumeExpansion_{VolumeExpansion: &csi.PluginCapability_VolumeExpansion{
+			Type: csi.PluginCapability_VolumeExpansion_ONLINE,
+		}}},
 	}}, nil
 }
 
 func (*driver) ControllerGetCapabilities(context.Context, *csi.ControllerGetCapabilitiesRequest) (*csi.ControllerGetCapabilitiesResponse, error) {
-	rpc := &csi.ControllerServiceCapability_RPC{Type: csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME}
-	all := []*csi.ControllerServiceCapability{{Type: &csi.ControllerServiceCapability_Rpc{Rpc: rpc}}}
-	return &csi.ControllerGetCapabilitiesResponse{Capabilities: all}, nil
+	rpc := func(kind csi.ControllerServiceCapability_RPC_Type) *csi.ControllerServiceCapability {
+		return &csi.ControllerServiceCapability{Type: &csi.ControllerServiceCapability_Rpc{Rpc: &csi.ControllerServiceCapability_RPC{Type: kind}}}
+	}
+	return &csi.ControllerGetCapabilitiesResponse{Capabilities: []*csi.ControllerServiceCapability{
+		rpc(csi.ControllerServiceCapability_RPC_CREATE_DELETE_VOLUME),
+		rpc(csi.ControllerServiceCapability_RPC_EXPAND_VOLUME),
+		rpc(csi.ControllerServiceCapability_RPC_GET_CAPACITY),
+	}}, nil
+}
+
+func (*driver) GetCapacity(context.Context, *csi.GetCapacityRequest) (*csi.GetCapacityResponse, error) {
+	return &csi.GetCapacityResponse{AvailableCapacity: 1 << 30}, nil
+}
+
+func (*driver) ControllerExpandVolume(_ context.Context, r *csi.ControllerExpandVolumeRequest) (*csi.ControllerExpandVolumeResponse, error) {
+	return &csi.ControllerExpandVolumeResponse{CapacityBytes: r.CapacityRange.RequiredBytes, NodeExpansionRequired: true}, nil
 }
 
 func (*driver) CreateVolume(_ context.Context, r *csi.CreateVolumeRequest) (*csi.CreateVolumeResponse, error) {
@@ -79,13 +98,28 @@ func (*driver) NodeGetInfo(context.Context, *csi.NodeGetInfoRequest) (*csi.NodeG
 }
 
 func (*driver) NodeGetCapabilities(context.Context, *csi.NodeGetCapabilitiesRequest) (*csi.NodeGetCapabilitiesResponse, error) {
-	rpc := &csi.NodeServiceCapability_RPC{Type: csi.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME}
-	all := []*csi.NodeServiceCapability{{Type: &csi.NodeServiceCapability_Rpc{Rpc: rpc}}}
-	return &csi.NodeGetCapabilitiesResponse{Capabilities: all}, nil
+	rpc := func(kind csi.NodeServiceCapability_RPC_Type) *csi.NodeServiceCapability {
+		return &csi.NodeServiceCapability{Type: &csi.NodeServiceCapability_Rpc{Rpc: &csi.NodeServiceCapability_RPC{Type: kind}}}
+	}
+	return &csi.NodeGetCapabilitiesResponse{Capabilities: []*csi.NodeServiceCapability{
+		rpc(csi.NodeServiceCapability_RPC_STAGE_UNSTAGE_VOLUME),
+		rpc(csi.NodeServiceCapability_RPC_EXPAND_VOLUME),
+	}}, nil
+}
+
+func (d *driver) NodeExpandVolume(_ context.Context, r *csi.NodeExpandVolumeRequest) (*csi.NodeExpandVolumeResponse, error) {
+	if _, known := d.mounted.Load(r.VolumePath); !known {
+		return nil, status.Error(codes.NotFound, "not published")
+	}
+	if r.CapacityRange.RequiredBytes > 1<<30 {
+		return nil, status.Error(codes.OutOfRange, "too large")
+	}
+	fmt.Println("expand", r.CapacityRange.RequiredBytes, r.Secrets["password"])
+	return &csi.NodeExpandVolumeResponse{}, nil
 }
 
 func (d *driver) NodeStageVolume(_ context.Context, r *csi.NodeStageVolumeRequest) (*csi.NodeStageVolumeResponse, error) {
-	line := fmt.Sprintf("stage %s %s %s", r.PublishContext["device"], r.Secrets["password"], r.VolumeCapability.GetMount().MountFlags)
+	line := fmt.Sprintf("stage %s %s %s", r.PublishContext["device"], r.Secrets["password"], r.VolumeCapability.GetMount().GetMountFlags())
 	return &csi.NodeStageVolumeResponse{}, d.mount(line, "/disks/"+r.VolumeId, r.StagingTargetPath)
 }
 
@@ -93,10 +127,18 @@ func (d *driver) NodePublishVolume(_ context.Context, r *csi.NodePublishVolumeRe
 	if r.VolumeContext["csi.storage.k8s.io/serviceAccount.tokens"] == "" {
 		return nil, errors.New("no token")
 	}
+	line := "publish " + r.VolumeContext["csi.storage.k8s.io/pod.name"]
+	if r.VolumeCapability.GetBlock() != nil {
+		file, err := os.OpenFile(r.TargetPath, os.O_CREATE, 0o600)
+		if err != nil {
+			return nil, err
+		}
+		file.Close()
+		return &csi.NodePublishVolumeResponse{}, d.mount(line, "/disks/device", r.TargetPath)
+	}
 	if err := os.Mkdir(r.TargetPath, 0o700); err != nil && !os.IsExist(err) {
 		return nil, err
 	}
-	line := "publish " + r.VolumeContext["csi.storage.k8s.io/pod.name"]
 	return &csi.NodePublishVolumeResponse{}, d.mount(line, r.StagingTargetPath, r.TargetPath)
 }
 
