@@ -8,10 +8,7 @@ import json
 import os
 import random
 import re
-import signal
-import subprocess
 import sys
-import tempfile
 from collections import defaultdict
 from pathlib import Path
 
@@ -21,7 +18,6 @@ import observe
 from deliberate import is_deliberate
 
 SIDES = ["kubelet", "kontiki"]
-ISOLATE = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 
 
 def main():
@@ -40,7 +36,6 @@ def main():
         return run_inside(options.inside[0], Path(options.inside[1]), options.program, cases)
 
     print(f"--seed {options.seed}", flush=True)
-    signal.signal(signal.SIGTERM, signal.default_int_handler)
     theirs, ours = (seen_under(side, options) for side in SIDES)
     return report(cases, theirs, ours)
 
@@ -51,17 +46,8 @@ def seen_under(side, options):
         return json.loads(kept.read_text())
 
     print(f"==> {options.count} pods under {side}", flush=True)
-    with tempfile.TemporaryDirectory(prefix="kontiki-pods-", dir="/var/tmp") as scratch:
-        scratch = Path(scratch)
-        again = [sys.executable, "-B", __file__, f"--seed={options.seed}", f"--count={options.count}"]
-        try:
-            subprocess.run([*ISOLATE, *again, "--program", options.program.resolve(), "--inside", side, scratch], check=True)
-        except subprocess.CalledProcessError:
-            for log in scratch.glob("*.log"):
-                print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
-            sys.exit(f"the pods did not run under {side}")
-        finally:
-            machine.remove_cgroup(scratch.name)
+    again = [f"--seed={options.seed}", f"--count={options.count}", f"--program={options.program.resolve()}"]
+    with machine.isolated(__file__, *again, "--inside", side) as scratch:
         seen = (scratch / "seen.json").read_text()
 
     if kept:
@@ -71,8 +57,6 @@ def seen_under(side, options):
 
 
 def run_inside(side, scratch, program, cases):
-    if os.getpid() != 1:
-        sys.exit("--inside needs new namespaces")
     os.umask(0o022)
     archive = machine.build_image(scratch)
     machine.enter(scratch)

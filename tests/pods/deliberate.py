@@ -4,6 +4,8 @@ import re
 
 # Numbers on x86-64, on which the default profiles of containerd 1.6 and 2 disagree, or which 1.6 does not know.
 SECCOMP = {135, 174, 177, 178, 303, 310, 311, *range(337, 424), 425, 426, 427, *range(450, 1000)}
+# migrate_pages and move_pages.
+WITH_SYS_NICE = {256, 279}
 
 MASKED = r"/proc/(acpi|asound|interrupts|kcore|keys|latency_stats|sched_debug|scsi|timer_(list|stats))|/sys/(firmware|devices/.*)"
 
@@ -23,6 +25,8 @@ def is_deliberate(key, kubelet, kontiki, case):
     kind, _, subject = key.partition(" ")
     volume = next((each for each in case.spec["volumes"] if subject.endswith(f"/{each['name']}")), {})
 
+    if any(each["name"] == "absent" for each in case.spec["volumes"]):
+        return key in {"condition PodReadyToStartContainers", "event Normal Pulled"}
     if kontiki is None:
         is_memory = kind == "node" and volume.get("emptyDir", {}).get("medium") == "Memory"
         is_traffic = subject.startswith("container_network_") and case.spec.get("hostNetwork", False)
@@ -31,7 +35,8 @@ def is_deliberate(key, kubelet, kontiki, case):
         return kind in {"series", "summary"}
 
     if kind == "call":
-        return int(subject) in SECCOMP
+        added = case.spec["containers"][0]["securityContext"].get("capabilities", {}).get("add", [])
+        return int(subject) in SECCOMP | (WITH_SYS_NICE if "SYS_NICE" in added else set())
     if kind == "mount":
         ignored = ignored_flags(subject, volume)
         return set(kubelet.split()) - ignored == set(kontiki.split()) - ignored
@@ -53,6 +58,8 @@ def ignored_flags(path, volume):
         return {"master"}
     if path == "/dev/shm":
         return {"noexec"}
+    if volume.get("emptyDir", {}).get("medium") == "Memory":
+        return {"nosuid", "master"}
     if "downwardAPI" in volume:
         return {"nosuid", "tmpfs", "ext4", "xfs", "btrfs"}
     return set() if path.startswith(("/proc", "/sys")) or path in {"/dev", "/dev/pts", "/dev/mqueue"} else {"nosuid"}

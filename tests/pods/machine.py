@@ -1,19 +1,25 @@
 """A simulated machine with one of the two clusters on it. Both have the same name, addresses, directories and image.
 
-Call `enter` in the first process of new namespaces: every process and mount ends with it. Only its cgroup is outside.
+`isolated` starts the first process of new namespaces, which calls `enter`. Every process and mount ends with it.
+Only its cgroup is outside.
 """
 
 import hashlib
 import json
 import os
+import signal
 import subprocess
+import sys
+import tempfile
 import time
+from contextlib import contextmanager
 from pathlib import Path
 
 from generate import HOST_PATHS, IMAGE, NODE
 
 ADDRESS = "192.0.2.10"
 TIMEOUT_S = 300
+UNSHARE = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 ISOLATE = f"""
 hostname {NODE}
 ip link set lo up
@@ -76,7 +82,27 @@ BRIDGE = {"type": "bridge", "isDefaultGateway": True, "ipam": {"type": "host-loc
 NODE_FLAGS = "--resolv-conf=resolv.conf --eviction-hard=memory.available<1Mi --image-gc-high-threshold=100"
 
 
+@contextmanager
+def isolated(script, *arguments):
+    """Runs a script in new namespaces, with a scratch directory as its last argument. Yields that when it has ended."""
+    signal.signal(signal.SIGTERM, signal.default_int_handler)
+    with tempfile.TemporaryDirectory(prefix="kontiki-pods-", dir="/var/tmp") as scratch:
+        scratch = Path(scratch)
+        try:
+            subprocess.run([*UNSHARE, sys.executable, "-B", script, *arguments, scratch], check=True)
+        except subprocess.CalledProcessError:
+            for log in scratch.glob("*.log"):
+                print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
+            sys.exit(f"{Path(script).name} has failed")
+        finally:
+            remove_cgroup(scratch.name)
+        yield scratch
+
+
 def enter(directory):
+    if os.getpid() != 1:
+        sys.exit("--inside needs new namespaces")
+
     os.chdir(directory)
     for name in [name for name in os.environ if name.lower().endswith("_proxy")]:
         del os.environ[name]
@@ -130,18 +156,22 @@ def build_image(scratch):
         cp /bin/busybox root/bin; cp '{here}/probe.sh' root/bin/probe; cc -static -o root/bin/calls '{here}/calls.c'
         for name in $(busybox --list | grep -vx busybox); do ln -s busybox root/bin/$name; done
         echo 'root:x:0:0::/root:/bin/sh\nweb:x:33:33::/var/www:/bin/sh' >root/etc/passwd
-        echo 'root:x:0:\nweb:x:33:\nlogs:x:40:web' >root/etc/group
-        tar -C root -cf layer.tar .""",
+        echo 'root:x:0:\nweb:x:33:\nlogs:x:40:web' >root/etc/group""",
         shell=True,
         cwd=root,
         check=True,
     )
+    return pack(root, "/bin")
 
+
+def pack(root, path):
+    """Returns an archive of the files in `root`/root, as the image IMAGE. `path` is its PATH."""
+    subprocess.run(["tar", "-C", "root", "-cf", "layer.tar", "."], cwd=root, check=True)
     layer = hashlib.sha256((root / "layer.tar").read_bytes()).hexdigest()
     config = {
         "architecture": {"x86_64": "amd64", "aarch64": "arm64"}[os.uname().machine],
         "os": "linux",
-        "config": {"Cmd": ["sleep", "9999"], "Env": ["PATH=/bin"]},
+        "config": {"Cmd": ["sleep", "9999"], "Env": [f"PATH={path}"]},
         "rootfs": {"type": "layers", "diff_ids": [f"sha256:{layer}"]},
     }
     (root / "config.json").write_text(json.dumps(config))

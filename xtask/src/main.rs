@@ -64,6 +64,7 @@ cargo xtask <command>
   upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
                    another commit or program to start from
   pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
+  program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
@@ -104,6 +105,7 @@ fn main() -> ExitCode {
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
         "pod-test" => pods::test(&rest),
+        "program-test" => pods::test_programs(&rest),
         "vm-test" => vm::test(&rest),
         "systemd-test" => crate::systemd::test(&rest),
         "upgrade-test" => upgrade::test(&rest),

@@ -1,42 +1,60 @@
 //! `cargo xtask pod-test` runs generated pods under Kontiki and under a kubelet with containerd and
-//! runc, and compares what can be seen.
+//! runc, and compares what can be seen. `cargo xtask program-test` runs real programs in pods.
 //!
 //! The work is done in `tests/pods`, which also reads the arguments.
 
+use std::path::PathBuf;
 use std::process::Command;
 
-use crate::process::{Failure, path_with_tools, run, workspace};
+use crate::process::{Failure, cache, path_with_tools, run, workspace};
 use crate::{pinned, programs, setup};
 
 pub fn test(rest: &[String]) -> Result<(), Failure> {
-    if !setup::is_root() {
-        return Err(Failure::new("pod-test needs root"));
-    }
-    setup::ensure(setup::TESTS)?;
+    prepare()?;
     setup::ensure(setup::CONTAINERD)?;
 
     let upstream = [
         pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
         pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?,
     ];
-    let tools = path_with_tools();
-    let path = std::env::join_paths(upstream.into_iter().chain(std::env::split_paths(&tools)));
+    run(&mut script("compare.py", &upstream, rest)?)
+}
+
+pub fn test_programs(rest: &[String]) -> Result<(), Failure> {
+    prepare()?;
+
+    let mut command = script("programs.py", &[], rest)?;
+    run(command.arg("--cache").arg(cache().join("suites/programs")))
+}
+
+fn prepare() -> Result<(), Failure> {
+    if !setup::is_root() {
+        return Err(Failure::new("running pods needs root"));
+    }
+    setup::ensure(setup::TESTS)
+}
+
+/// Builds this tree, unless `arguments` name a program. `tools` are directories for its `PATH`.
+fn script(name: &str, tools: &[PathBuf], arguments: &[String]) -> Result<Command, Failure> {
+    let usual = path_with_tools();
+    let path = std::env::join_paths(tools.iter().cloned().chain(std::env::split_paths(&usual)));
 
     let mut command = Command::new("python3");
     command
         .arg("-B")
-        .arg(workspace().join("tests/pods/compare.py"));
+        .arg(workspace().join("tests/pods").join(name))
+        .args(arguments);
     command.env(
         "PATH",
         path.map_err(|error| Failure::new(error.to_string()))?,
     );
-    if !rest
-        .iter()
-        .any(|argument| argument.starts_with("--program") || argument == "--help")
-    {
+
+    let needs_no_build =
+        |argument: &String| argument.starts_with("--program") || argument == "--help";
+    if !arguments.iter().any(needs_no_build) {
         command
             .arg("--program")
             .arg(programs::kontiki(programs::build()?)?);
     }
-    run(command.args(rest))
+    Ok(command)
 }
