@@ -122,9 +122,14 @@ async fn filter(
     server.write_all(&preface).await?;
 
     let mut frames = Codec::<_, Bytes>::new(join(client, sink()));
+    frames.set_max_recv_header_list_size(DEVICE_REQUEST_BYTES_MAX);
     let mut server = Codec::<_, Bytes>::new(join(empty(), server));
+
     while let Some(frame) = frames.next().await {
         let frame = frame.map_err(|error| io::Error::other(error.to_string()))?;
+        if matches!(&frame, Frame::Headers(headers) if headers.is_over_size()) {
+            return Err(io::Error::other("the request's headers are too large"));
+        }
         if let Some(frame) = without_authority(frame) {
             server.send(frame).await.map_err(io::Error::other)?;
         }
@@ -168,7 +173,7 @@ mod tests {
     /// `/test/Repeat` returns its text a thousand times, and refuses an empty one.
     async fn route(call: Call) -> Reply {
         let repeat = async |text: String| match text.as_str() {
-            "" => Err(Status::unknown("100% leer")),
+            "" => Err(Status::unknown("100% empty")),
             text => Ok(text.repeat(1000)),
         };
         match call.uri().path() {
@@ -190,7 +195,7 @@ mod tests {
             assert_eq!(call("Repeat", 3000).await.unwrap().len(), 3_000_000);
             assert_eq!(
                 call("Repeat", 0).await.unwrap_err().message,
-                "Repeat: rpc error: code = Unknown desc = 100% leer"
+                "Repeat: rpc error: code = Unknown desc = 100% empty"
             );
             assert_eq!(
                 call("Repeat", 20_000).await.unwrap_err().code,
@@ -257,6 +262,24 @@ mod tests {
             }
         };
         assert_eq!(String::decode(&data[5..]).unwrap(), "x".repeat(1000));
+    }
+
+    #[tokio::test]
+    async fn oversized_headers_close_the_connection() {
+        let filtered = async |length| {
+            let value = "x".repeat(length).parse().unwrap();
+            let fields = http::HeaderMap::from_iter([(http::header::USER_AGENT, value)]);
+            let headers = Headers::new(1.into(), h2::frame::Pseudo::default(), fields);
+
+            let mut sent = PREFACE.to_vec();
+            let mut codec = Codec::<_, Bytes>::new(join(empty(), &mut sent));
+            codec.send(headers.into()).await.unwrap();
+            drop(codec);
+            filter(&sent[..], sink()).await
+        };
+
+        assert!(filtered(DEVICE_REQUEST_BYTES_MAX / 2).await.is_ok());
+        assert!(filtered(DEVICE_REQUEST_BYTES_MAX * 2).await.is_err());
     }
 
     #[tokio::test]
