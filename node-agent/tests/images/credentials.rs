@@ -109,6 +109,11 @@ fn providers(dir: &Path, script: &str, changes: &Value) -> Result<Vec<Credential
     CredentialProvider::read_all(dir, dir)
 }
 
+/// The address with a glob for its first label. A port cannot have one.
+fn with_glob(registry: &Registry) -> String {
+    registry.address().replacen("127", "*", 1)
+}
+
 fn store_with_provider(
     dir: &Path,
     registry: &Registry,
@@ -116,7 +121,7 @@ fn store_with_provider(
     response: &Value,
 ) -> PullingStore {
     let changes = json!({
-        "matchImages": [format!("{}/team", registry.address().replace("127", "*"))],
+        "matchImages": [format!("{}/team", with_glob(registry))],
         "env": [{"name": "RESPONSE", "value": response.to_string()}],
     });
     let providers = providers(dir, script, &changes).unwrap();
@@ -137,7 +142,7 @@ async fn a_providers_response_is_reused_as_far_and_as_long_as_it_says() {
         let dir = tempfile::tempdir().unwrap();
         let response = json!({
             "apiVersion": API_VERSION, "kind": "CredentialProviderResponse", "cacheKeyType": scope, "cacheDuration": duration,
-            "auth": {registry.address().replace("127", "*"): {"username": "user", "password": "secret"}},
+            "auth": {with_glob(&registry): {"username": "user", "password": "secret"}},
         });
         let store = store_with_provider(
             dir.path(),
