@@ -123,7 +123,20 @@ impl Server {
 pub fn lock(data_dir: &Path) -> Result<File> {
     let dir =
         File::open(data_dir).with_context(|| format!("cannot open {}", data_dir.display()))?;
-    match flock(&dir, FlockOperation::NonBlockingLockExclusive) {
+
+    // A dying process keeps its locks for a moment after `/proc` has ceased to list its files.
+    let begun = Instant::now();
+    let try_lock = || flock(&dir, FlockOperation::NonBlockingLockExclusive);
+    let mut locked = try_lock();
+    while locked == Err(rustix::io::Errno::WOULDBLOCK)
+        && begun.elapsed() < PREDECESSOR_TIMEOUT
+        && holder(data_dir).is_none()
+    {
+        std::thread::sleep(LOCK_POLL_INTERVAL);
+        locked = try_lock();
+    }
+
+    match locked {
         Ok(()) => Ok(dir),
         Err(rustix::io::Errno::WOULDBLOCK) => bail!(
             "{} is in use by another process of Kontiki{}: stop it first, as with `systemctl stop kontiki`",
@@ -253,5 +266,38 @@ mod tests {
                 .contains("is in use")
         );
         assert_eq!(holder(dir.path()), Some(rustix::process::getpid()));
+    }
+
+    #[test]
+    fn a_lock_that_outlives_the_files_of_its_holder_is_awaited() {
+        use std::io::IoSlice;
+        use std::mem::MaybeUninit;
+        use std::os::fd::AsFd as _;
+        use std::os::unix::net::UnixDatagram;
+
+        use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
+
+        // As in a dying process, a descriptor in flight holds the lock and is not in `/proc`.
+        let (dir, sockets) = (tempfile::tempdir().unwrap(), UnixDatagram::pair().unwrap());
+        let held = lock(dir.path()).unwrap();
+        let (descriptors, mut space) = ([held.as_fd()], [MaybeUninit::uninit(); 64]);
+        let mut rights = SendAncillaryBuffer::new(&mut space);
+        rights.push(SendAncillaryMessage::ScmRights(&descriptors));
+        sendmsg(
+            &sockets.0,
+            &[IoSlice::new(b"a")],
+            &mut rights,
+            SendFlags::empty(),
+        )
+        .unwrap();
+        drop(held);
+
+        std::thread::scope(|scope| {
+            let successor = scope.spawn(|| lock(dir.path()));
+            // It cannot be seen waiting, only giving up.
+            std::thread::sleep(4 * LOCK_POLL_INTERVAL);
+            drop(sockets);
+            successor.join().unwrap().unwrap();
+        });
     }
 }
