@@ -34,6 +34,21 @@ impl Outcome {
     }
 }
 
+/// The start of the first panic, for readers who have only the end of the log.
+fn panic_in(output: &str) -> String {
+    const LINES: usize = 4;
+    const COLUMNS: usize = 400;
+
+    let lines = output
+        .lines()
+        .skip_while(|line| !line.contains(" panicked at "));
+    String::from_iter(
+        lines
+            .take(LINES)
+            .map(|line| format!("    {line:.COLUMNS$}\n")),
+    )
+}
+
 #[derive(Default)]
 pub struct Report(Vec<Outcome>);
 
@@ -103,7 +118,9 @@ impl Report {
                 Verdict::Skipped(reason) => {
                     failed.push(format!("FAILED {title}: CI allows no skip: {reason}\n"))
                 }
-                Verdict::Failed(_) => failed.push(format!("FAILED {title}\n")),
+                Verdict::Failed(output) => {
+                    failed.push(format!("FAILED {title}\n{}", panic_in(output)))
+                }
             }
         }
         if !left_out.is_empty() {
