@@ -215,8 +215,7 @@ pub const DNS_MESSAGE_BYTES_MAX: usize = 4096;
 pub const DNS_TARGETS_MAX: usize = 4096;
 /// Aliases that are followed within the cluster. A longer chain, or a circle, has no addresses.
 pub const DNS_ALIASES_MAX: usize = 8;
-/// DNS queries over UDP that are answered at once. Further ones are dropped, and the clients ask
-/// again.
+/// DNS queries that wait for the node's resolvers. Further ones for outside names get `SERVFAIL`.
 pub const DNS_QUERIES_MAX: usize = 1024;
 /// DNS connections over TCP at once. Further ones wait.
 pub const DNS_CONNECTIONS_MAX: usize = 128;
@@ -224,6 +223,8 @@ pub const DNS_CONNECTIONS_MAX: usize = 128;
 pub const DNS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one of the node's resolvers may take before the next one is asked.
 pub const DNS_SERVER_TIMEOUT: Duration = Duration::from_secs(2);
+/// Pause between the health checks of one that has failed, as in CoreDNS.
+pub(crate) const DNS_HEALTH_INTERVAL: Duration = Duration::from_millis(500);
 /// How often each of them is asked before the query fails.
 pub const DNS_ROUNDS: usize = 2;
 /// Answers of the node's resolvers that are kept. When full, all are forgotten.

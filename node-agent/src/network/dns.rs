@@ -2,9 +2,11 @@
 //! service discovery.
 //!
 //! [`message`] reads queries and writes answers, [`zone`] finds the records, and [`cache`] keeps
-//! answers of other servers. These are pure. [`server`] has the sockets.
+//! answers of other servers. These are pure. [`server`] and [`forwarder`] have the sockets.
 
 mod cache;
+mod forwarder;
 pub(crate) mod message;
 pub(crate) mod server;
+mod transport;
 mod zone;

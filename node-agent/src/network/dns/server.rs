@@ -4,45 +4,31 @@
 //! It listens on the gateway address of the node's pods, to which the address of cluster DNS leads.
 //! So pods need no other machine to find their neighbours.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "draws random numbers, reads the clock and spawns tasks"
-)]
+#![allow(clippy::disallowed_methods, reason = "spawns tasks and reads files")]
 
 use std::io;
-use std::net::{IpAddr, SocketAddr};
-use std::path::{Path, PathBuf};
+use std::net::IpAddr;
+use std::path::Path;
 use std::sync::Arc;
-use std::time::Instant;
 
-use parking_lot::Mutex;
-use rand::Rng as _;
-use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-use tokio::net::{TcpListener, TcpStream, UdpSocket};
+use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
-use super::cache::Cache;
-use super::message::{
-    Code, DATAGRAM_SIZE_DEFAULT, Data, Foreign, Name, Query, Record, Sections, refusal,
-};
+use super::forwarder::Forwarder;
+use super::message::{Code, Data, Foreign, Name, Query, Record, Sections, refusal};
+use super::transport::{Transport, receive, send};
 use super::zone::{Outcome, Zone};
 use crate::io::machine;
 use crate::limits::{
     DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX,
-    DNS_QUERIES_MAX, DNS_ROUNDS, DNS_SERVER_TIMEOUT,
+    DNS_SERVER_TIMEOUT,
 };
 use crate::network::services::Backend;
 use crate::network::services::driver::Services;
 use crate::spec::name_resolution::is_only_local;
 
 const PORT: u16 = 53;
-
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Transport {
-    Datagram,
-    Stream,
-}
 
 /// Sockets that do not answer yet.
 #[derive(Debug)]
@@ -98,11 +84,7 @@ impl DnsListener {
         let resolv_conf = resolv_conf
             .unwrap_or(Path::new(machine::RESOLV_CONF))
             .to_owned();
-        let forwarder = Forwarder {
-            resolv_conf,
-            cache: Mutex::default(),
-            started: Instant::now(),
-        };
+        let forwarder = Forwarder::new(resolv_conf, PORT);
         let resolver = Arc::new(Resolver {
             services,
             zone: Zone::new(domain),
@@ -116,24 +98,20 @@ impl DnsListener {
 }
 
 async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
-    let queries = Arc::new(Semaphore::new(DNS_QUERIES_MAX));
     let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
     loop {
         // Errors are about earlier answers, whose clients are gone.
         let Ok((length, client)) = socket.recv_from(&mut buffer).await else {
             continue;
         };
-        // The client asks again.
-        let Ok(permit) = queries.clone().try_acquire_owned() else {
-            continue;
-        };
+
+        // Only a forwarded query waits, and the forwarder limits those.
         let (socket, resolver, query) =
             (socket.clone(), resolver.clone(), buffer[..length].to_vec());
         tokio::spawn(async move {
             if let Some(answer) = resolver.answer(&query, Transport::Datagram).await {
                 let _ = socket.send_to(&answer, client).await;
             }
-            drop(permit);
         });
     }
 }
@@ -171,20 +149,6 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
             drop(permit);
         });
     }
-}
-
-/// Over TCP, each message follows its length.
-async fn receive(stream: &mut TcpStream) -> io::Result<Vec<u8>> {
-    let mut message = vec![0; usize::from(stream.read_u16().await?)];
-    stream.read_exact(&mut message).await?;
-    Ok(message)
-}
-
-async fn send(stream: &mut TcpStream, message: &[u8]) -> io::Result<()> {
-    let length = u16::try_from(message.len()).map_err(io::Error::other)?;
-    stream
-        .write_all(&[&length.to_be_bytes(), message].concat())
-        .await
 }
 
 struct Resolver {
@@ -290,69 +254,6 @@ fn rotate(answers: &mut [Record], id: u16) {
         .count();
     let rest = &mut answers[aliases..];
     rest.rotate_left(usize::from(id) % rest.len().max(1));
-}
-
-struct Forwarder {
-    resolv_conf: PathBuf,
-    cache: Mutex<Cache>,
-    started: Instant,
-}
-
-impl Forwarder {
-    /// Asks the node's resolvers in turn. `None` if none of them answers.
-    async fn ask(&self, query: &[u8], transport: Transport) -> Option<Vec<u8>> {
-        if let Some(answer) = self.cache.lock().get(query, self.started.elapsed()) {
-            return Some(answer);
-        }
-        // Read each time, because laptops change networks.
-        let servers = crate::spec::name_resolution::nameservers(&machine::read(&self.resolv_conf));
-        for server in std::iter::repeat_n(&servers, DNS_ROUNDS).flatten() {
-            let server = SocketAddr::new(*server, PORT);
-            match timeout(DNS_SERVER_TIMEOUT, ask(server, query, transport)).await {
-                Ok(Ok(answer)) => {
-                    let id = u16::from_be_bytes([query[0], query[1]]);
-                    let bytes = answer.aged(id, 0);
-                    // A long answer over TCP would not fit if the same question comes over UDP.
-                    if transport == Transport::Datagram || bytes.len() <= DATAGRAM_SIZE_DEFAULT {
-                        self.cache
-                            .lock()
-                            .insert(query, answer, self.started.elapsed());
-                    }
-                    return Some(bytes);
-                }
-                Ok(Err(error)) => tracing::debug!(%server, %error, "cannot ask a DNS server"),
-                Err(_) => tracing::debug!(%server, "a DNS server does not answer"),
-            }
-        }
-        None
-    }
-}
-
-/// Sends the query with an id of its own and from a new port, which makes answers hard to forge.
-async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Foreign> {
-    let mut query = query.to_vec();
-    query[..2].copy_from_slice(&rand::rng().random::<[u8; 2]>());
-    if transport == Transport::Stream {
-        let mut stream = TcpStream::connect(server).await?;
-        send(&mut stream, &query).await?;
-        let answer = Foreign::parse(receive(&mut stream).await?, &query);
-        return answer.ok_or_else(|| io::Error::other("the answer is malformed"));
-    }
-    let any: IpAddr = if server.is_ipv4() {
-        [0; 4].into()
-    } else {
-        [0; 16].into()
-    };
-    let socket = UdpSocket::bind((any, 0)).await?;
-    socket.connect(server).await?;
-    socket.send(&query).await?;
-    let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
-    loop {
-        let length = socket.recv(&mut buffer).await?;
-        if let Some(answer) = Foreign::parse(buffer[..length].to_vec(), &query) {
-            return Ok(answer);
-        }
-    }
 }
 
 /// The machine's resolver configuration, with servers that pods can reach if there are any.

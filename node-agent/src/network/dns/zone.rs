@@ -176,7 +176,7 @@ impl Zone {
         }
     }
 
-    /// The name of the Service with this address, or else of the endpoints. As in CoreDNS, host
+    /// The name of the Service with this address, or else of the endpoints. Host
     /// names hide the names made of the address, so a pod of a StatefulSet keeps one name however
     /// many Services select it.
     fn names_of(&self, objects: &Objects, address: IpAddr) -> BTreeSet<String> {
@@ -252,7 +252,7 @@ impl Answerer<'_> {
                     true if self.kind == SRV || self.kind == ANY => {
                         self.ports(spec, None, is_wanted)
                     }
-                    true => Outcome::found(Vec::new()),
+                    true => of_kind(self.kind, addresses),
                     false => Outcome::NoSuchName,
                 }
             }
