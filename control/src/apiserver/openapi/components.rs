@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use kontiki_kinds::catalog::Kind;
 use kontiki_schema::Gvk;
-use kontiki_schema::table::{Patch, Strategy, Table};
+use kontiki_schema::table::{Field, List, Merge, Patch, Shape, Strategy, Table};
 use serde_json::{Map, Value, json};
 
 use super::{built_in, custom};
@@ -51,6 +51,7 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
     let metadata = (!custom.is_empty()).then_some(built_in::OBJECT_META);
     let mut schemas = built_in::schemas(names.values().map(String::as_str).chain(metadata));
     for (name, schema) in &mut schemas {
+        correct_type(name, schema);
         decorate_fields(name, schema);
         wrap_references(schema);
     }
@@ -70,32 +71,100 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
                 Value::Array(all) => all.push(served),
                 none => *none = json!([served]),
             }
-            drop_required_metadata(schema);
+            // The Rust types require it, but clients need not send it.
+            make_optional(schema, "metadata");
         }
     }
     Components { schemas, names }
 }
 
-/// Adds `x-kubernetes-patch-strategy` and `-merge-key` from the table.
+/// Corrects where the Rust types of `k8s-openapi` differ from the API.
+fn correct_type(definition: &str, schema: &mut Value) {
+    let one_of = |a: &str, b: &str| json!([{"type": a}, {"type": b}]);
+    let description = schema["description"].clone();
+
+    match definition.rsplit('.').next().unwrap_or_default() {
+        "JSON"
+        | "JSONSchemaPropsOrArray"
+        | "JSONSchemaPropsOrBool"
+        | "JSONSchemaPropsOrStringArray" => {
+            *schema = json!({"description": description});
+        }
+        "Quantity" => {
+            *schema = json!({"description": description, "oneOf": one_of("string", "number")})
+        }
+        "IntOrString" => {
+            let types = one_of("integer", "string");
+            *schema =
+                json!({"description": description, "format": "int-or-string", "oneOf": types});
+        }
+        "ConfigMapEnvSource"
+        | "ConfigMapKeySelector"
+        | "ConfigMapProjection"
+        | "ConfigMapVolumeSource"
+        | "LocalObjectReference"
+        | "SecretEnvSource"
+        | "SecretKeySelector"
+        | "SecretProjection" => {
+            make_optional(schema, "name");
+        }
+        // It is also a part of a StatefulSet.
+        "PersistentVolumeClaim" => make_optional(schema, "metadata"),
+        _ => {}
+    }
+}
+
+/// Adds from the table how patches and server-side apply merge, and the defaults.
 fn decorate_fields(definition: &str, schema: &mut Value) {
-    let short = definition
-        .strip_prefix("io.k8s.api.")
-        .or_else(|| definition.strip_prefix("io.k8s.apimachinery.pkg.apis."))
-        .unwrap_or(definition);
+    // The table has the last three parts, such as `core.v1.Pod`.
+    let start = definition.rmatch_indices('.').nth(2);
+    let short = &definition[start.map_or(0, |(dot, _)| dot + 1)..];
     let Some(message) = Table::get().named(short) else {
         return;
     };
+
+    if message.is_atomic {
+        schema["x-kubernetes-map-type"] = "atomic".into();
+    }
     let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else {
         return;
     };
     for field in message.fields() {
         if let Some(Value::Object(property)) = properties.get_mut(field.name) {
-            decorate(property, field.patch);
+            describe_patch(property, field.patch);
+            describe_apply(property, field);
         }
     }
 }
 
-fn decorate(property: &mut Map<String, Value>, patch: Patch) {
+fn describe_apply(property: &mut Map<String, Value>, field: &Field) {
+    if field.shape == Shape::List {
+        let list_type = match &field.list {
+            List::Atomic => "atomic",
+            List::Set => "set",
+            List::Map(keys) => {
+                property.insert("x-kubernetes-list-map-keys".into(), json!(keys));
+                "map"
+            }
+        };
+        property.insert("x-kubernetes-list-type".into(), list_type.into());
+    }
+
+    if let Some(merge) = field.merge {
+        let map_type = match merge {
+            Merge::Atomic => "atomic",
+            Merge::Granular => "granular",
+        };
+        property.insert("x-kubernetes-map-type".into(), map_type.into());
+    }
+
+    // Parsers need it for a list's key that manifests leave out, such as a port's protocol.
+    if let Some(default) = &field.default {
+        property.insert("default".into(), default.clone());
+    }
+}
+
+fn describe_patch(property: &mut Map<String, Value>, patch: Patch) {
     let mut strategies = Vec::new();
     match patch.strategy {
         Strategy::Default => {}
@@ -132,13 +201,12 @@ fn wrap_references(schema: &mut Value) {
     }
 }
 
-/// The Rust types require `metadata`, but clients need not send it.
-fn drop_required_metadata(schema: &mut Value) {
+fn make_optional(schema: &mut Value, field: &str) {
     let Some(map) = schema.as_object_mut() else {
         return;
     };
     if let Some(Value::Array(required)) = map.get_mut("required") {
-        required.retain(|name| name != "metadata");
+        required.retain(|name| name != field);
         if required.is_empty() {
             map.shift_remove("required");
         }

@@ -7,13 +7,14 @@
 use serde_json::{Map, Value, json};
 
 const INT_OR_STRING: &str = "io.k8s.apimachinery.pkg.util.intstr.IntOrString";
+const QUANTITY: &str = "io.k8s.apimachinery.pkg.api.resource.Quantity";
 
 /// Converts in place. `schemas` become the definitions.
 pub(super) fn convert(paths: &mut Map<String, Value>, schemas: &mut Map<String, Value>) {
     for (name, schema) in schemas.iter_mut() {
         convert_schema(schema);
-        if name == INT_OR_STRING {
-            schema["format"] = "int-or-string".into();
+        if [INT_OR_STRING, QUANTITY].contains(&name.as_str()) {
+            schema["type"] = "string".into();
         }
     }
     for item in paths.values_mut().filter_map(Value::as_object_mut) {
@@ -36,6 +37,8 @@ fn convert_schema(schema: &mut Value) {
             .expect("allOf wraps a single reference");
         map.insert("$ref".into(), one["$ref"].clone());
     }
+    // kube-apiserver publishes defaults only in v3.
+    map.shift_remove("default");
     // v2 has no alternatives. Like kube-apiserver, allow anything instead.
     map.shift_remove("oneOf");
     map.shift_remove("anyOf");
