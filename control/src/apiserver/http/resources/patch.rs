@@ -125,7 +125,17 @@ impl<'a> Patch<'a> {
         match media_type {
             JSON_PATCH => Ok(Self::Json(raw)),
             MERGE_PATCH => Ok(Self::Merge(document()?)),
-            "application/strategic-merge-patch+json" => Ok(Self::Strategic(document()?)),
+            "application/strategic-merge-patch+json" => {
+                // Upstream patches a typed object, whose type no patch can change. Autoscalers send
+                // the kind of a Deployment to its `scale`.
+                let mut patch = document()?;
+                if let Value::Object(fields) = &mut patch {
+                    fields.retain(|name, value| {
+                        !(value.is_string() && matches!(name.as_str(), "apiVersion" | "kind"))
+                    });
+                }
+                Ok(Self::Strategic(patch))
+            }
             _ => Err(ApiError::unsupported_media_type(
                 "415: Unsupported Media Type",
             )),
