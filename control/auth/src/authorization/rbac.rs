@@ -351,6 +351,8 @@ fn matches_resource(list: &[String], request: &ResourceRequest<'_>) -> bool {
     list.iter().any(|entry| match entry.split_once('/') {
         None if entry == "*" => true,
         None => request.subresource.is_empty() && entry == request.resource,
+        // Some clients ask in a review for the resource `pods/status`.
+        Some(_) if request.subresource.is_empty() => entry == request.resource,
         Some((resource, subresource)) => {
             subresource == request.subresource && (resource == "*" || resource == request.resource)
         }
@@ -457,6 +459,20 @@ mod tests {
                 count("ops", "", "team")
             ],
             [1, 1, 0]
+        );
+    }
+
+    #[test]
+    fn a_review_may_name_the_subresource_in_the_resource() {
+        let Attributes::Resource(mut request) = on("update", "::pods:") else {
+            unreachable!("it names a resource")
+        };
+        request.resource = "pods/status";
+
+        let matches = |entry: &str| matches_resource(&[entry.to_owned()], &request);
+        assert_eq!(
+            ["pods/status", "pods", "pods/log", "*/status"].map(matches),
+            [true, false, false, false]
         );
     }
 }
