@@ -57,8 +57,11 @@ pub const WATCH_CHUNK_SIZE: usize = 64 << 10;
 pub const CONFLICT_RETRIES_MAX: usize = 16;
 /// Random suffixes tried for a `generateName`. Then 409.
 pub const GENERATED_NAME_TRIES_MAX: usize = 8;
-/// Larger objects get 413. This is etcd's own request limit.
+/// Larger objects get 413. This is etcd's own request limit. In a built-in kind, JSON's escapes and
+/// base64 do not count.
 pub const OBJECT_SIZE_MAX: usize = (3 << 20) / 2;
+/// The same with them. It holds a ConfigMap full of control characters.
+pub const OBJECT_JSON_SIZE_MAX: usize = 7 << 20;
 /// Deadline of a TLS handshake.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// A connection without any request is closed after this time. Upstream's timeout for request

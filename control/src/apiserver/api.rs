@@ -19,6 +19,7 @@ mod optimistic;
 mod past;
 mod recorder;
 mod roles;
+mod size;
 mod unreadable;
 mod webhooks;
 mod writes;

@@ -28,6 +28,7 @@ use futures::FutureExt as _;
 use kontiki_admin::layout::SERVER_DIR;
 use kontiki_admin::{ballast, etcd, local, net};
 use kontiki_control::join::client::API_PORT;
+use kontiki_control::limits::{OBJECT_JSON_SIZE_MAX, OBJECT_SIZE_MAX};
 use kontiki_control::server::{ControlConfig, Running};
 use kontiki_control::storage::Storage;
 use kontiki_store::config::logs::LogSettings;
@@ -108,6 +109,16 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .build()
         .context("cannot start the async runtime")?;
     runtime.block_on(arguments.serve(values, notices))
+}
+
+/// `--max-request-bytes` limits clients. The API server has its own limit on objects.
+fn for_api_server(edge: &EdgeConfig) -> EdgeConfig {
+    let object_with_its_transaction = OBJECT_JSON_SIZE_MAX + OBJECT_SIZE_MAX;
+
+    EdgeConfig {
+        max_request_bytes: edge.max_request_bytes.max(object_with_its_transaction),
+        ..edge.clone()
+    }
 }
 
 /// A running member.
@@ -197,7 +208,7 @@ impl Arguments {
         )?;
         tokio::spawn(place.clone().settle(member.clone(), peer_urls));
         let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
-        let storage = Storage::new(edge::embedded(member.clone(), edge.clone()));
+        let storage = Storage::new(edge::embedded(member.clone(), for_api_server(&edge)));
         let findings = Findings {
             encryption: self.encryption_digest(),
             ..Findings::default()

@@ -459,13 +459,7 @@ impl Api {
         object: &Value,
     ) -> Result<bytes::Bytes, ApiError> {
         let bytes = self.inner.converter.encode(kind, object).await?;
-        if bytes.len() > limits::OBJECT_SIZE_MAX {
-            let why = format!(
-                "Request entity too large: limit is {}",
-                limits::OBJECT_SIZE_MAX
-            );
-            return Err(ApiError::new(413, "RequestEntityTooLarge", why));
-        }
+        super::size::check(kind, object, bytes.len())?;
         Ok(bytes)
     }
 
