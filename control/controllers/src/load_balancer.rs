@@ -26,7 +26,7 @@ use serde_json::{Value, json};
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan, Step};
-use super::pods;
+use super::{endpoint_slices, pods};
 use crate::cluster::services::{has_host_ports, is_external, is_ours};
 
 const EXCLUDED: &str = "node.kubernetes.io/exclude-from-external-load-balancers";
@@ -63,8 +63,10 @@ impl Controller for LoadBalancers {
             Changed::Pod(change) if self.pool.is_empty() && frees_host_ports(change) => {
                 keys.extend(all())
             }
-            Changed::EndpointSlice(change) if !self.pool.is_empty() => {
-                keys.extend(pool::service_of(change.object()))
+            Changed::EndpointSlice(change) => {
+                let is_balanced =
+                    |key: &Key| cluster.services.get(key).is_some_and(|it| is_ours(it));
+                keys.extend(pool::service_of(change.object()).filter(is_balanced))
             }
             _ => {}
         }
@@ -234,6 +236,19 @@ fn ingress(service: &Service) -> BTreeSet<String> {
         .collect()
 }
 
+/// With `externalTrafficPolicy: Local`, the nodes that have a ready pod. The others drop connections.
+fn local_nodes<'a>(cluster: &'a Cluster, service: &'a Service) -> Option<BTreeSet<&'a str>> {
+    let policy = service.spec.as_ref()?.external_traffic_policy.as_deref();
+    if policy != Some("Local") {
+        return None;
+    }
+
+    let slices = endpoint_slices::of_service(cluster, service);
+    let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
+    let ready = endpoints.filter(|it| it.conditions.iter().all(|state| state.ready != Some(false)));
+    Some(ready.filter_map(|it| it.node_name.as_deref()).collect())
+}
+
 /// The nodes that take part.
 fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
     let is_ready = |node: &Node| {
@@ -295,6 +310,29 @@ mod tests {
             Some(Value::Null)
         );
         assert_eq!(with(service("web", "ClusterIP", 80, &Value::Null)), None);
+    }
+
+    #[test]
+    fn with_the_local_policy_only_nodes_with_a_pod_are_listed() {
+        let with_pods_on = |nodes: &[&str]| {
+            let mut web = service("web", "LoadBalancer", 80, &Value::Null);
+            web["spec"]["externalTrafficPolicy"] = "Local".into();
+            let endpoints = nodes
+                .iter()
+                .map(|node| json!({"addresses": ["10.0.0.1"], "nodeName": node}));
+            let slice = json!({
+                "kind": "EndpointSlice", "addressType": "IPv4", "endpoints": Vec::from_iter(endpoints),
+                "metadata": {"name": "s", "namespace": "a", "labels": {"kubernetes.io/service-name": "web"}},
+            });
+            planned([node("1", "True"), node("2", "True"), web, slice]).unwrap()
+        };
+
+        assert_eq!(
+            with_pods_on(&["2"]),
+            json!([{"ip": "192.0.2.2", "ipMode": "VIP"}])
+        );
+        assert_eq!(with_pods_on(&["1", "2"]).as_array().unwrap().len(), 2);
+        assert_eq!(with_pods_on(&[]), with_pods_on(&["1", "2"]));
     }
 
     #[test]

@@ -13,7 +13,7 @@ use kontiki_informers::resource::Key;
 use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::load_balancer::PEER_PORT;
 
-use super::{age, ingress, nodes, requested};
+use super::{age, ingress, local_nodes, nodes, requested};
 use crate::cluster::Cluster;
 use crate::cluster::services::{host_ports, is_ours, protocol};
 use crate::pods;
@@ -73,7 +73,16 @@ pub(super) fn addresses(
         }
     }
     let is_requested = |address: &&str| requested(service).is_none_or(|wanted| wanted == *address);
+    // Without any pod, all nodes are listed: the addresses mark who has the ports.
+    let local = local_nodes(cluster, service).filter(|with_pods| {
+        requested(service).is_none() && nodes(cluster).any(|node| with_pods.contains(node.name()))
+    });
     let candidates: Vec<&str> = nodes(cluster)
+        .filter(|node| {
+            local
+                .iter()
+                .all(|with_pods| with_pods.contains(node.name()))
+        })
         .flat_map(|node| served_at(node))
         .filter(is_requested)
         .collect();

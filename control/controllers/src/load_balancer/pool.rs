@@ -1,6 +1,6 @@
 //! Addresses from `--load-balancer-pool`, and the nodes that answer ARP for them.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 
 use k8s_openapi::api::core::v1::{Node, Service};
@@ -13,9 +13,8 @@ use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::network::Network;
 use sha2::{Digest as _, Sha256};
 
-use super::{age, ingress, nodes, requested};
+use super::{age, ingress, local_nodes, nodes, requested};
 use crate::cluster::Cluster;
-use crate::endpoint_slices;
 
 /// Assigns addresses to all Services, so that concurrent reconciles agree, and returns that of one.
 ///
@@ -85,22 +84,7 @@ pub(crate) fn announcers<'a>(
         .filter(|node| !is_kubelet(node) && is_on_link(node))
         .map(|node| node.name())
         .collect();
-    if service
-        .spec
-        .iter()
-        .any(|spec| spec.external_traffic_policy.as_deref() == Some("Local"))
-    {
-        let slices = endpoint_slices::of_service(cluster, service);
-        let endpoints = slices.flat_map(|slice| slice.endpoints.iter().flatten());
-        let ready = endpoints.filter(|endpoint| {
-            endpoint
-                .conditions
-                .iter()
-                .all(|state| state.ready != Some(false))
-        });
-        let with_pods: BTreeSet<&str> = ready
-            .filter_map(|endpoint| endpoint.node_name.as_deref())
-            .collect();
+    if let Some(with_pods) = local_nodes(cluster, service) {
         names.retain(|name| with_pods.contains(name));
     }
     names.sort_by_cached_key(|name| Sha256::digest([service.uid(), name].concat()));
