@@ -6,6 +6,7 @@ mod clients;
 mod control_on_etcd;
 mod dead_nodes;
 mod devices;
+mod disabled_parts;
 mod failover;
 mod history;
 mod host_network;

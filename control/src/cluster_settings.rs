@@ -6,7 +6,7 @@
 //! change. A setting other than a network is forgotten when the server that gave it starts without
 //! it.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
 use kontiki_kinds::catalog::{PodNetwork, Ranges};
@@ -16,6 +16,7 @@ use serde_json::Value;
 
 use crate::storage::{Storage, StoreFailure, Written};
 
+pub const DISABLE: &str = "disable";
 pub const POD_NETWORK: &str = "pod-network";
 pub const SERVICE_NETWORK: &str = "service-network";
 
@@ -24,6 +25,7 @@ const KEY: &str = "/kontiki/settings";
 const SERVICE_CIDR: &str = "/registry/servicecidrs/kubernetes";
 const FIRST_NAMESPACE: &str = "/registry/namespaces/default";
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
+const COMPARE_INTERVAL: Duration = Duration::from_secs(10);
 
 /// Values in the command line's syntax, by the name of their flag.
 pub type Flags = BTreeMap<String, String>;
@@ -79,11 +81,7 @@ pub async fn adopt(
         };
         let record =
             settle(&stored, given, &implied, server).map_err(|conflict| conflict.to_string())?;
-        let flags = Flags::from_iter(
-            record
-                .iter()
-                .map(|(flag, setting)| (flag.clone(), setting.value.clone())),
-        );
+        let flags = flags_of(&record);
         check(&flags)?;
         if record == stored {
             return Ok(flags);
@@ -102,6 +100,39 @@ pub async fn adopt(
         }
         return Ok(flags);
     }
+}
+
+/// Warns once of each setting that another server has changed since this one has `adopted` it.
+/// Never returns.
+pub async fn report_changes(storage: Storage, adopted: Flags) {
+    let mut reported = adopted.clone();
+    loop {
+        tokio::time::sleep(COMPARE_INTERVAL).await;
+        let Ok(current) = current(&storage).await else {
+            continue;
+        };
+
+        for flag in BTreeSet::from_iter(adopted.keys().chain(current.keys())) {
+            let [own, now, known] = [&adopted, &current, &reported]
+                .map(|flags| flags.get(flag).map_or("(none)", String::as_str));
+            if now != own && now != known {
+                tracing::warn!(
+                    "this server runs with --{flag} {own}, but the cluster's is now {now}: restart it"
+                );
+            }
+        }
+        reported = current;
+    }
+}
+
+/// What the next server that starts will adopt.
+pub(crate) async fn current(storage: &Storage) -> Result<Flags, StoreFailure> {
+    Ok(flags_of(&read(storage).await?.0))
+}
+
+fn flags_of(record: &Record) -> Flags {
+    let flag = |(flag, setting): (&String, &Setting)| (flag.clone(), setting.value.clone());
+    record.iter().map(flag).collect()
 }
 
 /// The first flag of a joining server that contradicts the cluster.

@@ -23,6 +23,7 @@ use kontiki_encodings::metrics::Page;
 pub use kontiki_kinds::admission::configuration::Configuration as AdmissionConfiguration;
 pub use kontiki_kinds::catalog::PodNetwork;
 use kontiki_kinds::catalog::{Ranges, User};
+use kontiki_rules::parts::Part;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -231,6 +232,10 @@ impl ControlPlane {
             config.history_retention,
             tasks.clone(),
         );
+        let disabled = config.controllers.disabled.clone();
+        if disabled.contains(Part::Metrics) {
+            api.caches().hide_metrics();
+        }
         tasks.spawn_essential(
             "history",
             api.journal().clone().trim_history(shutdown.clone()),
@@ -315,7 +320,7 @@ impl ControlPlane {
             // Without controllers, nothing would act on their objects.
             tasks.spawn(
                 "default classes",
-                bootstrap::create_classes(api.clone(), shutdown.clone()),
+                bootstrap::create_classes(api.clone(), disabled.clone(), shutdown.clone()),
             );
         }
         let named = config
@@ -331,6 +336,7 @@ impl ControlPlane {
         let objects = bootstrap::maintain_cluster_objects(
             registration.clone(),
             pki.ca_pem().to_owned(),
+            disabled,
             shutdown.clone(),
         );
         tasks.spawn_essential("cluster objects", objects);

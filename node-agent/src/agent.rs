@@ -13,6 +13,7 @@ use std::sync::Arc;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_rules::parts::{Disabled, Part};
 use kube::runtime::wait::await_condition;
 use kube::{Api, Client};
 use tokio::sync::{mpsc, watch};
@@ -24,7 +25,7 @@ use crate::check;
 pub use crate::client::access::ClusterAccess;
 use crate::client::known_cluster::KnownCluster;
 use crate::client::recorder::{Note, Recorder};
-use crate::client::{failover, recorder};
+use crate::client::{disabled, failover, recorder};
 use crate::config::Mode;
 pub use crate::config::{AgentConfig, CapacityOverrides, PodLimits};
 use crate::device::Devices;
@@ -278,17 +279,19 @@ impl Agent {
             let lease =
                 NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
             let pods = async {
+                let disabled = disabled::fetch(&self.client).await;
                 let (host, damage) = Host::watch(config, self.runtime.clone());
                 let range = self.set_up_network(&node, &network.routes).await;
                 range.inspect(|range| host.choose_mtu(*range));
                 let pods = pods::Pods::new(context.clone(), restored, evictions, reporter.clone());
-                let inputs = (host_ports, damage.clone());
+                let inputs = (host_ports, damage.clone(), &disabled);
                 tokio::join!(
                     Box::pin(pods.run(self.client.clone(), &config.node_name, events)),
                     policies::driver::follow(
                         self.client.clone(),
                         config,
                         own_pods,
+                        &disabled,
                         recorder.clone(),
                         damage
                     ),
@@ -398,11 +401,12 @@ impl Agent {
         ranges: Option<Networks>,
         outcome: &watch::Sender<Outcome>,
         services: &Arc<Services>,
-        (host_ports, damage): (mpsc::Receiver<PodPorts>, Damage),
+        (host_ports, damage, disabled): (mpsc::Receiver<PodPorts>, Damage, &Disabled),
         recorder: &Recorder,
     ) {
         let (config, client) = (&self.config, || self.client.clone());
-        let (dns, view) = self.listen_for_dns().await;
+        let (dns, view) = self.listen_for_dns(disabled).await;
+        let has_ingress = !disabled.contains(Part::Ingress);
         let routed = ranges.filter(|_| config.network != Mode::Cni);
 
         let gateways =
@@ -433,9 +437,10 @@ impl Agent {
                 config,
                 node,
                 services.clone(),
-                recorder.clone()
+                recorder.clone(),
+                has_ingress
             )),
-            OptionFuture::from(self.runtime.gateway().map(gateways)),
+            OptionFuture::from(self.runtime.gateway().filter(|_| has_ingress).map(gateways)),
             OptionFuture::from(dns.map(resolve)),
             OptionFuture::from(routed.map(route)),
         );
@@ -477,8 +482,9 @@ impl Agent {
     }
 
     /// Opens the node's DNS server, to which the rules of Services then lead.
-    async fn listen_for_dns(&self) -> (Option<DnsListener>, NodeView) {
-        let listener = match self.runtime.gateway() {
+    async fn listen_for_dns(&self, disabled: &Disabled) -> (Option<DnsListener>, NodeView) {
+        let address = self.runtime.gateway();
+        let listener = match address.filter(|_| !disabled.contains(Part::Dns)) {
             Some(address) => DnsListener::bind(address).await.map(Some),
             None => Ok(None),
         };
@@ -495,6 +501,7 @@ impl Agent {
                 name: self.config.node_name.clone(),
                 dns,
                 address: Some(self.config.address),
+                disabled: disabled.clone(),
                 ..NodeView::default()
             },
         )

@@ -2,6 +2,7 @@
 
 pub(crate) mod access;
 pub(crate) mod api_backoff;
+pub(crate) mod disabled;
 pub(crate) mod failover;
 pub(crate) mod known_cluster;
 pub(crate) mod outage;

@@ -45,6 +45,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::dead_nodes::",
     "e2e kubernetes::devices::",
+    "e2e kubernetes::disabled_parts::",
     "e2e kubernetes::history::",
     "e2e kubernetes::host_network::",
     "e2e kubernetes::ingress::",

@@ -16,6 +16,7 @@ pub mod load_balancer;
 pub mod names;
 pub mod network;
 pub mod node_labels;
+pub mod parts;
 pub mod quantity;
 pub mod resources;
 pub mod shares;

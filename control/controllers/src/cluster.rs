@@ -35,6 +35,7 @@ use kontiki_informers::resource::{Key, Resource, Served};
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::watched::Watched;
 use kontiki_informers::{volumes, with_caches, with_kinds};
+use kontiki_rules::parts::Part;
 
 use self::heartbeats::Heartbeats;
 use super::ControllersConfig;
@@ -128,6 +129,7 @@ pub struct Cluster {
     pub(crate) heartbeats: Heartbeats,
     /// As in [`ControllersConfig`].
     pub unreachable_toleration_s: Option<i64>,
+    pub(crate) has_local_storage: bool,
 }
 
 impl Default for Cluster {
@@ -189,6 +191,7 @@ impl Cluster {
             measurements: BTreeMap::new(),
             heartbeats: Heartbeats::new(config.node_grace, config.steady_revision),
             unreachable_toleration_s: config.unreachable_toleration_s,
+            has_local_storage: !config.disabled.contains(Part::LocalStorage),
         }
     }
 }

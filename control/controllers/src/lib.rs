@@ -28,6 +28,7 @@ use kontiki_informers::clock::Clock;
 use kontiki_informers::events::EventRecorder;
 use kontiki_informers::{clock, events};
 use kontiki_rules::network::Network;
+use kontiki_rules::parts::{Disabled, Part};
 use tokio::sync::{Notify, mpsc};
 use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
@@ -134,6 +135,8 @@ pub struct ControllersConfig {
     /// Addresses for Services of type `LoadBalancer`. Without any, they get those of the nodes.
     pub load_balancer_pool: Vec<Network>,
     pub scheduler_profiles: kontiki_scheduler::profile::Profiles,
+    /// The API server follows it too.
+    pub disabled: Disabled,
 }
 
 impl Default for ControllersConfig {
@@ -149,6 +152,7 @@ impl Default for ControllersConfig {
             job_backoff_max: Duration::from_secs(600),
             load_balancer_pool: Vec::new(),
             scheduler_profiles: kontiki_scheduler::profile::Profiles::default(),
+            disabled: Disabled::default(),
         }
     }
 }
@@ -342,11 +346,6 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(policy_status::PolicyStatus),
         Box::new(endpoints::ServiceEndpoints),
         Box::new(endpoint_slices::Slices),
-        Box::new(load_balancer::LoadBalancers {
-            pool: config.load_balancer_pool.clone(),
-        }),
-        Box::new(ingress::Ingresses),
-        Box::new(gateway::Gateways),
         Box::new(node::NodeHealth),
         Box::new(node::StrandedReplicas::new(config)),
         Box::new(node::Evictions::new(config)),
@@ -358,9 +357,23 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(garbage_collector::GarbageCollector),
     ];
 
+    let pool = config.load_balancer_pool.clone();
+    let optional: [(Part, Box<dyn Controller>); 3] = [
+        (
+            Part::LoadBalancer,
+            Box::new(load_balancer::LoadBalancers { pool }),
+        ),
+        (Part::Ingress, Box::new(ingress::Ingresses)),
+        (Part::Ingress, Box::new(gateway::Gateways)),
+    ];
+    let enabled = optional
+        .into_iter()
+        .filter_map(|(part, controller)| (!config.disabled.contains(part)).then_some(controller));
+
     of_workloads(config)
         .into_iter()
         .chain(others)
+        .chain(enabled)
         .chain(certificates)
         .collect()
 }

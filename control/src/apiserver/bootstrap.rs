@@ -24,6 +24,7 @@ use kontiki_kinds::catalog::storage::storage_class;
 use kontiki_kinds::catalog::{Context, Kind, Ranges, Target, User, kind};
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
+use kontiki_rules::parts::{Disabled, Part};
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
@@ -79,11 +80,14 @@ fn dns_service_ip(ranges: &Ranges) -> IpAddr {
 pub(crate) async fn maintain_cluster_objects(
     own: Registration,
     authority: String,
+    disabled: Disabled,
     shutdown: CancellationToken,
 ) {
     let mut backoff = Backoff::new(Duration::from_millis(20), Duration::from_secs(1));
     let work = async {
-        while let Err(error) = create_objects(&own.api, own.address.port(), &authority).await {
+        while let Err(error) =
+            create_objects(&own.api, own.address.port(), &authority, &disabled).await
+        {
             tracing::debug!(%error, "cannot create the built-in objects yet, retrying");
             tokio::time::sleep(backoff.next_delay()).await;
         }
@@ -97,7 +101,12 @@ fn system() -> User {
     User::new(APISERVER, Vec::new())
 }
 
-async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), ApiError> {
+async fn create_objects(
+    api: &Api,
+    port: u16,
+    authority: &str,
+    disabled: &Disabled,
+) -> Result<(), ApiError> {
     for name in NAMESPACES {
         let namespace = json!({"metadata": {"name": name}});
         create_if_absent(api, core_kind("namespaces"), None, namespace).await?;
@@ -113,7 +122,9 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
         },
     });
     create_if_absent(api, core_kind("services"), Some("default"), service).await?;
-    create_dns_service(api).await?;
+    if !disabled.contains(Part::Dns) {
+        create_dns_service(api).await?;
+    }
     create_service_cidr(api).await?;
     for (name, value) in priority_class::SYSTEM_CLASSES {
         let class = json!({"metadata": {"name": name}, "value": value});
@@ -146,10 +157,15 @@ async fn create_objects(api: &Api, port: u16, authority: &str) -> Result<(), Api
 }
 
 /// Creates the default StorageClass and IngressClass in a new cluster.
-pub(crate) async fn create_classes(api: Api, shutdown: CancellationToken) {
+pub(crate) async fn create_classes(api: Api, disabled: Disabled, shutdown: CancellationToken) {
     let create = async || {
-        create_storage_class(&api).await?;
-        create_ingress_class(&api).await
+        if !disabled.contains(Part::LocalStorage) {
+            create_storage_class(&api).await?;
+        }
+        if !disabled.contains(Part::Ingress) {
+            create_ingress_class(&api).await?;
+        }
+        Ok::<_, ApiError>(())
     };
     let work = async {
         while let Err(error) = create().await {

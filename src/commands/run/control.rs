@@ -168,9 +168,11 @@ impl Settings {
         let Some(flags) = shutdown.run_until_cancelled(adopting).await else {
             return Ok(None);
         };
-        flags
-            .and_then(|flags| shared::apply(&flags, &mut config))
-            .map_err(anyhow::Error::msg)?;
+        let flags = flags.map_err(anyhow::Error::msg)?;
+        shared::apply(&flags, &mut config).map_err(anyhow::Error::msg)?;
+
+        let comparing = cluster_settings::report_changes(storage.clone(), flags);
+        tokio::spawn(shutdown.clone().run_until_cancelled_owned(comparing));
         tokio::select! {
             running = ControlPlane::start(config, storage, leads) => Ok(Some(running.context("cannot start the control plane")?)),
             () = shutdown.cancelled() => Ok(None),

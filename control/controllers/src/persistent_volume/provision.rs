@@ -47,6 +47,10 @@ pub(crate) fn plan(
         return failed(format!("storageclass.storage.k8s.io {name:?} not found"));
     };
     match class.provisioner.as_str() {
+        volumes::LOCAL_PROVISIONER if !cluster.has_local_storage => failed(format!(
+            "the provisioner of StorageClass {:?} is turned off by --disable local-storage",
+            class.name()
+        )),
         volumes::LOCAL_PROVISIONER => match local(cluster, claim, class) {
             Ok(plan) => plan,
             Err(why) => failed(format!(

@@ -183,7 +183,9 @@ fn release(
             "VolumeFailedRecycle",
             "No recycler plugin found for the volume!".to_owned(),
         ),
-        ("Delete", Some(volumes::LOCAL_PROVISIONER)) => delete(cluster, volume, attempt),
+        ("Delete", Some(volumes::LOCAL_PROVISIONER)) if cluster.has_local_storage => {
+            delete(cluster, volume, attempt)
+        }
         ("Delete", None) if volume.spec.as_ref().is_none_or(|spec| spec.csi.is_none()) => {
             let name = volume.name();
             let why = format!(

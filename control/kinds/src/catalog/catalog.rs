@@ -19,7 +19,16 @@ impl Catalog {
     #[must_use]
     pub fn new(custom: impl IntoIterator<Item = Arc<Kind>>) -> Self {
         let custom = custom.into_iter().filter(|kind| !Self::overlaps(kind));
-        let kinds: Vec<Arc<Kind>> = own().cloned().chain(custom).collect();
+        Self::of(own().cloned().chain(custom).collect())
+    }
+
+    #[must_use]
+    pub fn without(mut self, group: &str) -> Self {
+        self.kinds.retain(|kind| kind.group != group);
+        Self::of(self.kinds)
+    }
+
+    fn of(kinds: Vec<Arc<Kind>>) -> Self {
         let mut index = HashMap::<String, Vec<usize>>::new();
         for (at, kind) in kinds.iter().enumerate() {
             index.entry(kind.resource.clone()).or_default().push(at);

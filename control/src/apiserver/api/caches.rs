@@ -2,8 +2,10 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use kontiki_kinds::catalog::custom::KnownDefinitions;
+use kontiki_kinds::catalog::metrics;
 use kontiki_kinds::catalog::{Catalog, Kind, kind};
 use kontiki_schema::status::ApiError;
 use parking_lot::{Mutex, RwLock};
@@ -25,6 +27,7 @@ pub(crate) struct Caches {
     /// By storage prefix, one for each API version: a resource is cached as it is served.
     open: RwLock<HashMap<String, Vec<OpenCache>>>,
     /// Feed the watch caches.
+    hides_metrics: AtomicBool,
     tasks: Tasks,
 }
 
@@ -73,6 +76,7 @@ impl Caches {
             catalog,
             known_definitions: Mutex::default(),
             open: RwLock::default(),
+            hides_metrics: AtomicBool::new(false),
             tasks,
         };
 
@@ -83,6 +87,12 @@ impl Caches {
         caches
     }
 
+    /// Stops serving `metrics.k8s.io`. Must be called before the server reads its definitions.
+    pub(crate) fn hide_metrics(&self) {
+        self.hides_metrics.store(true, Ordering::Relaxed);
+        self.set_catalog(Catalog::new([]));
+    }
+
     /// The kinds that are served now.
     #[must_use]
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
@@ -90,7 +100,10 @@ impl Caches {
     }
 
     /// Serves these kinds from now on. Watches of kinds that are gone or have changed end.
-    pub(crate) fn set_catalog(&self, catalog: Catalog) {
+    pub(crate) fn set_catalog(&self, mut catalog: Catalog) {
+        if self.hides_metrics.load(Ordering::Relaxed) {
+            catalog = catalog.without(metrics::GROUP);
+        }
         let catalog = Arc::new(catalog);
         *self.catalog.write() = catalog.clone();
         let is_served = |open: &OpenCache| {

@@ -30,7 +30,7 @@ use super::{HandlerResult, respond};
 use crate::apiserver::api::{Api, ObjectKey, core_kind};
 use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
-use crate::cluster_settings::{Flags, conflict_of_joiner};
+use crate::cluster_settings::{self, DISABLE, Flags, conflict_of_joiner};
 use crate::join::client::messages::{
     AgentGrant, Authorities, JoinRequest, Machine, RenewRequest, ServerGrant, Servers,
 };
@@ -106,6 +106,12 @@ impl Joins {
                     .await
             }
             (&Method::POST, "review") => self.gate.review_certificate(user, body),
+            (&Method::GET, "disabled") => {
+                node_name(user)?;
+                // From the store, because this server may not have restarted since a change.
+                let settings = cluster_settings::current(self.api.storage()).await?;
+                Ok(json(&settings.get(DISABLE).cloned().unwrap_or_default()))
+            }
             (&Method::GET, "servers") => {
                 node_name(user)?;
                 Ok(json(&Servers {

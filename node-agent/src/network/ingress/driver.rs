@@ -59,8 +59,9 @@ pub(crate) async fn serve(
     node: &Node,
     services: Arc<Services>,
     recorder: Recorder,
+    is_enabled: bool,
 ) {
-    if config.ingress_http.is_none() && config.ingress_https.is_none() {
+    if !is_enabled || config.ingress_http.or(config.ingress_https).is_none() {
         return sockets::withdraw(&client, node).await;
     }
     let fallback = match fallback_certificate() {

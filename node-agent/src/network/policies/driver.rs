@@ -10,6 +10,7 @@ use std::sync::Arc;
 use futures::stream::{BoxStream, StreamExt as _};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
+use kontiki_rules::parts::{Disabled, Part};
 use kube::runtime::WatchStreamExt as _;
 use kube::runtime::watcher::{self, Event, watcher};
 use kube::{Api, Client, Resource, ResourceExt as _};
@@ -66,6 +67,7 @@ pub(crate) async fn follow(
     client: Client,
     config: &AgentConfig,
     own_pods: mpsc::Receiver<OwnPod>,
+    disabled: &Disabled,
     recorder: Recorder,
     mut damage: Damage,
 ) {
@@ -75,7 +77,11 @@ pub(crate) async fn follow(
         Source::OwnPods,
         ReceiverStream::new(own_pods).map(Change::Own).boxed(),
     );
-    sources.insert(Source::Policies, watch_policies(&client, recorder));
+    // Without policies, the rules of an earlier agent are removed, and pods do not wait for any.
+    if !disabled.contains(Part::NetworkPolicy) {
+        sources.insert(Source::Policies, watch_policies(&client, recorder));
+    }
+
     let mut state = State::new(bridge);
     loop {
         let mut changes = Vec::new();

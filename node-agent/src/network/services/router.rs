@@ -11,6 +11,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, ObjectReference};
 use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::load_balancer::PEER_PORT;
+use kontiki_rules::parts::Part;
 use kube::{Resource as _, ResourceExt as _};
 use parking_lot::Mutex;
 use tokio_util::task::AbortOnDropHandle;
@@ -275,10 +276,16 @@ impl Router {
     }
 
     fn update_load_balancer(&mut self, name: &ServiceName, entry: Option<&Entry>) {
+        let disabled = &self.node.disabled;
+        let health = entry.and_then(|entry| load_balancer::health(entry, &self.node.name));
         self.health_ports.set(
             name,
-            entry.and_then(|entry| load_balancer::health(entry, &self.node.name)),
+            health.filter(|_| !disabled.contains(Part::ServiceProxy)),
         );
+        if disabled.contains(Part::LoadBalancer) {
+            return;
+        }
+
         let old = self.announced.remove(name);
         let service = entry.and_then(|entry| entry.service.as_deref());
         if let Some(address) =

@@ -8,6 +8,7 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::network::limits::{SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
 use kontiki_rules::network::{Family, Network};
+use kontiki_rules::parts::{Disabled, Part};
 
 use super::endpoints::{Endpoints, Slices, is_private};
 use super::{Backend, Frontend, Origin, Protocol, ServiceName, load_balancer};
@@ -28,6 +29,7 @@ pub struct NodeView {
     pub address: Option<IpAddr>,
     /// The addresses of nodes and servers.
     pub machines: BTreeSet<IpAddr>,
+    pub disabled: Disabled,
 }
 
 /// Where the proxy of this node listens for the ports of Services that belong to Gateways.
@@ -120,6 +122,10 @@ pub(crate) fn plan<'a>(
         );
         for port in ports {
             let endpoints = own_endpoints(name, spec, port, node).filter(|_| family == Family::V4);
+            // No other proxy knows where the agent's own servers listen.
+            if endpoints.is_none() && node.disabled.contains(Part::ServiceProxy) {
+                continue;
+            }
             let endpoints = endpoints.unwrap_or_else(|| slices.of(port, Some(spec), share));
             is_subset |= endpoints.is_subset;
             add_port(&mut out, service, port, (cluster_ip, &external), &endpoints);
@@ -253,7 +259,8 @@ fn external_addresses(
 ) -> Vec<External> {
     // Only that machine knows whether the port is free.
     let is_elsewhere = |address: &IpAddr| node.address.is_some_and(|own| own != *address);
-    let owner = if load_balancer::uses_node_addresses(service) {
+    let is_built_in = !node.disabled.contains(Part::LoadBalancer);
+    let owner = if is_built_in && load_balancer::uses_node_addresses(service) {
         Owner::Node
     } else {
         Owner::Others

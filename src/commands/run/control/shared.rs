@@ -4,10 +4,11 @@ use std::net::Ipv4Addr;
 use std::str::FromStr;
 use std::time::Duration;
 
-use kontiki_control::cluster_settings::{Flags, POD_NETWORK, SERVICE_NETWORK, text_of};
+use kontiki_control::cluster_settings::{DISABLE, Flags, POD_NETWORK, SERVICE_NETWORK, text_of};
 use kontiki_control::server::{ControlConfig, PodNetwork};
 use kontiki_encodings::duration;
 use kontiki_rules::network::{Network, Networks};
+use kontiki_rules::parts::{Disabled, Part};
 
 const API_ADDRESS: &str = "api-address";
 const POOL: &str = "load-balancer-pool";
@@ -38,6 +39,10 @@ pub struct Settings {
     /// type LoadBalancer gets one address [default: they share the addresses of the nodes].
     #[arg(long, value_name = "RANGE", value_delimiter = ',', value_parser = ipv4_network, help_heading = HEADING)]
     load_balancer_pool: Vec<Network>,
+    /// Comma-separated built-in parts to turn off, for other programs to replace: dns, ingress,
+    /// load-balancer, local-storage, metrics, network-policy, service-proxy.
+    #[arg(long, value_name = "PART", value_delimiter = ',', help_heading = HEADING)]
+    disable: Vec<Part>,
     /// Seconds without a heartbeat after which a node becomes NotReady. After a start or an outage
     /// of the servers, nodes get at least 40 to return [default: 4, and up to 40 with more than 100
     /// nodes].
@@ -78,7 +83,12 @@ impl Settings {
     pub fn flags(&self) -> Flags {
         let pool =
             Vec::from_iter(self.load_balancer_pool.iter().map(ToString::to_string)).join(",");
+        let disabled = Disabled::from_iter(self.disable.iter().copied());
         let all = [
+            (
+                DISABLE,
+                (!disabled.is_empty()).then(|| disabled.to_string()),
+            ),
             (
                 POD_NETWORK,
                 self.pod_network.map(|network| text_of(network.0)),
@@ -136,6 +146,14 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
         .flat_map(|pool| pool.split(','))
         .map(ipv4_network);
     let pool: Vec<Network> = pool.collect::<Result<_, _>>().map_err(|_| invalid(POOL))?;
+    let disabled = Disabled::from_text(flags.get(DISABLE).map_or("", String::as_str));
+    if disabled.contains(Part::LoadBalancer) && !pool.is_empty() {
+        return Err(format!(
+            "--{POOL} is for the load balancer that --{DISABLE} turns off"
+        ));
+    }
+    config.controllers.disabled = disabled;
+
     let grace = Duration::from_secs(parse(flags, NODE_GRACE)?.unwrap_or(NODE_GRACE_S));
     (config.ranges.pods, config.ranges.services) = (Some(pods), services);
     config.ranges.load_balancers.clone_from(&pool);
