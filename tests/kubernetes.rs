@@ -16,6 +16,7 @@ mod kubectl;
 mod like_a_kubelet;
 mod network;
 mod node;
+mod outside_services;
 mod plan;
 mod pods;
 mod server_flags;

@@ -132,6 +132,8 @@ pub const PROVIDER_TIMEOUT: Duration = Duration::from_secs(10);
 /// Shortest interval between requests for a provider's keys. Anybody can send a token with an
 /// unknown key.
 pub const PROVIDER_INTERVAL: Duration = Duration::from_secs(10);
+/// Redirects on the way to a provider's configuration or keys, as in Go. Then the fetch fails.
+pub(crate) const PROVIDER_REDIRECTS_MAX: usize = 10;
 /// Size of a provider's configuration and keys.
 pub const PROVIDER_ANSWER_SIZE_MAX: usize = 1 << 20;
 
@@ -141,8 +143,7 @@ pub const CACHED_VERDICTS_MAX: usize = 8192;
 /// JSON of the objects of one resource that stay parsed for admission and authentication. Past it,
 /// all are dropped.
 pub const PARSED_JSON_SIZE_MAX: usize = 256 << 10;
-/// Idle connections to webhooks and aggregated API servers, all together. Past it, the oldest is
-/// closed.
+/// Idle connections to one server of a webhook or an aggregated API. Further ones are closed.
 pub const OUTGOING_IDLE_MAX: usize = 64;
 /// How long such a connection is kept without a request.
 pub const OUTGOING_IDLE_TIMEOUT: Duration = Duration::from_secs(30);

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures::future::{BoxFuture, OptionFuture};
+use kontiki_auth::authentication::configuration::Anonymous;
 use kontiki_auth::authentication::provider::Provider;
 use kontiki_auth::authentication::user;
 use kontiki_auth::authentication::user::{AUTHENTICATED, MASTERS};
@@ -71,6 +72,8 @@ pub struct ControlConfig {
     pub encryption: Option<crate::storage::encryption::Configuration>,
     /// OpenID Connect providers whose tokens are accepted.
     pub providers: Vec<Provider>,
+    /// Where requests need no credentials; `None` leaves that to authorization.
+    pub anonymous: Option<Anonymous>,
     /// Is asked about all other tokens.
     pub token_webhook: Option<TokenWebhook>,
     pub authorizers: Vec<Authorizer>,
@@ -107,6 +110,7 @@ impl ControlConfig {
             member: None,
             encryption: None,
             providers: Vec::new(),
+            anonymous: None,
             token_webhook: None,
             authorizers: chain::built_in(),
             admission: AdmissionConfiguration::default(),
@@ -256,6 +260,7 @@ impl ControlPlane {
         let access = Access::new(
             join,
             &config.providers,
+            config.anonymous.clone(),
             token_webhook,
             authorizers,
             config.audit.clone(),

@@ -201,7 +201,24 @@ impl Storage {
         endpoints: &[String],
         tls: Option<&ClientTlsConfig>,
     ) -> Result<Self, StoreFailure> {
-        Endpoints::connect(endpoints, tls).map(Self::from_endpoints)
+        let tls = tls.map(|tls| endpoints::Tls::Tonic(tls.clone().into()));
+        Endpoints::connect(endpoints, tls.as_ref()).map(Self::from_endpoints)
+    }
+
+    /// Like [`Storage::connect_with`], with a client of `kontiki_tls`.
+    ///
+    /// # Errors
+    /// For an invalid endpoint, or none.
+    pub fn connect_by(
+        endpoints: &[String],
+        mut tls: rustls::ClientConfig,
+    ) -> Result<Self, StoreFailure> {
+        tls.alpn_protocols = vec![b"h2".to_vec()];
+        let tls = Arc::new(tls);
+
+        let connector = kontiki_http_client::Connector::new(tls.clone(), tls, Arc::default());
+        Endpoints::connect(endpoints, Some(&endpoints::Tls::Ours(connector)))
+            .map(Self::from_endpoints)
     }
 
     fn from_endpoints(endpoints: Endpoints) -> Self {

@@ -78,7 +78,7 @@ pub fn run(
     // with the program.
     Box::pin(async move {
         // The provider is process-wide, so a second agent finds it installed.
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
 
         let files = config.files();
         files.make_directories().map_err(|source| AgentError::Io {

@@ -36,9 +36,8 @@ use async_trait::async_trait;
 use serde::{Deserialize, Serialize};
 
 pub use credentials::{Access, Credential};
+pub use kontiki_http_client::{Connector, Proxies};
 pub use registry::config::Registries;
-pub use registry::connector::Connector;
-pub use registry::proxy::Proxies;
 
 /// An image in the local store, unpacked and ready to run.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]

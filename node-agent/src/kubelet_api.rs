@@ -31,10 +31,10 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_connections::{Gate, Place, Timeouts};
-use rustls::server::WebPkiClientVerifier;
-use rustls::{RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use kontiki_tls::verifier::{ClientAuth, of_clients};
+use kontiki_tls::{Roots, key_pair_from_pem};
+use rustls::ServerConfig;
+use rustls::sign::SingleCertAndKey;
 use tokio::io::{AsyncRead, AsyncWrite, AsyncWriteExt as _, DuplexStream};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
@@ -269,24 +269,12 @@ async fn relay(client: impl AsyncRead + AsyncWrite, server: DuplexStream) {
 }
 
 fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(&access.client_authority) {
-        roots
-            .add(certificate.map_err(|error| error.to_string())?)
-            .map_err(|error| error.to_string())?;
-    }
-    let verifier = WebPkiClientVerifier::builder(Arc::new(roots))
-        .allow_unauthenticated()
-        .build()
-        .map_err(|error| error.to_string())?;
-    let chain = CertificateDer::pem_slice_iter(&access.certificate)
-        .collect::<Result<Vec<_>, _>>()
-        .map_err(|error| error.to_string())?;
-    let key = PrivateKeyDer::from_pem_slice(&access.key).map_err(|error| error.to_string())?;
-    let mut config = ServerConfig::builder()
-        .with_client_cert_verifier(verifier)
-        .with_single_cert(chain, key)
-        .map_err(|error| error.to_string())?;
+    let roots = Roots::from_pem(&access.client_authority).map_err(|error| error.to_string())?;
+    let pair =
+        key_pair_from_pem(&access.certificate, &access.key).map_err(|error| error.to_string())?;
+
+    let mut config = kontiki_tls::server(Some(of_clients(roots, ClientAuth::Optional)))
+        .with_cert_resolver(Arc::new(SingleCertAndKey::from(pair)));
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }

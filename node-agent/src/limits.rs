@@ -244,6 +244,9 @@ pub const INGRESS_SUSPECT_FOR: Duration = Duration::from_secs(6);
 /// Time without a response on a kept connection after which the proxy checks that the pod can still
 /// be reached.
 pub const INGRESS_CHECK_AFTER: Duration = Duration::from_secs(1);
+/// Headers of a request or a response over HTTP/2, twice what ingress-nginx takes. A larger request
+/// gets 431, a larger response 502.
+pub(crate) const INGRESS_HEADER_BYTES_MAX: u32 = 64 << 10;
 /// Pods that are tried for one request. Then it fails.
 pub const INGRESS_ATTEMPTS_MAX: usize = 3;
 /// Without any data in either direction, the proxy closes its connection to a pod after this time,

@@ -10,12 +10,10 @@
 mod automatic;
 mod connect;
 mod files;
-mod identity;
 mod origin;
 mod server;
 pub mod settings;
 mod suites;
-mod trusted;
 mod verify;
 
 use std::fs;

@@ -437,7 +437,7 @@ fn a_man_in_the_middle_does_not_get_the_token() {
         .unwrap()
         .collect::<Result<_, _>>()
         .unwrap();
-    let provider = Arc::new(rustls::crypto::ring::default_provider());
+    let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
     let tls = rustls::ServerConfig::builder_with_provider(provider)
         .with_safe_default_protocol_versions()
         .unwrap();

@@ -332,7 +332,7 @@ fn secured<S: Read + Write>(
         .add(CertificateDer::from_pem_file(ca).unwrap())
         .unwrap();
     let config = rustls::ClientConfig::builder_with_provider(Arc::new(
-        rustls::crypto::ring::default_provider(),
+        rustls::crypto::aws_lc_rs::default_provider(),
     ))
     .with_safe_default_protocol_versions()
     .unwrap()

@@ -38,7 +38,7 @@ pub fn check() -> Result<Verdict, Failure> {
     ]);
     // Another compiler must not replace what the tests have built.
     command.arg("--target-dir").arg(target_dir()?.join("cross"));
-    // Nothing is linked, so the C code of ring and zstd need not be compiled.
+    // Nothing is linked, so the C code of AWS-LC and zstd need not be compiled.
     command
         .env(format!("CC_{TARGET}"), "true")
         .env(format!("AR_{TARGET}"), "true");

@@ -65,7 +65,7 @@ pub fn timed(what: &str, command: &mut Command) -> Result<(), Failure> {
 /// `cargo <subcommand>` in the workspace.
 ///
 /// The variables that describe xtask's own package are removed. They would make cargo rebuild
-/// `ring`, and everything with TLS, after each change between `cargo xtask` and plain `cargo`.
+/// crates with C code, and all that use them, after each change between `cargo xtask` and plain `cargo`.
 pub fn cargo(subcommand: &str) -> Command {
     cargo_at(
         std::env::var_os("CARGO")

@@ -53,6 +53,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::kubectl::",
     "e2e kubernetes::network::",
     "e2e kubernetes::node::",
+    "e2e kubernetes::outside_services::",
     "e2e kubernetes::plan::",
     "e2e kubernetes::pods::",
     "e2e kubernetes::server_flags::",

@@ -11,8 +11,8 @@ use std::io::{self, Write};
 use std::num::NonZeroU32;
 use std::os::unix::fs::FileExt as _;
 
-use ring::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::{digest, pbkdf2};
+use aws_lc_rs::aead::{Aad, CHACHA20_POLY1305, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
+use aws_lc_rs::{digest, pbkdf2};
 
 pub(crate) const CHUNK: usize = 64 << 10;
 pub(crate) const TAG: usize = 16;

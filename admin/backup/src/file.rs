@@ -17,10 +17,10 @@ use std::os::unix::fs::FileExt as _;
 use std::path::Path;
 
 use anyhow::{Context, Result, anyhow, bail, ensure};
+use aws_lc_rs::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_encodings::bytes as base64;
 use kontiki_store::bolt::{Db, Source, status, trailer};
-use ring::digest::{SHA256, SHA256_OUTPUT_LEN, digest};
 use serde::{Deserialize, Serialize};
 
 use super::chunks::{self, Position, Seal, TAG};

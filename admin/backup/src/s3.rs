@@ -1,5 +1,4 @@
-//! Backups in an S3 bucket, through `object_store` and the connector that also reaches image
-//! registries.
+//! Backups in an S3 bucket, through `object_store`.
 
 use std::fs::File;
 use std::io::Write as _;
@@ -9,10 +8,8 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
 use http_body_util::{BodyExt as _, Limited};
-use hyper_util::client::legacy::Client;
-use hyper_util::rt::TokioExecutor;
-use kontiki_node_agent::image::{Connector, Proxies};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential};
+use kontiki_http_client::{Client, Connector, Pooling, Proxies};
+use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
@@ -103,6 +100,8 @@ impl Bucket {
                 max_retries: S3_RETRIES_MAX,
                 ..RetryConfig::default()
             })
+            // A bucket with Object Lock refuses uploads without one.
+            .with_checksum_algorithm(Checksum::SHA256)
             // Not every server has it.
             .with_disable_bulk_delete(true);
         if let Some(endpoint) = endpoint {
@@ -234,23 +233,22 @@ fn flat(error: impl std::fmt::Display) -> anyhow::Error {
 }
 
 #[derive(Clone, Debug)]
-struct Http(Client<Connector, HttpRequestBody>);
+struct Http(Client<HttpRequestBody>);
 
 impl Http {
     fn new() -> Self {
-        let connector = Connector::trusting_the_system(Proxies::new(super::credentials::variable));
-        Self(Client::builder(TokioExecutor::new()).build(connector))
+        let connector = Connector::trusting_the_system(Proxies::from_environment());
+        Self(Client::new(connector, Pooling::default()))
     }
 
     async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.0.request(request).await.map_err(|error| {
+        let response = self.0.send(request).await.map_err(|error| {
             let kind = if error.is_connect() {
                 HttpErrorKind::Connect
             } else {
                 HttpErrorKind::Interrupted
             };
-            // Its own text does not name the cause.
-            HttpError::new_boxed(kind, format!("{:#}", anyhow!(error)).into())
+            HttpError::new(kind, error)
         })?;
         let (head, body) = response.into_parts();
         let body = Limited::new(body, S3_RESPONSE_BYTES_MAX).collect().await;

@@ -13,8 +13,7 @@
 //! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the
 //! store's client ports use this crate.
 //!
-//! For outgoing connections, [`unverified_tls`] is the only place that accepts any certificate, and
-//! [`verifier`] builds every other rule of trust. [`ports`] finds ports for child processes.
+//! [`ports`] finds ports for child processes.
 
 mod gate;
 pub mod limits;
@@ -24,8 +23,9 @@ mod request_body;
 mod response_body;
 pub mod semaphores;
 pub mod table;
-pub mod unverified_tls;
-pub mod verifier;
+
+#[doc(hidden)]
+pub use kontiki_tls::{unverified as unverified_tls, verifier};
 
 pub use self::gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;

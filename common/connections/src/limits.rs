@@ -4,6 +4,12 @@ use std::time::Duration;
 
 use rustix::process::{Resource, Rlimit, getrlimit, setrlimit};
 
+/// Headers of one message over HTTP/1, as in nginx. More get 431. Go limits only their size, but hyper
+/// reserves room for all of them.
+pub const HEADERS_MAX: usize = 1000;
+/// Size of a request's headers over HTTP/2, as in Go's `net/http`. More get 431.
+pub const HEADER_BYTES_MAX: u32 = 1 << 20;
+
 /// Descriptors that are never given to clients: 256 for RocksDB's files, 128 for unauthenticated
 /// peers, the rest for the log and connections to other members.
 pub const RESERVED_DESCRIPTORS: u64 = 512;

@@ -5,6 +5,7 @@
 
 mod authenticator;
 pub mod certificate;
+pub mod configuration;
 pub mod jwks;
 pub mod provider;
 pub mod revoked;

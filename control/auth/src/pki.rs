@@ -25,14 +25,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::etcdserverpb::kv_client::KvClient;
-use kontiki_connections::verifier::verifier;
+use kontiki_tls::verifier::{ClientAuth, of_clients, of_servers};
+use kontiki_tls::{KeyPairError, Roots, key_pair_from_pem};
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose;
-use rustls::crypto::ring::default_provider;
-use rustls::server::WebPkiClientVerifier;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::{ClientConfig, RootCertStore, ServerConfig};
-use rustls_pki_types::pem::PemObject as _;
+use rustls::sign::CertifiedKey;
+use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
@@ -87,11 +86,26 @@ pub enum PkiError {
     SigningKey(#[from] KeyError),
 }
 
+impl From<KeyPairError> for PkiError {
+    fn from(error: KeyPairError) -> Self {
+        Self::Tls(rustls::Error::General(error.to_string()))
+    }
+}
+
 /// A certificate chain and its private key, both PEM.
 #[derive(Clone)]
 pub struct Identity {
     pub cert_pem: String,
     pub key_pem: String,
+}
+
+impl Identity {
+    pub fn key_pair(&self) -> Result<Arc<CertifiedKey>, PkiError> {
+        Ok(key_pair_from_pem(
+            self.cert_pem.as_bytes(),
+            self.key_pem.as_bytes(),
+        )?)
+    }
 }
 
 impl std::fmt::Debug for Identity {
@@ -345,54 +359,27 @@ impl ClusterPki {
     /// certificate renews itself.
     pub fn agent_client_tls(&self) -> Result<ClientConfig, PkiError> {
         let ca = self.ca.clone();
-        let mut tls = self.client_tls(RenewingCertificate::new(move || {
-            issue_client(&ca, AGENT_CLIENT_NAME)
-        })?)?;
+        let identity = RenewingCertificate::new(move || issue_client(&ca, AGENT_CLIENT_NAME))?;
 
-        let algorithms = default_provider().signature_verification_algorithms;
-        tls.dangerous().set_certificate_verifier(verifier(
-            NodeVerifier {
-                roots: self.roots()?,
-                algorithms,
-            },
-            algorithms,
-        ));
+        let mut tls = kontiki_tls::client(of_servers(NodeVerifier(self.roots()?)), None);
+        tls.client_auth_cert_resolver = identity;
         Ok(tls)
     }
 
     /// Requests a client certificate, but does not require one. ALPN h2, http/1.1.
     fn server_tls(&self, serving: Arc<RenewingCertificate>) -> Result<ServerConfig, PkiError> {
-        let mut tls = ServerConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_client_cert_verifier(self.client_verifier()?)
-            .with_cert_resolver(serving);
+        let mut tls =
+            kontiki_tls::server(Some(self.client_verifier()?)).with_cert_resolver(serving);
         tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
         Ok(tls)
     }
 
     fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
-        let builder = WebPkiClientVerifier::builder_with_provider(
-            Arc::new(self.roots()?),
-            Arc::new(default_provider()),
-        );
-        Ok(builder.allow_unauthenticated().build()?)
+        Ok(of_clients(self.roots()?, ClientAuth::Optional))
     }
 
-    fn client_tls(&self, identity: Arc<RenewingCertificate>) -> Result<ClientConfig, PkiError> {
-        Ok(
-            ClientConfig::builder_with_provider(Arc::new(default_provider()))
-                .with_safe_default_protocol_versions()?
-                .with_root_certificates(self.roots()?)
-                .with_client_cert_resolver(identity),
-        )
-    }
-
-    fn roots(&self) -> Result<RootCertStore, PkiError> {
-        let mut roots = RootCertStore::empty();
-        for certificate in CertificateDer::pem_slice_iter(self.ca_pem().as_bytes()) {
-            roots.add(certificate?)?;
-        }
-        Ok(roots)
+    fn roots(&self) -> Result<Roots, PkiError> {
+        Ok(Roots::from_pem(self.ca_pem().as_bytes())?)
     }
 }
 

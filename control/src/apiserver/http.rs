@@ -37,6 +37,7 @@ use std::sync::Arc;
 use axum::body::Body;
 use http::{HeaderMap, Method, Request, Response, Uri};
 use kontiki_auth::authentication::certificate::Certificate;
+use kontiki_auth::authentication::configuration::Anonymous;
 use kontiki_auth::authentication::provider::Provider;
 use kontiki_auth::authentication::token::SigningKey;
 use kontiki_auth::authentication::{Authenticator, Credentials};
@@ -106,6 +107,7 @@ pub(crate) struct Access {
     signing_key: Arc<SigningKey>,
     /// Whose tokens are accepted too.
     providers: Vec<KnownProvider>,
+    anonymous: Option<Anonymous>,
     token_webhook: Option<TokenWebhookClient>,
     /// For connections to node agents.
     agent_tls: CurrentTls<rustls::ClientConfig>,
@@ -120,6 +122,7 @@ impl Access {
     pub(crate) fn new(
         join: JoinConfig,
         providers: &[Provider],
+        anonymous: Option<Anonymous>,
         token_webhook: Option<TokenWebhookClient>,
         authorizers: Chain,
         audit: Option<AuditLog>,
@@ -131,6 +134,7 @@ impl Access {
             authenticator: pki.authenticator(),
             signing_key: pki.signing_key(),
             providers,
+            anonymous,
             token_webhook,
             agent_tls,
             join,
@@ -236,6 +240,7 @@ impl HttpServer {
             authenticator,
             signing_key,
             providers,
+            anonymous,
             token_webhook,
             agent_tls,
             join,
@@ -259,6 +264,7 @@ impl HttpServer {
             pki: join.pki.clone(),
             authenticator,
             providers,
+            anonymous,
             token_webhook,
             revocations: Revocations::default(),
             authorizers,

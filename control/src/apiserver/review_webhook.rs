@@ -8,12 +8,17 @@ use std::time::Duration;
 use http::header::{ACCEPT, CONTENT_TYPE};
 use http::uri::PathAndQuery;
 use http::{Request, Uri};
+use kontiki_http_client::{Client, Pooling};
 use kontiki_informers::json_request;
 use kontiki_informers::json_request::RequestError;
 use kontiki_rules::backoff::Backoff;
+use kontiki_tls::verifier::of_servers;
+use kontiki_tls::{Roots, unverified};
+use kube::client::ConfigExt as _;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 
+use crate::http_client::to_outside;
 use crate::limits;
 
 pub(crate) struct ReviewWebhook {
@@ -43,9 +48,8 @@ impl ReviewWebhook {
         );
         let path = url.path_and_query.replace(root.clone()).unwrap_or(root);
         config.cluster_url = Uri::from_parts(url)?;
-        config.default_retry = false;
         Ok(Self {
-            client: config.try_into()?,
+            client: client(&config)?,
             path,
         })
     }
@@ -81,4 +85,32 @@ impl ReviewWebhook {
         let request = request.expect("the path and the headers are valid");
         json_request::send(&self.client, request, limits::REVIEW_ANSWER_SIZE_MAX).await
     }
+}
+
+/// `kube` supplies the credentials. Its own connections would refuse certificates that Go accepts.
+fn client(config: &kube::Config) -> Result<kube::Client, Box<dyn Error + Send + Sync>> {
+    let verifier = match &config.root_cert {
+        _ if config.accept_invalid_certs => unverified::verifier(kontiki_tls::provider()),
+        Some(roots) => of_servers(Roots::new(roots.iter().cloned().map(Into::into))?),
+        None => of_servers(Roots::of_system()),
+    };
+    // Without this, `kube` would insist on the system's authorities even for `http`.
+    let mut for_identity = config.clone();
+    for_identity.root_cert = Some(Vec::new());
+    let mut tls = kontiki_tls::client(verifier, None);
+    tls.client_auth_cert_resolver = for_identity
+        .rustls_client_config()?
+        .client_auth_cert_resolver;
+
+    let connector = to_outside(tls).with_server_name(config.tls_server_name.clone());
+    let client = Client::new(connector, Pooling::default());
+    let service = tower::ServiceBuilder::new()
+        .layer(config.base_uri_layer())
+        .option_layer(config.auth_layer()?)
+        .layer(config.extra_headers_layer()?)
+        .service_fn(move |request: Request<kube::client::Body>| {
+            let client = client.clone();
+            async move { client.send(request).await.map_err(tower::BoxError::from) }
+        });
+    Ok(kube::Client::new(service, ""))
 }

@@ -17,10 +17,10 @@ use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use kontiki_auth::pki::{API_SERVER_NAME, Identity, PkiError, fingerprints, request};
 use kontiki_data_dir::identity::{self, ClusterIdentity};
-use rustls::crypto::ring::default_provider;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer, ServerName};
+use kontiki_tls::Roots;
+use kontiki_tls::verifier::of_servers;
+use rustls::ClientConfig;
+use rustls_pki_types::ServerName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
@@ -133,7 +133,7 @@ async fn join<T: DeserializeOwned>(
     token: &JoinToken,
     machine: Machine,
 ) -> Result<T, JoinError> {
-    let tls = pinned::tls(token.authority).map_err(PkiError::from)?;
+    let tls = pinned::tls(token.authority);
     let request = JoinRequest {
         token: Secret(token.bootstrap()),
         format_max: kontiki_data_dir::format::NEWEST,
@@ -252,21 +252,10 @@ fn joined(grant: AgentGrant, key_pem: String, known: &[String]) -> Joined {
 }
 
 fn own_tls(joined: &Joined) -> Result<ClientConfig, PkiError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in CertificateDer::pem_slice_iter(joined.authority.as_bytes()) {
-        roots.add(certificate?)?;
-    }
-    let chain = CertificateDer::pem_slice_iter(joined.identity.cert_pem.as_bytes())
-        .collect::<Result<_, _>>()?;
-    Ok(
-        ClientConfig::builder_with_provider(Arc::new(default_provider()))
-            .with_safe_default_protocol_versions()?
-            .with_root_certificates(roots)
-            .with_client_auth_cert(
-                chain,
-                PrivateKeyDer::from_pem_slice(joined.identity.key_pem.as_bytes())?,
-            )?,
-    )
+    let roots = Roots::from_pem(joined.authority.as_bytes())?;
+    let identity = joined.identity.key_pair()?;
+
+    Ok(kontiki_tls::client(of_servers(roots), Some(identity)))
 }
 
 async fn send<T: DeserializeOwned>(

@@ -5,12 +5,12 @@
 
 #![allow(clippy::disallowed_methods, reason = "draws keys")]
 
+use aws_lc_rs::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
+use aws_lc_rs::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
+use aws_lc_rs::hkdf::{HKDF_SHA256, Salt};
+use aws_lc_rs::rand::SystemRandom;
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
-use ring::aead::{AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce};
-use ring::agreement::{EphemeralPrivateKey, UnparsedPublicKey, X25519, agree_ephemeral};
-use ring::hkdf::{HKDF_SHA256, Salt};
-use ring::rand::SystemRandom;
 
 const PUBLIC_KEY_BYTES: usize = 32;
 
@@ -59,9 +59,9 @@ pub(super) fn seal(address: &str, mut secret: Vec<u8>) -> Option<Vec<u8>> {
 }
 
 fn agree(private: EphemeralPrivateKey, other: &[u8], parties: &[&[u8]]) -> Option<LessSafeKey> {
-    let extract = |shared: &[u8]| Salt::new(HKDF_SHA256, b"kontiki sealed key").extract(shared);
+    let extract = |shared: &[u8]| Ok(Salt::new(HKDF_SHA256, b"kontiki sealed key").extract(shared));
     let material =
-        agree_ephemeral(private, &UnparsedPublicKey::new(&X25519, other), extract).ok()?;
+        agree_ephemeral(private, UnparsedPublicKey::new(&X25519, other), (), extract).ok()?;
     Some(LessSafeKey::new(
         material.expand(parties, &AES_256_GCM).ok()?.into(),
     ))

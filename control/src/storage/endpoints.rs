@@ -92,10 +92,7 @@ impl Endpoints {
         }
     }
 
-    pub(super) fn connect(
-        endpoints: &[String],
-        tls: Option<&ClientTlsConfig>,
-    ) -> Result<Self, StoreFailure> {
+    pub(super) fn connect(endpoints: &[String], tls: Option<&Tls>) -> Result<Self, StoreFailure> {
         if endpoints.is_empty() {
             return Err(StoreFailure::Internal("no store endpoint given".into()));
         }
@@ -186,8 +183,14 @@ pub(super) fn transport(service: impl StoreService) -> Transport {
     BoxCloneSyncService::new(service.map_err(|error| TransportError(error.into())))
 }
 
+pub(super) enum Tls {
+    Tonic(Box<ClientTlsConfig>),
+    /// Accepts the certificates that Go accepts.
+    Ours(kontiki_http_client::Connector),
+}
+
 /// A lazily connected TCP channel, with `tls` if the endpoint is an `https://` URL.
-fn channel(endpoint: &str, tls: Option<&ClientTlsConfig>) -> Result<Transport, StoreFailure> {
+fn channel(endpoint: &str, tls: Option<&Tls>) -> Result<Transport, StoreFailure> {
     let url = if endpoint.contains("://") {
         endpoint.to_owned()
     } else {
@@ -196,16 +199,32 @@ fn channel(endpoint: &str, tls: Option<&ClientTlsConfig>) -> Result<Transport, S
     let unusable = |error: tonic::transport::Error| {
         StoreFailure::Internal(format!("store endpoint {endpoint}: {error}"))
     };
-    let mut channel = tonic::transport::Endpoint::from_shared(url.clone()).map_err(unusable)?;
-    if let Some(tls) = tls.filter(|_| url.starts_with("https://")) {
-        channel = channel.tls_config(tls.clone()).map_err(unusable)?;
+    let tls = tls.filter(|_| url.starts_with("https://"));
+    // With our connector, tonic must not add TLS of its own.
+    let for_tonic = match tls {
+        Some(Tls::Ours(_)) => url.replacen("https", "http", 1),
+        _ => url.clone(),
+    };
+
+    let mut channel = tonic::transport::Endpoint::from_shared(for_tonic).map_err(unusable)?;
+    if let Some(Tls::Tonic(tls)) = tls {
+        channel = channel
+            .tls_config(ClientTlsConfig::clone(tls))
+            .map_err(unusable)?;
     }
     let channel = channel
         .connect_timeout(limits::STORE_CONNECT_TIMEOUT)
         .http2_keep_alive_interval(limits::STORE_KEEP_ALIVE)
         .keep_alive_timeout(limits::STORE_KEEP_ALIVE)
         .keep_alive_while_idle(true)
-        .tcp_nodelay(true)
-        .connect_lazy();
-    Ok(transport(channel))
+        .tcp_nodelay(true);
+
+    let Some(Tls::Ours(connector)) = tls else {
+        return Ok(transport(channel.connect_lazy()));
+    };
+    let url: http::Uri = url
+        .parse()
+        .expect("tonic has parsed it with another scheme");
+    let connector = connector.clone().map_request(move |_| url.clone());
+    Ok(transport(channel.connect_with_connector_lazy(connector)))
 }

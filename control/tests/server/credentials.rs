@@ -1,10 +1,10 @@
 //! Rights and credentials that controllers give: rules of aggregated roles, client certificates and
 //! tokens of Secrets, each used by kubectl. And tokens of an OpenID Connect provider.
 
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use base64::Engine as _;
 use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use kontiki_auth::authentication::{jwks, provider};
-use ring::signature::{ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair};
 use serde_json::{Value, json};
 
 use crate::support::{Cluster, kubectls};
@@ -199,13 +199,9 @@ fn users_log_in_with_tokens_of_a_provider() {
         }
         _ => json!({"keys": [{"kty": "EC", "crv": "P-256", "kid": "1", "x": x, "y": y}]}),
     });
-    let random = ring::rand::SystemRandom::new();
-    let pair = EcdsaKeyPair::from_pkcs8(
-        &ECDSA_P256_SHA256_FIXED_SIGNING,
-        &key.serialize_der(),
-        &random,
-    )
-    .unwrap();
+    let random = aws_lc_rs::rand::SystemRandom::new();
+    let pair =
+        EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, &key.serialize_der()).unwrap();
     let token = |claims: Value| {
         let signed = [json!({"alg": "ES256", "kid": "1"}), claims]
             .map(|part| URL_SAFE_NO_PAD.encode(part.to_string()));

@@ -396,7 +396,8 @@ fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
     ] {
         let refused = cluster.refused(&kubectl, arguments, "");
         assert!(
-            refused.contains("conversion webhook for test.io/v1, Kind=Widget failed: dial tcp"),
+            refused.contains("conversion webhook for test.io/v1, Kind=Widget failed: Post ")
+                && refused.contains(": dial tcp localhost:"),
             "{refused}"
         );
     }

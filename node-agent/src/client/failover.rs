@@ -325,7 +325,7 @@ mod tests {
     use super::*;
 
     fn config(port: u16) -> kube::Config {
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         kube::Config::new(format!("http://127.0.0.1:{port}").parse().unwrap())
     }
 

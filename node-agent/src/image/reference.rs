@@ -5,6 +5,9 @@
 
 use std::fmt;
 
+pub use kontiki_http_client::url::is_loopback;
+pub(super) use kontiki_http_client::url::split_port;
+
 use super::digest::Digest;
 
 const DEFAULT_REGISTRY: &str = "docker.io";
@@ -98,15 +101,6 @@ impl Reference {
     }
 }
 
-/// Whether `host`, without port, is `localhost` or a loopback address. Resolves no names.
-pub fn is_loopback(host: &str) -> bool {
-    let host = host.trim_start_matches('[').trim_end_matches(']');
-    host == "localhost"
-        || host
-            .parse::<std::net::IpAddr>()
-            .is_ok_and(|address| address.is_loopback())
-}
-
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.registry, self.repository)?;
@@ -163,14 +157,6 @@ fn check_registry(registry: &str) -> Result<(), String> {
         Ok(())
     } else {
         Err("invalid reference format".to_owned())
-    }
-}
-
-/// Ignores colons inside a bracketed IPv6 address.
-pub(super) fn split_port(registry: &str) -> (&str, Option<&str>) {
-    match registry.rsplit_once(':') {
-        Some((host, port)) if !port.contains(']') => (host, Some(port)),
-        _ => (registry, None),
     }
 }
 

@@ -7,15 +7,12 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 pub(super) mod config;
-pub(super) mod connector;
-pub(super) mod proxy;
 
 pub(crate) mod challenge;
 mod response;
 mod throttling;
 mod tls;
 mod transport;
-mod url;
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -25,17 +22,17 @@ use bytes::Bytes;
 use http::header::{ACCEPT, AUTHORIZATION, HeaderMap, LOCATION, RANGE, WWW_AUTHENTICATE};
 use http::{Method, Request, Response, StatusCode, Uri};
 use hyper::body::Incoming;
+use kontiki_http_client::url::{self, Endpoint, redacted};
+use kontiki_http_client::{Proxies, basic};
 use parking_lot::Mutex;
 use serde_json::Value;
 
-use self::challenge::{Challenge, basic};
+use self::challenge::Challenge;
 use self::config::Registries;
-use self::proxy::Proxies;
 pub(super) use self::response::excerpt;
 use self::response::{Failure, document, failure};
 use self::throttling::Throttled;
 use self::transport::Transport;
-use self::url::{Endpoint, redacted};
 use super::digest::{self, Digest};
 use super::limits::{REDIRECTS_MAX, RETRIES_MAX, RETRY_DELAY_FIRST, RETRY_WAIT_MAX};
 use super::reference::Reference;

@@ -3,9 +3,9 @@
 //! Both of cosign's formats are read: the tag `sha256-….sig`, and since version 3 a Sigstore bundle
 //! that refers to the image. Certificates and the transparency log are not checked.
 
+use aws_lc_rs::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use ring::signature::{ECDSA_P256_SHA256_ASN1, UnparsedPublicKey};
 use rustls_pki_types::SubjectPublicKeyInfoDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde_json::Value;

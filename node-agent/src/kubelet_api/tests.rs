@@ -134,7 +134,7 @@ async fn get(
 
 #[tokio::test]
 async fn without_a_review_only_api_servers_have_access() {
-    let _ = rustls::crypto::ring::default_provider().install_default();
+    let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
     let dir = tempfile::tempdir().unwrap();
     let authority = Authority::new();
     authority.kubeconfig(

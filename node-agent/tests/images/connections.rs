@@ -132,7 +132,7 @@ impl Certificates {
 
     /// Terminates TLS for `server`, and logs for which names the client presents a certificate.
     async fn front(&self, server: &str, is_self_signed: bool) -> (String, Log) {
-        let provider = Arc::new(rustls::crypto::ring::default_provider());
+        let provider = Arc::new(rustls::crypto::aws_lc_rs::default_provider());
         let mut roots = rustls::RootCertStore::empty();
         roots.add(self.authority.der().clone()).unwrap();
         let clients = WebPkiClientVerifier::builder_with_provider(roots.into(), provider.clone())

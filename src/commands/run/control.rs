@@ -10,9 +10,8 @@ use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
 use kontiki_admin::local::{encryption_configuration, read_text};
-use kontiki_admin::{etcd, machine, net};
-use kontiki_auth::authentication::provider;
-use kontiki_auth::authentication::provider::Provider;
+use kontiki_admin::{machine, net};
+use kontiki_auth::authentication::configuration as authentication;
 use kontiki_auth::authorization::chain;
 use kontiki_auth::authorization::chain::Authorizer;
 use kontiki_auth::limits::CERTIFICATE_LIFETIME;
@@ -22,6 +21,8 @@ use kontiki_control::join::client::API_PORT;
 use kontiki_control::server::{AdmissionConfiguration, ControlConfig, ControlPlane, Running};
 use kontiki_control::storage::{Storage, encryption};
 use kontiki_scheduler::profile::Profiles;
+use kontiki_tls::verifier::of_servers;
+use kontiki_tls::{Roots, key_pair_from_pem};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -50,8 +51,8 @@ pub struct Settings {
     pub kubeconfig: Option<PathBuf>,
     /// File with the OpenID Connect providers whose tokens are accepted: an
     /// AuthenticationConfiguration, as for kube-apiserver.
-    #[arg(long, value_name = "FILE", value_parser = file(provider::read))]
-    pub authentication_config: Option<List<Provider>>,
+    #[arg(long, value_name = "FILE", value_parser = file(authentication::read))]
+    pub authentication_config: Option<authentication::Configuration>,
     #[command(flatten)]
     token_webhook: token_webhook::Settings,
     /// File with webhooks that authorize requests before or after RBAC: an
@@ -123,6 +124,28 @@ pub struct Arguments {
     log_level: String,
 }
 
+impl Arguments {
+    fn etcd_tls(&self) -> Result<rustls::ClientConfig> {
+        let read = |path: &Path| {
+            let text = read_text(path).map_err(anyhow::Error::msg);
+            text.with_context(|| format!("cannot read {}", path.display()))
+        };
+
+        let roots = match &self.etcd_cafile {
+            Some(path) => Roots::from_pem(read(path)?.as_bytes()).context("--etcd-cafile")?,
+            None => Roots::of_system(),
+        };
+        let identity = match self.etcd_certfile.as_ref().zip(self.etcd_keyfile.as_ref()) {
+            Some((cert, key)) => Some(
+                key_pair_from_pem(read(cert)?.as_bytes(), read(key)?.as_bytes())
+                    .context("--etcd-certfile and --etcd-keyfile")?,
+            ),
+            None => None,
+        };
+        Ok(kontiki_tls::client(of_servers(roots), identity))
+    }
+}
+
 impl Settings {
     pub fn certificate_lifetime(&self) -> Duration {
         self.certificate_lifetime
@@ -134,7 +157,8 @@ impl Settings {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
         config.listen_for_pods = self.api_listen_for_pods;
         config.advertise.clone_from(&self.api_advertise);
-        config.providers = self.authentication_config.clone().unwrap_or_default();
+        let authentication = self.authentication_config.clone().unwrap_or_default();
+        (config.providers, config.anonymous) = (authentication.providers, authentication.anonymous);
         config
             .encryption
             .clone_from(&self.encryption_provider_config);
@@ -259,12 +283,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .split(',')
             .map(|url| url.trim().to_owned())
             .collect();
-        let tls = etcd::tls(
-            &arguments.etcd_cafile,
-            &arguments.etcd_certfile,
-            &arguments.etcd_keyfile,
-        )?;
-        let storage = Storage::connect_with(&endpoints, Some(&tls)).context("--etcd-servers")?;
+        let storage =
+            Storage::connect_by(&endpoints, arguments.etcd_tls()?).context("--etcd-servers")?;
         // This process cannot tell whether others run controllers on the same store; conditional
         // writes keep that safe.
         let (_always, leads) = watch::channel(true);

@@ -1,7 +1,6 @@
-//! Extracts keys from SubjectPublicKeyInfo, certificates and SEC 1 private keys, in the forms that
-//! `ring` takes.
+//! Extracts keys from SubjectPublicKeyInfo and certificates, in the forms that AWS-LC takes.
 
-use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader, Tag};
+use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader};
 
 /// The key in a SubjectPublicKeyInfo, in its algorithm's own format.
 pub(super) fn public_key(spki: &[u8]) -> Option<Vec<u8>> {
@@ -18,25 +17,6 @@ pub(super) fn public_key(spki: &[u8]) -> Option<Vec<u8>> {
 pub(super) fn certificate_key(certificate: &[u8]) -> Option<Vec<u8>> {
     let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
     public_key(certificate.public_key().raw)
-}
-
-/// The private and the public key in an `EC PRIVATE KEY` as written by OpenSSL (RFC 5915, section
-/// 3).
-pub(super) fn sec1_keys(key: &[u8]) -> Option<(Vec<u8>, Vec<u8>)> {
-    let keys = yasna::parse_der(key, |reader| {
-        reader.read_sequence(|fields| {
-            let _version = fields.next().read_u8()?;
-            let private = fields.next().read_bytes()?;
-            let _curve = fields.read_optional(|field| {
-                field.read_tagged(Tag::context(0), |curve| curve.read_der())
-            })?;
-            Ok((
-                private,
-                fields.next().read_tagged(Tag::context(1), whole_bytes)?,
-            ))
-        })
-    });
-    keys.ok()
 }
 
 /// Reads a bit string without unused bits, because a key is whole bytes.
@@ -62,6 +42,5 @@ mod tests {
         }
         assert_eq!(public_key(&[0x30, 0x89, 1, 1, 1, 1, 1, 1, 1, 1, 1]), None);
         assert_eq!(certificate_key(&spki), None);
-        assert_eq!(sec1_keys(&spki), None);
     }
 }

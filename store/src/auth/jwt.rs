@@ -1,4 +1,4 @@
-//! Signs and verifies JSON web tokens with `ring`: etcd's other kind of token.
+//! Signs and verifies JSON web tokens: etcd's other kind of token.
 //!
 //! The header must name exactly the configured method, which rules out algorithm-confusion attacks.
 //! The claims are etcd's: `username`, `revision` (of the auth state) and `exp`.
@@ -6,13 +6,13 @@
 use std::fmt;
 use std::time::Duration;
 
-use kontiki_encodings::jwt;
-use ring::hmac;
-use ring::rand::SystemRandom;
-use ring::signature::{
+use aws_lc_rs::hmac;
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
     self, EcdsaKeyPair, Ed25519KeyPair, KeyPair as _, RsaEncoding, RsaKeyPair, UnparsedPublicKey,
     VerificationAlgorithm,
 };
+use kontiki_encodings::jwt;
 use rustls::pki_types::pem::{PemObject as _, SectionKind};
 use serde_json::{Value, json};
 
@@ -51,7 +51,7 @@ const METHODS: [(&str, SignMethod); 12] = [
     ("EdDSA", SignMethod::EdDsa),
 ];
 
-/// `ring`'s algorithms for a method.
+/// AWS-LC's algorithms for a method.
 enum Algorithm {
     Hmac(hmac::Algorithm),
     Rsa(&'static dyn RsaEncoding, &'static dyn VerificationAlgorithm),
@@ -131,7 +131,7 @@ impl Signer {
     fn public_key(&self) -> Vec<u8> {
         match self {
             Self::Hmac(_) => Vec::new(),
-            Self::Rsa(pair, _) => pair.public().as_ref().to_vec(),
+            Self::Rsa(pair, _) => pair.public_key().as_ref().to_vec(),
             Self::Ecdsa(pair) => pair.public_key().as_ref().to_vec(),
             Self::Ed25519(pair) => pair.public_key().as_ref().to_vec(),
         }
@@ -142,7 +142,7 @@ impl Signer {
         match self {
             Self::Hmac(key) => Some(hmac::sign(key, message).as_ref().to_vec()),
             Self::Rsa(pair, encoding) => {
-                let mut signed = vec![0; pair.public().modulus_len()];
+                let mut signed = vec![0; pair.public_modulus_len()];
                 pair.sign(*encoding, &random, message, &mut signed).ok()?;
                 Some(signed)
             }
@@ -287,7 +287,7 @@ fn signer(method: SignMethod, key: &[u8]) -> Option<Signer> {
             SectionKind::PrivateKey | SectionKind::RsaPrivateKey | SectionKind::EcPrivateKey
         )
     })?;
-    let random = SystemRandom::new();
+
     match (method.algorithm(), kind) {
         (Algorithm::Rsa(encoding, _), SectionKind::PrivateKey) => Some(Signer::Rsa(
             Box::new(RsaKeyPair::from_pkcs8(&der).ok()?),
@@ -297,16 +297,9 @@ fn signer(method: SignMethod, key: &[u8]) -> Option<Signer> {
             Box::new(RsaKeyPair::from_der(&der).ok()?),
             encoding,
         )),
-        (Algorithm::Ecdsa(algorithm, _), SectionKind::PrivateKey) => Some(Signer::Ecdsa(
-            EcdsaKeyPair::from_pkcs8(algorithm, &der, &random).ok()?,
+        (Algorithm::Ecdsa(algorithm, _), _) => Some(Signer::Ecdsa(
+            EcdsaKeyPair::from_private_key_der(algorithm, &der).ok()?,
         )),
-        (Algorithm::Ecdsa(algorithm, _), SectionKind::EcPrivateKey) => {
-            let (private, public) = der::sec1_keys(&der)?;
-            let pair = EcdsaKeyPair::from_private_key_and_public_key(
-                algorithm, &private, &public, &random,
-            );
-            Some(Signer::Ecdsa(pair.ok()?))
-        }
         // OpenSSL omits the public key.
         (Algorithm::Ed25519, SectionKind::PrivateKey) => Some(Signer::Ed25519(
             Ed25519KeyPair::from_pkcs8_maybe_unchecked(&der).ok()?,

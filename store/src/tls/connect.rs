@@ -8,17 +8,17 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
-use kontiki_connections::unverified_tls;
-use kontiki_connections::verifier::verifier;
+use kontiki_tls::Owner;
+use kontiki_tls::unverified;
+use kontiki_tls::verifier::of_servers;
 use rustls::ClientConfig;
 use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_rustls::{TlsAcceptor, TlsConnector, server};
 
-use super::identity::Owner;
 use super::settings::TlsSettings;
-use super::trusted::ServerVerifier;
+use super::verify::Allowed;
 use super::{Certificates, TlsError, files, origin, suites};
 use crate::io::network::{Listener, Network, Stream, Tcp, accept_peer, host_port};
 use crate::url::Address;
@@ -31,17 +31,13 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
         .with_protocol_versions(&suites::versions(settings))
         .map_err(|error| TlsError::new(error.to_string()))?;
     let builder = match &settings.trusted_ca_file {
-        Some(ca) => {
-            let algorithms = provider.signature_verification_algorithms;
-            let trust = ServerVerifier::new(ca, settings, provider)?;
-            builder
-                .dangerous()
-                .with_custom_certificate_verifier(verifier(trust, algorithms))
-        }
+        Some(ca) => builder
+            .dangerous()
+            .with_custom_certificate_verifier(of_servers(Allowed::new(ca, settings)?)),
         // Every member has a self-signed certificate, so there is nothing to verify.
         None if settings.auto_tls => builder
             .dangerous()
-            .with_custom_certificate_verifier(unverified_tls::verifier(provider)),
+            .with_custom_certificate_verifier(unverified::verifier(provider)),
         None => return Ok(None),
     };
     let own = match (&settings.client_cert_file, &settings.client_key_file) {
@@ -51,14 +47,9 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
     let Some((cert, key)) = own else {
         return Ok(Some(builder.with_no_client_auth()));
     };
-    let files::Pair {
-        chain,
-        key: private,
-    } = files::pair(cert, key)?;
-    let config = builder
-        .with_client_auth_cert(chain, private)
-        .map_err(|error| TlsError::file(cert, error))?;
-    Ok(Some(config))
+    Ok(Some(
+        builder.with_client_cert_resolver(files::pair(cert, key)?),
+    ))
 }
 
 /// Peer connections with TLS.

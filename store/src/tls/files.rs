@@ -1,28 +1,30 @@
 //! Reads certificates, keys and revocation lists from PEM files.
 
+use std::collections::HashSet;
 use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_encodings::text;
-use rustls::RootCertStore;
+use kontiki_tls::{KeyPairError, key_pair};
+use rustls::sign::SingleCertAndKey;
 use rustls_pki_types::pem::PemObject;
 use rustls_pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
+use x509_parser::num_bigint::BigUint;
+use x509_parser::parse_x509_crl;
 
 use super::TlsError;
 
 /// A certificate with its intermediates, and its key.
-pub(super) struct Pair {
-    pub(super) chain: Vec<CertificateDer<'static>>,
-    pub(super) key: PrivateKeyDer<'static>,
-}
-
-pub(super) fn pair(cert: &Path, key: &Path) -> Result<Pair, TlsError> {
+pub(super) fn pair(cert: &Path, key: &Path) -> Result<Arc<SingleCertAndKey>, TlsError> {
     let chain = certificates(cert)?;
-    Ok(Pair {
-        chain,
-        key: PrivateKeyDer::from_pem_slice(&read(key)?)
-            .map_err(|error| TlsError::file(key, error))?,
-    })
+    let private =
+        PrivateKeyDer::from_pem_slice(&read(key)?).map_err(|error| TlsError::file(key, error))?;
+
+    match key_pair(chain, private) {
+        Ok(pair) => Ok(Arc::new(pair.into())),
+        Err(error @ KeyPairError::Algorithm) => Err(TlsError::file(key, error)),
+        Err(error) => Err(TlsError::file(cert, error)),
+    }
 }
 
 pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, TlsError> {
@@ -34,20 +36,19 @@ pub(super) fn certificates(path: &Path) -> Result<Vec<CertificateDer<'static>>, 
     Ok(certificates)
 }
 
-pub(super) fn roots(path: &Path) -> Result<Arc<RootCertStore>, TlsError> {
-    let mut roots = RootCertStore::empty();
-    for certificate in certificates(path)? {
-        roots
-            .add(certificate)
-            .map_err(|error| TlsError::file(path, error))?;
+/// The serial numbers in a file of revocation lists.
+pub(super) fn revoked(path: &Path) -> Result<HashSet<BigUint>, TlsError> {
+    let mut serials = HashSet::new();
+    for list in revocations(path)? {
+        let (_, list) = parse_x509_crl(&list).map_err(|error| TlsError::file(path, error))?;
+        let revoked = list.iter_revoked_certificates();
+        serials.extend(revoked.map(|certificate| certificate.serial().clone()));
     }
-    Ok(Arc::new(roots))
+    Ok(serials)
 }
 
 /// Accepts PEM and, like etcd, DER.
-pub(super) fn revocations(
-    path: &Path,
-) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
+fn revocations(path: &Path) -> Result<Vec<CertificateRevocationListDer<'static>>, TlsError> {
     let bytes = read(path)?;
     if !bytes.starts_with(b"-----BEGIN") {
         return Ok(vec![CertificateRevocationListDer::from(bytes)]);

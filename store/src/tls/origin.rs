@@ -4,11 +4,11 @@
 //! caller's address, or if that address resolves to the name. A wildcard can match only the second
 //! way.
 
+use kontiki_tls::Owner;
 use std::future::Future;
 use std::io;
 use std::net::IpAddr;
 
-use super::identity::Owner;
 use crate::io::network::resolve;
 
 /// DNS lookups.

@@ -5,11 +5,11 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 
+use kontiki_tls::Owner;
 use rustls::ServerConfig;
 use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsAcceptor;
 
-use super::identity::Owner;
 use super::settings::TlsSettings;
 use super::{Certificates, TlsError, files, suites, verify};
 use crate::io::network::Stream;
@@ -24,10 +24,7 @@ pub(super) fn config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
             "TLS requires a certificate and a key: --cert-file, --key-file",
         ));
     };
-    let files::Pair {
-        chain,
-        key: private,
-    } = files::pair(cert, key)?;
+    let pair = files::pair(cert, key)?;
     let builder = ServerConfig::builder_with_provider(suites::provider(settings)?)
         .with_protocol_versions(&suites::versions(settings))
         .map_err(|error| TlsError::new(error.to_string()))?;
@@ -35,9 +32,7 @@ pub(super) fn config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
-    let mut config = builder
-        .with_single_cert(chain, private)
-        .map_err(|error| TlsError::file(cert, error))?;
+    let mut config = builder.with_cert_resolver(pair);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
 }

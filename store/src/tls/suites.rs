@@ -3,7 +3,7 @@
 use std::sync::Arc;
 
 use rustls::crypto::CryptoProvider;
-use rustls::crypto::ring::{self, cipher_suite as suite};
+use rustls::crypto::aws_lc_rs::cipher_suite as suite;
 use rustls::{SupportedCipherSuite, SupportedProtocolVersion, version};
 
 use super::TlsError;
@@ -47,7 +47,7 @@ const CHOSEN: [(&str, SupportedCipherSuite); 8] = [
 
 /// The cryptography provider with the enabled suites.
 pub(super) fn provider(settings: &TlsSettings) -> Result<Arc<CryptoProvider>, TlsError> {
-    let mut provider = ring::default_provider();
+    let mut provider = Arc::unwrap_or_clone(kontiki_tls::provider());
     if settings.cipher_suites.is_empty() {
         return Ok(Arc::new(provider));
     }

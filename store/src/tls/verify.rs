@@ -1,79 +1,69 @@
-//! Verifies client certificates: the chain, and the allowed common names and host names.
+//! Verifies the certificates of clients and members: the chain, revocation, and the allowed common
+//! names and host names.
 //!
-//! Chain, dates and revocation are checked by webpki. The names are checked during the handshake
-//! too, so that refused callers get a TLS alert.
+//! The names are checked during the handshake too, so that refused callers get a TLS alert.
 
+use std::collections::HashSet;
+use std::path::Path;
 use std::sync::Arc;
 
-use rustls::client::danger::HandshakeSignatureValid;
-use rustls::pki_types::{CertificateDer, UnixTime};
-use rustls::server::WebPkiClientVerifier;
-use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{CertificateError, DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use kontiki_tls::verifier::{ClientAuth, ClientTrust, Trust, of_clients};
+use kontiki_tls::{Owner, Roots};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::ClientCertVerifier;
+use rustls::{CertificateError, DistinguishedName, Error};
+use x509_parser::num_bigint::BigUint;
+use x509_parser::parse_x509_certificate;
 
-use super::identity::Owner;
 use super::settings::TlsSettings;
-use super::trusted::{Purpose, TrustedCertificates};
-use super::{TlsError, files, suites};
+use super::{TlsError, files};
 
 /// The verifier for client certificates; `None` if clients need none.
 pub(super) fn client_verifier(
     settings: &TlsSettings,
 ) -> Result<Option<Arc<dyn ClientCertVerifier>>, TlsError> {
-    let Some(ca) = &settings.trusted_ca_file else {
-        if settings.client_cert_auth {
-            return Err(TlsError::new(
-                "client certificates are required, but there is no --trusted-ca-file to verify them",
-            ));
-        }
-        return Ok(None);
-    };
-    let provider = suites::provider(settings)?;
-    let mut builder = WebPkiClientVerifier::builder_with_provider(files::roots(ca)?, provider);
-    if let Some(path) = &settings.crl_file {
-        builder = builder
-            .with_crls(files::revocations(path)?)
-            .only_check_end_entity_revocation()
-            .allow_unknown_revocation_status();
+    match &settings.trusted_ca_file {
+        Some(ca) => Ok(Some(of_clients(
+            Allowed::new(ca, settings)?,
+            ClientAuth::Required,
+        ))),
+        None if settings.client_cert_auth => Err(TlsError::new(
+            "client certificates are required, but there is no --trusted-ca-file to verify them",
+        )),
+        None => Ok(None),
     }
-    let chain = builder.build().map_err(|error| TlsError::file(ca, error))?;
-    let trusted = TrustedCertificates::new(ca, settings.crl_file.as_deref())?;
-    Ok(Some(Arc::new(ClientVerifier {
-        chain,
-        trusted,
-        allowed: Allowed::new(settings),
-    })))
 }
 
-#[derive(Debug)]
-struct ClientVerifier {
-    chain: Arc<dyn ClientCertVerifier>,
-    trusted: TrustedCertificates,
-    allowed: Allowed,
-}
-
-/// The allowed names. Between members, they apply to both ends of a connection.
+/// Between members, the allowed names apply to both ends of a connection.
 #[derive(Debug)]
 pub(super) struct Allowed {
+    roots: Roots,
+    /// Serial numbers.
+    revoked: HashSet<BigUint>,
     /// Empty allows any.
     common_names: Vec<String>,
     host_names: Vec<String>,
 }
 
 impl Allowed {
-    pub(super) fn new(settings: &TlsSettings) -> Self {
-        Self {
+    pub(super) fn new(ca: &Path, settings: &TlsSettings) -> Result<Self, TlsError> {
+        let revoked = settings.crl_file.as_deref().map(files::revoked);
+
+        Ok(Self {
+            roots: Roots::new(files::certificates(ca)?)
+                .map_err(|error| TlsError::file(ca, error))?,
+            revoked: revoked.transpose()?.unwrap_or_default(),
             common_names: settings.allowed_cn.clone(),
             host_names: settings.allowed_hostname.clone(),
-        }
+        })
     }
 
-    pub(super) fn check(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
+    fn check_names(&self, certificate: &CertificateDer<'_>) -> Result<(), Error> {
         if self.common_names.is_empty() && self.host_names.is_empty() {
             return Ok(());
         }
-        let owner = Owner::of(certificate)
-            .ok_or(Error::InvalidCertificate(CertificateError::BadEncoding))?;
+
+        let owner = Owner::of(certificate).ok_or(CertificateError::BadEncoding)?;
         let is_allowed = self.common_names.contains(&owner.common_name)
             || self.host_names.iter().any(|host| owner.is_for(host));
         match is_allowed {
@@ -83,50 +73,45 @@ impl Allowed {
             )),
         }
     }
+
+    /// As in etcd, by the serial number alone.
+    fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
+        !self.revoked.is_empty()
+            && parse_x509_certificate(certificate)
+                .is_ok_and(|(_, parsed)| self.revoked.contains(&parsed.serial))
+    }
 }
 
-impl ClientCertVerifier for ClientVerifier {
-    fn root_hint_subjects(&self) -> &[DistinguishedName] {
-        self.chain.root_hint_subjects()
-    }
-
-    fn verify_client_cert(
+impl Trust for Allowed {
+    fn check(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error> {
+        self.check_names(leaf)?;
+        self.roots.check(leaf, intermediates, name, now)
+    }
+}
+
+impl ClientTrust for Allowed {
+    fn check_client(
+        &self,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         now: UnixTime,
-    ) -> Result<ClientCertVerified, Error> {
-        let verified = match self.trusted.accepts(end_entity, Purpose::Client, now)? {
-            true => ClientCertVerified::assertion(),
-            false => self
-                .chain
-                .verify_client_cert(end_entity, intermediates, now)?,
-        };
-        self.allowed.check(end_entity)?;
-        Ok(verified)
+    ) -> Result<(), Error> {
+        self.roots.check_client(leaf, intermediates, now)?;
+
+        let mut chain = intermediates.iter().chain([leaf]);
+        if chain.any(|certificate| self.is_revoked(certificate)) {
+            return Err(CertificateError::Revoked.into());
+        }
+        self.check_names(leaf)
     }
 
-    fn verify_tls12_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain
-            .verify_tls12_signature(message, certificate, signed)
-    }
-
-    fn verify_tls13_signature(
-        &self,
-        message: &[u8],
-        certificate: &CertificateDer<'_>,
-        signed: &DigitallySignedStruct,
-    ) -> Result<HandshakeSignatureValid, Error> {
-        self.chain
-            .verify_tls13_signature(message, certificate, signed)
-    }
-
-    fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
-        self.chain.supported_verify_schemes()
+    fn issuers(&self) -> Vec<DistinguishedName> {
+        self.roots.issuers()
     }
 }

@@ -134,7 +134,7 @@ fn tls(address: IpAddr) -> Result<(TlsAcceptor, String)> {
         rcgen::generate_simple_self_signed([address.to_string()])?;
     let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
     let config = rustls::ServerConfig::builder_with_provider(Arc::new(
-        rustls::crypto::ring::default_provider(),
+        rustls::crypto::aws_lc_rs::default_provider(),
     ))
     .with_safe_default_protocol_versions()?
     .with_no_client_auth()

@@ -10,7 +10,7 @@ use http::header::HOST;
 use http::{Request, StatusCode, Uri};
 use http_body_util::Empty;
 use hyper_util::rt::TokioIo;
-use kontiki_connections::unverified_tls;
+use kontiki_tls::unverified;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
 use tokio_rustls::TlsConnector;
@@ -51,7 +51,7 @@ async fn get(url: &Uri) -> Result<StatusCode> {
         return exchange(stream, url).await;
     }
 
-    let connector = TlsConnector::from(Arc::new(unverified_tls::config()?));
+    let connector = TlsConnector::from(Arc::new(unverified::config()?));
     exchange(
         connector
             .connect(host.to_owned().try_into()?, stream)

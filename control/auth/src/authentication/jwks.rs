@@ -2,15 +2,15 @@
 
 use std::fmt;
 
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, ECDSA_P521_SHA512_FIXED,
+    RSA_PKCS1_2048_8192_SHA256, RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512,
+    RSA_PSS_2048_8192_SHA256, RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters,
+    RsaPublicKeyComponents, UnparsedPublicKey,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kontiki_encodings::jwt;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P384_SHA384_FIXED, RSA_PKCS1_2048_8192_SHA256,
-    RSA_PKCS1_2048_8192_SHA384, RSA_PKCS1_2048_8192_SHA512, RSA_PSS_2048_8192_SHA256,
-    RSA_PSS_2048_8192_SHA384, RSA_PSS_2048_8192_SHA512, RsaParameters, RsaPublicKeyComponents,
-    UnparsedPublicKey,
-};
 use serde_json::Value;
 
 use super::verified::Verified;
@@ -31,6 +31,7 @@ enum Material {
     /// An uncompressed point.
     P256(Vec<u8>),
     P384(Vec<u8>),
+    P521(Vec<u8>),
 }
 
 impl fmt::Debug for Keys {
@@ -76,15 +77,28 @@ pub fn claimed_issuer(token: &str) -> Option<String> {
 }
 
 fn key(key: &Value) -> Option<Key> {
-    let number = |name: &str| URL_SAFE_NO_PAD.decode(key[name].as_str()?).ok();
+    let number = |name: &str| {
+        let text = key[name].as_str()?.trim_end_matches('=');
+        URL_SAFE_NO_PAD.decode(text).ok()
+    };
+    // Java's `BigInteger` adds a zero for the sign.
+    let unsigned = |name: &str| {
+        Some(
+            number(name)?
+                .into_iter()
+                .skip_while(|byte| *byte == 0)
+                .collect(),
+        )
+    };
     let point = || Some([vec![4], number("x")?, number("y")?].concat());
     let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
         ("RSA", _) => Material::Rsa {
-            modulus: number("n")?,
-            exponent: number("e")?,
+            modulus: unsigned("n")?,
+            exponent: unsigned("e")?,
         },
         ("EC", Some("P-256")) => Material::P256(point()?),
         ("EC", Some("P-384")) => Material::P384(point()?),
+        ("EC", Some("P-521")) => Material::P521(point()?),
         _ => return None,
     };
     Some(Key {
@@ -101,6 +115,9 @@ impl Material {
             }
             (Self::P384(point), "ES384") => {
                 UnparsedPublicKey::new(&ECDSA_P384_SHA384_FIXED, point).verify(message, signature)
+            }
+            (Self::P521(point), "ES512") => {
+                UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point).verify(message, signature)
             }
             (Self::Rsa { modulus, exponent }, _) => match rsa(algorithm) {
                 Some(parameters) => RsaPublicKeyComponents {
@@ -178,5 +195,9 @@ mod tests {
         let keys = Keys::new(&json!({"keys": [{"kty": "RSA", "n": modulus, "e": "AQAB"}]}));
         assert_eq!(keys.verify(token).unwrap()["iss"], "joe");
         assert!(keys.verify(&token.replacen("eyJ", "eyK", 2)).is_none());
+
+        let signed = [vec![0], URL_SAFE_NO_PAD.decode(modulus).unwrap()].concat();
+        let key = json!({"kty": "RSA", "n": URL_SAFE_NO_PAD.encode(signed), "e": "AQAB"});
+        assert!(Keys::new(&json!({"keys": [key]})).verify(token).is_some());
     }
 }

@@ -1,37 +1,34 @@
 //! Identities from the tokens of OpenID Connect providers.
 //!
-//! The configuration is the file that kube-apiserver reads, without expressions.
+//! [`configuration`] builds the providers. The order of the steps is kube-apiserver's.
 
-use std::collections::BTreeMap;
-
-use kontiki_encodings::yaml;
 use kontiki_kinds::catalog::User;
-use rustls_pki_types::CertificateDer;
-use rustls_pki_types::pem::PemObject as _;
+use kontiki_schema::cel::{Budget, Program};
 use serde::Deserialize;
-use serde_json::Value;
+use serde_json::{Value, json};
 
-use super::token::ISSUER;
+use super::configuration;
 use super::user::AUTHENTICATED;
 use crate::limits;
 
-/// An `AuthenticationConfiguration`.
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct Configuration {
-    api_version: String,
-    kind: String,
-    jwt: Vec<Provider>,
-}
+/// The variables of expressions.
+pub(super) const CLAIMS: &str = "claims";
+pub(super) const USER: &str = "user";
+
+const CREDENTIAL_ID: &str = "authentication.kubernetes.io/credential-id";
 
 /// A provider, and which users its tokens stand for.
 #[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
+#[serde(try_from = "configuration::Jwt")]
 pub struct Provider {
     pub issuer: Issuer,
-    #[serde(default)]
-    claim_validation_rules: Vec<RequiredClaim>,
-    claim_mappings: Mappings,
+    pub(super) claim_rules: Vec<Rule>,
+    pub(super) username: Mapping,
+    pub(super) groups: Option<Mapping>,
+    pub(super) uid: Option<Mapping>,
+    /// By key.
+    pub(super) extra: Vec<(String, Program)>,
+    pub(super) user_rules: Vec<Check>,
 }
 
 #[derive(Clone, Debug, Deserialize)]
@@ -44,102 +41,37 @@ pub struct Issuer {
     /// PEM bundle; the system's authorities by default.
     #[serde(default)]
     pub certificate_authority: String,
-    audiences: Vec<String>,
-    audience_match_policy: Option<String>,
+    pub(super) audiences: Vec<String>,
+    pub(super) audience_match_policy: Option<String>,
+    /// Without an egress selector, both values mean a direct connection, as in kube-apiserver.
+    pub(super) egress_selector_type: Option<String>,
 }
 
-#[derive(Clone, Debug, Deserialize)]
-#[serde(rename_all = "camelCase", deny_unknown_fields)]
-struct RequiredClaim {
-    claim: String,
-    required_value: String,
+#[derive(Clone, Debug)]
+pub(super) enum Rule {
+    Claim { name: String, value: String },
+    Expression(Check),
 }
 
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Mappings {
-    username: Mapping,
-    groups: Option<Mapping>,
+/// An expression that must be true.
+#[derive(Clone, Debug)]
+pub(super) struct Check {
+    pub program: Program,
+    pub message: String,
 }
 
-#[derive(Clone, Debug, Deserialize)]
-#[serde(deny_unknown_fields)]
-struct Mapping {
-    claim: String,
-    prefix: String,
+#[derive(Clone, Debug)]
+pub(super) enum Mapping {
+    Claim { name: String, prefix: String },
+    Expression(Program),
 }
 
-/// Reads the configuration file.
+/// Only the providers of a configuration file.
 ///
 /// # Errors
 /// What is wrong with it.
 pub fn read(text: &str) -> Result<Vec<Provider>, String> {
-    let Configuration {
-        api_version,
-        kind,
-        jwt,
-    } = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-    let versions = [
-        "apiserver.config.k8s.io/v1",
-        "apiserver.config.k8s.io/v1beta1",
-    ];
-    if kind != "AuthenticationConfiguration" || !versions.contains(&api_version.as_str()) {
-        return Err(format!(
-            "{api_version} {kind} is not an AuthenticationConfiguration of apiserver.config.k8s.io/v1"
-        ));
-    }
-    let mut seen = BTreeMap::new();
-    for (
-        index,
-        Provider {
-            issuer,
-            claim_mappings,
-            ..
-        },
-    ) in jwt.iter().enumerate()
-    {
-        let wrong = |field: &str, why: &str| Err(format!("jwt[{index}].{field}: {why}"));
-        if !issuer.url.starts_with("https://") {
-            return wrong("issuer.url", "must start with https://");
-        }
-        if issuer
-            .discovery_url
-            .as_ref()
-            .is_some_and(|url| !url.starts_with("https://"))
-        {
-            return wrong("issuer.discoveryURL", "must start with https://");
-        }
-        if issuer.url == ISSUER {
-            return wrong("issuer.url", "is that of the cluster's own ServiceAccounts");
-        }
-        let authority = &issuer.certificate_authority;
-        if !authority.is_empty() && CertificateDer::from_pem_slice(authority.as_bytes()).is_err() {
-            return wrong(
-                "issuer.certificateAuthority",
-                "must be certificates as PEM, not a path",
-            );
-        }
-        if let Some(other) = seen.insert(&issuer.url, index) {
-            return wrong("issuer.url", &format!("is also that of jwt[{other}]"));
-        }
-        if issuer.audiences.is_empty() {
-            return wrong("issuer.audiences", "must not be empty");
-        }
-        match issuer.audience_match_policy.as_deref() {
-            Some("MatchAny") => {}
-            None | Some("") if issuer.audiences.len() == 1 => {}
-            _ => {
-                return wrong(
-                    "issuer.audienceMatchPolicy",
-                    "must be MatchAny for several audiences",
-                );
-            }
-        }
-        if claim_mappings.username.claim.is_empty() {
-            return wrong("claimMappings.username.claim", "must not be empty");
-        }
-    }
-    Ok(jwt)
+    configuration::read(text).map(|configuration| configuration.providers)
 }
 
 impl Provider {
@@ -148,16 +80,49 @@ impl Provider {
     /// # Errors
     /// Why the token is refused.
     pub fn user(&self, claims: &Value, now_s: u64) -> Result<User, String> {
-        let seconds = |claim: &str| claims[claim].as_f64().unwrap_or_default();
+        self.check_validity(claims, now_s)?;
+        for rule in &self.claim_rules {
+            match rule {
+                Rule::Claim { name, value } if claims[name] == **value => {}
+                Rule::Claim { name, value } => {
+                    return Err(format!("the claim {name} is not {value:?}"));
+                }
+                Rule::Expression(check) => check.run(CLAIMS, claims)?,
+            }
+        }
+
+        let mut user = self.map(claims)?;
+        if !self.user_rules.is_empty() {
+            let info = json!({"username": user.name, "uid": user.uid, "groups": user.groups, "extra": user.extra});
+            self.user_rules
+                .iter()
+                .try_for_each(|rule| rule.run(USER, &info))?;
+        }
+
+        // Afterwards, so that a rule against groups with `system:` does not refuse everybody.
+        user.groups.push(AUTHENTICATED.to_owned());
+        Ok(user)
+    }
+
+    fn check_validity(&self, claims: &Value, now_s: u64) -> Result<(), String> {
+        // Some providers quote them.
+        let seconds = |claim: &str| match &claims[claim] {
+            Value::String(text) => text.parse().ok().filter(|it: &f64| it.is_finite()),
+            Value::Null => Some(0.0),
+            number => number.as_f64(),
+        };
         #[expect(
             clippy::cast_precision_loss,
             reason = "a double has whole seconds for millions of years"
         )]
         let (now, skew) = (now_s as f64, limits::TOKEN_CLOCK_SKEW_S as f64);
+
         if claims["iss"] != *self.issuer.url {
             return Err("the issuer is another one".to_owned());
         }
-        if seconds("exp") <= now || seconds("nbf") > now + skew {
+        if seconds("exp").is_none_or(|end| end <= now)
+            || seconds("nbf").is_none_or(|start| start > now + skew)
+        {
             return Err("the token is expired or not valid yet".to_owned());
         }
         if !texts(&claims["aud"])
@@ -165,37 +130,100 @@ impl Provider {
         {
             return Err("the token is for another audience".to_owned());
         }
-        for RequiredClaim {
-            claim,
-            required_value,
-        } in &self.claim_validation_rules
-        {
-            if claims[claim.as_str()] != **required_value {
-                return Err(format!("the claim {claim} is not {required_value:?}"));
-            }
+        Ok(())
+    }
+
+    fn map(&self, claims: &Value) -> Result<User, String> {
+        let name = self.username.text(claims)?;
+        if name.is_empty() {
+            return Err("the username is empty".to_owned());
         }
-        let Mappings { username, groups } = &self.claim_mappings;
-        let name = claims[username.claim.as_str()]
-            .as_str()
-            .filter(|name| !name.is_empty());
-        let name = name.ok_or_else(|| format!("the token has no claim {}", username.claim))?;
-        if username.claim == "email"
+        if matches!(&self.username, Mapping::Claim { name, .. } if name == "email")
             && claims
                 .get("email_verified")
                 .is_some_and(|verified| verified != true)
         {
             return Err("the email address is not verified".to_owned());
         }
-        let prefixed = |mapping: &Mapping, value: &str| format!("{}{value}", mapping.prefix);
-        let mut all: Vec<String> = groups
-            .iter()
-            .flat_map(|mapping| {
-                texts(&claims[mapping.claim.as_str()]).map(move |group| prefixed(mapping, group))
-            })
-            .collect();
-        all.push(AUTHENTICATED.to_owned());
-        Ok(User::new(prefixed(username, name), all))
+
+        let mut user = User::new(name, Vec::new());
+        if let Some(groups) = &self.groups {
+            user.groups = groups.list(claims)?;
+        }
+        if let Some(uid) = &self.uid {
+            user.uid = uid.text(claims)?;
+        }
+
+        if let Some(id) = claims["jti"].as_str().filter(|id| !id.is_empty()) {
+            user.extra
+                .insert(CREDENTIAL_ID.to_owned(), vec![format!("JTI={id}")]);
+        }
+        for (key, program) in &self.extra {
+            let values = list_of(program, claims)?;
+            if !values.is_empty() {
+                user.extra.insert(key.clone(), values);
+            }
+        }
+        Ok(user)
     }
+}
+
+impl Mapping {
+    fn text(&self, claims: &Value) -> Result<String, String> {
+        match self {
+            Self::Claim { name, prefix } => {
+                let value = claims[name].as_str().filter(|value| !value.is_empty());
+                let value = value.ok_or_else(|| format!("the token has no claim {name}"))?;
+                Ok(format!("{prefix}{value}"))
+            }
+            Self::Expression(program) => match run(program, CLAIMS, claims)? {
+                Value::String(text) => Ok(text),
+                _ => Err("an expression for the username or uid returns no string".to_owned()),
+            },
+        }
+    }
+
+    fn list(&self, claims: &Value) -> Result<Vec<String>, String> {
+        match self {
+            Self::Claim { name, prefix } => Ok(texts(&claims[name])
+                .map(|value| format!("{prefix}{value}"))
+                .collect()),
+            Self::Expression(program) => list_of(program, claims),
+        }
+    }
+}
+
+impl Check {
+    fn run(&self, variable: &str, value: &Value) -> Result<(), String> {
+        match run(&self.program, variable, value)? {
+            Value::Bool(true) => Ok(()),
+            _ => Err(self.message.clone()),
+        }
+    }
+}
+
+fn run(program: &Program, variable: &str, value: &Value) -> Result<Value, String> {
+    let result = program.run(&[(variable, value.into())], &mut Budget::default());
+    result
+        .and_then(|result| result.to_json())
+        .map_err(|error| format!("an expression has failed: {error}"))
+}
+
+/// The result may be a string, a list of them, or null. Empty strings are left out.
+fn list_of(program: &Program, claims: &Value) -> Result<Vec<String>, String> {
+    let result = run(program, CLAIMS, claims)?;
+    let is_valid = match &result {
+        Value::Array(items) => items.iter().all(Value::is_string),
+        other => other.is_string() || other.is_null(),
+    };
+    if !is_valid {
+        return Err(
+            "an expression for groups or extra returns no string or list of strings".to_owned(),
+        );
+    }
+
+    let values = texts(&result).filter(|value| !value.is_empty());
+    Ok(values.map(str::to_owned).collect())
 }
 
 /// A claim may be a text or a list.
@@ -211,6 +239,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
+    use crate::authentication::token::ISSUER;
 
     const CONFIGURATION: &str = "
         apiVersion: apiserver.config.k8s.io/v1
@@ -258,6 +287,109 @@ mod tests {
         .assert_eq(&refusals.map(refusal).join("\n"));
     }
 
+    const EXPRESSIONS: &str = r#"
+        apiVersion: apiserver.config.k8s.io/v1
+        kind: AuthenticationConfiguration
+        anonymous: {enabled: true, conditions: [{path: /livez}]}
+        jwt:
+        - issuer: {url: https://id.example.com, audiences: [kubernetes], egressSelectorType: cluster}
+          claimValidationRules:
+          - {expression: claims.?email_verified.orValue(true), message: unverified}
+          - {claim: flag}
+          claimMappings:
+            username: {expression: 'claims.email + ":sso"'}
+            groups: {expression: 'claims.roles.split(",")'}
+            uid: {claim: sub}
+            extra: [{key: example.com/team, valueExpression: 'claims.?team.orValue("")'}]
+          userValidationRules:
+          - {expression: 'user.groups.all(group, !group.startsWith("system:"))', message: reserved}
+        "#;
+
+    #[test]
+    fn expressions_map_and_refuse_claims() {
+        let provider = read(EXPRESSIONS).unwrap().remove(0);
+        let user = |changes: Value| {
+            let mut claims = json!({
+                "iss": "https://id.example.com", "aud": "kubernetes", "exp": "1000", "flag": "",
+                "sub": "7", "email": "ann@example.com", "roles": "dev,,ops",
+            });
+            claims
+                .as_object_mut()
+                .unwrap()
+                .extend(changes.as_object().unwrap().clone());
+            let user = provider.user(&claims, 999);
+            user.map_or_else(|why| why, |user| json!(user.info()).to_string())
+        };
+
+        let results = [
+            json!({}),
+            json!({"team": ["a", "b"], "jti": "1"}),
+            json!({"team": 1}),
+            json!({"email_verified": false}),
+            json!({"roles": "system:masters"}),
+            json!({"flag": null}),
+            json!({"exp": "inf"}),
+        ];
+        expect![[r#"
+            {"username":"ann@example.com:sso","uid":"7","groups":["dev","ops","system:authenticated"]}
+            {"username":"ann@example.com:sso","uid":"7","groups":["dev","ops","system:authenticated"],"extra":{"authentication.kubernetes.io/credential-id":["JTI=1"],"example.com/team":["a","b"]}}
+            an expression for groups or extra returns no string or list of strings
+            unverified
+            reserved
+            the claim flag is not ""
+            the token is expired or not valid yet"#]]
+        .assert_eq(&results.map(user).join("\n"));
+    }
+
+    #[test]
+    fn anonymous_requests_are_admitted_only_on_the_listed_paths() {
+        let anonymous = configuration::read(EXPRESSIONS).unwrap().anonymous.unwrap();
+        let paths = ["/livez", "/livez/ping", "/version"];
+        assert_eq!(
+            paths.map(|path| anonymous.admits(path)),
+            [true, false, false]
+        );
+    }
+
+    #[test]
+    fn inconsistent_expressions_are_refused() {
+        for (from, to, field) in [
+            (
+                "claims.?email_verified.orValue(true)",
+                "'true'",
+                "claimMappings.username.expression",
+            ),
+            (
+                "claims.?email_verified.orValue(true)",
+                "'1'",
+                "claimValidationRules[0].expression",
+            ),
+            (
+                "claims.roles",
+                "user.roles",
+                "claimMappings.groups.expression",
+            ),
+            (
+                "{claim: sub}",
+                "{claim: sub, expression: claims.sub}",
+                "claimMappings.uid.claim",
+            ),
+            (
+                "example.com/team",
+                "a.kubernetes.io/team",
+                "claimMappings.extra[0].key",
+            ),
+            (
+                "{claim: flag}",
+                "{claim: flag, message: m}",
+                "claimValidationRules[1].message",
+            ),
+        ] {
+            let error = read(&EXPRESSIONS.replace(from, to)).unwrap_err();
+            assert!(error.starts_with(&format!("jwt[0].{field}: ")), "{error}");
+        }
+    }
+
     #[test]
     fn a_wrong_configuration_is_explained() {
         let error = |from: &str, to: &str| {
@@ -287,7 +419,7 @@ mod tests {
             error("[kubernetes]", "[a, b]"),
             "jwt[0].issuer.audienceMatchPolicy: must be MatchAny for several audiences"
         );
-        assert!(error("claim: roles", "expression: claims.roles").contains("unknown field"));
+        assert!(error("claim: roles", "clam: roles").contains("unknown field"));
         assert!(
             error("io/v1", "io/v2")
                 .starts_with("apiserver.config.k8s.io/v2 AuthenticationConfiguration is not")

@@ -1,20 +1,20 @@
 //! ServiceAccount tokens: JWTs signed with ES256, carrying the claims of Kubernetes' bound tokens.
 //!
-//! Uses `ring` directly, because a general JWT library accepts algorithms that would have to be
+//! Uses AWS-LC directly, because a general JWT library accepts algorithms that would have to be
 //! disabled again.
 
 use std::fmt;
 
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{
+    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _,
+    UnparsedPublicKey,
+};
 use base64::Engine as _;
 use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use kontiki_encodings::jwt;
 use kontiki_schema::status::ApiError;
 use parking_lot::RwLock;
-use ring::rand::SystemRandom;
-use ring::signature::{
-    ECDSA_P256_SHA256_FIXED, ECDSA_P256_SHA256_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _,
-    UnparsedPublicKey,
-};
 use rustls_pki_types::PrivatePkcs8KeyDer;
 use rustls_pki_types::pem::PemObject as _;
 use serde::{Deserialize, Serialize};
@@ -173,9 +173,7 @@ impl Pair {
     }
 
     fn new(der: &[u8]) -> Option<Self> {
-        let key =
-            EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der, &SystemRandom::new())
-                .ok()?;
+        let key = EcdsaKeyPair::from_pkcs8(&ECDSA_P256_SHA256_FIXED_SIGNING, der).ok()?;
         let mut spki = Sha256::new_with_prefix(SPKI_PREFIX);
         spki.update(key.public_key().as_ref());
         Some(Self {

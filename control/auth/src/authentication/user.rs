@@ -4,7 +4,7 @@
 use kontiki_kinds::catalog::User;
 
 /// User of requests without credentials.
-pub(crate) const ANONYMOUS: &str = "system:anonymous";
+pub const ANONYMOUS: &str = "system:anonymous";
 /// The API server itself.
 pub const APISERVER: &str = "system:apiserver";
 /// Group of requests without credentials.

@@ -5,21 +5,16 @@
 //! server certificate for `system:node:NAME` only for that node. Addresses prove nothing, since a
 //! node chooses those in its status.
 
-use kontiki_connections::verifier::Trust;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::server::ParsedCertificate;
-use rustls::{Error, RootCertStore};
+use kontiki_tls::verifier::Trust;
+use kontiki_tls::{Purpose, Roots};
+use rustls::Error;
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::node_of_server_name;
 use crate::authentication::certificate::Certificate;
 
 #[derive(Debug)]
-pub(super) struct NodeVerifier {
-    pub(super) roots: RootCertStore,
-    pub(super) algorithms: WebPkiSupportedAlgorithms,
-}
+pub(super) struct NodeVerifier(pub(super) Roots);
 
 impl Trust for NodeVerifier {
     fn check(
@@ -29,23 +24,14 @@ impl Trust for NodeVerifier {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = ParsedCertificate::try_from(leaf)?;
-        verify_server_cert_signed_by_trust_anchor(
-            &parsed,
-            &self.roots,
-            intermediates,
-            now,
-            self.algorithms.all,
-        )?;
-
         let is_subject = |node: &str| {
             Certificate::from_der(leaf).is_some_and(|leaf| leaf.node_name() == Some(node))
         };
-        match verify_server_name(&parsed, name) {
-            Err(error) if !node_of_server_name(&name.to_str()).is_some_and(is_subject) => {
-                Err(error)
-            }
-            _ => Ok(()),
+
+        if node_of_server_name(&name.to_str()).is_some_and(is_subject) {
+            self.0.verify(leaf, intermediates, Purpose::Server, now)
+        } else {
+            self.0.check(leaf, intermediates, name, now)
         }
     }
 }

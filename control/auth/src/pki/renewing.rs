@@ -12,11 +12,8 @@ use std::time::SystemTime;
 use parking_lot::Mutex;
 use rustls::SignatureScheme;
 use rustls::client::ResolvesClientCert;
-use rustls::crypto::ring::default_provider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
 
 use super::{Identity, PkiError, renewal_time};
 
@@ -67,12 +64,8 @@ impl RenewingCertificate {
 
 impl Current {
     fn new(identity: &Identity) -> Result<Self, PkiError> {
-        let chain = CertificateDer::pem_slice_iter(identity.cert_pem.as_bytes())
-            .collect::<Result<_, _>>()?;
-        let key = PrivateKeyDer::from_pem_slice(identity.key_pem.as_bytes())?;
-        let key = Arc::new(CertifiedKey::from_der(chain, key, &default_provider())?);
         Ok(Self {
-            key,
+            key: identity.key_pair()?,
             renew_at: renewal_time(&identity.cert_pem)?,
         })
     }

@@ -111,7 +111,13 @@ fn serving(pki: &ClusterPki, identity: &Identity) -> ServerConfig {
 }
 
 fn asking(pki: &ClusterPki, identity: &Identity) -> ClientConfig {
-    pki.client_tls(fixed(identity)).unwrap()
+    client(pki, fixed(identity))
+}
+
+fn client(pki: &ClusterPki, identity: Arc<RenewingCertificate>) -> ClientConfig {
+    let mut tls = kontiki_tls::client(of_servers(pki.roots().unwrap()), None);
+    tls.client_auth_cert_resolver = identity;
+    tls
 }
 
 /// Runs a handshake in memory and returns the server's side.
@@ -204,11 +210,7 @@ async fn client_certificates_are_optional_but_verified() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
     let tls = || pki.api_tls(vec![], vec![]).unwrap();
-    let anonymous = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()
-        .unwrap()
-        .with_root_certificates(pki.roots().unwrap())
-        .with_no_client_auth();
+    let anonymous = kontiki_tls::client(of_servers(pki.roots().unwrap()), None);
     let connection = handshake(tls(), anonymous, "localhost").unwrap();
     assert!(connection.peer_certificates().is_none());
 
@@ -331,7 +333,7 @@ async fn the_next_handshake_renews_a_due_certificate() {
     for _ in 0..3 {
         handshake(
             pki.api_tls(vec![], vec![]).unwrap(),
-            pki.client_tls(renewing.clone()).unwrap(),
+            client(&pki, renewing.clone()),
             "localhost",
         )
         .unwrap();

@@ -4,9 +4,7 @@ use kontiki_informers::object::{Custom, Object};
 use kontiki_informers::resource::Key;
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::label_selector;
-use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
+use kontiki_tls::key_pair_from_pem;
 use serde_json::{Value, json};
 
 use super::{Problem, Verdict, permit, referent};
@@ -135,18 +133,8 @@ impl<'a> Listener<'a> {
                 .unwrap_or_default()
         };
         let (chain, key) = (field("tls.crt"), field("tls.key"));
-        check_certificate(&chain, &key)
+        key_pair_from_pem(chain.as_bytes(), key.as_bytes())
             .map_err(|error| invalid(format!("Secret {name}: {error}")))?;
         Ok(Some((chain, key)))
     }
-}
-
-fn check_certificate(chain: &str, key: &str) -> Result<(), Box<dyn std::error::Error>> {
-    let chain = CertificateDer::pem_slice_iter(chain.as_bytes()).collect::<Result<_, _>>()?;
-    CertifiedKey::from_der(
-        chain,
-        PrivateKeyDer::from_pem_slice(key.as_bytes())?,
-        &rustls::crypto::ring::default_provider(),
-    )?;
-    Ok(())
 }

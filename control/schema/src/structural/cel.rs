@@ -128,6 +128,12 @@ impl Program {
     pub fn reads(&self, variable: &str) -> bool {
         self.root.reads(variable)
     }
+
+    /// Whether the expression contains `variable.field`.
+    #[must_use]
+    pub fn selects(&self, variable: &str, field: &str) -> bool {
+        self.root.selects(variable, field)
+    }
 }
 
 /// Whether a result can be of a type.

@@ -140,6 +140,8 @@ impl HttpServer {
             body = trail.request(&parts.headers, body);
         }
         if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
+            // Anybody may ask to join, and could make us keep large headers while the body stalls.
+            drop(parts.headers);
             // Read the body before taking a seat. Otherwise clients that never finish their
             // requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
@@ -249,7 +251,7 @@ impl HttpServer {
             Peer::Tls { .. } => self
                 .inner
                 .gate
-                .authenticate(&mut parts.headers, &exchange.peer)
+                .authenticate(&mut parts.headers, parts.uri.path(), &exchange.peer)
                 .await
                 .map(|(user, found)| (user, Some(found))),
             Peer::InProcess(user) => Ok((user.clone(), None)),

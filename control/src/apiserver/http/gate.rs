@@ -11,6 +11,7 @@ mod storage_access;
 use std::sync::Arc;
 
 use kontiki_auth::authentication::Authenticator;
+use kontiki_auth::authentication::configuration::Anonymous;
 use kontiki_auth::pki::ClusterPki;
 
 use self::providers::KnownProvider;
@@ -29,6 +30,7 @@ pub(crate) struct Gate {
     pub authenticator: Authenticator,
     /// Whose tokens are accepted too.
     pub providers: Vec<KnownProvider>,
+    pub anonymous: Option<Anonymous>,
     pub token_webhook: Option<TokenWebhookClient>,
     pub revocations: Revocations,
     pub authorizers: Chain,

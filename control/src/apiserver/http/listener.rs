@@ -15,6 +15,7 @@ use hyper_util::server::conn::auto;
 use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
+use kontiki_connections::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
 use kontiki_connections::{Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
@@ -233,17 +234,19 @@ async fn count(
     Ok(Response::from_parts(parts, counted.await?))
 }
 
-/// Other limits are hyper's defaults: 100 headers, 16 KB of headers in HTTP/2, 200 streams, and few
-/// rapid resets.
+/// Other limits are hyper's defaults: 200 streams, and few rapid resets.
 fn builder() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // This timeout also runs between requests. A shorter one would close reusable connections.
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(limits::IDLE_TIMEOUT);
+        .header_read_timeout(limits::IDLE_TIMEOUT)
+        .max_headers(HEADERS_MAX)
+        .max_buf_size(HEADER_BYTES_MAX as usize);
     builder
         .http2()
+        .max_header_list_size(HEADER_BYTES_MAX)
         .timer(TokioTimer::new())
         .keep_alive_interval(limits::CLIENT_KEEP_ALIVE)
         .keep_alive_timeout(limits::CLIENT_KEEP_ALIVE);

@@ -124,7 +124,7 @@ impl World {
             .with_env_filter(filter)
             .with_test_writer()
             .try_init();
-        let _ = rustls::crypto::ring::default_provider().install_default();
+        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
         let etcd = super::Etcd::start();
         let dir = tempfile::tempdir().unwrap();
         let (leadership, leads) = watch::channel(count == 1);

@@ -1,6 +1,5 @@
 //! The `WWW-Authenticate` header of a registry (RFC 9110, section 11.6.1), and what answers it.
 
-use base64::Engine as _;
 use http::Uri;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 
@@ -64,14 +63,6 @@ impl Challenge {
         }
         Some(Self::Bearer(url))
     }
-}
-
-/// The value of an `Authorization` header.
-pub(super) fn basic(username: &str, password: &str) -> String {
-    format!(
-        "Basic {}",
-        base64::engine::general_purpose::STANDARD.encode(format!("{username}:{password}"))
-    )
 }
 
 /// A token or a quoted string, and the text after it.

@@ -10,13 +10,14 @@ use std::fmt;
 use std::path::{Path, PathBuf};
 
 use kontiki_encodings::invalid::Invalid;
+use kontiki_tls::key_pair;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
 use x509_parser::prelude::{FromDer as _, X509Certificate};
 
-use super::tls::{self, Tls};
+use super::tls::Tls;
 use crate::image::mirror::Mirror;
 use crate::image::reference::Reference;
 use crate::image::{Credential, config_file};
@@ -139,7 +140,7 @@ impl Entry {
             (Some(chain), Some(key)) => {
                 let chain = read("certFile", &dir.join(chain), certificates)?;
                 Some(read("keyFile", &dir.join(key), |pem| {
-                    tls::identity(chain, private_key(pem)?)
+                    key_pair(chain, private_key(pem)?).map_err(|error| error.to_string())
                 })?)
             }
             (Some(_), None) => return Err(Invalid::at("keyFile", "required with certFile")),

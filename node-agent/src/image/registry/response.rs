@@ -11,9 +11,10 @@ use http_body_util::{BodyExt as _, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use k8s_openapi::jiff::Timestamp;
 use k8s_openapi::jiff::fmt::rfc2822::DateTimeParser;
+use kontiki_http_client::chain;
+use kontiki_http_client::url::redacted;
 use serde_json::Value;
 
-use super::url::redacted;
 use crate::image::PullError;
 use crate::image::limits::{DOCUMENT_BYTES_MAX, EXCERPT_CHARS_MAX, RESPONSE_TIMEOUT, RETRIES_MAX};
 
@@ -150,15 +151,6 @@ fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
             .try_into()
             .unwrap_or_default(),
     )
-}
-
-/// Joins an error with its causes, since hyper's own message only says that connecting failed.
-pub(super) fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    let causes = std::iter::successors(Some(error), |error| error.source());
-    causes
-        .map(ToString::to_string)
-        .collect::<Vec<_>>()
-        .join(": ")
 }
 
 #[cfg(test)]

@@ -1,31 +1,22 @@
 //! The TLS settings of registries: whom the agent trusts, and which certificate it presents.
-//!
-//! `openssl req -x509` makes a certificate that is its own authority. Go accepts one that is among
-//! its roots; webpki refuses every authority at the end of a chain. So a certificate that is itself
-//! trusted is checked here.
 
 use std::sync::{Arc, LazyLock};
 
-use kontiki_connections::verifier::Trust;
-use rustls::client::danger::ServerCertVerifier;
-use rustls::client::{verify_server_cert_signed_by_trust_anchor, verify_server_name};
-use rustls::crypto::WebPkiSupportedAlgorithms;
-use rustls::crypto::ring::default_provider;
-use rustls::pki_types::{CertificateDer, PrivateKeyDer, ServerName, UnixTime};
-use rustls::server::ParsedCertificate;
-use rustls::sign::{CertifiedKey, SingleCertAndKey};
-use rustls::{CertificateError, ClientConfig, Error, RootCertStore};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use kontiki_tls::verifier::{Trust, of_servers};
+use kontiki_tls::{Owner, Purpose, Roots, provider, unverified};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::sign::CertifiedKey;
+use rustls::{CertificateError, ClientConfig, Error};
 
 /// Without any, imported images and registries with their own authority still work.
-static SYSTEM: LazyLock<Authorities> = LazyLock::new(|| {
-    let certificates = rustls_native_certs::load_native_certs().certs;
-    if certificates.is_empty() {
+static SYSTEM: LazyLock<Roots> = LazyLock::new(|| {
+    let roots = Roots::of_system();
+    if roots.is_empty() {
         tracing::warn!(
             "this machine has no certificate authorities: install the package ca-certificates"
         );
     }
-    Authorities::new(certificates)
+    roots
 });
 
 #[derive(Clone, Debug, Default)]
@@ -45,141 +36,51 @@ impl Tls {
     }
 
     pub(super) fn client_config(&self) -> Arc<ClientConfig> {
-        let provider = Arc::new(default_provider());
-        let verifier: Arc<dyn ServerCertVerifier> = if self.skips_verification {
-            kontiki_connections::unverified_tls::verifier(provider.clone())
+        let verifier = if self.skips_verification {
+            unverified::verifier(provider())
         } else {
-            let own = Authorities::new(self.authorities.clone());
-            let algorithms = provider.signature_verification_algorithms;
-            kontiki_connections::verifier::verifier(Verifier { own, algorithms }, algorithms)
+            // They were checked when the registries file was read.
+            let own = Roots::new(self.authorities.clone()).unwrap_or_default();
+            of_servers(OwnOrSystem(own))
         };
-        let builder =
-            ClientConfig::builder_with_provider(provider).with_safe_default_protocol_versions();
-        let builder = builder.expect("invariant: ring supports TLS 1.2 and 1.3");
-        let builder = builder
-            .dangerous()
-            .with_custom_certificate_verifier(verifier);
-        Arc::new(match self.identity.clone() {
-            Some(identity) => {
-                builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(identity)))
-            }
-            None => builder.with_no_client_auth(),
-        })
+
+        Arc::new(kontiki_tls::client(verifier, self.identity.clone()))
     }
 }
 
-/// A client certificate with its key. rustls' own check refuses X.509 version 1, which
-/// `openssl x509 -req` writes.
-pub(super) fn identity(
-    chain: Vec<CertificateDer<'static>>,
-    key: PrivateKeyDer<'static>,
-) -> Result<Arc<CertifiedKey>, String> {
-    let key = default_provider()
-        .key_provider
-        .load_private_key(key)
-        .map_err(|error| error.to_string())?;
-    let is_its_key = chain.first().is_some_and(|first| {
-        let Ok((_, certificate)) = X509Certificate::from_der(first) else {
-            return false;
-        };
-        key.public_key()
-            .is_none_or(|public| public.as_ref() == certificate.public_key().raw)
-    });
-    if !is_its_key {
-        return Err("the key does not belong to the first certificate of certFile".to_owned());
-    }
-    Ok(Arc::new(CertifiedKey::new(chain, key)))
-}
-
+/// Reads the system's authorities only when a server needs them.
 #[derive(Debug)]
-struct Authorities {
-    certificates: Vec<CertificateDer<'static>>,
-    roots: RootCertStore,
-}
+struct OwnOrSystem(Roots);
 
-impl Authorities {
-    fn new(certificates: Vec<CertificateDer<'static>>) -> Self {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(certificates.iter().cloned());
-        Self {
-            certificates,
-            roots,
-        }
-    }
-}
-
-#[derive(Debug)]
-struct Verifier {
-    own: Authorities,
-    algorithms: WebPkiSupportedAlgorithms,
-}
-
-impl Trust for Verifier {
+impl Trust for OwnOrSystem {
     fn check(
         &self,
-        end_entity: &CertificateDer<'_>,
+        leaf: &CertificateDer<'_>,
         intermediates: &[CertificateDer<'_>],
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        if [&self.own, &*SYSTEM]
-            .iter()
-            .any(|authorities| authorities.certificates.contains(end_entity))
-        {
-            return check_trusted(end_entity, name, now);
-        }
-        let parsed = ParsedCertificate::try_from(end_entity)?;
-        let signed_by = |roots| {
-            verify_server_cert_signed_by_trust_anchor(
-                &parsed,
-                roots,
-                intermediates,
-                now,
-                self.algorithms.all,
-            )
-        };
-        match signed_by(&self.own.roots) {
-            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => {
-                signed_by(&SYSTEM.roots)?
+        let check = |roots: &Roots| {
+            if roots.contains(leaf) && has_only_common_name(leaf, name) {
+                return roots.verify(leaf, intermediates, Purpose::Server, now);
             }
-            result => result?,
+            roots.check(leaf, intermediates, name, now)
+        };
+
+        match check(&self.0) {
+            Err(Error::InvalidCertificate(CertificateError::UnknownIssuer)) => check(&SYSTEM),
+            checked => checked,
         }
-        verify_server_name(&parsed, name)
     }
 }
 
-/// Checks the dates, purpose and name of a certificate that needs no signature.
-fn check_trusted(
-    der: &CertificateDer<'_>,
-    name: &ServerName<'_>,
-    now: UnixTime,
-) -> Result<(), Error> {
-    let (_, certificate) =
-        X509Certificate::from_der(der).map_err(|_| CertificateError::BadEncoding)?;
-    let now = i64::try_from(now.as_secs()).unwrap_or(i64::MAX);
-    if now < certificate.validity().not_before.timestamp() {
-        return Err(CertificateError::NotValidYet.into());
-    }
-    if now > certificate.validity().not_after.timestamp() {
-        return Err(CertificateError::Expired.into());
-    }
-    let usage = certificate
-        .extended_key_usage()
-        .map_err(|_| CertificateError::BadEncoding)?;
-    if usage.is_some_and(|usage| !usage.value.any && !usage.value.server_auth) {
-        return Err(CertificateError::InvalidPurpose.into());
-    }
-    // Without `-addext`, openssl puts the host only into the common name.
-    let mut common_names = certificate
-        .subject()
-        .iter_common_name()
-        .filter_map(|common| common.as_str().ok());
-    if matches!(certificate.subject_alternative_name(), Ok(None))
-        && common_names.any(|common| common.eq_ignore_ascii_case(&name.to_str()))
-    {
-        return Ok(());
-    }
-    verify_server_name(&ParsedCertificate::try_from(der)?, name)
+/// Without `-addext`, `openssl req -x509` puts the host only into the common name. Go refuses that.
+fn has_only_common_name(leaf: &CertificateDer<'_>, name: &ServerName<'_>) -> bool {
+    Owner::of(leaf).is_some_and(|owner| {
+        owner.dns_names.is_empty()
+            && owner.addresses.is_empty()
+            && owner.common_name.eq_ignore_ascii_case(&name.to_str())
+    })
 }
 
 #[cfg(test)]
@@ -205,7 +106,10 @@ mod tests {
                 (date_time_ymd(2000, 1, 1), date_time_ymd(2010, 1, 1));
             let certificate = params.self_signed(&KeyPair::generate().unwrap()).unwrap();
             let now = UnixTime::since_unix_epoch(Duration::from_secs((year - 1970) * 365 * 86_400));
-            check_trusted(certificate.der(), &name.try_into().unwrap(), now).is_ok()
+            let trust = OwnOrSystem(Roots::new([certificate.der().clone()]).unwrap());
+            trust
+                .check(certificate.der(), &[], &name.try_into().unwrap(), now)
+                .is_ok()
         };
         assert!(is_valid(&["host"], &[], "host", 2005) && is_valid(&[], &[], "common", 2005));
         assert!(!is_valid(&["host"], &[], "common", 2005) && !is_valid(&[], &[], "host", 2005));

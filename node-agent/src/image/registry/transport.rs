@@ -9,27 +9,23 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::Bytes;
-use http::header::{PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Response, Uri};
 use http_body_util::Empty;
 use hyper::body::Incoming;
-use hyper_util::rt::TokioExecutor;
+use kontiki_http_client::url::{Endpoint, redacted};
+use kontiki_http_client::{Connector, Pooling, Proxies};
+use rustls::{AlertDescription, CertificateError};
 
 use super::config::{Registries, host_key};
-use super::connector::{Connector, remedy};
-use super::proxy::Proxies;
-use super::response::chain;
 use super::tls::Tls;
-use super::url::{Endpoint, redacted};
 use crate::image::PullError;
 use crate::image::limits::RESPONSE_TIMEOUT;
 use crate::image::reference::{Reference, is_loopback};
 
-type Client = hyper_util::client::legacy::Client<Connector, Empty<Bytes>>;
+type Client = kontiki_http_client::Client<Empty<Bytes>>;
 
 #[derive(Debug)]
 pub(super) struct Transport {
-    proxies: Arc<Proxies>,
     default: Client,
     /// By [`host_key`].
     clients: BTreeMap<String, Clients>,
@@ -46,8 +42,9 @@ impl Transport {
     pub(super) fn new(registries: &Registries, proxies: Proxies) -> Self {
         let proxies = Arc::new(proxies);
         let client = |tls: &Tls| -> Client {
-            let builder = hyper_util::client::legacy::Client::builder(TokioExecutor::new());
-            builder.build(Connector::new(tls, proxies.clone()))
+            let for_proxy = tls.without_identity().client_config();
+            let connector = Connector::new(tls.client_config(), for_proxy, proxies.clone());
+            Client::new(connector, Pooling::default())
         };
         let (mut clients, mut is_plain) = (BTreeMap::new(), BTreeMap::new());
         for (key, host) in &registries.hosts {
@@ -64,7 +61,6 @@ impl Transport {
         }
         Self {
             default: client(&Tls::default()),
-            proxies,
             clients,
             is_plain,
         }
@@ -107,35 +103,21 @@ impl Transport {
         request: http::request::Builder,
     ) -> Result<Response<Incoming>, PullError> {
         let target = self.check_target(home, url)?;
-        let mut request = request
-            .uri(url.clone())
-            .header(USER_AGENT, concat!("kontiki/", env!("CARGO_PKG_VERSION")));
-        let proxy = self
-            .proxies
-            .towards(&target)
-            .map_err(PullError::Unreachable)?;
-        if let Some(login) = proxy
-            .filter(|proxy| proxy.forwards(&target))
-            .and_then(|proxy| proxy.authorization())
-        {
-            request = request.header(PROXY_AUTHORIZATION, login);
-        }
         let request = request
+            .uri(url.clone())
             .body(Empty::new())
             .map_err(|error| PullError::Failed(error.to_string()))?;
-        let what = match tokio::time::timeout(
-            RESPONSE_TIMEOUT,
-            self.client(home, &target).request(request),
-        )
-        .await
-        {
-            Ok(Ok(response)) => return Ok(response),
-            Ok(Err(error)) => match remedy(&error) {
-                Some(remedy) => format!("{} ({remedy} in the registries file)", chain(&error)),
-                None => chain(&error),
-            },
-            Err(_) => format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()),
-        };
+        let what =
+            match tokio::time::timeout(RESPONSE_TIMEOUT, self.client(home, &target).send(request))
+                .await
+            {
+                Ok(Ok(response)) => return Ok(response),
+                Ok(Err(error)) => match error.tls().and_then(remedy) {
+                    Some(remedy) => format!("{error} ({remedy} in the registries file)"),
+                    None => error.to_string(),
+                },
+                Err(_) => format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()),
+            };
         Err(PullError::Unreachable(format!("{}: {what}", redacted(url))))
     }
 
@@ -147,6 +129,20 @@ impl Transport {
             (None, Some(clients)) => &clients.without_identity,
             (None, None) => &self.default,
         }
+    }
+}
+
+/// The setting of the registries file that helps.
+fn remedy(error: &rustls::Error) -> Option<&'static str> {
+    match error {
+        rustls::Error::InvalidCertificate(
+            CertificateError::UnknownIssuer | CertificateError::Other(_),
+        ) => Some("to trust the certificate, set caFile"),
+        rustls::Error::InvalidMessage(_) => Some("for a registry without TLS, set plainHttp"),
+        rustls::Error::AlertReceived(
+            AlertDescription::CertificateRequired | AlertDescription::BadCertificate,
+        ) => Some("for a client certificate, set certFile and keyFile"),
+        _ => None,
     }
 }
 

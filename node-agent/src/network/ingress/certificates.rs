@@ -5,14 +5,11 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Secret;
 use k8s_openapi::api::networking::v1::{Ingress, IngressTLS};
-use kontiki_rules::ingress::{HostOwners, by_age};
+use kontiki_rules::ingress::{HostOwners, by_age, hosts};
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
+use kontiki_tls::{Owner, key_pair_from_pem};
 use kube::ResourceExt as _;
-use rustls::crypto::CryptoProvider;
 use rustls::sign::CertifiedKey;
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, PrivateKeyDer};
-use x509_parser::extensions::GeneralName;
 
 use super::host::{ByHost, HostPattern};
 
@@ -37,7 +34,9 @@ impl Certificates {
         let mut by_host = ByHost::default();
         // A certificate may have thousands of names, and thousands of entries may refer to it.
         let mut read = BTreeSet::new();
-        for ingress in by_age(ingresses) {
+        let ingresses = by_age(ingresses);
+
+        for ingress in &ingresses {
             let namespace = ingress.namespace().unwrap_or_default();
             for tls in entries(ingress) {
                 let secret = (
@@ -62,6 +61,32 @@ impl Certificates {
                 }
             }
         }
+
+        // As in ingress-nginx, a rule's host that no entry lists gets a certificate that covers it.
+        let mut covering = BTreeMap::new();
+        for ingress in ingresses {
+            let namespace = ingress.namespace().unwrap_or_default();
+            let unlisted = hosts(ingress).filter(|host| {
+                by_host.matching(host).next().is_none() && owners.may_serve(&namespace, host)
+            });
+            let unlisted = Vec::from_iter(unlisted.map(str::to_owned));
+            if unlisted.is_empty() {
+                continue;
+            }
+
+            let own = Vec::from_iter(secret_names([ingress]));
+            for (name, certificate) in own.iter().filter_map(|name| secrets.get_key_value(name)) {
+                let covered = covering.entry(name).or_insert_with(|| covered(certificate));
+                for host in &unlisted {
+                    if covered.matching(host).next().is_some() {
+                        by_host
+                            .entry(HostPattern::new(Some(host)))
+                            .or_insert_with(|| certificate.clone());
+                    }
+                }
+            }
+        }
+
         Self { by_host, fallback }
     }
 
@@ -95,50 +120,30 @@ pub(crate) fn secret_names<'a>(
 }
 
 /// Reads a Secret of type `kubernetes.io/tls`.
-pub(crate) fn parse(secret: &Secret, provider: &CryptoProvider) -> Result<CertifiedKey, String> {
+pub(crate) fn parse(secret: &Secret) -> Result<CertifiedKey, String> {
     let field = |name: &str| {
         let data = secret.data.as_ref().and_then(|data| data.get(name));
         data.map(|data| data.0.as_slice())
             .ok_or_else(|| format!("it has no {name}"))
     };
-    from_pem(field("tls.crt")?, field("tls.key")?, provider)
-}
 
-pub(crate) fn from_pem(
-    chain: &[u8],
-    key: &[u8],
-    provider: &CryptoProvider,
-) -> Result<CertifiedKey, String> {
-    let chain: Result<Vec<_>, _> = CertificateDer::pem_slice_iter(chain).collect();
-    let chain = chain.map_err(|error| format!("tls.crt: {error}"))?;
-    if chain.is_empty() {
-        return Err("tls.crt has no certificate".to_owned());
-    }
-    let key = PrivateKeyDer::from_pem_slice(key).map_err(|error| format!("tls.key: {error}"))?;
-    CertifiedKey::from_der(chain, key, provider).map_err(|error| error.to_string())
+    let pair = key_pair_from_pem(field("tls.crt")?, field("tls.key")?);
+    pair.map(Arc::unwrap_or_clone)
+        .map_err(|error| error.to_string())
 }
 
 /// The host names in a certificate.
 fn names(certificate: &CertifiedKey) -> Vec<String> {
-    let parsed = certificate
-        .cert
-        .first()
-        .and_then(|first| x509_parser::parse_x509_certificate(first).ok());
-    let Some((_, parsed)) = parsed else {
-        return Vec::new();
-    };
-    let Ok(Some(alternatives)) = parsed.subject_alternative_name() else {
-        return Vec::new();
-    };
-    let names = alternatives
-        .value
-        .general_names
-        .iter()
-        .filter_map(|name| match name {
-            GeneralName::DNSName(name) => Some((*name).to_owned()),
-            _ => None,
-        });
-    names.collect()
+    let owner = certificate.cert.first().and_then(Owner::of);
+    owner.unwrap_or_default().dns_names
+}
+
+fn covered(certificate: &CertifiedKey) -> ByHost<()> {
+    let mut covered = ByHost::default();
+    for name in names(certificate).iter().filter(|name| !name.is_empty()) {
+        covered.entry(HostPattern::new(Some(name))).or_default();
+    }
+    covered
 }
 
 #[cfg(test)]
@@ -163,14 +168,15 @@ mod tests {
     }
 
     fn read(secret: &Secret) -> Result<Arc<CertifiedKey>, String> {
-        parse(secret, &rustls::crypto::ring::default_provider()).map(Arc::new)
+        parse(secret).map(Arc::new)
     }
 
     #[test]
     fn the_host_name_selects_the_certificate() {
         let ingress = json!({
             "metadata": {"name": "a", "namespace": "shop"},
-            "spec": {"tls": [
+            "spec": {"rules": [{"host": "a.more.org"}, {"host": "bare.org"}], "tls": [
+                {"hosts": ["more.org"], "secretName": "more"},
                 {"hosts": ["shop.org"], "secretName": "shop"},
                 {"hosts": ["*.shop.org"], "secretName": "wildcard"},
                 {"secretName": "named"},
@@ -181,12 +187,15 @@ mod tests {
         let name = |name: &str| ("shop".to_owned(), name.to_owned());
         assert_eq!(
             secret_names([&ingress]),
-            ["shop", "wildcard", "named", "missing"].map(name).into()
+            ["more", "shop", "wildcard", "named", "missing"]
+                .map(name)
+                .into()
         );
         let secrets = [
             ("shop", "shop.org"),
             ("wildcard", "*.shop.org"),
             ("named", "named.org"),
+            ("more", "*.more.org"),
         ]
         .map(|(secret_name, host)| (name(secret_name), read(&secret(&[host])).unwrap()));
         let certificates = Certificates::new(
@@ -199,6 +208,9 @@ mod tests {
             (Some("shop.org"), "shop.org"),
             (Some("www.shop.org"), "*.shop.org"),
             (Some("named.org"), "named.org"),
+            (Some("a.more.org"), "*.more.org"),
+            (Some("b.more.org"), "fallback"),
+            (Some("bare.org"), "fallback"),
             (Some("lost.org"), "fallback"),
             (None, "fallback"),
         ] {
@@ -255,9 +267,9 @@ mod tests {
             read(&secret).unwrap_err()
         };
         assert_eq!(with("tls.crt", None), "it has no tls.crt");
-        assert_eq!(with("tls.crt", Some(b"")), "tls.crt has no certificate");
-        assert!(with("tls.key", Some(b"nonsense")).starts_with("tls.key: "));
+        assert_eq!(with("tls.crt", Some(b"")), "no certificate");
+        assert!(with("tls.key", Some(b"nonsense")).starts_with("invalid private key: "));
         let foreign = &other.data.as_ref().unwrap()["tls.key"].0;
-        assert!(with("tls.key", Some(foreign)).contains("KeyMismatch"));
+        assert!(with("tls.key", Some(foreign)).contains("does not belong"));
     }
 }

@@ -23,7 +23,6 @@ use kube::runtime::WatchStreamExt as _;
 use kube::runtime::reflector::{self, Store, reflector};
 use kube::runtime::watcher::{self, watcher};
 use kube::{Api, Client, Resource, ResourceExt as _};
-use rustls::crypto::ring::default_provider;
 use rustls::sign::CertifiedKey;
 use serde::de::DeserializeOwned;
 use tokio::sync::watch;
@@ -50,6 +49,19 @@ use crate::supervision::{Panic, build_without_culprits, essential};
 struct Served {
     ingresses: Vec<Arc<Ingress>>,
     owners: HostOwners,
+}
+
+impl Served {
+    /// Sets the problems of each Ingress, and forgets those that are gone.
+    fn report(&self, problems: &mut Problems, find: impl Fn(&Ingress) -> Vec<Problem>) {
+        for ingress in &self.ingresses {
+            problems.set(&ingress.object_ref(&()), find(ingress));
+        }
+
+        let uids = self.ingresses.iter().map(|ingress| &ingress.metadata.uid);
+        let uids: HashSet<&str> = uids.flatten().map(String::as_str).collect();
+        problems.retain(|uid| uids.contains(uid));
+    }
 }
 
 /// Returns only if the proxy is switched off or cannot work.
@@ -111,7 +123,13 @@ pub(crate) async fn serve(
                 Problems::new(recorder.clone())
             )
         ),
-        keep_certificates(client.clone(), served.subscribe(), certificates, fallback),
+        keep_certificates(
+            client.clone(),
+            served.subscribe(),
+            certificates,
+            fallback,
+            Problems::new(recorder.clone())
+        ),
         passwords::keep(client, served.subscribe(), users, Problems::new(recorder)),
         sockets.keep_open(served.subscribe()),
     );
@@ -123,6 +141,7 @@ async fn keep_certificates(
     served: watch::Receiver<Arc<Served>>,
     published: watch::Sender<Arc<Certificates>>,
     fallback: Arc<CertifiedKey>,
+    mut problems: Problems,
 ) {
     let names = |served: &Served| secret_names(served.ingresses.iter().map(|ingress| &**ingress));
     let publish = |served: &Served, secrets: &Secrets<CertifiedKey>| {
@@ -133,8 +152,22 @@ async fn keep_certificates(
             &secrets.known,
             fallback.clone(),
         )));
+
+        served.report(&mut problems, |ingress| {
+            let unusable = secret_names([ingress]).into_iter().filter_map(|name| {
+                // An absent one is normal: an issuer such as cert-manager creates it later.
+                let secrets::Problem::Unusable(why) = secrets.problems.get(&name)? else {
+                    return None;
+                };
+                Some(Problem {
+                    reason: "InvalidCertificate",
+                    message: format!("Secret {}: {why}", name.1),
+                })
+            });
+            unusable.collect()
+        });
     };
-    Keeper::new(client, |secret| parse(secret, &default_provider()))
+    Keeper::new(client, parse)
         .keep(served, names, publish)
         .await;
 }

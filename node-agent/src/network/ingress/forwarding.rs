@@ -3,8 +3,8 @@
 use std::net::IpAddr;
 
 use http::header::{
-    CONNECTION, COOKIE, EXPECT, FORWARDED, HOST, HeaderMap, HeaderName, HeaderValue,
-    PROXY_AUTHENTICATE, PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
+    CONNECTION, COOKIE, EXPECT, HOST, HeaderMap, HeaderName, HeaderValue, PROXY_AUTHENTICATE,
+    PROXY_AUTHORIZATION, TE, TRANSFER_ENCODING, UPGRADE,
 };
 use http::request::Parts;
 use http::uri::{Authority, PathAndQuery, Scheme};
@@ -35,6 +35,12 @@ pub(crate) struct Client {
 impl Client {
     pub(crate) fn scheme(self) -> &'static str {
         if self.is_encrypted { "https" } else { "http" }
+    }
+
+    /// The port that the client has asked for. A node port or a load balancer may lie in between.
+    pub(crate) fn port(self, authority: Option<&Authority>) -> u16 {
+        let default = if self.is_encrypted { 443 } else { 80 };
+        authority.and_then(Authority::port_u16).unwrap_or(default)
     }
 }
 
@@ -84,6 +90,9 @@ pub(crate) fn prepare(
     claims.iter().for_each(|name| drop(headers.remove(name)));
     // The proxy itself has asked for the body.
     headers.remove(EXPECT);
+    // CGI programs would take it for `HTTP_PROXY` (httpoxy).
+    headers.remove("proxy");
+
     let mut set = |name, value: &str| {
         if let Ok(value) = HeaderValue::from_str(value) {
             headers.insert(HeaderName::from_static(name), value);
@@ -92,7 +101,10 @@ pub(crate) fn prepare(
     let address = client.address.to_string();
     set("x-forwarded-for", &address);
     set("x-real-ip", &address);
-    set("x-forwarded-proto", client.scheme());
+    for name in ["x-forwarded-proto", "x-forwarded-scheme", "x-scheme"] {
+        set(name, client.scheme());
+    }
+    set("x-forwarded-port", &client.port(authority).to_string());
     if let Some(authority) = authority {
         set("x-forwarded-host", authority.as_str());
     }
@@ -135,6 +147,12 @@ pub(crate) fn prepare(
     }
 }
 
+/// Gives a request an `X-Request-ID` like nginx's, unless it has one.
+pub(crate) fn identify(headers: &mut HeaderMap, random: u128) {
+    let id = || HeaderValue::try_from(format!("{random:032x}")).expect("digits are a valid value");
+    headers.entry("x-request-id").or_insert_with(id);
+}
+
 pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
     let named: Vec<HeaderName> = tokens(headers, &CONNECTION)
         .filter_map(|token| token.parse().ok())
@@ -149,7 +167,7 @@ pub(crate) fn remove_hop_by_hop(headers: &mut HeaderMap) {
 /// names.
 fn is_claim(name: &HeaderName) -> bool {
     let name = name.as_str().replace('_', "-");
-    name.starts_with("x-forwarded-") || name == "x-real-ip" || name == FORWARDED.as_str()
+    name.starts_with("x-forwarded-") || ["x-real-ip", "x-scheme", "forwarded"].contains(&&*name)
 }
 
 /// HTTP/2 may split this header, HTTP/1 may not (RFC 9113, section 8.2.3).
@@ -223,6 +241,8 @@ mod tests {
             ("forwarded", "for=10.0.0.1"),
             ("connection", "close, x-secret, x-forwarded-host"),
             ("x-secret", "1"),
+            ("x-scheme", "gopher"),
+            ("proxy", "http://proxy.invalid"),
             ("te", "gzip"),
             ("accept", "*/*"),
         ];
@@ -232,8 +252,11 @@ mod tests {
             host: shop.org:8080
             x-forwarded-for: 192.0.2.7
             x-forwarded-host: shop.org:8080
+            x-forwarded-port: 8080
             x-forwarded-proto: https
+            x-forwarded-scheme: https
             x-real-ip: 192.0.2.7
+            x-scheme: https
         "#]];
         check(
             Version::HTTP_11,
@@ -258,8 +281,11 @@ mod tests {
             upgrade: websocket
             x-forwarded-for: 192.0.2.7
             x-forwarded-host: shop.org
+            x-forwarded-port: 443
             x-forwarded-proto: https
+            x-forwarded-scheme: https
             x-real-ip: 192.0.2.7
+            x-scheme: https
         "#]];
         check(Version::HTTP_11, "/", &headers, Protocol::Http1, &expected);
     }
@@ -273,8 +299,11 @@ mod tests {
             host: shop.org
             x-forwarded-for: 192.0.2.7
             x-forwarded-host: shop.org
+            x-forwarded-port: 443
             x-forwarded-proto: https
+            x-forwarded-scheme: https
             x-real-ip: 192.0.2.7
+            x-scheme: https
         "#]];
         check(
             Version::HTTP_2,
@@ -288,8 +317,11 @@ mod tests {
             te: trailers
             x-forwarded-for: 192.0.2.7
             x-forwarded-host: shop.org
+            x-forwarded-port: 443
             x-forwarded-proto: https
+            x-forwarded-scheme: https
             x-real-ip: 192.0.2.7
+            x-scheme: https
         "#]];
         check(
             Version::HTTP_11,

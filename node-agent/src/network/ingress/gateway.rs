@@ -9,10 +9,9 @@ use http::{StatusCode, Uri};
 use kontiki_rules::gateway::{
     HeaderChanges, Listener, Match, Pair, PathMatch, UrlChanges, ValueMatch, covers,
 };
-use rustls::crypto::ring::default_provider;
+use kontiki_tls::key_pair_from_pem;
 use rustls::sign::CertifiedKey;
 
-use super::certificates::from_pem;
 use super::path::{decode, plain_path};
 use super::{Backend, Forward, Port, Reply};
 use crate::network::services::ServiceName;
@@ -39,10 +38,10 @@ impl GatewayPort {
         let with_certificate = |listener: Listener| {
             // The control plane has checked it.
             let parse = |(chain, key): &(String, String)| {
-                from_pem(chain.as_bytes(), key.as_bytes(), &default_provider()).ok()
+                key_pair_from_pem(chain.as_bytes(), key.as_bytes()).ok()
             };
             let certificate = listener.certificate.as_ref().and_then(parse);
-            (listener, certificate.map(Arc::new))
+            (listener, certificate)
         };
         Self {
             number,

@@ -28,9 +28,8 @@ use std::sync::Arc;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use hyper_util::server::conn::auto;
+use kontiki_connections::limits::HEADERS_MAX;
 use kontiki_connections::{GuardedIo, Place, Timeouts};
-use rustls::ServerConfig;
-use rustls::crypto::ring::default_provider;
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -42,8 +41,8 @@ use super::certificates::Certificates;
 use super::forwarding::Client;
 use super::gateway::GatewayPort;
 use crate::limits::{
-    API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_IDLE_TIMEOUT,
-    INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
+    API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_HEADER_BYTES_MAX,
+    INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
 };
 use escaping::Escaping;
 pub(crate) use ingresses::Ingresses;
@@ -64,8 +63,7 @@ pub(crate) fn fallback_certificate() -> io::Result<Arc<CertifiedKey>> {
         .serialize_der()
         .try_into()
         .map_err(io::Error::other)?;
-    let certified = CertifiedKey::from_der(vec![made.cert.into()], key, &default_provider());
-    Ok(Arc::new(certified.map_err(io::Error::other)?))
+    kontiki_tls::key_pair(vec![made.cert.into()], key).map_err(io::Error::other)
 }
 
 #[derive(Debug)]
@@ -100,9 +98,7 @@ pub(crate) fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
 }
 
 fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
-    let mut config = ServerConfig::builder()
-        .with_no_client_auth()
-        .with_cert_resolver(resolver);
+    let mut config = kontiki_tls::server(None).with_cert_resolver(resolver);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     TlsAcceptor::from(Arc::new(config))
 }
@@ -180,9 +176,13 @@ where
     builder
         .http1()
         .timer(TokioTimer::new())
-        .header_read_timeout(INGRESS_IDLE_TIMEOUT);
+        .header_read_timeout(INGRESS_IDLE_TIMEOUT)
+        .max_headers(HEADERS_MAX)
+        .preserve_header_case(true)
+        .title_case_headers(true);
     builder
         .http2()
+        .max_header_list_size(INGRESS_HEADER_BYTES_MAX)
         .timer(TokioTimer::new())
         .keep_alive_interval(INGRESS_KEEP_ALIVE)
         .keep_alive_timeout(INGRESS_KEEP_ALIVE);

@@ -7,7 +7,7 @@ use hyper::body::Incoming;
 use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_connections::unverified_tls;
+use kontiki_tls::unverified;
 use rustls_pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -171,7 +171,7 @@ async fn get(
     if url.scheme == "https" {
         // Pods use self-signed certificates, and the answer is not trusted anyway.
         let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
-        let stream = unverified_tls::connect(stream, name)
+        let stream = unverified::connect(stream, name)
             .await
             .map_err(|error| error.to_string())?;
         return exchange(stream, request, body_deadline).await;

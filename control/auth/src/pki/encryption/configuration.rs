@@ -188,7 +188,7 @@ pub fn digest(configuration: Option<&Configuration>) -> String {
     rules.sort();
 
     let text = serde_json::to_vec(&rules).expect("strings serialize to JSON");
-    bytes::encode(ring::digest::digest(&ring::digest::SHA256, &text).as_ref())
+    bytes::encode(aws_lc_rs::digest::digest(&aws_lc_rs::digest::SHA256, &text).as_ref())
 }
 
 impl Rule {

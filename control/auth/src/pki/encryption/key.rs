@@ -5,16 +5,16 @@
 
 use std::fmt;
 
-use aes::cipher::block_padding::Pkcs7;
-use aes::cipher::{
-    BlockCipherDecrypt, BlockCipherEncrypt, BlockModeDecrypt as _, BlockModeEncrypt as _, KeyInit,
-    KeyIvInit as _,
+use aws_lc_rs::aead::{
+    AES_128_GCM, AES_192_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey,
 };
-use aes::{Aes128, Aes192, Aes256};
+use aws_lc_rs::cipher::{
+    AES_128, AES_192, AES_256, DecryptionContext, EncryptionContext, PaddedBlockDecryptingKey,
+    PaddedBlockEncryptingKey, UnboundCipherKey,
+};
+use aws_lc_rs::rand::{SecureRandom as _, SystemRandom};
 use crypto_secretbox::XSalsa20Poly1305;
 use crypto_secretbox::aead::{Aead as _, KeyInit as _};
-use ring::aead::{AES_128_GCM, AES_256_GCM, Aad, LessSafeKey, NONCE_LEN, Nonce, UnboundKey};
-use ring::rand::{SecureRandom as _, SystemRandom};
 
 /// What every encrypted value starts with.
 pub const ENCRYPTED: &str = "k8s:enc:";
@@ -40,9 +40,7 @@ impl Cipher {
 
     fn key_sizes(self) -> &'static [usize] {
         match self {
-            // ring has no AES-192.
-            Self::AesGcm => &[16, 32],
-            Self::AesCbc => &[16, 24, 32],
+            Self::AesGcm | Self::AesCbc => &[16, 24, 32],
             Self::Secretbox => &[32],
         }
     }
@@ -111,13 +109,8 @@ impl Key {
                 [prefix, &nonce, &data].concat()
             }
             Cipher::AesCbc => {
-                let encrypt = match self.secret.len() {
-                    16 => encrypt_cbc::<Aes128>,
-                    24 => encrypt_cbc::<Aes192>,
-                    _ => encrypt_cbc::<Aes256>,
-                };
                 let iv = random::<CBC_IV_BYTES>();
-                [prefix, &iv, &encrypt(&self.secret, &iv, plain)].concat()
+                [prefix, &iv, &encrypt_cbc(&self.secret, &iv, plain)].concat()
             }
             Cipher::Secretbox => {
                 let nonce = random::<SECRETBOX_NONCE_BYTES>();
@@ -145,13 +138,8 @@ impl Key {
                 Some(data)
             }
             Cipher::AesCbc => {
-                let decrypt = match self.secret.len() {
-                    16 => decrypt_cbc::<Aes128>,
-                    24 => decrypt_cbc::<Aes192>,
-                    _ => decrypt_cbc::<Aes256>,
-                };
                 let (iv, data) = rest.split_first_chunk()?;
-                decrypt(&self.secret, iv, data)
+                decrypt_cbc(&self.secret, iv, data)
             }
             Cipher::Secretbox => {
                 let (nonce, sealed) = rest.split_first_chunk::<SECRETBOX_NONCE_BYTES>()?;
@@ -161,10 +149,10 @@ impl Key {
     }
 
     fn gcm(&self) -> LessSafeKey {
-        let algorithm = if self.secret.len() == 16 {
-            &AES_128_GCM
-        } else {
-            &AES_256_GCM
+        let algorithm = match self.secret.len() {
+            16 => &AES_128_GCM,
+            24 => &AES_192_GCM,
+            _ => &AES_256_GCM,
         };
         LessSafeKey::new(UnboundKey::new(algorithm, &self.secret).expect(SIZE_IS_CHECKED))
     }
@@ -174,25 +162,30 @@ impl Key {
     }
 }
 
-fn encrypt_cbc<C: BlockCipherEncrypt + KeyInit>(
-    secret: &[u8],
-    iv: &[u8; CBC_IV_BYTES],
-    plain: &[u8],
-) -> Vec<u8> {
-    cbc::Encryptor::<C>::new_from_slices(secret, iv)
-        .expect(SIZE_IS_CHECKED)
-        .encrypt_padded_vec::<Pkcs7>(plain)
+fn aes(secret: &[u8]) -> UnboundCipherKey {
+    let algorithm = match secret.len() {
+        16 => &AES_128,
+        24 => &AES_192,
+        _ => &AES_256,
+    };
+    UnboundCipherKey::new(algorithm, secret).expect(SIZE_IS_CHECKED)
 }
 
-fn decrypt_cbc<C: BlockCipherDecrypt + KeyInit>(
-    secret: &[u8],
-    iv: &[u8; CBC_IV_BYTES],
-    data: &[u8],
-) -> Option<Vec<u8>> {
-    cbc::Decryptor::<C>::new_from_slices(secret, iv)
-        .expect(SIZE_IS_CHECKED)
-        .decrypt_padded_vec::<Pkcs7>(data)
-        .ok()
+fn encrypt_cbc(secret: &[u8], iv: &[u8; CBC_IV_BYTES], plain: &[u8]) -> Vec<u8> {
+    let key = PaddedBlockEncryptingKey::cbc_pkcs7(aes(secret)).expect(SIZE_IS_CHECKED);
+
+    let mut data = plain.to_vec();
+    key.less_safe_encrypt(&mut data, EncryptionContext::Iv128(iv.into()))
+        .expect("the IV has the size of a block");
+    data
+}
+
+fn decrypt_cbc(secret: &[u8], iv: &[u8; CBC_IV_BYTES], data: &[u8]) -> Option<Vec<u8>> {
+    let key = PaddedBlockDecryptingKey::cbc_pkcs7(aes(secret)).expect(SIZE_IS_CHECKED);
+
+    let mut data = data.to_vec();
+    let plain = key.decrypt(&mut data, DecryptionContext::Iv128(iv.into()));
+    Some(plain.ok()?.to_vec())
 }
 
 fn random<const N: usize>() -> [u8; N] {

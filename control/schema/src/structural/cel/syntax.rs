@@ -99,6 +99,20 @@ impl Node {
         matches!(&self.expr, Expr::Name(name) if name == variable)
             || self.parts().iter().any(|part| part.reads(variable))
     }
+
+    pub(super) fn selects(&self, variable: &str, wanted: &str) -> bool {
+        let is_it = match &self.expr {
+            Expr::Select { operand, field, .. } | Expr::Has { operand, field } => {
+                field == wanted && matches!(&operand.expr, Expr::Name(name) if name == variable)
+            }
+            _ => false,
+        };
+        is_it
+            || self
+                .parts()
+                .iter()
+                .any(|part| part.selects(variable, wanted))
+    }
 }
 
 #[derive(Clone, Debug, PartialEq)]

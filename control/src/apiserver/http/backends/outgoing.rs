@@ -1,8 +1,13 @@
-//! Requests to servers that objects name by URL or Service: webhooks and aggregated API servers.
+//! Requests to servers that objects or flags name by URL or Service: webhooks, aggregated API servers
+//! and identity providers.
+//!
+//! Only [`Backends::get_json`] follows redirects, because only it sends no credentials and no
+//! objects. Services are never reached through a proxy.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use std::sync::Weak;
+use std::sync::atomic::Ordering;
+use std::sync::{Arc, Weak};
 use std::time::Duration;
 
 use async_trait::async_trait;
@@ -10,51 +15,47 @@ use axum::body::Body;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST, UPGRADE};
+use futures::future::BoxFuture;
+use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, UPGRADE};
 use http::{Method, Request, Response, Uri};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use hyper::client::conn::http1::SendRequest;
-use kontiki_connections::unverified_tls;
+use kontiki_http_client::url::{self, Endpoint};
+use kontiki_http_client::{BoxError, Connector, Dial, Io};
 use kontiki_kinds::catalog::json_fields::text;
-use rustls::{ClientConfig, RootCertStore};
-use rustls_pki_types::pem::PemObject as _;
-use rustls_pki_types::{CertificateDer, ServerName};
-use serde_json::{Value, json};
+use kontiki_tls::verifier::of_servers;
+use kontiki_tls::{Roots, unverified};
+use rustls::ClientConfig;
+use serde_json::Value;
+use tokio::net::TcpStream;
 use tokio::time::Instant;
-use tokio_rustls::TlsConnector;
 
 use super::Backends;
-use super::pod_stream::Stream;
-use super::pool::{Pool, Remote, Trust};
+use super::pool::{Backend, Clients, Pool, Remote, Trust};
 use super::services::Server;
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
-use crate::http_client::handshake;
+use crate::http_client::to_outside;
 use crate::limits;
+
+const HTTPS_PORT: u16 = 443;
 
 /// Where a request goes, from a `clientConfig` of a webhook or the `spec` of an APIService.
 #[derive(Debug)]
 pub(crate) struct Destination {
-    place: Place,
-    /// Of the certificate, and in the `Host` header.
-    host: String,
-    /// Precedes the path of requests.
+    /// Host and port of the URL. The certificate must have the host.
+    authority: String,
+    /// For a webhook or a document.
     path: String,
+    service: Option<Service>,
     trust: Trust,
 }
 
 #[derive(Debug)]
-enum Place {
-    Url {
-        host: String,
-        port: u16,
-    },
-    Service {
-        namespace: String,
-        name: String,
-        port: u16,
-    },
+struct Service {
+    namespace: String,
+    name: String,
+    port: u16,
 }
 
 impl Destination {
@@ -63,295 +64,284 @@ impl Destination {
     /// # Errors
     /// As [`Self::new`].
     pub(crate) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
-        let Self {
-            place,
-            host,
-            path,
-            trust,
-        } = Self::new(config)?;
-        Ok(Self {
-            place,
-            host,
-            path,
-            trust: Trust {
-                is_verified,
-                names_us: true,
-                ..trust
-            },
-        })
+        let mut destination = Self::new(config)?;
+        destination.trust.is_verified = is_verified;
+        destination.trust.names_us = true;
+        Ok(destination)
     }
 
     /// # Errors
     /// Why the configuration names no server.
-    pub(crate) fn new(config: &Value) -> Result<Self, String> {
-        let authority = STANDARD
+    fn new(config: &Value) -> Result<Self, String> {
+        let bundle = STANDARD
             .decode(text(config, "/caBundle"))
             .map_err(|error| format!("caBundle: {error}"))?;
-        let trust = Trust {
-            authority,
-            is_verified: true,
-            names_us: false,
-        };
+
         let service = &config["service"];
-        if service.is_object() {
-            let (namespace, name) = (text(service, "/namespace"), text(service, "/name"));
-            let place = Place::Service {
+        if !service.is_object() {
+            return Self::of_url(&parse(text(config, "/url"))?, bundle);
+        }
+
+        let (namespace, name) = (text(service, "/namespace"), text(service, "/name"));
+        let port = service["port"].as_u64().and_then(|it| it.try_into().ok());
+        let port = port.unwrap_or(HTTPS_PORT);
+        Ok(Self {
+            authority: format!("{name}.{namespace}.svc:{port}"),
+            path: text(service, "/path").to_owned(),
+            service: Some(Service {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
-                port: service["port"]
-                    .as_u64()
-                    .and_then(|port| port.try_into().ok())
-                    .unwrap_or(443),
-            };
-            let path = text(service, "/path").to_owned();
-            let host = format!("{name}.{namespace}.svc");
-            return Ok(Self {
-                place,
-                host,
-                path,
-                trust,
-            });
-        }
-        let url: Uri = text(config, "/url")
-            .parse()
-            .map_err(|error| format!("url: {error}"))?;
-        let host = url
-            .host()
-            .filter(|_| url.scheme_str() == Some("https"))
-            .ok_or("url: must be https://host/path")?;
-        let place = Place::Url {
-            host: host.to_owned(),
-            port: url.port_u16().unwrap_or(443),
-        };
-        let path = url
-            .path_and_query()
-            .map_or("/", |path| path.as_str())
-            .to_owned();
-        Ok(Self {
-            place,
-            host: host.to_owned(),
-            path,
-            trust,
+                port,
+            }),
+            trust: trust(bundle),
         })
     }
 
-    /// `identity` has the client certificate.
-    fn tls(&self, identity: Option<&ClientConfig>) -> Result<ClientConfig, String> {
-        let mut tls = if self.trust.is_verified {
-            ClientConfig::builder()
-                .with_root_certificates(self.roots()?)
-                .with_no_client_auth()
-        } else {
-            unverified_tls::config().map_err(|error| error.to_string())?
-        };
-        if let Some(identity) = identity {
-            tls.client_auth_cert_resolver = identity.client_auth_cert_resolver.clone();
-        }
-        Ok(tls)
+    fn of_url(url: &Uri, bundle: Vec<u8>) -> Result<Self, String> {
+        let endpoint = Endpoint::of(url).filter(|endpoint| endpoint.is_tls);
+        let endpoint = endpoint.ok_or("url: must be https://host/path")?;
+
+        Ok(Self {
+            authority: endpoint.authority(),
+            path: url
+                .path_and_query()
+                .map_or("/", |it| it.as_str())
+                .to_owned(),
+            service: None,
+            trust: trust(bundle),
+        })
     }
 
-    fn roots(&self) -> Result<RootCertStore, String> {
-        let mut roots = RootCertStore::empty();
-        if self.trust.authority.is_empty() {
-            let (added, _) =
-                roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-            return if added > 0 {
-                Ok(roots)
-            } else {
-                Err("this machine trusts no authorities".to_owned())
-            };
-        }
-        for certificate in CertificateDer::pem_slice_iter(&self.trust.authority) {
-            let certificate = certificate.map_err(|error| format!("caBundle: {error}"))?;
-            roots
-                .add(certificate)
-                .map_err(|error| format!("caBundle: {error}"))?;
-        }
-        Ok(roots)
+    fn url(&self, path: &str) -> String {
+        let slash = if path.starts_with('/') { "" } else { "/" };
+        format!("https://{}{slash}{path}", self.authority)
+    }
+}
+
+fn parse(url: &str) -> Result<Uri, String> {
+    url.parse().map_err(|error| format!("url: {error}"))
+}
+
+fn trust(authority: Vec<u8>) -> Trust {
+    Trust {
+        authority,
+        is_verified: true,
+        names_us: false,
     }
 }
 
 impl Backends {
-    /// Sends a request. Its URI is a path, which follows that of the destination.
+    /// Sends a request whose URI is a path.
     pub(crate) async fn send_out(
-        &self,
+        self: &Arc<Self>,
         destination: &Destination,
-        request: Request<Body>,
+        mut request: Request<Body>,
     ) -> Result<Response<Incoming>, String> {
+        let path = request.uri().path_and_query().map_or("/", |it| it.as_str());
+        *request.uri_mut() = parse(&destination.url(path))?;
+        request.headers_mut().remove(HOST);
+
         let is_read = request.method() == Method::GET && !request.headers().contains_key(UPGRADE);
         if is_read && request.body().is_end_stream() {
             return self
                 .send_repeatable(destination, request.map(|_| Bytes::new()))
                 .await;
         }
+
         // Anything else must not be sent twice, so it gets a connection that cannot have been
         // closed while it was idle.
-        let remote = self.remote(destination).await?;
-        self.connect_to(destination, &remote)
-            .await?
-            .send_request(to(destination, request))
-            .await
-            .map_err(text_of)
+        let clients = self.clients(&self.remote(destination).await?)?;
+        clients.unpooled.send(request).await.map_err(text_of)
     }
 
     /// Uses an idle connection if there is one. Its server may be closing it at this moment, and
     /// nobody can tell whether the request has arrived. So it is then sent again, on a new
     /// connection. Reviews allow that: a write that meets a conflict repeats them too.
     async fn send_repeatable(
-        &self,
+        self: &Arc<Self>,
         destination: &Destination,
         request: Request<Bytes>,
     ) -> Result<Response<Incoming>, String> {
-        let (pool, request) = (&self.pool, to(destination, request));
         let remote = self.remote(destination).await?;
-        if let Some(mut sender) = pool.take(&remote) {
+        let send = async |clients: &Clients| {
             let unanswered = Unanswered {
-                pool,
+                pool: &self.pool,
                 remote: &remote,
             };
-            if let Ok(response) = sender.send_request(request.clone().map(Body::from)).await {
+            let sent = clients.pooled.send(request.clone().map(Body::from)).await;
+            if sent.is_ok() {
+                clients.has_answered.store(true, Ordering::Relaxed);
                 std::mem::forget(unanswered);
-                pool.keep(remote, sender);
-                return Ok(response);
             }
+            sent
+        };
+
+        let clients = self.clients(&remote)?;
+        let may_reuse = clients.has_answered.load(Ordering::Relaxed);
+        match send(&clients).await {
+            Err(error) if may_reuse && !error.is_connect() => {
+                send(&*self.clients(&remote)?).await.map_err(text_of)
+            }
+            sent => sent.map_err(text_of),
         }
-        let mut sender = self.connect_to(destination, &remote).await?;
-        let response = sender
-            .send_request(request.map(Body::from))
-            .await
-            .map_err(text_of)?;
-        pool.keep(remote, sender);
-        Ok(response)
     }
 
     /// Chooses the server for one request.
     async fn remote(&self, destination: &Destination) -> Result<Remote, String> {
-        let (server, port) = match &destination.place {
-            Place::Url { host, port } => (Server::Host(host.clone()), *port),
-            Place::Service {
-                namespace,
-                name,
-                port,
-            } => {
-                let key = ObjectKey {
-                    kind: core_kind("services"),
-                    namespace: Some(namespace),
-                    name,
-                };
-                self.server_of_service(key, *port)
-                    .await
-                    .map_err(|error| error.message)?
-            }
+        let mut remote = Remote {
+            trust: destination.trust.clone(),
+            authority: destination.authority.clone(),
+            backend: None,
         };
-        let identity = destination.trust.names_us.then(|| self.agent_tls.get());
-        let tls = self
-            .pool
-            .tls(&destination.trust, identity, Instant::now(), |identity| {
-                destination.tls(identity)
-            })?;
-        Ok(Remote {
-            tls,
-            host: destination.host.clone(),
-            server,
-            port,
-        })
+
+        if let Some(service) = &destination.service {
+            let key = ObjectKey {
+                kind: core_kind("services"),
+                namespace: Some(&service.namespace),
+                name: &service.name,
+            };
+            let chosen = self.server_of_service(key, service.port).await;
+            let (server, port) = chosen.map_err(|error| error.message)?;
+            remote.backend = Some(Backend {
+                namespace: service.namespace.clone(),
+                server,
+                port,
+            });
+        }
+        Ok(remote)
     }
 
-    async fn connect_to(
-        &self,
-        destination: &Destination,
-        remote: &Remote,
-    ) -> Result<SendRequest<Body>, String> {
-        let stream: Box<dyn Stream> = match &remote.server {
-            Server::Host(host) => dial(host, remote.port).await?,
-            Server::Pod(name) => {
-                let Place::Service { namespace, .. } = &destination.place else {
-                    unreachable!("a URL names no pod")
-                };
-                let key = ObjectKey {
-                    kind: core_kind("pods"),
-                    namespace: Some(namespace),
-                    name,
-                };
-                let pod = self
-                    .api
-                    .get(key, false)
-                    .await
-                    .map_err(|error| error.message)?;
-                let opened = self
-                    .pod_stream(text(&pod, "/spec/nodeName"), namespace, name, remote.port)
-                    .await;
-                opened.map_err(|error| error.message)?
+    fn clients(self: &Arc<Self>, remote: &Remote) -> Result<Arc<Clients>, String> {
+        let connect = |identity: Option<&ClientConfig>| {
+            let mut own = tls(&remote.trust)?;
+            if let Some(identity) = identity {
+                own.client_auth_cert_resolver = identity.client_auth_cert_resolver.clone();
+            }
+
+            let Some(backend) = remote.backend.clone() else {
+                return Ok(to_outside(own));
+            };
+            let dial = ToBackend(Arc::downgrade(self), backend);
+            Ok(Connector::dialing(Arc::new(dial), own.into()))
+        };
+
+        let identity = remote.trust.names_us.then(|| self.agent_tls.get());
+        self.pool.clients(remote, identity, Instant::now(), connect)
+    }
+
+    async fn open(&self, backend: &Backend) -> Result<Box<dyn Io>, BoxError> {
+        let Backend {
+            namespace,
+            server,
+            port,
+        } = backend;
+
+        let name = match server {
+            Server::Pod(name) => name,
+            Server::Host(host) => {
+                let stream = TcpStream::connect((host.as_str(), *port)).await;
+                let stream = stream.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?;
+                stream.set_nodelay(true)?;
+                return Ok(Box::new(stream));
             }
         };
-        let name = ServerName::try_from(remote.host.clone()).map_err(text_of)?;
-        let tls = TlsConnector::from(remote.tls.clone())
-            .connect(name, stream)
-            .await;
-        handshake(
-            tls.map_err(|error| format!("tls: {error}"))?,
-            "a configured server",
-        )
-        .await
-        .map_err(text_of)
+
+        let key = ObjectKey {
+            kind: core_kind("pods"),
+            namespace: Some(namespace),
+            name,
+        };
+        let pod = self.api.get(key, false).await.map_err(|it| it.message)?;
+        let node = text(&pod, "/spec/nodeName");
+        let stream = self.pod_stream(node, namespace, name, *port).await;
+        Ok(Box::new(stream.map_err(|error| error.message)?))
     }
 
     /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's
     /// authorities.
     pub(crate) async fn get_json(
-        &self,
+        self: &Arc<Self>,
         url: &str,
         authority: &str,
         size_max: usize,
     ) -> Result<Value, String> {
-        let destination =
-            Destination::new(&json!({"url": url, "caBundle": STANDARD.encode(authority)}))?;
-        let request = Request::get(&destination.path)
-            .body(Body::empty())
-            .map_err(|error| error.to_string())?;
-        json_of(self.send_out(&destination, request).await?, size_max).await
+        let mut url = parse(url)?;
+
+        for _ in 0..=limits::PROVIDER_REDIRECTS_MAX {
+            let destination = Destination::of_url(&url, authority.into())?;
+            let request = Request::get(&destination.path).header(ACCEPT, "application/json");
+            let request = request.body(Body::empty()).map_err(text_of)?;
+            let response = self.send_out(&destination, request).await?;
+
+            let location = response.headers().get(LOCATION);
+            let Some(location) = location.filter(|_| response.status().is_redirection()) else {
+                return json_of(response, size_max).await;
+            };
+            let next = location.to_str().ok().and_then(|to| url::join(&url, to));
+            url = next.ok_or("redirected to an invalid URL")?;
+        }
+        Err("too many redirects".to_owned())
     }
 
     async fn post_review(
-        &self,
+        self: &Arc<Self>,
         config: &Value,
         body: &Value,
         timeout: Duration,
     ) -> Result<Value, String> {
         let destination = Destination::new(config)?;
-        let path = if destination.path.is_empty() {
-            "/"
-        } else {
-            &destination.path
-        };
-        let path = format!("{path}?timeout={}s", timeout.as_secs());
+        let url = destination.url(&destination.path);
+        let url = format!("{url}?timeout={}s", timeout.as_secs());
+
         let body = body.to_string();
         // Conversions return as many objects as they are sent.
         let answer_size_max = limits::REQUEST_BODY_SIZE_MAX + 2 * body.len();
-        let request = Request::post(&path)
+        let request = Request::post(&url)
             .header(CONTENT_TYPE, "application/json")
+            .header(ACCEPT, "application/json, */*")
             .body(Bytes::from(body))
-            .map_err(|error| error.to_string())?;
+            .map_err(text_of)?;
+
         let exchange = async {
-            json_of(
-                self.send_repeatable(&destination, request).await?,
-                answer_size_max,
-            )
-            .await
+            let sent = self.send_repeatable(&destination, request).await;
+            let response = sent.map_err(|error| format!("Post {url:?}: {error}"))?;
+            json_of(response, answer_size_max).await
         };
         tokio::time::timeout(timeout, exchange)
             .await
-            .unwrap_or_else(|_| {
-                let (Place::Url { port, .. } | Place::Service { port, .. }) = destination.place;
-                Err(format!(
-                    "Post \"https://{}:{port}{path}\": context deadline exceeded",
-                    destination.host
-                ))
-            })
+            .unwrap_or_else(|_| Err(format!("Post {url:?}: context deadline exceeded")))
     }
 }
 
-/// Dropped if a reused connection fails or times out. The server's other idle ones would cost a
+fn tls(trust: &Trust) -> Result<ClientConfig, String> {
+    if !trust.is_verified {
+        return unverified::config().map_err(text_of);
+    }
+
+    let roots = match &trust.authority[..] {
+        [] => Roots::of_system(),
+        bundle => Roots::from_pem(bundle).map_err(|error| format!("caBundle: {error}"))?,
+    };
+    if roots.is_empty() {
+        return Err("this machine trusts no authorities".to_owned());
+    }
+    Ok(kontiki_tls::client(of_servers(roots), None))
+}
+
+/// Weak, because the backends hold the client in turn.
+#[derive(Debug)]
+struct ToBackend(Weak<Backends>, Backend);
+
+impl Dial for ToBackend {
+    fn dial(&self) -> BoxFuture<'_, Result<Box<dyn Io>, BoxError>> {
+        Box::pin(async {
+            let backends = self.0.upgrade().ok_or("the server is shutting down")?;
+            backends.open(&self.1).await
+        })
+    }
+}
+
+/// Dropped if a request fails or times out. The server's other idle ones would cost a
 /// request each.
 struct Unanswered<'a> {
     pool: &'a Pool,
@@ -364,25 +354,8 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-fn to<B>(destination: &Destination, mut request: Request<B>) -> Request<B> {
-    if let Ok(host) = destination.host.parse() {
-        request.headers_mut().insert(HOST, host);
-    }
-    request
-}
-
 fn text_of(error: impl std::fmt::Display) -> String {
     error.to_string()
-}
-
-async fn dial(host: &str, port: u16) -> Result<Box<dyn Stream>, String> {
-    let connecting = tokio::net::TcpStream::connect((host, port));
-    let connected = connecting
-        .await
-        .and_then(|stream| stream.set_nodelay(true).map(|()| stream));
-    Ok(Box::new(connected.map_err(|error| {
-        format!("dial tcp {host}:{port}: {error}")
-    })?))
 }
 
 async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value, String> {

@@ -1,21 +1,14 @@
-//! Keeps the connections to webhooks and aggregated API servers for their next requests, and their
-//! TLS settings.
+//! Keeps one HTTP client for each server of a webhook or an aggregated API, with its connections.
 //!
-//! A connection is reused only for the same server with the same settings. So a new `caBundle`, URL
-//! or endpoint takes effect with the next request, and the old connections expire. It returns to
-//! the pool when its response has been read to the end; one whose request failed or timed out never
-//! does.
-
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and spawns tasks"
-)]
+//! A client serves one server with one set of TLS settings. So a new `caBundle`, URL or endpoint
+//! takes effect with the next request, and the old connections expire.
 
 use std::collections::HashMap;
-use std::sync::{Arc, Weak};
+use std::sync::Arc;
+use std::sync::atomic::AtomicBool;
 
 use axum::body::Body;
-use hyper::client::conn::http1::SendRequest;
+use kontiki_http_client::{Client, Connector, Pooling};
 use parking_lot::Mutex;
 use rustls::ClientConfig;
 use tokio::time::Instant;
@@ -24,10 +17,7 @@ use super::services::Server;
 use crate::limits;
 
 #[derive(Default)]
-pub(crate) struct Pool {
-    settings: Mutex<HashMap<Trust, Settings>>,
-    idle: Arc<Mutex<Idle>>,
-}
+pub(crate) struct Pool(Mutex<HashMap<Remote, Arc<Clients>>>);
 
 /// What TLS settings are made from.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -40,140 +30,92 @@ pub(crate) struct Trust {
     pub names_us: bool,
 }
 
-struct Settings {
-    tls: Arc<ClientConfig>,
-    /// Where its client certificate comes from.
-    identity: Option<Arc<ClientConfig>>,
-    made: Instant,
+/// The other end of a connection.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Remote {
+    pub trust: Trust,
+    /// Of the URL.
+    pub authority: String,
+    /// `None` unless the URL names a Service.
+    pub backend: Option<Backend>,
 }
 
-/// The other end of a connection.
-pub(crate) struct Remote {
-    pub tls: Arc<ClientConfig>,
-    /// The name of the certificate. For a Service, it includes the namespace of the pod.
-    pub host: String,
+/// One of the servers behind a Service.
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
+pub(crate) struct Backend {
+    pub namespace: String,
     pub server: Server,
     pub port: u16,
 }
 
-#[derive(Default)]
-struct Idle {
-    /// With the time of their last use, the oldest first.
-    connections: Vec<(Remote, SendRequest<Body>, Instant)>,
-    is_swept: bool,
+pub(crate) struct Clients {
+    pub pooled: Client<Body>,
+    /// Opens a connection for each request.
+    pub unpooled: Client<Body>,
+    /// Until then, `pooled` has no idle connection.
+    pub has_answered: AtomicBool,
+    connector: Connector,
+    /// Where the client certificate comes from.
+    identity: Option<Arc<ClientConfig>>,
+    made: Instant,
+}
+
+impl Clients {
+    fn new(connector: Connector, identity: Option<Arc<ClientConfig>>, made: Instant) -> Self {
+        let client = |idle_max| {
+            let pooling = Pooling {
+                idle_max,
+                idle_timeout: limits::OUTGOING_IDLE_TIMEOUT,
+            };
+            Client::new(connector.clone(), pooling)
+        };
+
+        Self {
+            pooled: client(limits::OUTGOING_IDLE_MAX),
+            unpooled: client(0),
+            has_answered: AtomicBool::new(false),
+            connector,
+            identity,
+            made,
+        }
+    }
 }
 
 impl Pool {
-    /// The settings for a trust, which `make` builds if necessary. They expire, and their
-    /// connections with them, so that a change of the system's authorities or of DNS is noticed,
-    /// and so is a certificate that has expired.
-    pub(crate) fn tls(
+    /// The clients for a server, for which `connect` is called if there are none. They expire, so
+    /// that a change of the system's authorities or of DNS is noticed, and so is a certificate that
+    /// has expired.
+    pub(crate) fn clients<E>(
         &self,
-        trust: &Trust,
+        remote: &Remote,
         identity: Option<Arc<ClientConfig>>,
         now: Instant,
-        make: impl FnOnce(Option<&ClientConfig>) -> Result<ClientConfig, String>,
-    ) -> Result<Arc<ClientConfig>, String> {
-        let is_recent = |settings: &Settings| now - settings.made < limits::OUTGOING_TLS_AGE_MAX;
-        let is_ours = |settings: &Settings| {
-            settings.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr)
+        connect: impl FnOnce(Option<&ClientConfig>) -> Result<Connector, E>,
+    ) -> Result<Arc<Clients>, E> {
+        let is_recent = |clients: &Clients| now - clients.made < limits::OUTGOING_TLS_AGE_MAX;
+        let is_ours = |clients: &Clients| {
+            clients.identity.as_ref().map(Arc::as_ptr) == identity.as_ref().map(Arc::as_ptr)
         };
-        // Held while `make` runs: requests with settings of their own could not share connections.
-        let mut all = self.settings.lock();
-        if let Some(settings) = all
-            .get(trust)
-            .filter(|settings| is_recent(settings) && is_ours(settings))
-        {
-            return Ok(settings.tls.clone());
+
+        // Held while `connect` runs: requests with clients of their own could not share connections.
+        let mut all = self.0.lock();
+        if let Some(clients) = all.get(remote).filter(|it| is_recent(it) && is_ours(it)) {
+            return Ok(clients.clone());
         }
-        let tls = Arc::new(make(identity.as_deref())?);
-        all.retain(|_, settings| is_recent(settings));
-        all.insert(
-            trust.clone(),
-            Settings {
-                tls: tls.clone(),
-                identity,
-                made: now,
-            },
-        );
-        Ok(tls)
+
+        let connector = connect(identity.as_deref())?;
+        let clients = Arc::new(Clients::new(connector, identity, now));
+        all.retain(|_, clients| is_recent(clients));
+        all.insert(remote.clone(), clients.clone());
+        Ok(clients)
     }
 
-    /// The most recently used connection, which is the least likely to be closed.
-    pub(crate) fn take(&self, remote: &Remote) -> Option<SendRequest<Body>> {
-        let connections = &mut self.idle.lock().connections;
-        connections.retain(|(_, sender, _)| !sender.is_closed());
-        let at = connections
-            .iter()
-            .rposition(|(other, ..)| other.is(remote))?;
-        Some(connections.remove(at).1)
-    }
-
-    /// Closes the idle connections to a server that has failed to answer on one: they are probably
-    /// dead too.
+    /// Closes the idle connections to a server that has failed to answer: they are probably dead
+    /// too.
     pub(crate) fn forget(&self, remote: &Remote) {
-        self.idle
-            .lock()
-            .connections
-            .retain(|(other, ..)| !other.is(remote));
-    }
-
-    /// Keeps a connection, once its current response has ended.
-    pub(crate) fn keep(&self, remote: Remote, mut sender: SendRequest<Body>) {
-        let idle = Arc::downgrade(&self.idle);
-        tokio::spawn(async move {
-            if sender.ready().await.is_ok()
-                && idle
-                    .upgrade()
-                    .is_some_and(|idle| idle.lock().push(remote, sender))
-            {
-                sweep(idle).await;
-            }
-        });
-    }
-}
-
-impl Remote {
-    fn is(&self, other: &Self) -> bool {
-        let Self {
-            tls,
-            host,
-            server,
-            port,
-        } = self;
-        Arc::ptr_eq(tls, &other.tls)
-            && (port, server, host) == (&other.port, &other.server, &other.host)
-    }
-}
-
-impl Idle {
-    /// Returns whether the caller has to [`sweep`].
-    fn push(&mut self, remote: Remote, sender: SendRequest<Body>) -> bool {
-        if self.connections.len() == limits::OUTGOING_IDLE_MAX {
-            self.connections.remove(0);
+        if let Some(old) = self.0.lock().get_mut(remote) {
+            *old = Clients::new(old.connector.clone(), old.identity.clone(), old.made).into();
         }
-        self.connections.push((remote, sender, Instant::now()));
-        !std::mem::replace(&mut self.is_swept, true)
-    }
-
-    /// Closes the expired connections, and returns when the next expires.
-    fn expire(&mut self, now: Instant) -> Option<Instant> {
-        self.connections
-            .retain(|(.., used)| now - *used < limits::OUTGOING_IDLE_TIMEOUT);
-        self.is_swept = !self.connections.is_empty();
-        self.connections
-            .first()
-            .map(|(.., used)| *used + limits::OUTGOING_IDLE_TIMEOUT)
-    }
-}
-
-/// Runs while there are idle connections.
-async fn sweep(idle: Weak<Mutex<Idle>>) {
-    while let Some(next) = idle
-        .upgrade()
-        .and_then(|idle| idle.lock().expire(Instant::now()))
-    {
-        tokio::time::sleep_until(next).await;
     }
 }
 
@@ -181,71 +123,38 @@ async fn sweep(idle: Weak<Mutex<Idle>>) {
 mod tests {
     use std::cell::Cell;
 
-    use kontiki_connections::unverified_tls;
-    use tokio::io::AsyncReadExt as _;
+    use kontiki_tls::unverified;
 
     use super::*;
-    use crate::http_client::handshake;
-
-    fn trust(authority: &str) -> Trust {
-        Trust {
-            authority: authority.into(),
-            is_verified: true,
-            names_us: false,
-        }
-    }
 
     #[test]
-    fn settings_are_built_once_per_authority_until_they_expire() {
+    fn clients_are_built_once_per_authority_until_they_expire() {
         let (pool, built) = (Pool::default(), Cell::new(0));
         let count = |authority: &str, now| {
-            let make = |_: Option<&ClientConfig>| {
-                built.set(built.get() + 1);
-                Ok(unverified_tls::config().unwrap())
+            let remote = Remote {
+                trust: Trust {
+                    authority: authority.into(),
+                    is_verified: true,
+                    names_us: false,
+                },
+                authority: "hook.example".to_owned(),
+                backend: None,
             };
-            pool.tls(&trust(authority), None, now, make).unwrap();
+            let connect = |_: Option<&ClientConfig>| {
+                built.set(built.get() + 1);
+                let tls = unverified::config().map(Arc::new);
+                tls.map(|tls| Connector::new(tls.clone(), tls, Arc::default()))
+            };
+            pool.clients(&remote, None, now, connect).unwrap();
             built.get()
         };
+
         let start = Instant::now();
         assert_eq!(
             ["a", "a", "b", "a"].map(|authority| count(authority, start)),
             [1, 1, 2, 2]
         );
         assert_eq!(count("a", start + limits::OUTGOING_TLS_AGE_MAX), 3);
-        assert_eq!(pool.settings.lock().len(), 1);
-    }
-
-    #[tokio::test]
-    async fn idle_connections_are_bounded_and_expire() {
-        let (pool, tls) = (Pool::default(), Arc::new(unverified_tls::config().unwrap()));
-        let remote = |port| Remote {
-            tls: tls.clone(),
-            host: "a".into(),
-            server: Server::Pod("a".into()),
-            port,
-        };
-        let mut servers = Vec::new();
-        for _ in 0..=limits::OUTGOING_IDLE_MAX {
-            let (client, server) = tokio::io::duplex(64);
-            let connection = handshake(client, "a test").await.unwrap();
-            pool.idle.lock().push(remote(1), connection);
-            servers.push(server);
-        }
-        assert_eq!(
-            pool.idle.lock().connections.len(),
-            limits::OUTGOING_IDLE_MAX
-        );
-        assert!(pool.take(&remote(2)).is_none() && pool.take(&remote(1)).is_some());
-        assert_eq!(
-            pool.idle
-                .lock()
-                .expire(Instant::now() + limits::OUTGOING_IDLE_TIMEOUT),
-            None
-        );
-        for mut server in servers {
-            let closed =
-                tokio::time::timeout(limits::OUTGOING_IDLE_TIMEOUT, server.read(&mut [0])).await;
-            assert_eq!(closed.unwrap().unwrap(), 0);
-        }
+        assert_eq!(pool.0.lock().len(), 1);
     }
 }

@@ -24,7 +24,7 @@ use crate::apiserver::watch_cache::Filter;
 pub(crate) const SERVICE_NAME_LABEL: &str = "kubernetes.io/service-name";
 
 /// What listens on a port of a Service.
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Hash)]
 pub(crate) enum Server {
     /// By name, in the namespace of the Service.
     Pod(String),

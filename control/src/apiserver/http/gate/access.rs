@@ -26,12 +26,24 @@ use crate::apiserver::api::{ObjectKey, cache_key, core_kind};
 use crate::apiserver::http::{Peer, websocket};
 use crate::apiserver::watch_cache::WatchCache;
 use crate::clock;
+use crate::join::client::messages::PATH_PREFIX;
+
+/// For a user whose token is bound to no object.
+pub(super) fn with_credentials(user: User) -> (User, Credentials) {
+    let credentials = Credentials {
+        name: user.name.clone(),
+        groups: user.groups.clone(),
+        token: None,
+    };
+    (user, credentials)
+}
 
 impl Gate {
     /// Authenticates a request from the network. Returns its user and its credentials.
     pub(crate) async fn authenticate(
         &self,
         headers: &mut HeaderMap,
+        path: &str,
         peer: &Peer,
     ) -> Result<(User, Credentials), ApiError> {
         let adopted = websocket::adopt_token(headers);
@@ -53,19 +65,21 @@ impl Gate {
 
         adopted?;
         let token = bearer_token(headers)?.unwrap_or_default();
-        let authenticate = || {
-            self.authenticator
-                .authenticate(headers, &[], clock::unix_s())
+        let credentials = match self.outside_user(token).await {
+            Ok(Some(user)) => return Ok(with_credentials(user)),
+            Ok(None) => self
+                .authenticator
+                .authenticate(headers, &[], clock::unix_s()),
+            Err(refused) => Err(refused),
         };
-        let credentials = match self
-            .outside_credentials(token)
-            .await
-            .transpose()
-            .unwrap_or_else(authenticate)
-        {
+        let credentials = match credentials {
             Ok(credentials) => credentials,
             Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
         };
+        if credentials.name == user::ANONYMOUS && !self.admits_anonymous(path) {
+            return Err(ApiError::unauthorized());
+        }
+
         let user = self
             .user_of(&credentials)
             .await?
@@ -73,20 +87,22 @@ impl Gate {
         Ok((user, credentials))
     }
 
+    /// A machine that joins has its token in the body.
+    fn admits_anonymous(&self, path: &str) -> bool {
+        path.strip_prefix(PATH_PREFIX) == Some("join")
+            || self.anonymous.as_ref().is_none_or(|it| it.admits(path))
+    }
+
     /// The identity in a token that is not a ServiceAccount's: a bootstrap token, or that of a
     /// provider.
-    pub(crate) async fn outside_credentials(
-        &self,
-        token: &str,
-    ) -> Result<Option<Credentials>, ApiError> {
+    pub(crate) async fn outside_user(&self, token: &str) -> Result<Option<User>, ApiError> {
         let Some((id, secret)) = join_token::parts(token) else {
-            return self.foreign_credentials(token).await;
+            return self.foreign_user(token).await;
         };
 
-        self.bootstrap_credentials(id, secret)
-            .await?
-            .map(Some)
-            .ok_or_else(ApiError::unauthorized)
+        let credentials = self.bootstrap_credentials(id, secret).await?;
+        let Credentials { name, groups, .. } = credentials.ok_or_else(ApiError::unauthorized)?;
+        Ok(Some(User::new(name, groups)))
     }
 
     /// Who a kubelet is while it asks for its first certificate with a join token. `None` if the
@@ -129,12 +145,7 @@ impl Gate {
             return None;
         }
         let user = webhook.ask(token, &[ISSUER]).await.ok()??.user;
-        let credentials = Credentials {
-            name: user.name.clone(),
-            groups: user.groups.clone(),
-            token: None,
-        };
-        Some((user, credentials))
+        Some(with_credentials(user))
     }
 
     /// The user that the caller asks to act as, if any.

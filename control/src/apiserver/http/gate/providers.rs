@@ -4,9 +4,9 @@
 
 use std::sync::Arc;
 
-use kontiki_auth::authentication::jwks::Keys;
+use kontiki_auth::authentication::jwks::{self, Keys};
 use kontiki_auth::authentication::provider::{Issuer, Provider};
-use kontiki_auth::authentication::{Credentials, jwks};
+use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use serde_json::Value;
@@ -44,10 +44,7 @@ impl Gate {
     ///
     /// # Errors
     /// 401 if the token is not valid.
-    pub(crate) async fn foreign_credentials(
-        &self,
-        token: &str,
-    ) -> Result<Option<Credentials>, ApiError> {
+    pub(crate) async fn foreign_user(&self, token: &str) -> Result<Option<User>, ApiError> {
         let providers = &self.providers;
         if providers.is_empty() {
             return Ok(None);
@@ -73,11 +70,7 @@ impl Gate {
                 tracing::info!(issuer = known.provider.issuer.url, why, "refused a token");
                 ApiError::unauthorized()
             })?;
-        Ok(Some(Credentials {
-            name: user.name,
-            groups: user.groups,
-            token: None,
-        }))
+        Ok(Some(user))
     }
 
     /// Fetches the provider's keys, unless another request has just done so.
@@ -94,7 +87,17 @@ impl Gate {
         .await;
         *requested = Some(Instant::now());
         match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
-            Ok(keys) => *known.keys.lock() = Arc::new(keys),
+            Ok(keys) => {
+                if keys.verify(token).is_none() {
+                    let issuer = &known.provider.issuer.url;
+                    tracing::info!(
+                        issuer,
+                        ?keys,
+                        "none of the provider's keys verifies a token"
+                    );
+                }
+                *known.keys.lock() = Arc::new(keys);
+            }
             Err(error) => tracing::warn!(
                 issuer = known.provider.issuer.url,
                 error,

@@ -12,6 +12,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
 
 use super::Gate;
+use super::access::with_credentials;
 use crate::apiserver::http::route::ResourcePath;
 use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
 use crate::clock;
@@ -111,14 +112,15 @@ impl Gate {
             credentials
                 .map_err(|_| "the token is malformed, expired or not of this cluster".to_owned())
         };
-        let foreign = self
-            .outside_credentials(token)
-            .await
-            .map_err(|error| error.message);
-        let error = match (
-            foreign.transpose().unwrap_or_else(ours),
-            &self.token_webhook,
-        ) {
+        let credentials = match self.outside_user(token).await {
+            Ok(Some(user)) => {
+                let (user, credentials) = with_credentials(user);
+                return Ok(token_review::status(spec, &credentials, Some(user)));
+            }
+            Ok(None) => ours(),
+            Err(error) => Err(error.message),
+        };
+        let error = match (credentials, &self.token_webhook) {
             (Ok(credentials), _) => {
                 return Ok(token_review::status(
                     spec,

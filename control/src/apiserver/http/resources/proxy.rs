@@ -14,10 +14,10 @@ use http::uri::PathAndQuery;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
-use kontiki_connections::unverified_tls;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_schema::status::ApiError;
+use kontiki_tls::unverified;
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
 use tokio::io::{AsyncRead, AsyncWrite};
@@ -271,7 +271,7 @@ async fn exchange(
     let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
     let stream = match is_https {
         true => tokio_util::either::Either::Left(
-            unverified_tls::connect(stream, name)
+            unverified::connect(stream, name)
                 .await
                 .map_err(unreachable)?,
         ),

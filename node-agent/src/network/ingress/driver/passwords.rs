@@ -1,11 +1,10 @@
 //! Keeps the users of basic authentication current, and tells an Ingress what is wrong with its
 //! Secret.
 
-use std::collections::HashSet;
 use std::sync::Arc;
 
 use kontiki_rules::ingress::{Access, BasicAuth};
-use kube::{Client, Resource as _};
+use kube::Client;
 use tokio::sync::watch;
 
 use super::Served;
@@ -30,19 +29,10 @@ pub(super) async fn keep(
     };
     let publish = |served: &Served, secrets: &Secrets<UserLists>| {
         published.send_replace(secrets.known.clone());
-        for ingress in &served.ingresses {
-            let problem = Access::of(ingress)
-                .basic
-                .and_then(|auth| problem(&auth, secrets));
-            problems.set(&ingress.object_ref(&()), Vec::from_iter(problem));
-        }
-        let uids = HashSet::<_>::from_iter(
-            served
-                .ingresses
-                .iter()
-                .filter_map(|ingress| ingress.metadata.uid.as_deref()),
-        );
-        problems.retain(|uid| uids.contains(uid));
+        served.report(&mut problems, |ingress| {
+            let basic = Access::of(ingress).basic;
+            Vec::from_iter(basic.and_then(|auth| problem(&auth, secrets)))
+        });
     };
     Keeper::new(client, |secret| Ok(UserLists::new(secret)))
         .keep(served, names, publish)
@@ -55,7 +45,7 @@ fn problem(auth: &BasicAuth, secrets: &Secrets<UserLists>) -> Option<Problem> {
         .get(&auth.secret)
         .map(|lists| lists.users(auth))
     {
-        None => secrets.problems.get(&auth.secret)?,
+        None => secrets.problems.get(&auth.secret)?.why(),
         Some(None) => "it has no key auth",
         Some(Some(users)) => users.problem.as_deref()?,
     };

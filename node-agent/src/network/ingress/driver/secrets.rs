@@ -29,7 +29,7 @@ pub(super) struct Keeper<T> {
 pub(super) struct Secrets<T> {
     pub known: BTreeMap<SecretName, Arc<T>>,
     /// Why others are missing.
-    pub problems: BTreeMap<SecretName, String>,
+    pub problems: BTreeMap<SecretName, Problem>,
 }
 
 impl<T> Keeper<T> {
@@ -96,18 +96,18 @@ impl<T> Secrets<T> {
                 self.known.insert(name, Arc::new(content));
                 return;
             }
-            Err(Problem::Unavailable(why)) => why,
-            Err(Problem::Unusable(why)) => {
-                self.known.remove(&name);
-                why
-            }
+            Err(problem) => problem,
         };
+
+        if !matches!(problem, Problem::Unavailable(_)) {
+            self.known.remove(&name);
+        }
         if self.problems.get(&name) != Some(&problem) {
             let (namespace, secret) = &name;
             tracing::warn!(
                 namespace,
                 secret,
-                problem,
+                problem = problem.why(),
                 "cannot use a Secret of an Ingress"
             );
             self.problems.insert(name, problem);
@@ -115,10 +115,21 @@ impl<T> Secrets<T> {
     }
 }
 
-enum Problem {
+#[derive(PartialEq)]
+pub(super) enum Problem {
     /// The API cannot say, so the older content is still good.
     Unavailable(String),
+    Absent,
     Unusable(String),
+}
+
+impl Problem {
+    pub(super) fn why(&self) -> &str {
+        match self {
+            Self::Unavailable(why) | Self::Unusable(why) => why,
+            Self::Absent => "the Secret does not exist",
+        }
+    }
 }
 
 async fn fetch<T>(
@@ -133,7 +144,7 @@ async fn fetch<T>(
         Ok(Some(secret)) => contain(|| parse(&secret))
             .unwrap_or_else(|panic| Err(panic.to_string()))
             .map_err(Problem::Unusable),
-        Ok(None) => Err(Problem::Unusable("the Secret does not exist".to_owned())),
+        Ok(None) => Err(Problem::Absent),
         Err(error) => Err(Problem::Unavailable(error.to_string())),
     };
     (name, content)

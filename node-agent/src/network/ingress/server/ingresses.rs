@@ -116,6 +116,7 @@ impl Ingresses {
         let headers = &mut request.headers;
         if let Some(named) = host.and_then(|_| visit.value(Variable::HttpHost).try_into().ok()) {
             headers.insert("x-forwarded-host", named);
+            headers.insert("x-forwarded-port", client.port(authority.as_ref()).into());
         }
         if settings.access.basic.is_some() {
             headers.remove(AUTHORIZATION);

@@ -4,11 +4,12 @@ use std::io;
 use std::net::SocketAddr;
 use std::sync::{Arc, LazyLock};
 
-use kontiki_connections::unverified_tls;
 use kontiki_rules::ingress::Timeouts;
-use rustls::crypto::ring::default_provider;
+use kontiki_tls::Roots;
+use kontiki_tls::unverified;
+use kontiki_tls::verifier::of_servers;
+use rustls::client::danger::ServerCertVerifier;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use tokio::net::TcpStream;
 use tokio::time::timeout;
 use tokio_rustls::TlsConnector;
@@ -20,6 +21,9 @@ use crate::limits::{INGRESS_CONNECT_TIMEOUT, INGRESS_SILENCE_MAX, TLS_HANDSHAKE_
 use crate::network::ingress::endpoints::Protocol;
 
 type Stream = Either<Watched<TcpStream>, Box<TlsStream<Watched<TcpStream>>>>;
+
+static SYSTEM: LazyLock<Arc<dyn ServerCertVerifier>> =
+    LazyLock::new(|| of_servers(Roots::of_system()));
 
 /// All that a connection is opened with. Only requests with equal links share one.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -62,12 +66,12 @@ impl Link {
             Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
             None => address.ip().into(),
         };
-        let config = if tls.is_verified {
-            verifying()
+        let verifier = if tls.is_verified {
+            SYSTEM.clone()
         } else {
-            unverified_tls::config()
+            unverified::verifier(kontiki_tls::provider())
         };
-        let mut config = config.map_err(io::Error::other)?;
+        let mut config = kontiki_tls::client(verifier, None);
         if self.protocol == Protocol::Http2 {
             config.alpn_protocols = vec![b"h2".to_vec()];
         }
@@ -76,17 +80,4 @@ impl Link {
             timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await??,
         )))
     }
-}
-
-fn verifying() -> Result<ClientConfig, rustls::Error> {
-    static ROOTS: LazyLock<Arc<RootCertStore>> = LazyLock::new(|| {
-        let mut roots = RootCertStore::empty();
-        roots.add_parsable_certificates(rustls_native_certs::load_native_certs().certs);
-        Arc::new(roots)
-    });
-    let config = ClientConfig::builder_with_provider(Arc::new(default_provider()))
-        .with_safe_default_protocol_versions()?;
-    Ok(config
-        .with_root_certificates(ROOTS.clone())
-        .with_no_client_auth())
 }

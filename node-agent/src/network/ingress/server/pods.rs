@@ -2,7 +2,7 @@
 //!
 //! They are kept for the next request. If a pod cannot be reached, the next one is tried. A request
 //! that a pod may have seen is repeated only if it does no harm twice, and only after the pod has
-//! closed a kept connection or has become unreachable: a machine that loses power closes nothing.
+//! closed the connection or has become unreachable: a machine that loses power closes nothing.
 
 #![allow(
     clippy::disallowed_methods,
@@ -22,12 +22,13 @@ use http_body_util::{Either, Empty, LengthLimitError, Limited};
 use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use kontiki_connections::limits::HEADERS_MAX;
 use parking_lot::Mutex;
 
 use super::link::Link;
 use crate::limits::{
-    INGRESS_ATTEMPTS_MAX, INGRESS_CHECK_AFTER, INGRESS_KEEP_ALIVE, INGRESS_KEPT_FOR,
-    INGRESS_KEPT_MAX, INGRESS_SUSPECT_FOR,
+    INGRESS_ATTEMPTS_MAX, INGRESS_CHECK_AFTER, INGRESS_HEADER_BYTES_MAX, INGRESS_KEEP_ALIVE,
+    INGRESS_KEPT_FOR, INGRESS_KEPT_MAX, INGRESS_SUSPECT_FOR,
 };
 use crate::network::ingress::endpoints::Protocol;
 
@@ -166,8 +167,13 @@ impl Pods {
         if let Connection::Http2(sender) = &connection {
             self.keep(key, Connection::Http2(sender.clone()));
         }
+
+        let copy = repeatable(&request).filter(|_| has_other);
         let result = self.send_on(connection, key, request).await;
-        result.map_err(|(error, unsent)| (Failure::Broken(error), unsent))
+        result.map_err(|(error, unsent)| {
+            let again = unsent.or_else(|| copy.filter(|_| is_closed(&error)));
+            (Failure::Broken(error), again)
+        })
     }
 
     async fn send_on(
@@ -226,7 +232,12 @@ impl Connection {
         let io = TokioIo::new(link.open(*address).await?);
         Ok(match link.protocol {
             Protocol::Http1 => {
-                let (sender, connection) = http1::handshake(io).await.map_err(io::Error::other)?;
+                let mut builder = http1::Builder::new();
+                builder
+                    .max_headers(HEADERS_MAX)
+                    .preserve_header_case(true)
+                    .title_case_headers(true);
+                let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
                 tokio::spawn(connection.with_upgrades());
                 Self::Http1(sender)
             }
@@ -234,7 +245,10 @@ impl Connection {
                 let mut builder = http2::Builder::new(TokioExecutor::new());
                 // Answers to pings would keep a read timeout from passing.
                 let pings = link.timeouts.read.is_none().then_some(INGRESS_KEEP_ALIVE);
-                builder.timer(TokioTimer::new()).keep_alive_interval(pings);
+                builder
+                    .timer(TokioTimer::new())
+                    .keep_alive_interval(pings)
+                    .max_header_list_size(INGRESS_HEADER_BYTES_MAX);
                 let (sender, connection) = builder.handshake(io).await.map_err(io::Error::other)?;
                 tokio::spawn(connection);
                 Self::Http2(sender)
@@ -288,13 +302,18 @@ fn repeatable(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     *copy.uri_mut() = request.uri().clone();
     *copy.version_mut() = request.version();
     *copy.headers_mut() = request.headers().clone();
+    // They hold the spelling of the headers.
+    *copy.extensions_mut() = request.extensions().clone();
     Some(copy)
 }
 
 fn is_closed(error: &hyper::Error) -> bool {
+    use io::ErrorKind::{BrokenPipe, ConnectionReset, UnexpectedEof};
+
+    // TLS reports the last when it is closed without `close_notify`.
     let is_reset = matches!(
         io_kind(error),
-        Some(io::ErrorKind::ConnectionReset | io::ErrorKind::BrokenPipe)
+        Some(ConnectionReset | BrokenPipe | UnexpectedEof)
     );
     error.is_incomplete_message() || is_reset
 }

@@ -127,7 +127,8 @@ impl Proxy {
             ));
         }
         let upgraded_client = hyper::upgrade::on(&mut request);
-        let (request, body) = request.into_parts();
+        let (mut request, body) = request.into_parts();
+        forwarding::identify(&mut request.headers, rand::random());
         let authority = forwarding::authority(&request)
             .map_err(|why| Reply::Refuse(StatusCode::BAD_REQUEST, why))?;
         let arrival = Arrival {

@@ -13,9 +13,10 @@ use http_body_util::{BodyExt as _, Empty, Full, StreamBody};
 use hyper::body::{Frame, Incoming};
 use k8s_openapi::api::networking::v1::Ingress;
 use kontiki_rules::network::Network;
+use kontiki_tls::Roots;
+use kontiki_tls::verifier::of_servers;
 use kube::runtime::watcher::Event;
 use rustls::pki_types::ServerName;
-use rustls::{ClientConfig, RootCertStore};
 use serde_json::{Value, json};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio_rustls::TlsConnector;
@@ -121,13 +122,8 @@ impl World {
         host: &str,
         protocol: &str,
     ) -> std::io::Result<TlsStream<TcpStream>> {
-        let mut roots = RootCertStore::empty();
-        roots.add(self.certificate.cert[0].clone()).unwrap();
-        let provider = Arc::new(default_provider());
-        let config = ClientConfig::builder_with_provider(provider)
-            .with_safe_default_protocol_versions()
-            .unwrap();
-        let mut config = config.with_root_certificates(roots).with_no_client_auth();
+        let roots = Roots::new(self.certificate.cert.clone()).unwrap();
+        let mut config = kontiki_tls::client(of_servers(roots), None);
         config.alpn_protocols = vec![protocol.into()];
         let stream = TcpStream::connect(self.https).await.unwrap();
         TlsConnector::from(Arc::new(config))
@@ -139,7 +135,7 @@ impl World {
 fn certificate(host: &str) -> Arc<CertifiedKey> {
     let made = rcgen::generate_simple_self_signed([host.to_owned()]).unwrap();
     let key = made.signing_key.serialize_der().try_into().unwrap();
-    Arc::new(CertifiedKey::from_der(vec![made.cert.into()], key, &default_provider()).unwrap())
+    kontiki_tls::key_pair(vec![made.cert.into()], key).unwrap()
 }
 
 /// No other Service may have endpoints at loopback addresses.
@@ -289,6 +285,62 @@ async fn requests_reach_pods() {
         head.contains("content-length: ") && head.ends_with("\n\n"),
         "{head}"
     );
+}
+
+#[tokio::test]
+async fn only_an_idempotent_request_goes_on_to_the_next_pod_after_a_hang_up() {
+    let (port, dying) = loop {
+        let port = pod().await;
+        if let Ok(listener) = TcpListener::bind(("127.0.0.2", port)).await {
+            break (port, listener);
+        }
+    };
+    tokio::spawn(async move {
+        while let Ok((mut stream, _)) = dying.accept().await {
+            let _ = stream.read(&mut [0; 4096]).await;
+        }
+    });
+    let world = World::start(port, &[1, 2], None).await;
+
+    for (method, expected) in [("GET", &["200"][..]), ("POST", &["200", "502"])] {
+        let mut statuses = BTreeSet::new();
+        for _ in 0..40 {
+            let request = format!("{method} / HTTP/1.1\nHost: shop.org\nConnection: close\n\n");
+            statuses.insert(summary(&world.ask(&request).await)[..3].to_owned());
+        }
+        assert_eq!(Vec::from_iter(statuses), expected, "{method}");
+    }
+}
+
+#[tokio::test]
+async fn many_headers_pass_and_keep_their_spelling() {
+    // Answers with the head of the request.
+    let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+    let world = World::start(listener.local_addr().unwrap().port(), &[1], None).await;
+    tokio::spawn(async move {
+        let (mut stream, mut head) = (listener.accept().await.unwrap().0, Vec::new());
+        while !head.ends_with(b"\r\n\r\n") {
+            head.push(stream.read_u8().await.unwrap());
+        }
+        let reply = format!(
+            "HTTP/1.1 200 OK\r\nX-Reply-ID: 1\r\nContent-Length: {}\r\n\r\n",
+            head.len()
+        );
+        stream.write_all(&[reply.as_bytes(), &head].concat()).await
+    });
+
+    let many = String::from_iter((0..200).map(|index| format!("x-{index}: a\n")));
+    let request =
+        format!("GET / HTTP/1.1\nHost: shop.org\nSOAPAction: a\n{many}Connection: close\n\n");
+    let response = world.ask(&request).await;
+    for line in [
+        "X-Reply-ID: 1",
+        "SOAPAction: a",
+        "x-199: a",
+        "X-Request-Id: ",
+    ] {
+        assert!(response.contains(line), "{line}: {response}");
+    }
 }
 
 #[tokio::test]

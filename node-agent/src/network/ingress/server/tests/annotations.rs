@@ -80,7 +80,7 @@ async fn no_spelling_of_a_path_gets_around_its_password() {
         check(
             &world.get(path, "").await,
             401,
-            &[r#"www-authenticate: Basic realm="The \"shop\"""#],
+            &[r#"Www-Authenticate: Basic realm="The \"shop\"""#],
         );
         check(
             &world.get(path, CORRECT).await,
@@ -112,9 +112,9 @@ async fn an_authentication_service_decides_and_names_the_user() {
         check(
             &world.get("/private", forged).await,
             200,
-            &["seen-x-user: ann", "set-cookie: renewed", "!forged"],
+            &["seen-x-user: ann", "Set-Cookie: renewed", "!forged"],
         );
-        let sign_in = "location: https://login.org/?rd=http://shop.org%2Fprivate";
+        let sign_in = "Location: https://login.org/?rd=http://shop.org%2Fprivate";
         check(
             &world.get("/private", "Cookie: 401\n").await,
             302,
@@ -123,7 +123,7 @@ async fn an_authentication_service_decides_and_names_the_user() {
         check(
             &world.get("/private", "Cookie: 403\n").await,
             403,
-            &["!set-cookie"],
+            &["!Set-Cookie"],
         );
         check(&world.get("/private", "Cookie: 302\n").await, 500, &[]);
     }
@@ -194,7 +194,7 @@ async fn only_a_trusted_proxy_can_say_that_the_client_has_used_https() {
     check(
         &world.ask(request).await,
         308,
-        &["location: https://shop.org/private"],
+        &["Location: https://shop.org/private"],
     );
     check(
         &ask(&mut world.connect_as_trusted().await, request).await,
@@ -248,15 +248,15 @@ async fn a_preflight_needs_no_password_and_errors_have_cors_headers() {
             "OPTIONS",
             "app.org",
             204,
-            "access-control-allow-origin: https://app.org",
+            "Access-Control-Allow-Origin: https://app.org",
         ),
         (
             "GET",
             "app.org",
             401,
-            "access-control-allow-origin: https://app.org",
+            "Access-Control-Allow-Origin: https://app.org",
         ),
-        ("OPTIONS", "else.org", 401, "!access-control"),
+        ("OPTIONS", "else.org", 401, "!Access-Control"),
     ] {
         let request = format!(
             "{method} /private HTTP/1.1\nHost: shop.org\nConnection: close\nOrigin: https://{origin}\n\n"
@@ -272,7 +272,7 @@ async fn the_affinity_cookie_names_the_pod_that_has_answered() {
     world.annotate(&[("affinity", "cookie")]);
     let first = world.get("/private", "").await;
     let cookie = first
-        .split_once("set-cookie: ")
+        .split_once("Set-Cookie: ")
         .unwrap()
         .1
         .split_once(';')
@@ -287,7 +287,7 @@ async fn the_affinity_cookie_names_the_pod_that_has_answered() {
         check(
             &world.get("/private", &format!("Cookie: {cookie}\n")).await,
             200,
-            &["!set-cookie"],
+            &["!Set-Cookie"],
         );
     }
 }

@@ -4,16 +4,16 @@ use http::Uri;
 
 /// The server of a URL. Tokens and passwords are only sent to the endpoint that they are for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
-pub(super) struct Endpoint {
-    pub(super) is_tls: bool,
+pub struct Endpoint {
+    pub is_tls: bool,
     /// In lower case. An IPv6 address has brackets.
-    pub(super) host: String,
-    pub(super) port: u16,
+    pub host: String,
+    pub port: u16,
 }
 
 impl Endpoint {
     /// `None` unless the URL is absolute, and for HTTP or HTTPS.
-    pub(super) fn of(url: &Uri) -> Option<Self> {
+    pub fn of(url: &Uri) -> Option<Self> {
         let (is_tls, default_port) = match url.scheme_str()? {
             "https" => (true, 443),
             "http" => (false, 80),
@@ -26,18 +26,18 @@ impl Endpoint {
         })
     }
 
-    pub(super) fn authority(&self) -> String {
+    pub fn authority(&self) -> String {
         format!("{}:{}", self.host, self.port)
     }
 
-    pub(super) fn host_without_brackets(&self) -> &str {
+    pub fn host_without_brackets(&self) -> &str {
         self.host.trim_matches(['[', ']'])
     }
 }
 
 /// A URL for error messages, which end up in Events. Omits a password, and the query, which may be
 /// a signed credential.
-pub(super) fn redacted(url: &Uri) -> String {
+pub fn redacted(url: &Uri) -> String {
     let authority = url
         .authority()
         .and_then(|authority| authority.as_str().rsplit('@').next())
@@ -50,7 +50,7 @@ pub(super) fn redacted(url: &Uri) -> String {
 }
 
 /// Resolves a `Location`. Dot segments are left to the server.
-pub(super) fn join(base: &Uri, location: &str) -> Option<Uri> {
+pub fn join(base: &Uri, location: &str) -> Option<Uri> {
     let (scheme, authority) = (base.scheme_str()?, base.authority()?);
     let has_scheme = location
         .split(['/', '?'])
@@ -71,6 +71,23 @@ pub(super) fn join(base: &Uri, location: &str) -> Option<Uri> {
         )
     };
     url.parse().ok()
+}
+
+/// Whether `host`, without port, is `localhost` or a loopback address. Resolves no names.
+pub fn is_loopback(host: &str) -> bool {
+    let host = host.trim_start_matches('[').trim_end_matches(']');
+    host == "localhost"
+        || host
+            .parse::<std::net::IpAddr>()
+            .is_ok_and(|address| address.is_loopback())
+}
+
+/// Ignores colons inside a bracketed IPv6 address.
+pub fn split_port(authority: &str) -> (&str, Option<&str>) {
+    match authority.rsplit_once(':') {
+        Some((host, port)) if !port.contains(']') => (host, Some(port)),
+        _ => (authority, None),
+    }
 }
 
 #[cfg(test)]

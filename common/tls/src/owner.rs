@@ -2,21 +2,22 @@
 
 use std::net::IpAddr;
 
-use rustls_pki_types::CertificateDer;
+use rustls::pki_types::{CertificateDer, ServerName};
+use rustls::{CertificateError, Error};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
-/// The owner of a verified certificate.
+/// The owner of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
-pub(super) struct Owner {
-    pub(super) common_name: String,
-    pub(super) dns_names: Vec<String>,
-    pub(super) addresses: Vec<IpAddr>,
+pub struct Owner {
+    pub common_name: String,
+    pub dns_names: Vec<String>,
+    pub addresses: Vec<IpAddr>,
 }
 
 impl Owner {
     /// `None` if the bytes are not a certificate.
-    pub(super) fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
+    pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
         let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
         let common_name = parsed
             .subject()
@@ -42,10 +43,12 @@ impl Owner {
 
     /// Whether the certificate covers `host`, a name or an address. A leading `*.` matches one
     /// label.
-    pub(super) fn is_for(&self, host: &str) -> bool {
+    pub fn is_for(&self, host: &str) -> bool {
         if let Ok(address) = host.parse::<IpAddr>() {
             return self.addresses.contains(&address);
         }
+
+        let host = host.strip_suffix('.').unwrap_or(host);
         self.dns_names
             .iter()
             .any(|name| match name.strip_prefix("*.") {
@@ -54,6 +57,23 @@ impl Owner {
                     .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
                 None => name.eq_ignore_ascii_case(host),
             })
+    }
+
+    /// As in Go, the common name does not count.
+    ///
+    /// # Errors
+    /// If the certificate does not cover the server `name`.
+    pub fn check_name(&self, name: &ServerName<'_>) -> Result<(), Error> {
+        if self.is_for(&name.to_str()) {
+            return Ok(());
+        }
+
+        let addresses = self.addresses.iter().map(IpAddr::to_string);
+        Err(CertificateError::NotValidForNameContext {
+            expected: name.to_owned(),
+            presented: self.dns_names.iter().cloned().chain(addresses).collect(),
+        }
+        .into())
     }
 }
 

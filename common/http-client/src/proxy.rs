@@ -1,7 +1,7 @@
 //! Chooses the proxy for a request from `HTTPS_PROXY`, `HTTP_PROXY` and `NO_PROXY`, by the rules of
 //! Go's `net/http`.
 //!
-//! Go ignores a proxy that it cannot parse. Here the pulls that would use it fail, and say why.
+//! Go ignores a proxy that it cannot parse. Here the requests that would use it fail, and say why.
 
 use std::fmt;
 use std::net::IpAddr;
@@ -10,8 +10,7 @@ use http::uri::Authority;
 use kontiki_rules::network::Network;
 use percent_encoding::percent_decode_str;
 
-use super::url::Endpoint;
-use crate::image::reference::{is_loopback, split_port};
+use crate::url::{Endpoint, is_loopback, split_port};
 
 /// The default uses no proxy.
 #[derive(Clone, Debug, Default)]
@@ -22,11 +21,11 @@ pub struct Proxies {
 }
 
 #[derive(Clone)]
-pub(super) struct Proxy {
-    pub(super) endpoint: Endpoint,
-    pub(super) is_socks: bool,
+pub(crate) struct Proxy {
+    pub(crate) endpoint: Endpoint,
+    pub(crate) is_socks: bool,
     /// Username and password.
-    pub(super) login: Option<(String, String)>,
+    pub(crate) login: Option<(String, String)>,
 }
 
 /// Omits the login.
@@ -64,6 +63,12 @@ impl Proxies {
         }
     }
 
+    #[must_use]
+    pub fn from_environment() -> Self {
+        #[allow(clippy::disallowed_methods, reason = "reads the environment")]
+        Self::new(|name| std::env::var(name).ok())
+    }
+
     /// What is wrong with the variables.
     pub fn errors(&self) -> impl Iterator<Item = &String> {
         self.http
@@ -72,7 +77,7 @@ impl Proxies {
             .filter_map(|proxy| proxy.as_ref().err())
     }
 
-    pub(super) fn towards(&self, target: &Endpoint) -> Result<Option<Proxy>, String> {
+    pub(crate) fn towards(&self, target: &Endpoint) -> Result<Option<Proxy>, String> {
         if is_loopback(&target.host)
             || self
                 .no_proxy

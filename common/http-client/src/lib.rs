@@ -1,0 +1,151 @@
+//! All HTTP to outside servers: webhooks, identity providers, aggregated APIs, registries and S3.
+//!
+//! hyper-util's client speaks HTTP and pools connections. This crate adds what Go's `net/http` has
+//! besides: proxies from the environment, TLS, and a `User-Agent`. It follows no redirect and has
+//! no timeout for a response, because each caller has its own policy for those.
+
+mod connector;
+mod proxy;
+pub mod url;
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::header::{HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
+use http::{Request, Response};
+use http_body::Body;
+use hyper::body::Incoming;
+use hyper_util::client::legacy;
+use hyper_util::rt::{TokioExecutor, TokioTimer};
+
+pub use self::connector::{CONNECT_TIMEOUT, Connector, Dial, Io, Link};
+pub use self::proxy::Proxies;
+use self::url::Endpoint;
+
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+const AGENT: &str = concat!("kontiki/", env!("CARGO_PKG_VERSION"));
+
+/// Response headers, of which hyper would take 100. Go limits only their size.
+const HEADERS_MAX: usize = 1000;
+
+/// Clones share their connections.
+#[derive(Debug)]
+pub struct Client<B> {
+    inner: legacy::Client<Connector, B>,
+    proxies: Arc<Proxies>,
+}
+
+/// Which connections a client keeps for its next requests.
+#[derive(Clone, Copy, Debug)]
+pub struct Pooling {
+    /// For each server.
+    pub idle_max: usize,
+    pub idle_timeout: Duration,
+}
+
+impl Default for Pooling {
+    /// The timeout is Go's.
+    fn default() -> Self {
+        Self {
+            idle_max: 25,
+            idle_timeout: Duration::from_secs(90),
+        }
+    }
+}
+
+/// Why a request has no response. The text includes all causes.
+#[derive(Debug, thiserror::Error)]
+#[error("{}", self.describe())]
+pub struct Error(legacy::Error);
+
+impl<B> Client<B>
+where
+    B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
+{
+    #[must_use]
+    pub fn new(connector: Connector, pooling: Pooling) -> Self {
+        let proxies = connector.proxies.clone();
+        let inner = legacy::Client::builder(TokioExecutor::new())
+            .pool_timer(TokioTimer::new())
+            .pool_max_idle_per_host(pooling.idle_max)
+            .pool_idle_timeout(pooling.idle_timeout)
+            .http1_max_headers(HEADERS_MAX)
+            .build(connector);
+
+        Self { inner, proxies }
+    }
+
+    /// Sends a request with an absolute URL. The response may upgrade the connection.
+    pub async fn send(&self, mut request: Request<B>) -> Result<Response<Incoming>, Error> {
+        let login = Endpoint::of(request.uri()).and_then(|target| {
+            let proxy = self.proxies.towards(&target).ok()??;
+            let login = proxy.authorization().filter(|_| proxy.forwards(&target))?;
+            HeaderValue::try_from(login).ok()
+        });
+
+        let headers = request.headers_mut();
+        headers.extend(login.map(|login| (PROXY_AUTHORIZATION, login)));
+        headers
+            .entry(USER_AGENT)
+            .or_insert(HeaderValue::from_static(AGENT));
+
+        self.inner.request(request).await.map_err(Error)
+    }
+}
+
+impl<B> Clone for Client<B> {
+    fn clone(&self) -> Self {
+        Self {
+            inner: self.inner.clone(),
+            proxies: self.proxies.clone(),
+        }
+    }
+}
+
+impl Error {
+    /// Whether it has failed before anything of the request was sent.
+    #[must_use]
+    pub fn is_connect(&self) -> bool {
+        self.0.is_connect()
+    }
+
+    #[must_use]
+    pub fn tls(&self) -> Option<&rustls::Error> {
+        // The `source` of an I/O error skips the error that it wraps.
+        causes(&self.0).find_map(|cause| {
+            cause
+                .downcast_ref::<std::io::Error>()?
+                .get_ref()?
+                .downcast_ref()
+        })
+    }
+
+    fn describe(&self) -> String {
+        // hyper-util's own text only names the phase.
+        chain(std::error::Error::source(&self.0).unwrap_or(&self.0))
+    }
+}
+
+/// An error with all its causes.
+#[must_use]
+pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
+    Vec::from_iter(causes(error).map(ToString::to_string)).join(": ")
+}
+
+fn causes<'a>(
+    error: &'a (dyn std::error::Error + 'static),
+) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
+    std::iter::successors(Some(error), |error| error.source())
+}
+
+/// The value of `Authorization` for Basic authentication.
+#[must_use]
+pub fn basic(username: &str, password: &str) -> String {
+    format!(
+        "Basic {}",
+        STANDARD.encode(format!("{username}:{password}"))
+    )
+}

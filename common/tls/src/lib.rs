@@ -1,0 +1,65 @@
+//! Decides which certificates Kontiki accepts, in every client and server.
+//!
+//! Go's `crypto/x509` is the specification, because users' certificates were made for etcd and
+//! Kubernetes. webpki builds and validates chains, and AWS-LC does the cryptography. [`Roots`] adds
+//! the rules in which Go differs from webpki. `tests/certificates` compares the result with Go.
+//!
+//! A caller with a rule of its own implements [`verifier::Trust`] or [`verifier::ClientTrust`].
+//! [`unverified`] is the only place that accepts any certificate.
+
+mod key_pair;
+mod leaf;
+mod owner;
+mod provider;
+mod roots;
+pub mod unverified;
+pub mod verifier;
+
+use std::sync::Arc;
+
+use rustls::client::danger::ServerCertVerifier;
+use rustls::server::WantsServerCert;
+use rustls::server::danger::ClientCertVerifier;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
+use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
+
+pub use self::key_pair::{KeyPairError, key_pair, key_pair_from_pem};
+pub use self::owner::Owner;
+pub use self::provider::provider;
+pub use self::roots::{Purpose, Roots, Unsupported};
+
+const HAS_VERSIONS: &str = "the provider supports TLS 1.2 and 1.3";
+
+/// A client with the default versions and cipher suites. `identity` is its own certificate.
+#[must_use]
+pub fn client(
+    verifier: Arc<dyn ServerCertVerifier>,
+    identity: Option<Arc<CertifiedKey>>,
+) -> ClientConfig {
+    let builder = ClientConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect(HAS_VERSIONS)
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+
+    match identity {
+        Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
+        None => builder.with_no_client_auth(),
+    }
+}
+
+/// A server with the default versions and cipher suites. Without a verifier, it asks for no client
+/// certificate.
+#[must_use]
+pub fn server(
+    verifier: Option<Arc<dyn ClientCertVerifier>>,
+) -> ConfigBuilder<ServerConfig, WantsServerCert> {
+    let builder = ServerConfig::builder_with_provider(provider())
+        .with_safe_default_protocol_versions()
+        .expect(HAS_VERSIONS);
+
+    match verifier {
+        Some(verifier) => builder.with_client_cert_verifier(verifier),
+        None => builder.with_no_client_auth(),
+    }
+}

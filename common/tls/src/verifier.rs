@@ -1,0 +1,162 @@
+//! Builds the verifiers of rustls from rules about certificates.
+//!
+//! Every such verifier must also check the signatures of the handshake, which prove that the peer
+//! holds its certificate's key. This is the one place that does.
+
+use std::fmt::Debug;
+use std::sync::Arc;
+
+use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
+use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
+use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+
+use crate::leaf::{Normalized, parse};
+use crate::provider;
+
+/// Decides which certificates a client accepts.
+pub trait Trust: Debug + Send + Sync + 'static {
+    /// # Errors
+    /// Why the chain does not identify the server `name`.
+    fn check(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        now: UnixTime,
+    ) -> Result<(), Error>;
+}
+
+/// Decides which certificates a server accepts.
+pub trait ClientTrust: Debug + Send + Sync + 'static {
+    /// # Errors
+    /// Why the chain is refused.
+    fn check_client(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<(), Error>;
+
+    /// The names by which clients choose their certificate.
+    fn issuers(&self) -> Vec<DistinguishedName>;
+}
+
+/// Whether a server admits clients without a certificate.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum ClientAuth {
+    Optional,
+    Required,
+}
+
+#[must_use]
+pub fn of_servers(trust: impl Trust) -> Arc<dyn ServerCertVerifier> {
+    verifier(trust, provider().signature_verification_algorithms)
+}
+
+/// Like [`of_servers`], with other algorithms for the handshake.
+#[must_use]
+pub fn verifier(
+    trust: impl Trust,
+    algorithms: WebPkiSupportedAlgorithms,
+) -> Arc<dyn ServerCertVerifier> {
+    Arc::new(OfServers { trust, algorithms })
+}
+
+#[must_use]
+pub fn of_clients(trust: impl ClientTrust, auth: ClientAuth) -> Arc<dyn ClientCertVerifier> {
+    Arc::new(OfClients {
+        issuers: trust.issuers(),
+        trust,
+        auth,
+        algorithms: provider().signature_verification_algorithms,
+    })
+}
+
+#[derive(Debug)]
+struct OfServers<T> {
+    trust: T,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+#[derive(Debug)]
+struct OfClients<T> {
+    trust: T,
+    auth: ClientAuth,
+    issuers: Vec<DistinguishedName>,
+    algorithms: WebPkiSupportedAlgorithms,
+}
+
+/// The same certificate, in a form from which webpki can read the key.
+fn readable<'a>(der: &CertificateDer<'a>) -> CertificateDer<'a> {
+    let normalized = parse(der)
+        .ok()
+        .and_then(|leaf| Some(Normalized::of(der, &leaf)?.der));
+    normalized.unwrap_or_else(|| der.clone())
+}
+
+/// The methods that both traits of rustls have.
+macro_rules! handshake_signatures {
+    () => {
+        fn verify_tls12_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls12_signature(message, &readable(certificate), signed, &self.algorithms)
+        }
+
+        fn verify_tls13_signature(
+            &self,
+            message: &[u8],
+            certificate: &CertificateDer<'_>,
+            signed: &DigitallySignedStruct,
+        ) -> Result<HandshakeSignatureValid, Error> {
+            verify_tls13_signature(message, &readable(certificate), signed, &self.algorithms)
+        }
+
+        fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {
+            self.algorithms.supported_schemes()
+        }
+    };
+}
+
+impl<T: Trust> ServerCertVerifier for OfServers<T> {
+    fn verify_server_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        name: &ServerName<'_>,
+        _ocsp: &[u8],
+        now: UnixTime,
+    ) -> Result<ServerCertVerified, Error> {
+        self.trust.check(end_entity, intermediates, name, now)?;
+        Ok(ServerCertVerified::assertion())
+    }
+
+    handshake_signatures!();
+}
+
+impl<T: ClientTrust> ClientCertVerifier for OfClients<T> {
+    fn client_auth_mandatory(&self) -> bool {
+        self.auth == ClientAuth::Required
+    }
+
+    fn root_hint_subjects(&self) -> &[DistinguishedName] {
+        &self.issuers
+    }
+
+    fn verify_client_cert(
+        &self,
+        end_entity: &CertificateDer<'_>,
+        intermediates: &[CertificateDer<'_>],
+        now: UnixTime,
+    ) -> Result<ClientCertVerified, Error> {
+        self.trust.check_client(end_entity, intermediates, now)?;
+        Ok(ClientCertVerified::assertion())
+    }
+
+    handshake_signatures!();
+}
