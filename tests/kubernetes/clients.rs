@@ -5,7 +5,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::dev::{Dev, TIMEOUT};
-use crate::support::{succeed, text, wait_for};
+use crate::support::{KONTIKI, free_ports, succeed, text, wait_for};
 
 /// Where the clients are installed.
 fn clients() -> PathBuf {
@@ -17,6 +17,8 @@ fn clients() -> PathBuf {
 mod go {
     #[path = "../csi.rs"]
     mod csi;
+    #[path = "../openapi.rs"]
+    mod openapi;
     #[path = "../operators.rs"]
     mod operators;
     #[path = "../pod_resources.rs"]
@@ -190,6 +192,30 @@ mod go {
         await_page("welcome");
         kubectl.run(&["delete", "site/home", "--timeout=60s"]);
         await_page("");
+        dev.stop();
+    }
+
+    #[test]
+    fn certificates_are_accepted_and_refused_as_by_go() {
+        let mut dev = Dev::start(1, 1);
+        let ingress = dev.ready["ingress"]["https"].as_str().unwrap();
+        let port = ingress.trim_end_matches('/').rsplit(':').next().unwrap();
+
+        let mut command = Command::new(clients().join("certificates"));
+        command.arg(KONTIKI).arg(dev.kubeconfig());
+        command.arg(format!("127.0.0.1:{port}")).arg(dev.dir.path());
+        command.args(free_ports(2).iter().map(u16::to_string));
+
+        // A disagreement would be a line of its own.
+        expect_test::expect![[r#"
+            webhook accepted: true refused: true
+            probe accepted: true refused: false
+            Ingress accepted: true refused: true
+            registry accepted: true refused: true
+            store's client accepted: true refused: true
+            store's server accepted: true refused: true
+        "#]]
+        .assert_eq(&text(&succeed(&mut command).stdout));
         dev.stop();
     }
 

@@ -11,8 +11,9 @@ use crate::process::{Failure, cache, create_dir, on_path, output, run, step, wor
 use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 12] = [
+const GO_PROGRAMS: [(&str, &str); 13] = [
     ("everyday", "./everyday"),
+    ("certificates", "./certificates"),
     ("operator", "./operator"),
     ("kubectl", "./kubectl"),
     ("gateway", "./gateway"),
@@ -37,7 +38,8 @@ const GO_PROGRAMS: [(&str, &str); 12] = [
 /// Built in its own module, because it needs older Kubernetes libraries.
 const KUEUE: &str = "sigs.k8s.io/kueue@v0.17.8";
 /// Files that tell the tests where data is, with its module and path.
-const GO_DATA: [(&str, &str, &str); 6] = [
+const GO_DATA: [(&str, &str, &str); 7] = [
+    ("openapi", "k8s.io/kubernetes@v1.37.2", "api/openapi-spec"),
     (
         "gateway-definitions",
         "sigs.k8s.io/gateway-api",
