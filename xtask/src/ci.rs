@@ -12,7 +12,8 @@ const RUFF: &str = "ruff==0.17.8";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 5] = [
+const PYTHON_SCRIPTS: [&str; 6] = [
+    "tests/add_ons",
     "tests/conformance",
     "tests/containerd",
     "tests/pods",

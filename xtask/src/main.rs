@@ -65,6 +65,8 @@ cargo xtask <command>
                    another commit or program to start from
   pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
+  add-ons [--only NAME]  run cert-manager, Argo CD's engine, the Prometheus operator, MetalLB, Traefik, CoreDNS and
+                   CloudNativePG; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
   kubelet-test     follow docs/guide/kubelet.md with a stock kubelet, kube-proxy and containerd (needs Go and micromamba)
   containerd-test  run generated images under Kontiki and under containerd, and compare; takes a program other than
                    this tree's
@@ -106,6 +108,7 @@ fn main() -> ExitCode {
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
         "pod-test" => pods::test(&rest),
         "program-test" => pods::test_programs(&rest),
+        "add-ons" => pods::test_add_ons(&rest),
         "vm-test" => vm::test(&rest),
         "systemd-test" => crate::systemd::test(&rest),
         "upgrade-test" => upgrade::test(&rest),

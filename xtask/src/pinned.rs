@@ -88,6 +88,11 @@ pub const CONTAINERD: Release = Release {
     ],
 };
 
+/// For `cargo xtask add-ons`, on conda-forge.
+pub const HELM: &str = "kubernetes-helm=4.1.3";
+pub const PROMETHEUS: &str = "prometheus=2.34.0";
+pub const TRAEFIK: &str = "traefik=3.6.12";
+
 /// kubelet and kube-proxy, on conda-forge.
 pub const KUBELET: &str = "kubernetes-node=1.34.3";
 /// The control plane of the same release.

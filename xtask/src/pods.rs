@@ -1,7 +1,8 @@
 //! `cargo xtask pod-test` runs generated pods under Kontiki and under a kubelet with containerd and
-//! runc, and compares what can be seen. `cargo xtask program-test` runs real programs in pods.
+//! runc, and compares what can be seen. `cargo xtask program-test` runs real programs in pods, and
+//! `cargo xtask add-ons` the add-ons that people install first.
 //!
-//! The work is done in `tests/pods`, which also reads the arguments.
+//! The work is done in `tests/pods` and `tests/add_ons`, which also read the arguments.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -17,14 +18,26 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
         pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?,
     ];
-    run(&mut script("compare.py", &upstream, rest)?)
+    run(&mut script("pods/compare.py", &upstream, rest)?)
 }
 
 pub fn test_programs(rest: &[String]) -> Result<(), Failure> {
     prepare()?;
 
-    let mut command = script("programs.py", &[], rest)?;
+    let mut command = script("pods/programs.py", &[], rest)?;
     run(command.arg("--cache").arg(cache().join("suites/programs")))
+}
+
+pub fn test_add_ons(rest: &[String]) -> Result<(), Failure> {
+    prepare()?;
+
+    let tools = [
+        pinned::from_conda_forge(pinned::HELM, "helm")?,
+        pinned::from_conda_forge(pinned::PROMETHEUS, "prometheus")?,
+        pinned::from_conda_forge(pinned::TRAEFIK, "traefik")?,
+    ];
+    let mut command = script("add_ons/run.py", &tools, rest)?;
+    run(command.arg("--cache").arg(cache().join("suites/add-ons")))
 }
 
 fn prepare() -> Result<(), Failure> {
@@ -42,7 +55,7 @@ fn script(name: &str, tools: &[PathBuf], arguments: &[String]) -> Result<Command
     let mut command = Command::new("python3");
     command
         .arg("-B")
-        .arg(workspace().join("tests/pods").join(name))
+        .arg(workspace().join("tests").join(name))
         .args(arguments);
     command.env(
         "PATH",
