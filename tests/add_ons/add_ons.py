@@ -7,7 +7,7 @@ from urllib.parse import quote, urlsplit
 
 from build import ARGO, STATE_METRICS, source
 from cluster import TIMEOUT_S, apply, expect, expect_field, field, output
-from machine import comes_true, kubectl, shell, succeeds
+from machine import comes_true, kubectl, shell
 
 HERE = Path(__file__).resolve().parent
 
@@ -219,6 +219,4 @@ class CloudNativePg:
 
         kubectl("delete", f"pod/writer-{name}", "--now")
         cluster.restart(node)
-        assert comes_true(
-            lambda: succeeds("kubectl", "wait", "--for=condition=Ready", f"pod/{primary}", "--timeout=0"), TIMEOUT_S
-        )
+        expect_field("cluster/db", ".status.phase", "Cluster in healthy state")

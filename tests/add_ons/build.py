@@ -95,6 +95,8 @@ def images(cache):
     (root / "etc/group").write_text("root:x:0:\npostgres:x:26:\nnogroup:x:65534:\n")
 
     (postgres,) = root.glob("usr/lib/postgresql/*/bin")
+    # It needs LLVM, which is left out. Without it, PostgreSQL interprets its queries.
+    (postgres.parent / "lib/llvmjit.so").unlink()
     # Debian's wrappers in /usr/bin need Perl.
     path = f"PATH=/opt/bin:/{postgres.relative_to(root)}:/usr/sbin:/usr/bin"
     subprocess.run(["tar", "-C", root, "-cf", "layer.tar", "."], cwd=cache, check=True)

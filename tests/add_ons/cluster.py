@@ -36,8 +36,10 @@ class Cluster:
         wait_for(f"the end of {name}", lambda: not Path(f"/proc/{pid}").exists())
 
     def restart(self, name):
+        # A process whose parent is PID 1 would take that for the end of its parent.
+        arguments = [word for word in self.process(name)["arguments"] if word != "--end-with-parent"]
         with Path(self.ready["logs"], f"{name}.log").open("a") as log:
-            self.restarted[name] = subprocess.Popen([self.program, *self.process(name)["arguments"]], stderr=log)
+            self.restarted[name] = subprocess.Popen([self.program, *arguments], stderr=log)
         self.process(name)["pid"] = self.restarted[name].pid
 
     def leader(self):
