@@ -75,9 +75,10 @@ def started(program, archive, agents, *flags):
     cluster = Cluster(program, json.loads(dev.stdout.readline()))
     try:
         os.environ["KUBECONFIG"] = cluster.ready["kubeconfig"]
+        with archive.with_name(CGROUPS).open("a") as cgroups:
+            print(*(cluster.flag(agent["name"], "--cgroup-parent") for agent in cluster.ready["agents"]), file=cgroups)
+
         for agent in cluster.ready["agents"]:
-            with archive.with_name(CGROUPS).open("a") as cgroups:
-                print(cluster.flag(agent["name"], "--cgroup-parent"), file=cgroups)
             directory = cluster.flag(agent["name"], "--data-dir")
             subprocess.run(
                 [program, "image", "import", archive, "--data-dir", directory], stdout=subprocess.DEVNULL, check=True
