@@ -112,17 +112,24 @@ pub async fn report_changes(storage: Storage, adopted: Flags) {
             continue;
         };
 
-        for flag in BTreeSet::from_iter(adopted.keys().chain(current.keys())) {
-            let [own, now, known] = [&adopted, &current, &reported]
-                .map(|flags| flags.get(flag).map_or("(none)", String::as_str));
-            if now != own && now != known {
-                tracing::warn!(
-                    "this server runs with --{flag} {own}, but the cluster's is now {now}: restart it"
-                );
-            }
+        for change in changes(&adopted, &reported, &current) {
+            tracing::warn!("{change}: restart it");
         }
         reported = current;
     }
+}
+
+fn changes(adopted: &Flags, reported: &Flags, current: &Flags) -> Vec<String> {
+    let change = |flag: &String| {
+        let [own, now, known] = [adopted, current, reported]
+            .map(|flags| flags.get(flag).map_or("(none)", String::as_str));
+        (now != own && now != known).then(|| {
+            format!("this server runs with --{flag} {own}, but the cluster's is now {now}")
+        })
+    };
+
+    let flags = BTreeSet::from_iter(adopted.keys().chain(current.keys()));
+    flags.into_iter().filter_map(change).collect()
 }
 
 /// What the next server that starts will adopt.
@@ -270,6 +277,17 @@ mod tests {
             ("a", ""),
         ];
         assert_eq!(after(&starts).unwrap(), "pod-network=p service-network=x");
+    }
+
+    #[test]
+    fn a_server_that_differs_from_the_cluster_says_so_once() {
+        let (adopted, current) = (flags("node-grace=9"), flags("disable=dns node-grace=9"));
+        assert_eq!(
+            changes(&adopted, &adopted, &current),
+            ["this server runs with --disable (none), but the cluster's is now dns"]
+        );
+        assert!(changes(&adopted, &current, &current).is_empty());
+        assert!(changes(&adopted, &current, &adopted).is_empty());
     }
 
     #[test]
