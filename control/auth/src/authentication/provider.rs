@@ -44,7 +44,7 @@ pub struct Issuer {
     pub(super) audiences: Vec<String>,
     pub(super) audience_match_policy: Option<String>,
     /// Without an egress selector, both values mean a direct connection, as in kube-apiserver.
-    pub(super) egress_selector_type: Option<String>,
+    pub egress_selector_type: Option<String>,
 }
 
 #[derive(Clone, Debug)]

@@ -26,6 +26,14 @@ pub(crate) struct KnownProvider {
 
 impl KnownProvider {
     pub(crate) fn new(provider: Provider) -> Self {
+        let selector = provider.issuer.egress_selector_type.as_deref();
+        if selector.is_some_and(|selector| !selector.is_empty()) {
+            tracing::warn!(
+                issuer = provider.issuer.url,
+                "egressSelectorType is ignored: the server itself connects to the provider"
+            );
+        }
+
         Self {
             provider,
             keys: Mutex::default(),
