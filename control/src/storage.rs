@@ -211,14 +211,10 @@ impl Storage {
     /// For an invalid endpoint, or none.
     pub fn connect_by(
         endpoints: &[String],
-        mut tls: rustls::ClientConfig,
+        tls: rustls::ClientConfig,
     ) -> Result<Self, StoreFailure> {
-        tls.alpn_protocols = vec![b"h2".to_vec()];
-        let tls = Arc::new(tls);
-
-        let connector = kontiki_http_client::Connector::new(tls.clone(), tls, Arc::default());
-        Endpoints::connect(endpoints, Some(&endpoints::Tls::Ours(connector)))
-            .map(Self::from_endpoints)
+        let tls = endpoints::Tls::Ours(tls.into());
+        Endpoints::connect(endpoints, Some(&tls)).map(Self::from_endpoints)
     }
 
     fn from_endpoints(endpoints: Endpoints) -> Self {

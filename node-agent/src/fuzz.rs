@@ -9,6 +9,7 @@ use http::header::AUTHORIZATION;
 use http::{HeaderMap, HeaderValue, Uri};
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Secret;
+use kontiki_http_client::url::Url;
 use kontiki_rules::ingress::BasicAuth;
 use tar::{EntryType, Header};
 use tokio_util::codec::Decoder;
@@ -22,7 +23,6 @@ use crate::network::dns::message::{self, Code, Foreign, Query, Sections};
 use crate::network::ingress::passwords::{Hash, UserLists};
 use crate::network::ingress::path;
 use crate::network::ingress::request_lines::{self, Scanner};
-use crate::pod::probe_url::Url;
 use crate::runtime::container::user;
 
 /// A parser, which returns whether it accepts its input, and valid inputs to start from.

@@ -27,7 +27,7 @@ use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_connections::{Gate, Place, Timeouts};
@@ -141,18 +141,11 @@ impl KubeletApi {
         let mut connections = tokio::task::JoinSet::new();
         loop {
             tokio::select! {
-                accepted = self.listener.accept() => match accepted {
-                    Ok((stream, peer)) => {
-                        let Some(place) = handshakes.enter(Some(peer.ip())) else { continue };
-                        self.renew();
-                        let (acceptor, router) = (self.acceptor.clone(), self.router.clone());
-                        connections.spawn(serve_one(stream, place, acceptor, router, reviewer.clone(), guests.clone()));
-                    }
-                    Err(error) => {
-                        tracing::warn!(%error, "the agent's server cannot accept a connection");
-                        tokio::time::sleep(crate::limits::API_RETRY_FIRST).await;
-                    }
-                },
+                (stream, peer, place) = handshakes.accept(&self.listener, |_| false) => {
+                    self.renew();
+                    let (acceptor, router) = (self.acceptor.clone(), self.router.clone());
+                    connections.spawn(serve_one(stream, peer, place, acceptor, router, reviewer.clone(), guests.clone()));
+                }
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
             }
         }
@@ -175,14 +168,13 @@ impl KubeletApi {
 
 async fn serve_one(
     stream: TcpStream,
+    peer: SocketAddr,
     handshake: Arc<Place>,
     acceptor: TlsAcceptor,
     router: Router,
     reviewer: Arc<Reviewer>,
     guests: Arc<Gate>,
 ) {
-    let _ = stream.set_nodelay(true);
-    let address = stream.peer_addr().ok().map(|peer| peer.ip());
     let accepted = tokio::select! {
         accepted = acceptor.accept(stream) => accepted,
         () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
@@ -198,7 +190,7 @@ async fn serve_one(
     if user.as_ref().is_some_and(access::is_api_server) {
         return serve_http(Either::Left(stream), router, None).await;
     }
-    let Some(place) = guests.enter(address) else {
+    let Some(place) = guests.enter(Some(peer.ip().to_canonical())) else {
         return;
     };
     let guest = Arc::new(Guest::new(certificate.zip(user), reviewer, place.clone()));
@@ -234,11 +226,14 @@ async fn serve_http(
     router: Router,
     buffer_bytes: Option<u32>,
 ) {
-    let mut server = hyper_util::server::conn::auto::Builder::new(TokioExecutor::new());
+    let mut server = kontiki_connections::http_server();
+    // A guest has the timeouts of its place.
+    server.http1().header_read_timeout(None);
     if let Some(bytes) = buffer_bytes {
         server.http1().max_buf_size(bytes as usize);
         server
             .http2()
+            .max_header_list_size(bytes)
             .max_concurrent_streams(GUEST_STREAMS_MAX)
             .initial_connection_window_size(bytes);
     }

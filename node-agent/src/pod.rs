@@ -20,7 +20,6 @@ mod go_duration;
 pub(crate) mod log_file;
 mod mirror;
 pub(crate) mod probe;
-pub(crate) mod probe_url;
 pub mod pull_secrets;
 pub mod timeline;
 

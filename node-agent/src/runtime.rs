@@ -34,7 +34,6 @@ pub use client::{
     RuntimeEvent,
 };
 pub use container::{User, UserError, lookup_user};
-pub(crate) use error::errno_text;
 pub use error::{RuntimeError, Stage, StartError};
 pub use network::{Cni, Netlink, announce, hold_address};
 pub use shim::shim_main;

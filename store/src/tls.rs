@@ -122,22 +122,13 @@ fn load(settings: &TlsSettings) -> Result<Loaded, TlsError> {
 }
 
 fn stamps(settings: &TlsSettings) -> Vec<Stamp> {
-    let TlsSettings {
-        cert_file,
-        key_file,
-        trusted_ca_file,
-        client_cert_file,
-        client_key_file,
-        crl_file,
-        ..
-    } = settings;
     let files = [
-        cert_file,
-        key_file,
-        trusted_ca_file,
-        client_cert_file,
-        client_key_file,
-        crl_file,
+        &settings.cert_file,
+        &settings.key_file,
+        &settings.trusted_ca_file,
+        &settings.client_cert_file,
+        &settings.client_key_file,
+        &settings.crl_file,
     ];
     let stamp = |path: &PathBuf| {
         let meta = fs::metadata(path)

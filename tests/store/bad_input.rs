@@ -29,6 +29,20 @@ async fn assert_works(cluster: &StoreCluster) {
     client.put(put).await.expect("the member still works");
 }
 
+#[tokio::test]
+async fn metadata_may_be_as_large_as_under_etcd() {
+    let cluster = StoreCluster::start(1).await;
+    let mut request = tonic::Request::new(pb::PutRequest {
+        key: "large".into(),
+        ..Default::default()
+    });
+    let baggage = "b".repeat(200_000).parse().unwrap();
+    request.metadata_mut().insert("baggage", baggage);
+
+    let answer = KvClient::new(cluster.channel(0)).put(request).await;
+    assert_eq!(answer.unwrap().get_ref().header.unwrap().revision, 2);
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn garbage_closes_only_its_own_connection() {
     let seed: u64 = std::env::var("KONTIKI_SEED")

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context, Result, bail};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::auth_client::AuthClient;
+use kontiki_http_client::for_grpc;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
@@ -111,21 +112,28 @@ impl Access {
             "http://"
         };
         let url = format!("{scheme}{endpoint}");
-        let mut address = Endpoint::from_shared(url.clone())
-            .with_context(|| format!("{endpoint:?} is not a URL"))?;
-        if url.starts_with("https://") {
-            address = address
-                .tls_config(tls(&self.cacert, &self.cert, &self.key)?)
-                .context("invalid TLS settings")?;
-        }
-        let address = address
+        let not_a_url = || format!("{endpoint:?} is not a URL");
+        let address = Endpoint::from_shared(url.replacen("https://", "http://", 1))
+            .with_context(not_a_url)?
             .tcp_nodelay(true)
             .initial_stream_window_size(STREAM_WINDOW_BYTES)
             .initial_connection_window_size(CONNECTION_WINDOW_BYTES);
-        address
-            .connect()
-            .await
-            .with_context(|| format!("cannot reach {url}"))
+
+        let connected = if url.starts_with("https://") {
+            let connector = for_grpc(self.client_config()?, url.parse().with_context(not_a_url)?);
+            address.connect_with_connector(connector).await
+        } else {
+            address.connect().await
+        };
+        connected.with_context(|| format!("cannot reach {url}"))
+    }
+
+    fn client_config(&self) -> Result<rustls::ClientConfig> {
+        let pair = self.cert.as_deref().zip(self.key.as_deref());
+        Ok(kontiki_tls::client_from_files(
+            self.cacert.as_deref(),
+            pair,
+        )?)
     }
 
     async fn log_in(&self, channel: &Channel) -> Result<Option<String>> {
@@ -154,7 +162,8 @@ impl Access {
     }
 }
 
-/// TLS with a CA certificate [default: the system's], and a client certificate if given.
+/// For a channel of the caller's own, on which tonic judges the certificates. The default for
+/// `cacert` is the system's authorities.
 pub fn tls(
     cacert: &Option<PathBuf>,
     cert: &Option<PathBuf>,

@@ -2,7 +2,6 @@
 
 #![allow(clippy::disallowed_methods, reason = "this is the edge")]
 
-use std::io::{self, IoSlice};
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -13,7 +12,6 @@ use std::time::{Duration, Instant};
 use hyper_util::server::graceful::GracefulConnection;
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
-use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_util::sync::CancellationToken;
 
 use crate::limits::{LINGER, Limits};
@@ -251,58 +249,6 @@ async fn sleep(time: Option<Duration>) {
     match time {
         Some(time) => tokio::time::sleep(time).await,
         None => std::future::pending().await,
-    }
-}
-
-/// A socket that holds its place, or another guard, until it is closed.
-pub struct GuardedIo<I, G = Arc<Place>> {
-    io: I,
-    _guard: G,
-}
-
-impl<I, G> GuardedIo<I, G> {
-    pub fn new(io: I, guard: G) -> Self {
-        Self { io, _guard: guard }
-    }
-}
-
-impl<I: AsyncRead + Unpin, G: Unpin> AsyncRead for GuardedIo<I, G> {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buf: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_read(context, buf)
-    }
-}
-
-impl<I: AsyncWrite + Unpin, G: Unpin> AsyncWrite for GuardedIo<I, G> {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(context, buf)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(context)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(context)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        context: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write_vectored(context, bufs)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
     }
 }
 

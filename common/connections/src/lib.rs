@@ -17,18 +17,22 @@
 
 mod gate;
 pub mod limits;
+mod listening;
 mod on_wake;
 pub mod ports;
 mod request_body;
 mod response_body;
 pub mod semaphores;
+mod streams;
 pub mod table;
 
 #[doc(hidden)]
 pub use kontiki_tls::{unverified as unverified_tls, verifier};
 
-pub use self::gate::{Gate, GuardedIo, Memory, NoMemory, Place, RequestGuard, Timeouts};
+pub use self::gate::{Gate, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;
+pub use self::listening::http_server;
 pub use self::on_wake::OnWake;
 pub use self::request_body::RequestBody;
 pub use self::response_body::ResponseBody;
+pub use self::streams::GuardedIo;

@@ -7,25 +7,24 @@ use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
-use bytes::Bytes;
+use futures::TryFutureExt as _;
 use futures::future::BoxFuture;
 use http::header::{HOST, PROXY_AUTHORIZATION};
 use http::{Request, Uri};
-use http_body_util::Empty;
 use hyper_util::client::legacy::connect::proxy::SocksV5;
 use hyper_util::client::legacy::connect::{Connected, Connection, HttpConnector};
 use hyper_util::rt::TokioIo;
-use kontiki_tls::Roots;
+use kontiki_rules::errno::errno_text;
 use kontiki_tls::verifier::of_servers;
+use kontiki_tls::{Roots, unverified};
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
-use tokio_rustls::TlsConnector;
 use tower::ServiceExt as _;
+use tower::util::BoxService;
 
 use crate::proxy::{Proxies, Proxy};
 use crate::url::Endpoint;
-use crate::{BoxError, basic, chain};
+use crate::{BoxError, basic, chain, send_once};
 
 /// Shorter than a pull waits for a response, so that the error can tell a silent proxy from a silent
 /// registry.
@@ -76,6 +75,18 @@ impl Connector {
         Self::new(tls.clone(), tls, Arc::new(proxies))
     }
 
+    /// Uses no proxy.
+    #[must_use]
+    pub fn direct(tls: Arc<ClientConfig>) -> Self {
+        Self::new(tls.clone(), tls, Arc::default())
+    }
+
+    /// Uses no proxy, and accepts any certificate.
+    #[must_use]
+    pub fn unverified() -> Self {
+        Self::direct(unverified::client_config().into())
+    }
+
     /// `proxy_tls` is for a proxy whose own URL is `https`.
     #[must_use]
     pub fn new(
@@ -94,20 +105,16 @@ impl Connector {
     }
 
     #[must_use]
-    pub fn with_server_name(self, server_name: Option<String>) -> Self {
-        Self {
-            server_name,
-            ..self
-        }
+    pub fn with_server_name(mut self, server_name: Option<String>) -> Self {
+        self.server_name = server_name;
+        self
     }
 
     /// Connects directly where the proxy opens no tunnel, or its variable is invalid.
     #[must_use]
-    pub fn falling_back(self) -> Self {
-        Self {
-            falls_back: true,
-            ..self
-        }
+    pub fn falling_back(mut self) -> Self {
+        self.falls_back = true;
+        self
     }
 
     /// Uses no proxy. The URL's host only names the certificate.
@@ -115,12 +122,15 @@ impl Connector {
     pub fn dialing(dial: Arc<dyn Dial>, tls: Arc<ClientConfig>) -> Self {
         Self {
             dial: Some(dial),
-            ..Self::new(tls.clone(), tls, Arc::default())
+            ..Self::direct(tls)
         }
     }
 
-    async fn connect(self, url: Uri) -> Result<TokioIo<Link>, BoxError> {
-        let target = Endpoint::of(&url).ok_or("not an HTTP URL")?;
+    /// Connects to the server of a URL, with TLS for `https`.
+    pub async fn connect(self, url: Uri) -> Result<Link, BoxError> {
+        let scheme = url.scheme_str().unwrap_or_default();
+        let target = Endpoint::of(&url);
+        let target = target.ok_or_else(|| format!("unsupported protocol scheme {scheme:?}"))?;
 
         let mut link = match self.open(&target).await? {
             Some(link) => link,
@@ -129,9 +139,9 @@ impl Connector {
         if target.is_tls {
             let name = self.server_name.as_deref();
             let name = name.unwrap_or(target.host_without_brackets());
-            link.io = handshake(link.io, name, self.tls).await?;
+            link.io = Box::new(kontiki_tls::connect(self.tls, name, link.io).await?);
         }
-        Ok(TokioIo::new(link))
+        Ok(link)
     }
 
     /// `None` if the server is to be reached directly.
@@ -178,12 +188,8 @@ impl Connector {
         }
         let mut io = tcp(&proxy.endpoint).await?;
         if proxy.endpoint.is_tls {
-            io = handshake(
-                io,
-                proxy.endpoint.host_without_brackets(),
-                self.proxy_tls.clone(),
-            )
-            .await?;
+            let name = proxy.endpoint.host_without_brackets();
+            io = Box::new(kontiki_tls::connect(self.proxy_tls.clone(), name, io).await?);
         }
         if proxy.forwards(target) {
             Ok(io)
@@ -191,6 +197,18 @@ impl Connector {
             tunnel(io, proxy, target).await
         }
     }
+}
+
+/// Connects tonic to `url`. Its endpoint must be `http`, so that it adds no TLS of its own.
+pub fn for_grpc(mut tls: ClientConfig, url: Uri) -> BoxService<Uri, TokioIo<Link>, BoxError> {
+    tls.alpn_protocols = vec![b"h2".to_vec()];
+    BoxService::new(Connector::direct(tls.into()).map_request(move |_| url.clone()))
+}
+
+/// Words a failed connection as Go does, because users search for that.
+#[must_use]
+pub fn dial_error(authority: &str, error: &io::Error) -> String {
+    format!("dial tcp {authority}: connect: {}", errno_text(error))
 }
 
 impl Proxy {
@@ -220,24 +238,13 @@ fn tcp_connector() -> HttpConnector {
 async fn tcp(endpoint: &Endpoint) -> Result<Box<dyn Io>, BoxError> {
     let connected = tcp_connector().oneshot(address(endpoint)?).await;
 
-    // In Go's words, which users search for.
     let stream = connected.map_err(|error| {
-        let cause = std::error::Error::source(&error).unwrap_or(&error);
-        format!("dial tcp {}: {}", endpoint.authority(), chain(cause))
+        match std::error::Error::source(&error).and_then(|cause| cause.downcast_ref()) {
+            Some(cause) => dial_error(&endpoint.authority(), cause),
+            None => chain(&error),
+        }
     })?;
     Ok(Box::new(stream.into_inner()))
-}
-
-async fn handshake(
-    io: Box<dyn Io>,
-    name: &str,
-    config: Arc<ClientConfig>,
-) -> Result<Box<dyn Io>, BoxError> {
-    let name = ServerName::try_from(name.to_owned())?;
-    match TlsConnector::from(config).connect(name, io).await {
-        Ok(stream) => Ok(Box::new(stream)),
-        Err(error) => Err(error.into()),
-    }
 }
 
 async fn tunnel(
@@ -249,24 +256,13 @@ async fn tunnel(
     if let Some(authorization) = proxy.authorization() {
         request = request.header(PROXY_AUTHORIZATION, authorization);
     }
-    let request = request.body(Empty::<Bytes>::new())?;
+
     // With a bare trait object, the compiler cannot prove that the future is `Send`.
-    let io = TokioIo::new(Link::direct(io));
-    let mut builder = hyper::client::conn::http1::Builder::new();
-    let (mut sender, connection) = builder.title_case_headers(true).handshake(io).await?;
-    let upgrade = async move {
-        let response = sender
-            .send_request(request)
-            .await
-            .map_err(io::Error::other)?;
-        if !response.status().is_success() {
-            return Err(io::Error::other(response.status().to_string()));
-        }
-        hyper::upgrade::on(response).await.map_err(io::Error::other)
-    };
-    let drive = async move { connection.with_upgrades().await.map_err(io::Error::other) };
-    let (upgraded, ()) = futures::future::try_join(upgrade, drive).await?;
-    Ok(Box::new(TokioIo::new(upgraded)))
+    let response = send_once(Link::direct(io), request.body(String::new())?).await?;
+    if !response.status().is_success() {
+        return Err(response.status().to_string().into());
+    }
+    Ok(Box::new(TokioIo::new(hyper::upgrade::on(response).await?)))
 }
 
 impl tower::Service<Uri> for Connector {
@@ -279,7 +275,7 @@ impl tower::Service<Uri> for Connector {
     }
 
     fn call(&mut self, url: Uri) -> Self::Future {
-        Box::pin(self.clone().connect(url))
+        Box::pin(self.clone().connect(url).map_ok(TokioIo::new))
     }
 }
 
@@ -300,21 +296,7 @@ impl AsyncRead for Link {
 }
 
 impl AsyncWrite for Link {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        ctx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.io).poll_write(ctx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_flush(ctx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, ctx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.io).poll_shutdown(ctx)
-    }
+    kontiki_connections::forward_writes!();
 }
 
 #[cfg(test)]
@@ -334,7 +316,7 @@ mod tests {
             for proxy in [address.as_str(), "no URL"] {
                 let proxies =
                     Proxies::new(|name| (name == "HTTPS_PROXY").then(|| proxy.to_owned()));
-                let tls = Arc::new(kontiki_tls::unverified::config().unwrap());
+                let tls = Arc::new(unverified::client_config());
                 let connector = Connector::new(tls.clone(), tls, proxies.into());
 
                 assert!(connector.open(&target).await.is_err(), "{proxy}");

@@ -1,4 +1,5 @@
-//! All HTTP to outside servers: webhooks, identity providers, aggregated APIs, registries and S3.
+//! All outgoing HTTP: to webhooks, identity providers, aggregated APIs, registries, S3, probed pods and
+//! node agents.
 //!
 //! hyper-util's client speaks HTTP and pools connections. This crate adds what Go's `net/http` has
 //! besides: proxies from the environment, TLS, and a `User-Agent`. It follows no redirect and has
@@ -18,9 +19,9 @@ use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
-use hyper_util::rt::{TokioExecutor, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 
-pub use self::connector::{CONNECT_TIMEOUT, Connector, Dial, Io, Link};
+pub use self::connector::{CONNECT_TIMEOUT, Connector, Dial, Io, Link, dial_error, for_grpc};
 pub use self::proxy::Proxies;
 use self::url::Endpoint;
 
@@ -44,6 +45,14 @@ pub struct Pooling {
     /// For each server.
     pub idle_max: usize,
     pub idle_timeout: Duration,
+}
+
+impl Pooling {
+    /// A new connection for each request.
+    pub const NONE: Self = Self {
+        idle_max: 0,
+        idle_timeout: Duration::ZERO,
+    };
 }
 
 impl Default for Pooling {
@@ -105,6 +114,24 @@ impl<B> Clone for Client<B> {
     }
 }
 
+/// Sends a request as it is, on a connection that ends with the response's body or its upgrade.
+pub async fn send_once<B>(
+    stream: impl Io + 'static,
+    request: Request<B>,
+) -> hyper::Result<Response<Incoming>>
+where
+    B: Body<Data: Send, Error: Into<BoxError>> + Send + 'static,
+{
+    let mut builder = hyper::client::conn::http1::Builder::new();
+    builder.title_case_headers(true).max_headers(HEADERS_MAX);
+    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+
+    // Its failure is also that of the response or of its body.
+    #[allow(clippy::disallowed_methods, reason = "spawns a task")]
+    tokio::spawn(connection.with_upgrades());
+    sender.send_request(request).await
+}
+
 impl Error {
     /// Whether it has failed before anything of the request was sent.
     #[must_use]
@@ -135,7 +162,8 @@ pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
     Vec::from_iter(causes(error).map(ToString::to_string)).join(": ")
 }
 
-fn causes<'a>(
+/// The error itself comes first.
+pub fn causes<'a>(
     error: &'a (dyn std::error::Error + 'static),
 ) -> impl Iterator<Item = &'a (dyn std::error::Error + 'static)> {
     std::iter::successors(Some(error), |error| error.source())

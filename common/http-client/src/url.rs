@@ -1,6 +1,10 @@
 //! The parts of URLs that decide where a request goes and what it may carry.
 
+mod parsed;
+
 use http::Uri;
+
+pub use self::parsed::Url;
 
 /// The server of a URL. Tokens and passwords are only sent to the endpoint that they are for.
 #[derive(Clone, Debug, PartialEq, Eq, Hash)]
@@ -49,28 +53,11 @@ pub fn redacted(url: &Uri) -> String {
     )
 }
 
-/// Resolves a `Location`. Dot segments are left to the server.
+/// Resolves a `Location`.
 pub fn join(base: &Uri, location: &str) -> Option<Uri> {
-    let (scheme, authority) = (base.scheme_str()?, base.authority()?);
-    let has_scheme = location
-        .split(['/', '?'])
-        .next()
-        .is_some_and(|first| first.ends_with(':'));
-    let url = if has_scheme {
-        location.to_owned()
-    } else if location.starts_with("//") {
-        format!("{scheme}:{location}")
-    } else if location.starts_with('/') {
-        format!("{scheme}://{authority}{location}")
-    } else if location.starts_with('?') {
-        format!("{scheme}://{authority}{}{location}", base.path())
-    } else {
-        format!(
-            "{scheme}://{authority}{}/{location}",
-            base.path().rsplit_once('/')?.0
-        )
-    };
-    url.parse().ok()
+    let (base, _) = Url::default().join(base.to_string().as_bytes()).ok()?;
+    let (url, _) = base.join(location.as_bytes()).ok()?;
+    url.to_string().parse().ok()
 }
 
 /// Whether `host`, without port, is `localhost` or a loopback address. Resolves no names.
@@ -110,6 +97,7 @@ mod tests {
             ("//s.example/b", "https://s.example/b"),
             ("/b?u=https://c", "https://r.example/b?u=https://c"),
             ("b/c", "https://r.example/v2/b/c"),
+            ("../two words#top", "https://r.example/two%20words"),
             ("?y=2", "https://r.example/v2/a?y=2"),
         ] {
             assert_eq!(join(&base, location).unwrap().to_string(), expected);

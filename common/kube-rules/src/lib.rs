@@ -4,6 +4,7 @@ pub mod affinity;
 pub mod annotations;
 pub mod backoff;
 pub mod csi;
+pub mod errno;
 pub mod events;
 pub mod fencing;
 pub mod gateway;

@@ -11,7 +11,7 @@ use x509_parser::certificate::X509Certificate;
 use x509_parser::oid_registry::OID_X509_EXT_BASIC_CONSTRAINTS;
 use x509_parser::parse_x509_certificate;
 use x509_parser::x509::X509Version;
-use yasna::{DERWriter, Tag};
+use yasna::Tag;
 
 /// The DER of `BOOLEAN TRUE`, with which the basic constraints of a CA start.
 const TRUE: [u8; 3] = [0x01, 0x01, 0xff];
@@ -44,18 +44,11 @@ impl<'a> Normalized<'a> {
         };
 
         // The algorithm and the signature follow.
-        let parts = elements(der)?;
-        let der = yasna::construct_der(|writer| {
-            writer.write_sequence(|writer| {
-                writer.next().write_der(&tbs);
-                for part in parts.iter().skip(1) {
-                    writer.next().write_der(part);
-                }
-            });
-        });
+        let mut parts = elements(der)?;
+        parts.first_mut()?.clone_from(&tbs);
 
         Some(Self {
-            der: der.into(),
+            der: sequence(&parts).into(),
             tbs,
             original_tbs,
         })
@@ -73,17 +66,11 @@ impl<'a> Normalized<'a> {
 }
 
 fn with_version_3(tbs: &[u8]) -> Option<Vec<u8>> {
-    let fields = elements(tbs)?;
-    let version = |writer: DERWriter<'_>| writer.write_u32(X509Version::V3.0);
+    let version = yasna::construct_der(|writer| {
+        writer.write_tagged(Tag::context(0), |it| it.write_u32(X509Version::V3.0));
+    });
 
-    Some(yasna::construct_der(|writer| {
-        writer.write_sequence(|writer| {
-            writer.next().write_tagged(Tag::context(0), version);
-            for field in &fields {
-                writer.next().write_der(field);
-            }
-        });
-    }))
+    Some(sequence(&[vec![version], elements(tbs)?].concat()))
 }
 
 fn without_ca_flag(tbs: &[u8], leaf: &X509Certificate<'_>) -> Option<Vec<u8>> {
@@ -99,6 +86,12 @@ fn without_ca_flag(tbs: &[u8], leaf: &X509Certificate<'_>) -> Option<Vec<u8>> {
     let mut copy = tbs.to_vec();
     *copy.get_mut(start + TRUE.len() - 1)? = 0;
     Some(copy)
+}
+
+fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|writer| writer.next().write_der(&elements.concat()));
+    })
 }
 
 /// The DER of each element of a `SEQUENCE`.

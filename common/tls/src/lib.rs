@@ -7,6 +7,7 @@
 //! A caller with a rule of its own implements [`verifier::Trust`] or [`verifier::ClientTrust`].
 //! [`unverified`] is the only place that accepts any certificate.
 
+mod files;
 mod key_pair;
 mod leaf;
 mod owner;
@@ -15,14 +16,20 @@ mod roots;
 pub mod unverified;
 pub mod verifier;
 
+use std::io;
 use std::sync::Arc;
 
 use rustls::client::danger::ServerCertVerifier;
+use rustls::pki_types::ServerName;
 use rustls::server::WantsServerCert;
 use rustls::server::danger::ClientCertVerifier;
 use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ConfigBuilder, ServerConfig};
+use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_rustls::TlsConnector;
+use tokio_rustls::client::TlsStream;
 
+pub use self::files::{FileError, client_from_files};
 pub use self::key_pair::{KeyPairError, key_pair, key_pair_from_pem};
 pub use self::owner::Owner;
 pub use self::provider::provider;
@@ -46,6 +53,16 @@ pub fn client(
         Some(pair) => builder.with_client_cert_resolver(Arc::new(SingleCertAndKey::from(pair))),
         None => builder.with_no_client_auth(),
     }
+}
+
+/// The handshake of a client. `name` is a DNS name, or an address without brackets.
+pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
+    config: Arc<ClientConfig>,
+    name: &str,
+    stream: I,
+) -> io::Result<TlsStream<I>> {
+    let name = ServerName::try_from(name.to_owned()).map_err(io::Error::other)?;
+    TlsConnector::from(config).connect(name, stream).await
 }
 
 /// A server with the default versions and cipher suites. Without a verifier, it asks for no client

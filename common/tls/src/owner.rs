@@ -3,7 +3,7 @@
 use std::net::IpAddr;
 
 use rustls::pki_types::{CertificateDer, ServerName};
-use rustls::{CertificateError, Error};
+use rustls::{CertificateError, CommonState, Error};
 use x509_parser::extensions::GeneralName;
 use x509_parser::prelude::{FromDer, X509Certificate};
 
@@ -39,6 +39,11 @@ impl Owner {
             }
         }
         Some(owner)
+    }
+
+    /// `None` if the other end of a connection has presented no certificate.
+    pub fn of_peer(connection: &CommonState) -> Option<Self> {
+        Self::of(connection.peer_certificates()?.first()?)
     }
 
     /// Whether the certificate covers `host`, a name or an address. A leading `*.` matches one
@@ -78,9 +83,6 @@ impl Owner {
 }
 
 fn address(bytes: &[u8]) -> Option<IpAddr> {
-    match bytes.len() {
-        4 => <[u8; 4]>::try_from(bytes).ok().map(IpAddr::from),
-        16 => <[u8; 16]>::try_from(bytes).ok().map(IpAddr::from),
-        _ => None,
-    }
+    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
+    v4.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
 }

@@ -13,7 +13,6 @@ use rustls::crypto::CryptoProvider;
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{ClientConfig, DigitallySignedStruct, Error, SignatureScheme};
 use tokio::io::{AsyncRead, AsyncWrite};
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 
 use crate::{client, provider};
@@ -26,18 +25,21 @@ pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
     stream: I,
     name: ServerName<'static>,
 ) -> io::Result<TlsStream<I>> {
-    let config = config().map_err(io::Error::other)?;
-    TlsConnector::from(Arc::new(config))
-        .connect(name, stream)
-        .await
+    crate::connect(client_config().into(), &name.to_str(), stream).await
 }
 
-/// A client with the default cipher suites and no certificate of its own. Does not fail.
+/// A client with the default cipher suites and no certificate of its own.
+#[must_use]
+pub fn client_config() -> ClientConfig {
+    client(verifier(provider()), None)
+}
+
+#[doc(hidden)]
 pub fn config() -> Result<ClientConfig, Error> {
-    Ok(client(verifier(provider()), None))
+    Ok(client_config())
 }
 
-/// For a client with other settings than [`config`].
+/// For a client with other settings than [`client_config`].
 #[must_use]
 pub fn verifier(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(TrustAll(provider))

@@ -10,29 +10,25 @@ mod pinned;
 use std::net::IpAddr;
 use std::sync::Arc;
 
-use axum::body::Body;
 use bytes::Bytes;
-use http::header::{CONTENT_TYPE, HOST, HeaderValue};
+use http::header::CONTENT_TYPE;
 use http::{Method, Request, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full, Limited};
 use kontiki_auth::pki::{API_SERVER_NAME, Identity, PkiError, fingerprints, request};
 use kontiki_data_dir::identity::{self, ClusterIdentity};
+use kontiki_http_client::{Client, Connector, Pooling};
 use kontiki_tls::Roots;
 use kontiki_tls::verifier::of_servers;
 use rustls::ClientConfig;
-use rustls_pki_types::ServerName;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::net::TcpStream;
-use tokio_rustls::TlsConnector;
 
 use self::messages::{
     AgentGrant, Authorities, JoinRequest, Machine, PATH_PREFIX, RenewRequest, Secret, ServerGrant,
     Servers,
 };
 use crate::cluster_settings::Flags;
-use crate::http_client::send_once;
 use crate::join::JoinToken;
 use crate::limits::{JOIN_TIMEOUT, REQUEST_BODY_SIZE_MAX};
 
@@ -270,6 +266,7 @@ async fn send<T: DeserializeOwned>(
         url: url.to_owned(),
         reason,
     };
+    let (host, port) = host_and_port(url).ok_or_else(|| JoinError::Url(url.to_owned()))?;
     let body = body
         .map(|body| serde_json::to_vec(body).expect("messages serialize to JSON"))
         .unwrap_or_default();
@@ -279,7 +276,7 @@ async fn send<T: DeserializeOwned>(
             request.header(identity::HEADER, cluster.to_string())
         })
         .method(method)
-        .uri(format!("{PATH_PREFIX}{what}"))
+        .uri(format!("https://{host}:{port}{PATH_PREFIX}{what}"))
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
         .map_err(|error| answer(error.to_string()))?;
@@ -303,47 +300,28 @@ async fn send<T: DeserializeOwned>(
 async fn exchange(
     url: &str,
     tls: Arc<ClientConfig>,
-    mut request: Request<Full<Bytes>>,
+    request: Request<Full<Bytes>>,
 ) -> Result<(StatusCode, Bytes), JoinError> {
-    let (host, port) = host_and_port(url).ok_or_else(|| JoinError::Url(url.to_owned()))?;
-    if let Ok(host) = HeaderValue::from_str(&format!("{host}:{port}")) {
-        request.headers_mut().insert(HOST, host);
-    }
-    let stream = TcpStream::connect((host.trim_matches(['[', ']']), port)).await;
-    let stream = stream.map_err(|error| unreachable(url, error))?;
-    let name = ServerName::try_from(API_SERVER_NAME).expect("a valid name");
-    let stream = TlsConnector::from(tls)
-        .connect(name, stream)
-        .await
-        .map_err(|error| handshake_error(url, &error))?;
-    let response = send_once(stream, "an API server", request.map(Body::new)).await;
-    let response = response.map_err(|error| unreachable(url, error))?;
-    let status = response.status();
-    let body = Limited::new(response.into_body(), REQUEST_BODY_SIZE_MAX)
-        .collect()
-        .await;
-    Ok((
-        status,
-        body.map_err(|error| unreachable(url, error))?.to_bytes(),
-    ))
+    let connector = Connector::direct(tls).with_server_name(Some(API_SERVER_NAME.to_owned()));
+    let sent = Client::new(connector, Pooling::NONE).send(request).await;
+    let response = sent.map_err(|error| match error.tls() {
+        Some(rustls::Error::InvalidCertificate(_)) => JoinError::Untrusted {
+            url: url.to_owned(),
+            reason: error.to_string(),
+        },
+        _ => unreachable(url, &error),
+    })?;
+
+    let (head, body) = response.into_parts();
+    let body = Limited::new(body, REQUEST_BODY_SIZE_MAX).collect().await;
+    let body = body.map_err(|error| unreachable(url, error))?;
+    Ok((head.status, body.to_bytes()))
 }
 
 fn unreachable(url: &str, reason: impl std::fmt::Display) -> JoinError {
     JoinError::Unreachable {
         url: url.to_owned(),
         reason: reason.to_string(),
-    }
-}
-
-/// Distinguishes an untrusted certificate from a broken connection.
-fn handshake_error(url: &str, error: &std::io::Error) -> JoinError {
-    let (url, reason) = (url.to_owned(), error.to_string());
-    let tls = error
-        .get_ref()
-        .and_then(|error| error.downcast_ref::<rustls::Error>());
-    match tls {
-        Some(rustls::Error::InvalidCertificate(_)) => JoinError::Untrusted { url, reason },
-        _ => JoinError::Unreachable { url, reason },
     }
 }
 

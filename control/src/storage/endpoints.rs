@@ -186,7 +186,7 @@ pub(super) fn transport(service: impl StoreService) -> Transport {
 pub(super) enum Tls {
     Tonic(Box<ClientTlsConfig>),
     /// Accepts the certificates that Go accepts.
-    Ours(kontiki_http_client::Connector),
+    Ours(Box<rustls::ClientConfig>),
 }
 
 /// A lazily connected TCP channel, with `tls` if the endpoint is an `https://` URL.
@@ -219,12 +219,10 @@ fn channel(endpoint: &str, tls: Option<&Tls>) -> Result<Transport, StoreFailure>
         .keep_alive_while_idle(true)
         .tcp_nodelay(true);
 
-    let Some(Tls::Ours(connector)) = tls else {
+    let Some(Tls::Ours(tls)) = tls else {
         return Ok(transport(channel.connect_lazy()));
     };
-    let url: http::Uri = url
-        .parse()
-        .expect("tonic has parsed it with another scheme");
-    let connector = connector.clone().map_request(move |_| url.clone());
+    let url = url.parse().expect("tonic has parsed it as http");
+    let connector = kontiki_http_client::for_grpc(*tls.clone(), url);
     Ok(transport(channel.connect_with_connector_lazy(connector)))
 }

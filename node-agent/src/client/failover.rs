@@ -22,7 +22,9 @@ use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
 use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use hyper_util::client::legacy;
 use kontiki_encodings::metrics::standard;
+use kontiki_http_client::{BoxError, causes};
 use kube::client::Body;
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -58,7 +60,6 @@ impl LockOut {
 }
 
 type ResponseBody = UnsyncBoxBody<Bytes, kube::Error>;
-type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 #[derive(Clone)]
 struct Failover {
@@ -296,25 +297,12 @@ fn is_unavailable(status: StatusCode) -> bool {
 
 /// The outer errors only say which layer has failed.
 fn root_cause(error: &(dyn std::error::Error + 'static)) -> String {
-    std::iter::successors(Some(error), |&error| error.source())
-        .last()
-        .unwrap_or(error)
-        .to_string()
+    causes(error).last().unwrap_or(error).to_string()
 }
 
 /// Whether the request was certainly not sent.
 fn is_connect_failure(error: &kube::Error) -> bool {
-    let mut source: Option<&(dyn std::error::Error + 'static)> = Some(error);
-    while let Some(error) = source {
-        if error
-            .downcast_ref::<hyper_util::client::legacy::Error>()
-            .is_some_and(hyper_util::client::legacy::Error::is_connect)
-        {
-            return true;
-        }
-        source = error.source();
-    }
-    false
+    causes(error).any(|cause| cause.downcast_ref().is_some_and(legacy::Error::is_connect))
 }
 
 #[cfg(test)]

@@ -17,7 +17,7 @@ use super::streaming::options::{self, StreamOptions};
 use super::streaming::protocol::{self, Carrier, PortProtocol};
 use super::{Served, exec, port_forward as forward};
 use crate::limits::{FORWARDED_PORTS_MAX, POD_CONNECT_TIMEOUT, WEBSOCKET_MESSAGE_BYTES_MAX};
-use crate::pod::driver::http_probe::{authority, dial_error};
+use crate::pod::driver::http_probe::authority;
 use crate::spec::all_containers;
 
 type Parameters = Query<Vec<(String, String)>>;
@@ -168,7 +168,9 @@ async fn dial(status: &PodStatus, port: u16) -> Result<TcpStream, String> {
                     .map(|()| stream)
                     .map_err(|error| error.to_string());
             }
-            Err(error) => failure = dial_error(&authority(&address.ip, port), &error),
+            Err(error) => {
+                failure = kontiki_http_client::dial_error(&authority(&address.ip, port), &error)
+            }
         }
     }
     Err(failure)

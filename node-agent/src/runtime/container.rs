@@ -28,6 +28,7 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 use std::time::SystemTime;
 
+use kontiki_rules::errno::errno_text;
 use rustix::fs::Mode;
 use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{WaitId, WaitIdOptions, umask};
@@ -36,7 +37,7 @@ use rustix::thread::{
 };
 
 use super::cgroup::CgroupDriver;
-use super::error::{Stage, StartError, errno_text};
+use super::error::{Stage, StartError};
 use super::plan::{ContainerPlan, Started};
 use super::sys::{self, Child, SingleThreaded};
 use child::{ChildEnds, Failure, Step};

@@ -2,6 +2,7 @@
 
 use std::io;
 
+use kontiki_rules::errno::errno_text;
 use serde::{Deserialize, Serialize};
 
 /// The step at which starting a container failed.
@@ -59,20 +60,6 @@ impl StartError {
     #[must_use]
     pub fn is_exec(&self) -> bool {
         matches!(self.stage, Stage::Exec | Stage::Cwd)
-    }
-}
-
-/// Formats an OS error as Go does: `no such file or directory`, not
-/// `No such file or directory (os error 2)`.
-pub(crate) fn errno_text(error: &io::Error) -> String {
-    let text = error.to_string();
-    let text = text.split(" (os error").next().unwrap_or_default();
-    let mut characters = text.chars();
-    match (characters.next(), characters.next()) {
-        (Some(first), Some(second)) if second.is_lowercase() => {
-            text.replacen(first, &first.to_lowercase().to_string(), 1)
-        }
-        _ => text.to_owned(),
     }
 }
 

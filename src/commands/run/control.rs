@@ -21,8 +21,6 @@ use kontiki_control::join::client::API_PORT;
 use kontiki_control::server::{AdmissionConfiguration, ControlConfig, ControlPlane, Running};
 use kontiki_control::storage::{Storage, encryption};
 use kontiki_scheduler::profile::Profiles;
-use kontiki_tls::verifier::of_servers;
-use kontiki_tls::{Roots, key_pair_from_pem};
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -126,23 +124,12 @@ pub struct Arguments {
 
 impl Arguments {
     fn etcd_tls(&self) -> Result<rustls::ClientConfig> {
-        let read = |path: &Path| {
-            let text = read_text(path).map_err(anyhow::Error::msg);
-            text.with_context(|| format!("cannot read {}", path.display()))
-        };
-
-        let roots = match &self.etcd_cafile {
-            Some(path) => Roots::from_pem(read(path)?.as_bytes()).context("--etcd-cafile")?,
-            None => Roots::of_system(),
-        };
-        let identity = match self.etcd_certfile.as_ref().zip(self.etcd_keyfile.as_ref()) {
-            Some((cert, key)) => Some(
-                key_pair_from_pem(read(cert)?.as_bytes(), read(key)?.as_bytes())
-                    .context("--etcd-certfile and --etcd-keyfile")?,
-            ),
-            None => None,
-        };
-        Ok(kontiki_tls::client(of_servers(roots), identity))
+        let identity = self
+            .etcd_certfile
+            .as_deref()
+            .zip(self.etcd_keyfile.as_deref());
+        kontiki_tls::client_from_files(self.etcd_cafile.as_deref(), identity)
+            .context("--etcd-cafile, --etcd-certfile or --etcd-keyfile")
     }
 }
 

@@ -9,7 +9,7 @@
 
 mod hpack;
 
-use std::io::{self, IoSlice};
+use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
@@ -155,38 +155,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for UrlAuthority<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for UrlAuthority<I> {
-    fn poll_write(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buf: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.get_mut().io).poll_write(cx, buf)
-    }
-
-    fn poll_flush(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().io).poll_flush(cx)
-    }
-
-    fn poll_shutdown(self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.get_mut().io).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bufs: &[IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        let io = Pin::new(&mut self.get_mut().io);
-        match bufs {
-            // A small response: `send` takes 4.4 µs, `writev` 4.7.
-            [buf] => io.poll_write(cx, buf),
-            _ => io.poll_write_vectored(cx, bufs),
-        }
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.io.is_write_vectored()
-    }
+    kontiki_connections::forward_writes!();
 }
 
 #[cfg(test)]

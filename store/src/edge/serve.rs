@@ -14,7 +14,7 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::body::{Body, Incoming};
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
@@ -61,40 +61,19 @@ impl Default for ServeOptions {
 }
 
 impl Socket {
-    /// Accepts the next client that `gate` admits. A full port closes other connections
-    /// immediately, instead of leaving them in the kernel's queue.
+    /// Accepts the next client that `gate` admits.
     async fn accept(&self, gate: &Arc<Gate>) -> io::Result<Client> {
-        loop {
-            match self {
-                Self::Tcp(listener) => {
-                    let (stream, peer) = listener.accept().await?;
-                    let Some(place) = gate.enter(Some(peer.ip())) else {
-                        continue;
-                    };
-                    // Responses are small and complete, so waiting for more data only adds latency.
-                    if let Err(error) = stream.set_nodelay(true) {
-                        tracing::debug!(%peer, %error, "cannot set TCP_NODELAY");
-                    }
-                    let stream = Box::new(GuardedIo::new(stream, place.clone()));
-                    return Ok(Client {
-                        stream,
-                        peer: peer.to_string(),
-                        place,
-                    });
-                }
-                Self::Unix(listener) => {
-                    let (stream, _) = listener.accept().await?;
-                    let Some(place) = gate.enter(None) else {
-                        continue;
-                    };
-                    let stream = Box::new(GuardedIo::new(stream, place.clone()));
-                    return Ok(Client {
-                        stream,
-                        peer: "unix".to_owned(),
-                        place,
-                    });
-                }
+        match self {
+            Self::Tcp(listener) => {
+                let (stream, peer, place) = gate.accept(listener, |_| false).await;
+                Ok(Client::new(stream, peer.to_string(), place))
             }
+            Self::Unix(listener) => loop {
+                let (stream, _) = listener.accept().await?;
+                if let Some(place) = gate.enter(None) {
+                    return Ok(Client::new(stream, "unix".to_owned(), place));
+                }
+            },
         }
     }
 }
@@ -104,6 +83,17 @@ struct Client {
     stream: Box<dyn Stream>,
     peer: String,
     place: Arc<Place>,
+}
+
+impl Client {
+    fn new(stream: impl Stream, peer: String, place: Arc<Place>) -> Self {
+        let stream = Box::new(GuardedIo::new(stream, place.clone()));
+        Self {
+            stream,
+            peer,
+            place,
+        }
+    }
 }
 
 impl Drop for Socket {
@@ -189,17 +179,15 @@ async fn connection<S, B>(
         }
         None => return,
     };
-    let ended = match secure {
-        None => drive(stream, service, options, place, shutdown).await,
-        Some(over) => {
-            // All requests of a connection have the same TLS identity.
-            let service = service.map_request(move |mut request: http::Request<Received>| {
-                request.extensions_mut().insert(over.clone());
-                request
-            });
-            drive(stream, service, options, place, shutdown).await
+
+    // All requests of a connection have the same TLS identity.
+    let service = service.map_request(move |mut request: http::Request<Received>| {
+        if let Some(secure) = &secure {
+            request.extensions_mut().insert(secure.clone());
         }
-    };
+        request
+    });
+    let ended = drive(stream, service, options, place, shutdown).await;
     if let Err(error) = ended {
         tracing::debug!(%peer, %error, "client connection ended");
     }
@@ -260,18 +248,16 @@ where
 }
 
 fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = kontiki_connections::http_server();
     let (interval, timeout) = options.keep_alive.unzip();
     builder
         .http2()
-        .timer(TokioTimer::new())
         .keep_alive_interval(interval)
         .keep_alive_timeout(timeout.unwrap_or(limits::KEEP_ALIVE_TIMEOUT))
         // h2 closes connections with many small unread frames relative to their window.
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .max_concurrent_streams(options.concurrent_streams_max);
-    builder.http1().timer(TokioTimer::new());
     builder
 }
 

@@ -1,21 +1,19 @@
 //! Peer connections, incoming and outgoing: plain TCP for `http`, TLS for `https`.
 
-use std::future::Future;
 use std::io;
-use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_trait::async_trait;
-use kontiki_tls::Owner;
-use kontiki_tls::unverified;
+use futures::future::{BoxFuture, TryMaybeDone, try_maybe_done};
+use futures::{FutureExt as _, TryFutureExt as _};
 use kontiki_tls::verifier::of_servers;
+use kontiki_tls::{Owner, unverified};
 use rustls::ClientConfig;
-use rustls::pki_types::ServerName;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::net::{TcpListener, TcpStream};
-use tokio_rustls::{TlsAcceptor, TlsConnector, server};
+use tokio_rustls::{TlsAcceptor, server};
 
 use super::settings::TlsSettings;
 use super::verify::Allowed;
@@ -30,16 +28,16 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
     let builder = ClientConfig::builder_with_provider(provider.clone())
         .with_protocol_versions(&suites::versions(settings))
         .map_err(|error| TlsError::new(error.to_string()))?;
-    let builder = match &settings.trusted_ca_file {
-        Some(ca) => builder
-            .dangerous()
-            .with_custom_certificate_verifier(of_servers(Allowed::new(ca, settings)?)),
+    let verifier = match &settings.trusted_ca_file {
+        Some(ca) => of_servers(Allowed::new(ca, settings)?),
         // Every member has a self-signed certificate, so there is nothing to verify.
-        None if settings.auto_tls => builder
-            .dangerous()
-            .with_custom_certificate_verifier(unverified::verifier(provider)),
+        None if settings.auto_tls => unverified::verifier(provider),
         None => return Ok(None),
     };
+    let builder = builder
+        .dangerous()
+        .with_custom_certificate_verifier(verifier);
+
     let own = match (&settings.client_cert_file, &settings.client_key_file) {
         (Some(cert), Some(key)) => Some((cert, key)),
         _ => settings.cert_file.as_ref().zip(settings.key_file.as_ref()),
@@ -71,11 +69,7 @@ impl Network for SecureTcp {
             return Tcp.connect(url).await;
         }
         let address = host_port(url);
-        let host = address
-            .rsplit_once(':')
-            .map_or(address, |(host, _)| host)
-            .trim_matches(['[', ']']);
-        let name = ServerName::try_from(host.to_owned()).map_err(io::Error::other)?;
+        let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let config = self.certificates.client().ok_or_else(|| {
             io::Error::other(
                 "connecting to an https member requires --peer-trusted-ca-file or --peer-auto-tls",
@@ -83,9 +77,8 @@ impl Network for SecureTcp {
         })?;
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
-        Ok(Box::new(
-            TlsConnector::from(config).connect(name, stream).await?,
-        ))
+        let stream = kontiki_tls::connect(config, host.trim_matches(['[', ']']), stream);
+        Ok(Box::new(stream.await?))
     }
 
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
@@ -116,19 +109,22 @@ impl Listener for SecureListener {
     async fn accept(&self) -> io::Result<(Box<dyn Stream>, String)> {
         let (stream, from) = accept_peer(&self.listener).await?;
         let certificates = self.certificates.clone();
+
         let handshake = async move {
-            let stream = TlsAcceptor::from(certificates.server())
-                .accept(stream)
-                .await?;
-            if !certificates.settings.skip_client_san_verification {
-                check_origin(&stream, from.ip()).await?;
+            let acceptor = TlsAcceptor::from(certificates.server());
+            let stream = acceptor.accept(stream).await?;
+            if !certificates.settings.skip_client_san_verification
+                && let Some(owner) = Owner::of_peer(stream.get_ref().1)
+            {
+                origin::check(&owner, from.ip().to_canonical(), &origin::Resolver).await?;
             }
-            Ok(stream)
+            io::Result::Ok(stream)
         };
-        Ok((
-            Box::new(Handshaking::Under(Box::pin(handshake))),
-            from.to_string(),
-        ))
+        let handshake = handshake
+            .inspect_err(|error| tracing::warn!(%error, "rejected connection on peer endpoint"));
+
+        let stream = Handshaking(try_maybe_done(handshake.boxed()));
+        Ok((Box::new(stream), from.to_string()))
     }
 
     fn address(&self) -> io::Result<Address> {
@@ -140,47 +136,20 @@ impl Listener for SecureListener {
     }
 }
 
-/// Checks that a member's certificate matches the address it connects from.
-async fn check_origin(stream: &server::TlsStream<TcpStream>, from: IpAddr) -> io::Result<()> {
-    let certificate = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .and_then(<[_]>::first);
-    match certificate.and_then(Owner::of) {
-        Some(owner) => origin::check(&owner, from.to_canonical(), &origin::Resolver).await,
-        None => Ok(()),
-    }
-}
-
-type Handshake = Pin<Box<dyn Future<Output = io::Result<server::TlsStream<TcpStream>>> + Send>>;
-
 /// An accepted stream, during and after its handshake.
-enum Handshaking {
-    Under(Handshake),
-    Done(Box<server::TlsStream<TcpStream>>),
-}
+struct Handshaking(TryMaybeDone<BoxFuture<'static, io::Result<Secure>>>);
+
+type Secure = server::TlsStream<TcpStream>;
 
 impl Handshaking {
-    fn poll_done(
-        &mut self,
-        cx: &mut Context<'_>,
-    ) -> Poll<io::Result<Pin<&mut server::TlsStream<TcpStream>>>> {
-        if let Self::Under(handshake) = self {
-            match ready!(handshake.as_mut().poll(cx)) {
-                Ok(stream) => *self = Self::Done(Box::new(stream)),
-                Err(error) => {
-                    tracing::warn!(%error, "rejected connection on peer endpoint");
-                    let again = io::Error::new(error.kind(), error.to_string());
-                    *self = Self::Under(Box::pin(std::future::ready(Err(again))));
-                    return Poll::Ready(Err(error));
-                }
-            }
+    fn poll_done(&mut self, cx: &mut Context<'_>) -> Poll<io::Result<Pin<&mut Secure>>> {
+        // It is gone after a failure.
+        if !matches!(self.0, TryMaybeDone::Gone) {
+            ready!(self.0.poll_unpin(cx))?;
         }
-        match self {
-            Self::Done(stream) => Poll::Ready(Ok(Pin::new(&mut **stream))),
-            Self::Under(_) => unreachable!("the handshake has completed above"),
-        }
+
+        let stream = Pin::new(&mut self.0).output_mut().map(Pin::new);
+        Poll::Ready(stream.ok_or_else(|| io::ErrorKind::NotConnected.into()))
     }
 }
 

@@ -1,13 +1,11 @@
 //! Accepts plaintext and TLS on the same socket, distinguished by the first byte.
 
 use std::io;
-use std::pin::Pin;
 use std::sync::Arc;
-use std::task::{Context, Poll};
 
 use kontiki_tls::Owner;
 use rustls::ServerConfig;
-use tokio::io::{AsyncRead, AsyncReadExt, AsyncWrite, ReadBuf};
+use tokio::io::{AsyncBufReadExt as _, BufReader};
 use tokio_rustls::TlsAcceptor;
 
 use super::settings::TlsSettings;
@@ -79,8 +77,9 @@ impl Acceptor {
         };
         let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
         let accepting = async {
-            let stream = Peeked::first(stream).await?;
-            if stream.byte == Some(HANDSHAKE) {
+            // Later reads bypass a buffer that is this small.
+            let mut stream = BufReader::with_capacity(1, stream);
+            if stream.fill_buf().await? == [HANDSHAKE] {
                 return handshake(certificates, stream).await;
             }
             match self.plaintext {
@@ -97,88 +96,18 @@ impl Acceptor {
     }
 }
 
-async fn handshake(certificates: &Certificates, stream: Peeked) -> io::Result<Accepted> {
-    let stream = TlsAcceptor::from(certificates.server())
-        .accept(stream)
-        .await?;
-    let certificate = stream
-        .get_ref()
-        .1
-        .peer_certificates()
-        .and_then(<[_]>::first);
-    let common_name = certificate
-        .and_then(Owner::of)
-        .map(|owner| owner.common_name);
-    let common_name = common_name.filter(|_| certificates.settings.client_cert_auth);
+async fn handshake(
+    certificates: &Certificates,
+    stream: BufReader<Box<dyn Stream>>,
+) -> io::Result<Accepted> {
+    let acceptor = TlsAcceptor::from(certificates.server());
+    let stream = acceptor.accept(stream).await?;
+
+    let owner = Owner::of_peer(stream.get_ref().1);
+    let owner = owner.filter(|_| certificates.settings.client_cert_auth);
+    let common_name = owner.map(|owner| owner.common_name);
     Ok(Accepted {
         stream: Box::new(stream),
         secure: Some(OverTls { common_name }),
     })
-}
-
-/// A stream whose first byte has been read.
-struct Peeked {
-    /// Returned by the first read; `None` if the stream ended without data.
-    byte: Option<u8>,
-    is_given: bool,
-    stream: Box<dyn Stream>,
-}
-
-impl Peeked {
-    async fn first(mut stream: Box<dyn Stream>) -> io::Result<Self> {
-        let mut byte = [0];
-        let read = stream.read(&mut byte).await?;
-        Ok(Self {
-            byte: (read == 1).then_some(byte[0]),
-            is_given: read == 0,
-            stream,
-        })
-    }
-}
-
-impl AsyncRead for Peeked {
-    fn poll_read(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        buffer: &mut ReadBuf<'_>,
-    ) -> Poll<io::Result<()>> {
-        if let (Some(byte), false) = (self.byte, self.is_given) {
-            if buffer.remaining() > 0 {
-                buffer.put_slice(&[byte]);
-                self.is_given = true;
-            }
-            return Poll::Ready(Ok(()));
-        }
-        Pin::new(&mut self.stream).poll_read(cx, buffer)
-    }
-}
-
-impl AsyncWrite for Peeked {
-    fn poll_write(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[u8],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write(cx, bytes)
-    }
-
-    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_flush(cx)
-    }
-
-    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
-        Pin::new(&mut self.stream).poll_shutdown(cx)
-    }
-
-    fn poll_write_vectored(
-        mut self: Pin<&mut Self>,
-        cx: &mut Context<'_>,
-        bytes: &[io::IoSlice<'_>],
-    ) -> Poll<io::Result<usize>> {
-        Pin::new(&mut self.stream).poll_write_vectored(cx, bytes)
-    }
-
-    fn is_write_vectored(&self) -> bool {
-        self.stream.is_write_vectored()
-    }
 }

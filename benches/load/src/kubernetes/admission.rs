@@ -133,12 +133,8 @@ fn tls(address: IpAddr) -> Result<(TlsAcceptor, String)> {
     let rcgen::CertifiedKey { cert, signing_key } =
         rcgen::generate_simple_self_signed([address.to_string()])?;
     let key = PrivatePkcs8KeyDer::from(signing_key.serialize_der());
-    let config = rustls::ServerConfig::builder_with_provider(Arc::new(
-        rustls::crypto::aws_lc_rs::default_provider(),
-    ))
-    .with_safe_default_protocol_versions()?
-    .with_no_client_auth()
-    .with_single_cert(vec![cert.der().clone()], key.into())?;
+    let config =
+        kontiki_tls::server(None).with_single_cert(vec![cert.der().clone()], key.into())?;
     Ok((Arc::new(config).into(), cert.pem()))
 }
 

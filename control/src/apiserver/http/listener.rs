@@ -2,6 +2,7 @@
 
 use std::convert::Infallible;
 use std::future::poll_fn;
+use std::net::SocketAddr;
 use std::sync::Arc;
 use std::task::Poll;
 
@@ -10,12 +11,11 @@ use futures::FutureExt as _;
 use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
-use kontiki_connections::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
 use kontiki_connections::{Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
@@ -45,37 +45,19 @@ impl HttpServer {
     ) {
         let gate = Gate::new(Limits::of_process());
         let connections = TaskTracker::new();
-        loop {
-            let accepted = tokio::select! {
-                () = shutdown.cancelled() => break,
-                accepted = listener.accept() => accepted,
+        let next = || shutdown.run_until_cancelled(gate.accept(&listener, |_| false));
+
+        while let Some((stream, address, place)) = next().await {
+            let upgrades = Upgrades {
+                running: connections.clone(),
+                shutdown: shutdown.clone(),
             };
-            match accepted {
-                Ok((stream, peer)) => {
-                    // Close the connection at once if there is no room, rather than leave it in the
-                    // kernel's queue.
-                    let Some(place) = gate.enter(Some(peer.ip())) else {
-                        continue;
-                    };
-                    let upgrades = Upgrades {
-                        running: connections.clone(),
-                        shutdown: shutdown.clone(),
-                    };
-                    connections.spawn(connection(
-                        self.clone(),
-                        TlsAcceptor::from(tls.get()),
-                        stream,
-                        place,
-                        upgrades,
-                    ));
-                }
-                Err(error) => {
-                    // Probably out of file descriptors. Retrying at once would fail again.
-                    tracing::warn!(%error, "cannot accept a connection");
-                    tokio::time::sleep(std::time::Duration::from_millis(50)).await;
-                }
-            }
+            let (server, acceptor) = (self.clone(), TlsAcceptor::from(tls.get()));
+            connections.spawn(connection(
+                server, acceptor, stream, address, place, upgrades,
+            ));
         }
+
         drop(listener);
         connections.close();
         connections.wait().await;
@@ -94,14 +76,11 @@ async fn connection(
     server: HttpServer,
     acceptor: TlsAcceptor,
     stream: TcpStream,
+    address: SocketAddr,
     place: Arc<Place>,
     upgrades: Upgrades,
 ) {
     let shutdown = upgrades.shutdown.clone();
-    let _ = stream.set_nodelay(true);
-    let Ok(address) = stream.peer_addr() else {
-        return;
-    };
     let stream = GuardedIo::new(stream, place.clone());
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
@@ -236,18 +215,11 @@ async fn count(
 
 /// Other limits are hyper's defaults: 200 streams, and few rapid resets.
 fn builder() -> auto::Builder<TokioExecutor> {
-    let mut builder = auto::Builder::new(TokioExecutor::new());
+    let mut builder = kontiki_connections::http_server();
     // This timeout also runs between requests. A shorter one would close reusable connections.
-    builder
-        .http1()
-        .timer(TokioTimer::new())
-        .header_read_timeout(limits::IDLE_TIMEOUT)
-        .max_headers(HEADERS_MAX)
-        .max_buf_size(HEADER_BYTES_MAX as usize);
+    builder.http1().header_read_timeout(limits::IDLE_TIMEOUT);
     builder
         .http2()
-        .max_header_list_size(HEADER_BYTES_MAX)
-        .timer(TokioTimer::new())
         .keep_alive_interval(limits::CLIENT_KEEP_ALIVE)
         .keep_alive_timeout(limits::CLIENT_KEEP_ALIVE);
     builder

@@ -41,8 +41,8 @@ use super::certificates::Certificates;
 use super::forwarding::Client;
 use super::gateway::GatewayPort;
 use crate::limits::{
-    API_RETRY_FIRST, CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_HEADER_BYTES_MAX,
-    INGRESS_IDLE_TIMEOUT, INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
+    CLOSE_LINGER, INGRESS_FIRST_REQUEST_TIMEOUT, INGRESS_HEADER_BYTES_MAX, INGRESS_IDLE_TIMEOUT,
+    INGRESS_KEEP_ALIVE, TLS_HANDSHAKE_TIMEOUT,
 };
 use escaping::Escaping;
 pub(crate) use ingresses::Ingresses;
@@ -107,29 +107,19 @@ fn acceptor(resolver: Arc<dyn ResolvesServerCert>) -> TlsAcceptor {
 /// connections go on.
 pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy: Arc<Proxy>) {
     loop {
-        match listener.accept().await {
-            Ok((stream, peer)) => {
-                let address = peer.ip().to_canonical();
-                // All clients may come through one proxy, so the limit for an address does not
-                // apply to that.
-                let counted_as = Some(address).filter(|address| !proxy.trusts(*address));
-                // Closed at once if there is no room.
-                let Some(place) = proxy.gate.enter(counted_as) else {
-                    continue;
-                };
-                tokio::spawn(connection(
-                    stream,
-                    address,
-                    tls.clone(),
-                    proxy.clone(),
-                    place,
-                ));
-            }
-            Err(error) => {
-                tracing::warn!(%error, "the Ingress proxy cannot accept a connection");
-                tokio::time::sleep(API_RETRY_FIRST).await;
-            }
-        }
+        let accepted = proxy
+            .gate
+            .accept(&listener, |address| proxy.trusts(address));
+        let (stream, peer, place) = accepted.await;
+
+        let address = peer.ip().to_canonical();
+        tokio::spawn(connection(
+            stream,
+            address,
+            tls.clone(),
+            proxy.clone(),
+            place,
+        ));
     }
 }
 
@@ -140,7 +130,6 @@ async fn connection(
     proxy: Arc<Proxy>,
     place: Arc<Place>,
 ) {
-    let _ = stream.set_nodelay(true);
     let stream = GuardedIo::new(stream, place.clone());
     let client = Client {
         address,

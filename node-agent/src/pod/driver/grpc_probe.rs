@@ -11,36 +11,16 @@ use http::{HeaderMap, Request};
 use http_body_util::{BodyExt as _, Full, Limited};
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use k8s_openapi::api::core::v1::GRPCAction;
+use kontiki_http_client::dial_error;
 use prost::Message as _;
 use tokio::net::TcpStream;
+use tonic::{Code, Status};
 use tonic_health::pb::health_check_response::ServingStatus;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
-use super::http_probe::{authority, dial_error, user_agent};
+use super::http_probe::{authority, user_agent};
+use crate::io::grpc;
 use crate::limits::HEALTH_RESPONSE_BYTES_MAX;
-
-const CODE_DEADLINE_EXCEEDED: u32 = 4;
-const CODE_UNIMPLEMENTED: u32 = 12;
-/// Names of gRPC status codes, as Go prints them.
-const CODES: [&str; 17] = [
-    "OK",
-    "Canceled",
-    "Unknown",
-    "InvalidArgument",
-    "DeadlineExceeded",
-    "NotFound",
-    "AlreadyExists",
-    "PermissionDenied",
-    "ResourceExhausted",
-    "FailedPrecondition",
-    "Aborted",
-    "OutOfRange",
-    "Unimplemented",
-    "Internal",
-    "Unavailable",
-    "DataLoss",
-    "Unauthenticated",
-];
 
 /// Succeeds if the service is serving. The error is the message of the Event.
 pub(crate) async fn check(
@@ -66,20 +46,8 @@ pub(crate) async fn check(
     verdict(status, seconds)
 }
 
-/// A gRPC error.
-#[derive(Debug, Clone, PartialEq, Eq)]
-struct Status {
-    code: u32,
-    message: String,
-}
-
-impl Status {
-    fn unavailable(error: &dyn std::fmt::Display) -> Self {
-        Self {
-            code: 14,
-            message: error.to_string(),
-        }
-    }
+fn unavailable(error: impl std::fmt::Display) -> Status {
+    Status::unavailable(error.to_string())
 }
 
 fn verdict(response: Result<i32, Status>, timeout_s: u64) -> Result<(), String> {
@@ -90,28 +58,15 @@ fn verdict(response: Result<i32, Status>, timeout_s: u64) -> Result<(), String> 
             let name = name.unwrap_or_else(|_| status.to_string());
             Err(format!("service unhealthy (responded with \"{name}\")"))
         }
-        Err(Status {
-            code: CODE_UNIMPLEMENTED,
-            message,
-        }) => Err(format!(
-            "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
-        )),
-        Err(Status {
-            code: CODE_DEADLINE_EXCEEDED,
-            ..
-        }) => Err(format!(
-            "timeout: health rpc did not complete within {timeout_s}s"
-        )),
-        Err(Status { code, message }) => {
-            let name = usize::try_from(code)
-                .ok()
-                .and_then(|code| CODES.get(code))
-                .copied();
-            let name = name.map_or_else(|| format!("Code({code})"), str::to_owned);
-            Err(format!(
-                "error: health rpc probe failed: rpc error: code = {name} desc = {message}"
-            ))
-        }
+        Err(status) => Err(match (status.code(), status.message()) {
+            (Code::Unimplemented, message) => format!(
+                "error: this server does not implement the grpc health protocol (grpc.health.v1.Health): {message}"
+            ),
+            (Code::DeadlineExceeded, _) => {
+                format!("timeout: health rpc did not complete within {timeout_s}s")
+            }
+            _ => grpc::failure("error: health rpc probe failed", &status).message,
+        }),
     }
 }
 
@@ -119,21 +74,21 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
     let (mut sender, connection) =
         hyper::client::conn::http2::handshake(TokioExecutor::new(), TokioIo::new(stream))
             .await
-            .map_err(|error| Status::unavailable(&error))?;
+            .map_err(unavailable)?;
     let request = Request::post(format!("http://{authority}/grpc.health.v1.Health/Check"))
         .header("content-type", "application/grpc")
         .header("te", "trailers")
         .header("user-agent", user_agent("probe"))
         .body(Full::new(encode(service)))
-        .map_err(|error| Status::unavailable(&error))?;
+        .map_err(unavailable)?;
     let exchange = async {
         let (head, body) = sender
             .send_request(request)
             .await
-            .map_err(|error| Status::unavailable(&error))?
+            .map_err(unavailable)?
             .into_parts();
         if !head.status.is_success() {
-            return Err(Status::unavailable(&format!(
+            return Err(unavailable(format!(
                 "unexpected HTTP status code received from server: {}",
                 head.status
             )));
@@ -143,14 +98,11 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
         let body = Limited::new(body, HEALTH_RESPONSE_BYTES_MAX)
             .collect()
             .await;
-        let body = body.map_err(|error| Status::unavailable(&error))?;
+        let body = body.map_err(unavailable)?;
         if let Some(trailers) = body.trailers() {
             status_of(trailers)?;
         }
-        decode(body.to_bytes()).ok_or_else(|| Status {
-            code: 13,
-            message: "malformed health response".to_owned(),
-        })
+        decode(body.to_bytes()).ok_or_else(|| Status::internal("malformed health response"))
     };
     tokio::pin!(exchange);
     tokio::select! {
@@ -164,10 +116,10 @@ fn status_of(headers: &HeaderMap) -> Result<(), Status> {
     let text = |name: &str| headers.get(name).and_then(|value| value.to_str().ok());
     match text("grpc-status") {
         None | Some("0") => Ok(()),
-        Some(code) => Err(Status {
-            code: code.parse().unwrap_or(2),
-            message: text("grpc-message").unwrap_or_default().to_owned(),
-        }),
+        Some(code) => Err(Status::new(
+            Code::from_bytes(code.as_bytes()),
+            text("grpc-message").unwrap_or_default(),
+        )),
     }
 }
 
@@ -224,12 +176,7 @@ mod tests {
 
     #[test]
     fn results_are_worded_as_in_the_kubelet() {
-        let error = |code, message: &str| {
-            Err(Status {
-                code,
-                message: message.to_owned(),
-            })
-        };
+        let error = |code, message| Err(Status::new(Code::from_i32(code), message));
         let rows = [
             (Ok(1), None),
             (

@@ -2,19 +2,16 @@
 
 use http::header::{HOST, LOCATION, REFERER};
 use http::{HeaderMap, HeaderName, HeaderValue, Request, Response};
-use http_body_util::{BodyExt as _, Empty};
+use http_body_util::BodyExt as _;
 use hyper::body::Incoming;
-use hyper_util::rt::TokioIo;
 use k8s_openapi::api::core::v1::{Container, HTTPGetAction, TCPSocketAction};
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
-use kontiki_tls::unverified;
-use rustls_pki_types::ServerName;
-use tokio::io::{AsyncRead, AsyncWrite};
+use kontiki_http_client::url::Url;
+use kontiki_http_client::{BoxError, Connector, dial_error, send_once};
 use tokio::net::TcpStream;
 use tokio::time::{Instant, timeout_at};
 
 use crate::limits::{PROBE_BODY_BYTES_MAX, PROBE_READ_BYTES_MAX, PROBE_REDIRECTS_MAX};
-use crate::pod::probe_url::Url;
 
 pub(super) const DEADLINE_EXCEEDED: &str = "context deadline exceeded";
 
@@ -28,9 +25,6 @@ pub(crate) enum ProbeError {
     Body(String),
 }
 
-/// The start of a body, or why it could not be read.
-type Body = Result<String, String>;
-
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same
 /// host. Returns a warning about a redirect that was not followed.
 pub(crate) async fn probe(
@@ -40,12 +34,11 @@ pub(crate) async fn probe(
     deadline: Instant,
 ) -> Result<Option<String>, ProbeError> {
     let url = first_url(action, pod_ip, container).map_err(ProbeError::Failed)?;
-    // At the deadline, the request gets the first word: it knows whether only the body is late.
-    let response = timeout_at(deadline, follow(action, url, "probe", Some(deadline))).await;
+    let response = timeout_at(deadline, follow(action, url, "probe")).await;
     let response = response.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.to_owned()));
 
     let (head, body) = response.map_err(ProbeError::Failed)?.into_parts();
-    let body = body.map_err(ProbeError::Body)?;
+    let body = start_of(body, deadline).await.map_err(ProbeError::Body)?;
     match head.status {
         status if status.is_success() => Ok(None),
         status if status.is_redirection() => Ok(Some(format!(
@@ -66,49 +59,41 @@ pub(crate) async fn call_hook(
     container: &Container,
 ) -> Result<(), String> {
     let mut url = first_url(action, pod_ip, container)?;
-    match follow(action, url.clone(), "lifecycle", None).await {
+    match follow(action, url.clone(), "lifecycle").await {
         Err(_) if url.scheme == "https" => {
             url.scheme = "http".to_owned();
-            follow(action, url, "lifecycle", None).await.map(drop)
+            follow(action, url, "lifecycle").await.map(drop)
         }
         result => result.map(drop),
     }
 }
 
 fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Url, String> {
-    let scheme = action
-        .scheme
-        .as_deref()
-        .filter(|scheme| !scheme.is_empty())
-        .unwrap_or("http");
-    let host = action
-        .host
-        .as_deref()
-        .filter(|host| !host.is_empty())
-        .unwrap_or(pod_ip);
-    Ok(Url::new(
-        scheme,
-        host,
-        port(&action.port, container)?,
-        action.path.as_deref().unwrap_or_default(),
-    ))
+    let (scheme, host) = (or(&action.scheme, "http"), or(&action.host, pod_ip));
+    let port = port(&action.port, container)?;
+    Ok(Url::new(scheme, host, port, or(&action.path, "")))
 }
 
-/// Follows redirects on the same host, as Go's client does, and returns the last response. Without
-/// `body_deadline`, its body is not read.
+/// As in Go, an empty field is an absent one.
+fn or<'a>(field: &'a Option<String>, default: &'a str) -> &'a str {
+    field
+        .as_deref()
+        .filter(|it| !it.is_empty())
+        .unwrap_or(default)
+}
+
+/// Follows redirects on the same host, as Go's client does, and returns the last response.
 async fn follow(
     action: &HTTPGetAction,
     mut url: Url,
     purpose: &str,
-    body_deadline: Option<Instant>,
-) -> Result<Response<Body>, String> {
+) -> Result<Response<Incoming>, String> {
     let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
     let (mut host, mut referer) = (own.get(HOST).filter(|host| !host.is_empty()).cloned(), None);
     for _ in 0..PROBE_REDIRECTS_MAX {
         let failed = |error: String| format!("Get \"{url}\": {error}");
-        let response = get(&url, own.clone(), host.clone(), referer, body_deadline)
-            .await
-            .map_err(failed)?;
+        let response = get(&url, own.clone(), host.clone(), referer).await;
+        let response = response.map_err(|error| failed(error.to_string()))?;
         let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
         let Some(location) = response
             .headers()
@@ -151,32 +136,18 @@ async fn get(
     mut headers: HeaderMap,
     host: Option<HeaderValue>,
     referer: Option<HeaderValue>,
-    body_deadline: Option<Instant>,
-) -> Result<Response<Body>, String> {
-    let port = match url.scheme.as_str() {
-        "http" => url.port.unwrap_or(80),
-        "https" => url.port.unwrap_or(443),
-        other => return Err(format!("unsupported protocol scheme {other:?}")),
-    };
+) -> Result<Response<Incoming>, BoxError> {
     let host = host.map_or_else(|| HeaderValue::try_from(url.authority()), Ok);
-    headers.insert(HOST, host.map_err(|error| error.to_string())?);
+    headers.insert(HOST, host?);
     if let Some(referer) = referer {
         headers.entry(REFERER).or_insert(referer);
     }
-    let request = Request::get(url.path_and_query()).body(Empty::<bytes::Bytes>::new());
-    let mut request = request.map_err(|error| error.to_string())?;
+    let mut request = Request::get(url.path_and_query()).body(String::new())?;
     *request.headers_mut() = headers;
-    let stream = TcpStream::connect((url.host.as_str(), port)).await;
-    let stream = stream.map_err(|error| dial_error(&authority(&url.host, port), &error))?;
-    if url.scheme == "https" {
-        // Pods use self-signed certificates, and the answer is not trusted anyway.
-        let name = ServerName::try_from(url.host.clone()).map_err(|error| error.to_string())?;
-        let stream = unverified::connect(stream, name)
-            .await
-            .map_err(|error| error.to_string())?;
-        return exchange(stream, request, body_deadline).await;
-    }
-    exchange(stream, request, body_deadline).await
+
+    // Pods use self-signed certificates, and the answer is not trusted anyway.
+    let link = Connector::unverified().connect(url.to_string().parse()?);
+    Ok(send_once(link.await?, request).await?)
 }
 
 /// The pod's headers replace the defaults. An empty `Accept` removes it.
@@ -208,32 +179,7 @@ pub(crate) fn user_agent(purpose: &str) -> String {
     format!("kube-{purpose}/kontiki")
 }
 
-async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
-    request: Request<Empty<bytes::Bytes>>,
-    body_deadline: Option<Instant>,
-) -> Result<Response<Body>, String> {
-    let (mut sender, connection) = hyper::client::conn::http1::handshake(TokioIo::new(stream))
-        .await
-        .map_err(|error| error.to_string())?;
-    let response = async {
-        let (head, body) = sender.send_request(request).await?.into_parts();
-        let text = match body_deadline {
-            Some(deadline) => start_of(body, deadline).await,
-            None => Ok(String::new()),
-        };
-        Ok::<_, hyper::Error>(Response::from_parts(head, text))
-    };
-    tokio::pin!(response);
-    let response = tokio::select! {
-        response = &mut response => response,
-        // The server may close the connection right after its response.
-        _ = connection => response.await,
-    };
-    response.map_err(|error| error.to_string())
-}
-
-async fn start_of(mut body: Incoming, deadline: Instant) -> Body {
+async fn start_of(mut body: Incoming, deadline: Instant) -> Result<String, String> {
     let mut bytes = Vec::new();
     while bytes.len() < PROBE_READ_BYTES_MAX {
         let frame = timeout_at(deadline, body.frame())
@@ -257,24 +203,12 @@ pub(crate) async fn connect(
     pod_ip: &str,
     container: &Container,
 ) -> Result<(), String> {
-    let host = action
-        .host
-        .as_deref()
-        .filter(|host| !host.is_empty())
-        .unwrap_or(pod_ip);
+    let host = or(&action.host, pod_ip);
     let port = port(&action.port, container)?;
     TcpStream::connect((host, port))
         .await
         .map(drop)
         .map_err(|error| dial_error(&authority(host, port), &error))
-}
-
-/// Words a failed connection as Go does.
-pub(crate) fn dial_error(authority: &str, error: &std::io::Error) -> String {
-    format!(
-        "dial tcp {authority}: connect: {}",
-        crate::runtime::errno_text(error)
-    )
 }
 
 /// Resolves a port number or the name of one of the container's ports.
@@ -439,9 +373,9 @@ mod tests {
         lines.sort_unstable();
         let expected = [
             "GET /ready?full=1 HTTP/1.1",
-            "host: app.example",
-            "user-agent: kube-probe/kontiki",
-            "x-a: b",
+            "Host: app.example",
+            "User-Agent: kube-probe/kontiki",
+            "X-A: b",
         ];
         assert_eq!((result, lines.as_slice()), (Ok(None), expected.as_slice()));
     }
@@ -461,7 +395,7 @@ mod tests {
             check(action, &["302 Found\r\nlocation: d?e={f}|`^\\ g", "200 OK"]).await;
         assert_eq!(result, Ok(None));
         assert!(
-            request.starts_with("GET /a%20b/d?e={f}|`^\\%20g HTTP/1.1\r\nhost: app.example\r\n"),
+            request.starts_with("GET /a%20b/d?e={f}|`^\\%20g HTTP/1.1\r\nHost: app.example\r\n"),
             "{request}"
         );
         assert!(request.contains("/a%20b/c\r\n"), "the referer: {request}");

@@ -230,7 +230,7 @@ impl Runtime {
         }
         let texts: Vec<String> = failures
             .iter()
-            .map(crate::runtime::error::errno_text)
+            .map(kontiki_rules::errno::errno_text)
             .collect();
         let message = format!(
             "failed to connect to localhost:{port} in the pod, IPv4: {}, IPv6: {}",

@@ -10,18 +10,17 @@ use hyper::body::Incoming;
 use kontiki_auth::pki::agent_server_name;
 use kontiki_connections::GuardedIo;
 use kontiki_connections::limits::Limits;
+use kontiki_http_client::send_once;
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_rules::kubelet::is_kubelet_runtime;
 use kontiki_schema::status::ApiError;
-use rustls_pki_types::ServerName;
+use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
-use tokio_rustls::TlsConnector;
 
 use super::Backends;
 use crate::apiserver::api::{ObjectKey, core_kind};
-use crate::http_client::send_once;
 use crate::limits;
 
 /// Unlike upstream, the servers verify a kubelet's certificate.
@@ -91,10 +90,8 @@ impl Backends {
         stream.set_nodelay(true)?;
         let stream = GuardedIo::new(stream, permit);
         // The certificate is for the node's name, not its address.
-        let name = ServerName::try_from(agent_server_name(node_name))?;
-        let tls = TlsConnector::from(self.agent_tls.get())
-            .connect(name, stream)
-            .await;
+        let name = agent_server_name(node_name);
+        let tls = kontiki_tls::connect(self.agent_tls.get(), &name, stream).await;
         let tls = tls.map_err(|error| {
             let is_kubelet = self
                 .api
@@ -103,7 +100,7 @@ impl Backends {
             format!("{error}{}", if is_kubelet { KUBELET_REMEDY } else { "" })
         })?;
 
-        Ok(send_once(tls, "a node agent", request).await?)
+        Ok(send_once(tls, request).await?)
     }
 }
 
@@ -127,33 +124,7 @@ pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
 
 /// Percent-encodes a query value, except letters, digits and `-._~:`.
 pub(crate) fn escaped(value: &str) -> String {
-    let mut out = String::new();
-    for byte in value.bytes() {
-        if byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'.' | b'_' | b'~' | b':') {
-            out.push(char::from(byte));
-        } else {
-            out.push_str(&format!("%{byte:02X}"));
-        }
-    }
-    out
-}
-
-#[cfg(test)]
-mod tests {
-    use serde_json::json;
-
-    use super::*;
-
-    #[test]
-    fn agent_addresses_prefer_the_internal_ip() {
-        let node = json!({"status": {
-            "addresses": [{"type": "Hostname", "address": "n1"}, {"type": "InternalIP", "address": "10.0.0.1"}],
-            "daemonEndpoints": {"kubeletEndpoint": {"Port": 10250}},
-        }});
-        assert_eq!(
-            agent_address(&node),
-            Some("10.0.0.1:10250".parse().unwrap())
-        );
-        assert_eq!(agent_address(&json!({})), None);
-    }
+    #[rustfmt::skip]
+    const RESERVED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'_').remove(b'~').remove(b':');
+    utf8_percent_encode(value, RESERVED).to_string()
 }

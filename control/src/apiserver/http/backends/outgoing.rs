@@ -22,7 +22,7 @@ use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kontiki_http_client::url::{self, Endpoint};
-use kontiki_http_client::{BoxError, Connector, Dial, Io};
+use kontiki_http_client::{BoxError, Connector, Dial, Io, dial_error};
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_tls::verifier::of_servers;
 use kontiki_tls::{Roots, unverified};
@@ -240,7 +240,7 @@ impl Backends {
             Server::Pod(name) => name,
             Server::Host(host) => {
                 let stream = TcpStream::connect((host.as_str(), *port)).await;
-                let stream = stream.map_err(|error| format!("dial tcp {host}:{port}: {error}"))?;
+                let stream = stream.map_err(|it| dial_error(&format!("{host}:{port}"), &it))?;
                 stream.set_nodelay(true)?;
                 return Ok(Box::new(stream));
             }
@@ -254,7 +254,7 @@ impl Backends {
         let pod = self.api.get(key, false).await.map_err(|it| it.message)?;
         let node = text(&pod, "/spec/nodeName");
         let stream = self.pod_stream(node, namespace, name, *port).await;
-        Ok(Box::new(stream.map_err(|error| error.message)?))
+        Ok(stream.map_err(|error| error.message)?)
     }
 
     /// Reads a JSON document at an HTTPS URL. `authority` is a PEM bundle; empty for the system's
@@ -315,7 +315,7 @@ impl Backends {
 
 fn tls(trust: &Trust) -> Result<ClientConfig, String> {
     if !trust.is_verified {
-        return unverified::config().map_err(text_of);
+        return Ok(unverified::client_config());
     }
 
     let roots = match &trust.authority[..] {
@@ -361,11 +361,7 @@ fn text_of(error: impl std::fmt::Display) -> String {
 async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value, String> {
     let status = response.status();
     let limited = Limited::new(response.into_body(), size_max);
-    let bytes = limited
-        .collect()
-        .await
-        .map_err(|error| error.to_string())?
-        .to_bytes();
+    let bytes = limited.collect().await.map_err(text_of)?.to_bytes();
     if !status.is_success() {
         return Err(format!(
             "the server responded with status {status}: {}",
@@ -376,13 +372,8 @@ async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value,
 }
 
 /// Calls webhooks for [`crate::apiserver::api::Api`], which the server owns.
+#[derive(Debug)]
 pub(crate) struct WebhookClient(pub(crate) Weak<Backends>);
-
-impl std::fmt::Debug for WebhookClient {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("WebhookClient")
-    }
-}
 
 #[async_trait]
 impl Webhooks for WebhookClient {

@@ -16,8 +16,8 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::upgrade::Upgraded;
 use hyper_util::rt::TokioIo;
+use kontiki_http_client::Io;
 use kontiki_schema::status::ApiError;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
@@ -32,9 +32,6 @@ use crate::limits;
 /// The first byte of a port-forward's message names its channel: this one, or that for an error.
 const DATA_CHANNEL: u8 = 0;
 
-pub(crate) trait Stream: AsyncRead + AsyncWrite + Send + Unpin {}
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Stream for T {}
-
 impl Backends {
     pub(crate) async fn pod_stream(
         &self,
@@ -42,7 +39,7 @@ impl Backends {
         namespace: &str,
         name: &str,
         port: u16,
-    ) -> Result<Box<dyn Stream>, ApiError> {
+    ) -> Result<Box<dyn Io>, ApiError> {
         let key = ObjectKey {
             kind: core_kind("nodes"),
             namespace: None,
@@ -98,7 +95,7 @@ pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
 }
 
 /// The bytes of the only port of a port-forward.
-fn forwarded_port(socket: Socket) -> Box<dyn Stream> {
+fn forwarded_port(socket: Socket) -> Box<dyn Io> {
     let (sink, messages) = futures::StreamExt::split(socket);
 
     let mut channels = Channels::default();

@@ -62,17 +62,14 @@ pub(crate) struct Clients {
 
 impl Clients {
     fn new(connector: Connector, identity: Option<Arc<ClientConfig>>, made: Instant) -> Self {
-        let client = |idle_max| {
-            let pooling = Pooling {
-                idle_max,
-                idle_timeout: limits::OUTGOING_IDLE_TIMEOUT,
-            };
-            Client::new(connector.clone(), pooling)
+        let pooling = Pooling {
+            idle_max: limits::OUTGOING_IDLE_MAX,
+            idle_timeout: limits::OUTGOING_IDLE_TIMEOUT,
         };
 
         Self {
-            pooled: client(limits::OUTGOING_IDLE_MAX),
-            unpooled: client(0),
+            pooled: Client::new(connector.clone(), pooling),
+            unpooled: Client::new(connector.clone(), Pooling::NONE),
             has_answered: AtomicBool::new(false),
             connector,
             identity,
@@ -123,8 +120,6 @@ impl Pool {
 mod tests {
     use std::cell::Cell;
 
-    use kontiki_tls::unverified;
-
     use super::*;
 
     #[test]
@@ -142,8 +137,7 @@ mod tests {
             };
             let connect = |_: Option<&ClientConfig>| {
                 built.set(built.get() + 1);
-                let tls = unverified::config().map(Arc::new);
-                tls.map(|tls| Connector::new(tls.clone(), tls, Arc::default()))
+                Ok::<_, ()>(Connector::unverified())
             };
             pool.clients(&remote, None, now, connect).unwrap();
             built.get()

@@ -14,13 +14,13 @@ use http::uri::PathAndQuery;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
+use kontiki_http_client::{Io, send_once};
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_schema::status::ApiError;
 use kontiki_tls::unverified;
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
-use tokio::io::{AsyncRead, AsyncWrite};
 
 use self::location::{Links, Target};
 use super::Resources;
@@ -29,7 +29,6 @@ use crate::apiserver::api::ObjectKey;
 use crate::apiserver::http::backends::agents;
 use crate::apiserver::http::backends::pod_stream::unreachable;
 use crate::apiserver::http::{Call, HandlerResult};
-use crate::http_client::send_once;
 use crate::limits;
 
 /// Headers that concern only one connection.
@@ -262,24 +261,20 @@ fn forwarded(headers: &HeaderMap, host: &str, uri: &str, is_upgrade: bool) -> He
 
 /// Sends a request over a new connection.
 async fn exchange(
-    stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
+    stream: impl Io + 'static,
     is_https: bool,
     request: Request<Body>,
 ) -> Result<Response<Incoming>, ApiError> {
     // As in Kubernetes, certificates are not verified: no authority signs them for an address in
     // the cluster. Servers get no name, as from a client that knows only their address.
     let name = ServerName::IpAddress(std::net::Ipv4Addr::LOCALHOST.into());
-    let stream = match is_https {
-        true => tokio_util::either::Either::Left(
-            unverified::connect(stream, name)
-                .await
-                .map_err(unreachable)?,
-        ),
-        false => tokio_util::either::Either::Right(stream),
+    let sent = if is_https {
+        let stream = unverified::connect(stream, name).await;
+        send_once(stream.map_err(unreachable)?, request).await
+    } else {
+        send_once(stream, request).await
     };
-    send_once(stream, "a proxied server", request)
-        .await
-        .map_err(unreachable)
+    sent.map_err(unreachable)
 }
 
 /// The backend's response, with links that lead through the proxy.

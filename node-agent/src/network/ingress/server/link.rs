@@ -9,10 +9,8 @@ use kontiki_tls::Roots;
 use kontiki_tls::unverified;
 use kontiki_tls::verifier::of_servers;
 use rustls::client::danger::ServerCertVerifier;
-use rustls::pki_types::ServerName;
 use tokio::net::TcpStream;
 use tokio::time::timeout;
-use tokio_rustls::TlsConnector;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
@@ -62,10 +60,8 @@ impl Link {
         let Some(tls) = &self.tls else {
             return Ok(Either::Left(stream));
         };
-        let name = match &tls.name {
-            Some(name) => ServerName::try_from(name.clone()).map_err(io::Error::other)?,
-            None => address.ip().into(),
-        };
+
+        let name = tls.name.clone().unwrap_or_else(|| address.ip().to_string());
         let verifier = if tls.is_verified {
             SYSTEM.clone()
         } else {
@@ -75,7 +71,7 @@ impl Link {
         if self.protocol == Protocol::Http2 {
             config.alpn_protocols = vec![b"h2".to_vec()];
         }
-        let handshake = TlsConnector::from(Arc::new(config)).connect(name, stream);
+        let handshake = kontiki_tls::connect(config.into(), &name, stream);
         Ok(Either::Right(Box::new(
             timeout(TLS_HANDSHAKE_TIMEOUT, handshake).await??,
         )))

@@ -1,12 +1,13 @@
-//! The URL of an HTTP probe or hook and those of its redirects, built as the kubelet does with Go's
-//! `net/url`.
+//! Parses URLs and resolves redirects as Go's `net/url` does.
 //!
 //! Go is more lenient than a browser in some places and stricter in others. A probe that passes on
-//! a kubelet must send the same request here.
+//! a kubelet, or a pull that works under containerd, must send the same request here.
 
 use std::fmt;
 
 use percent_encoding::{AsciiSet, CONTROLS, NON_ALPHANUMERIC, percent_decode, percent_encode};
+
+use super::split_port;
 
 /// What Go escapes in a path.
 #[rustfmt::skip]
@@ -16,8 +17,8 @@ const PATH: &AsciiSet = &NON_ALPHANUMERIC
 /// Go sends a query as it is. These cannot be part of a request line.
 const QUERY: &AsciiSet = &CONTROLS.add(b' ').add(b'"').add(b'<').add(b'>');
 
-#[derive(Debug, Clone, PartialEq, Eq)]
-pub(crate) struct Url {
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub struct Url {
     pub scheme: String,
     /// An IPv6 address has no brackets.
     pub host: String,
@@ -38,7 +39,7 @@ struct Reference {
 impl Url {
     /// `path` is that of an `HTTPGetAction`. Only its path and query count. If it is no valid URL,
     /// all of it is the path.
-    pub(crate) fn new(scheme: &str, host: &str, port: u16, path: &str) -> Self {
+    pub fn new(scheme: &str, host: &str, port: u16, path: &str) -> Self {
         let (path, query) = match Reference::parse(path.as_bytes()) {
             Ok(reference) => (reference.path, reference.query),
             Err(_) => (percent_encode(path.as_bytes(), PATH).to_string(), None),
@@ -58,7 +59,7 @@ impl Url {
     }
 
     /// The target of a redirect, and whether `location` is absolute.
-    pub(crate) fn join(&self, location: &[u8]) -> Result<(Self, bool), &'static str> {
+    pub fn join(&self, location: &[u8]) -> Result<(Self, bool), &'static str> {
         let Reference {
             scheme,
             authority,
@@ -104,7 +105,7 @@ impl Url {
     }
 
     /// The value of the header `Host`.
-    pub(crate) fn authority(&self) -> String {
+    pub fn authority(&self) -> String {
         let host = if self.host.contains(':') {
             format!("[{}]", self.host)
         } else {
@@ -115,7 +116,7 @@ impl Url {
             .fold(host, |host, port| format!("{host}:{port}"))
     }
 
-    pub(crate) fn path_and_query(&self) -> String {
+    pub fn path_and_query(&self) -> String {
         self.query
             .iter()
             .fold(self.path.clone(), |path, query| format!("{path}?{query}"))
@@ -180,17 +181,12 @@ fn is_scheme(text: &[u8]) -> bool {
 fn host_and_port(authority: &[u8]) -> Result<(String, Option<u16>), &'static str> {
     let authority = String::from_utf8_lossy(authority);
     let authority = authority.rsplit('@').next().unwrap_or_default();
-    let (host, port) = authority
-        .rsplit_once(':')
-        .filter(|(_, port)| !port.contains(']'))
-        .unwrap_or((authority, ""));
+    let (host, port) = split_port(authority);
     if host.contains([' ', '\\', '^', '`', '{', '|', '}']) {
         return Err("invalid character in host name");
     }
-    let port = (!port.is_empty())
-        .then(|| port.parse())
-        .transpose()
-        .map_err(|_| "invalid port after host")?;
+    let port = port.filter(|port| !port.is_empty()).map(str::parse);
+    let port = port.transpose().or(Err("invalid port after host"))?;
     Ok((host.trim_matches(['[', ']']).to_owned(), port))
 }
 
