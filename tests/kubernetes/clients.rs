@@ -208,12 +208,17 @@ mod go {
 
         // A disagreement would be a line of its own.
         expect_test::expect![[r#"
-            webhook accepted: true refused: true
-            probe accepted: true refused: false
             Ingress accepted: true refused: true
+            S3 accepted: true refused: true
+            aggregated API accepted: true refused: true
+            etcd's client accepted: true refused: true
+            identity provider accepted: true refused: true
+            probe accepted: true refused: false
             registry accepted: true refused: true
             store's client accepted: true refused: true
+            store's peer accepted: true refused: true
             store's server accepted: true refused: true
+            webhook accepted: true refused: true
         "#]]
         .assert_eq(&text(&succeed(&mut command).stdout));
         dev.stop();

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"strings"
@@ -34,7 +35,7 @@ func (c cluster) webhooks(servers []server) {
 	for i, s := range servers {
 		configuration.Webhooks = append(configuration.Webhooks, admission.ValidatingWebhook{
 			Name:           fmt.Sprintf("w%d.example.org", i),
-			ClientConfig:   admission.WebhookClientConfig{URL: new(fmt.Sprint("https://127.0.0.1:", s.port)), CABundle: s.roots},
+			ClientConfig:   admission.WebhookClientConfig{URL: new(s.url()), CABundle: s.roots},
 			ObjectSelector: &meta.LabelSelector{MatchLabels: labels(i)},
 			Rules: []admission.RuleWithOperations{{
 				Operations: []admission.OperationType{admission.Create},
@@ -122,6 +123,44 @@ func (c cluster) ingresses(samples []sample, address string) {
 			return presents(address, name+".test", s)
 		})
 		compare("Ingress", s, nil, errors.Join(err, warning))
+	}
+}
+
+func (c cluster) aggregated(servers []server) {
+	const path = "/apis/apiregistration.k8s.io/v1/apiservices"
+	type object = map[string]any
+	group := func(i int) string { return fmt.Sprintf("g%d.example.org", i) }
+
+	service := &core.Service{ObjectMeta: meta.ObjectMeta{Name: "aggregated"}}
+	service.Spec = core.ServiceSpec{Type: core.ServiceTypeExternalName, ExternalName: "127.0.0.1"}
+	must(c.CoreV1().Services(namespace).Create(ctx, service, meta.CreateOptions{}))
+
+	for i, s := range servers {
+		name := "v1." + group(i)
+		body := must(json.Marshal(object{
+			"apiVersion": "apiregistration.k8s.io/v1", "kind": "APIService", "metadata": object{"name": name},
+			"spec": object{
+				"group": group(i), "version": "v1", "groupPriorityMinimum": 1, "versionPriority": 1, "caBundle": s.roots,
+				"service": object{"namespace": namespace, "name": service.Name, "port": s.port},
+			},
+		}))
+		must(c.RESTClient().Post().AbsPath(path).SetHeader("Content-Type", "application/json").Body(body).DoRaw(ctx))
+
+		var verdict error
+		check(await(func() error {
+			var found struct {
+				Status struct{ Conditions []meta.Condition }
+			}
+			check(json.Unmarshal(must(c.RESTClient().Get().AbsPath(path, name).DoRaw(ctx)), &found))
+			for _, available := range found.Status.Conditions {
+				verdict = unless(available.Status == meta.ConditionTrue, available.Message)
+				// A check may also time out, and is then repeated.
+				return unless(verdict == nil || strings.Contains(available.Message, "certificate"), available.Message)
+			}
+			return errors.New("not checked")
+		}))
+		compare("aggregated API", s.sample, s.verdict, verdict)
+		must(c.RESTClient().Delete().AbsPath(path, name).DoRaw(ctx))
 	}
 }
 

@@ -17,6 +17,7 @@ import (
 	"net/http/httptest"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 )
 
@@ -28,29 +29,37 @@ func main() {
 	kontiki, kubeconfig, ingress, dir := os.Args[1], os.Args[2], os.Args[3], os.Args[4]
 	samples, cluster := matrix(), connect(kubeconfig)
 
-	var servers []server
+	// Where each sample costs a process, one version of TLS is enough.
+	var servers, few []server
 	for _, s := range samples {
 		for _, version := range versions {
 			servers = append(servers, serve(s, version))
 		}
+		few = append(few, servers[len(servers)-1])
 	}
 
 	cluster.webhooks(servers)
 	cluster.probes(servers)
 	cluster.ingresses(samples, ingress)
-	registries(kontiki, dir, servers)
+	commands(kontiki, dir, few)
+	providers(kontiki, dir, few)
 	store(kontiki, dir, os.Args[5], os.Args[6], samples)
+	cluster.aggregated(few)
 
-	for _, place := range []string{"webhook", "probe", "Ingress", "registry", "store's client", "store's server"} {
-		fmt.Println(place, "accepted:", tally[place+"true"] > 0, "refused:", tally[place+"false"] > 0)
+	for place, verdicts := range sorted(tally) {
+		fmt.Println(place, "accepted:", verdicts[true], "refused:", verdicts[false])
 	}
 }
 
-var tally = map[string]int{}
+// Whether Kontiki has accepted any, and refused any, by place.
+var tally = map[string]map[bool]bool{}
 
 // compare takes the errors of both. Kontiki may refuse what the manual lists, if it names the cause.
 func compare(place string, s sample, inGo, inKontiki error) {
-	tally[fmt.Sprint(place, inKontiki == nil)]++
+	if tally[place] == nil {
+		tally[place] = map[bool]bool{}
+	}
+	tally[place][inKontiki == nil] = true
 
 	isListed := s.unsupported != "" && inKontiki != nil && strings.Contains(inKontiki.Error(), s.unsupported)
 	if (inGo == nil) != (inKontiki == nil) && !isListed {
@@ -63,18 +72,30 @@ type server struct {
 	sample
 	port int
 	// What a client in Go says.
-	verdict error
+	verdict  error
+	requests *atomic.Int64
 }
 
 func serve(s sample, version uint16) server {
-	listening := listen(&tls.Config{Certificates: s.pair(), MaxVersion: version})
+	requests := new(atomic.Int64)
+	listening := listen(&tls.Config{Certificates: s.pair(), MaxVersion: version}, requests)
 	s.name += ", " + tls.VersionName(version)
 	verdict := get(listening.URL, &tls.Config{RootCAs: s.pool()})
-	return server{s, listening.Listener.Addr().(*net.TCPAddr).Port, verdict}
+	return server{s, listening.Listener.Addr().(*net.TCPAddr).Port, verdict, requests}
 }
 
-func listen(config *tls.Config) *httptest.Server {
+func (s server) url() string { return fmt.Sprint("https://127.0.0.1:", s.port) }
+
+// reachedBy returns what a client says, unless it has sent a request.
+func (s server) reachedBy(client func() string) error {
+	before := s.requests.Load()
+	said := client()
+	return unless(s.requests.Load() > before, said)
+}
+
+func listen(config *tls.Config, requests *atomic.Int64) *httptest.Server {
 	listening := httptest.NewUnstartedServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		requests.Add(1)
 		if strings.HasPrefix(r.URL.Path, "/v2/") {
 			http.NotFound(w, r)
 			return
@@ -85,7 +106,8 @@ func listen(config *tls.Config) *httptest.Server {
 			"response": {"uid": %q, "allowed": true}}`, review.Request.UID)
 	}))
 	listening.Config.ErrorLog = log.New(io.Discard, "", 0)
-	listening.TLS = config
+	config.NextProtos = []string{"h2", "http/1.1"}
+	listening.TLS, listening.EnableHTTP2 = config, true
 	listening.StartTLS()
 	return listening
 }

@@ -27,6 +27,8 @@ const (
 	policies = "certificatePolicies"
 )
 
+var hosts = []string{"localhost", "aggregated.default.svc"}
+
 // A sample is a chain with its key, and the bundle that should trust it. All are PEM.
 type sample struct {
 	name, unsupported string
@@ -107,7 +109,7 @@ var changes = map[string]func(*link){
 
 // Each is applied to the root and to an intermediate.
 var constraints = map[string]func(*link){
-	"permits the name":     func(l *link) { l.PermittedDNSDomains = []string{"localhost"} },
+	"permits the name":     func(l *link) { l.PermittedDNSDomains = hosts },
 	"permits another name": func(l *link) { l.PermittedDNSDomains = []string{"example.org"} },
 	"excludes the address": func(l *link) {
 		l.ExcludedIPRanges = []*net.IPNet{{IP: net.IP{127, 0, 0, 0}, Mask: net.CIDRMask(8, 32)}}
@@ -202,7 +204,7 @@ func newLink(index int, isLeaf bool) *link {
 	l.NotBefore, l.NotAfter = time.Now().Add(-time.Hour), time.Now().Add(2*time.Hour)
 	l.BasicConstraintsValid, l.IsCA = true, !isLeaf
 	if isLeaf {
-		l.DNSNames, l.IPAddresses = []string{"localhost"}, []net.IP{{127, 0, 0, 1}}
+		l.DNSNames, l.IPAddresses = hosts, []net.IP{{127, 0, 0, 1}}
 	}
 	return l
 }
