@@ -491,13 +491,34 @@ impl Storage {
     }
 
     /// Watches `prefix` from `start_revision` on; 0 starts at the next revision.
+    pub(crate) async fn changes(
+        &self,
+        prefix: &str,
+        start_revision: i64,
+    ) -> Result<StoreWatch, StoreFailure> {
+        self.open_watch(prefix, start_revision, false).await
+    }
+
+    /// Like [`Storage::changes`], with the previous value in each event. While such a watch is
+    /// open, the store reads the previous value of every key that is written, often from disk.
     pub async fn watch(
         &self,
         prefix: &str,
         start_revision: i64,
     ) -> Result<StoreWatch, StoreFailure> {
+        self.open_watch(prefix, start_revision, true).await
+    }
+
+    async fn open_watch(
+        &self,
+        prefix: &str,
+        start_revision: i64,
+        prev_kv: bool,
+    ) -> Result<StoreWatch, StoreFailure> {
         let (index, endpoint) = self.inner.endpoints.current();
-        let opened = StoreWatch::open(&mut endpoint.watch.clone(), prefix, start_revision).await;
+        let mut client = endpoint.watch.clone();
+
+        let opened = StoreWatch::open(&mut client, prefix, start_revision, prev_kv).await;
         if opened.is_err() {
             self.inner.endpoints.leave(index);
         }

@@ -111,7 +111,7 @@ impl Announcer {
     /// Returns when the store fails, which others report.
     async fn follow(&self, storage: &Storage) -> Option<()> {
         let (stored, revision) = storage.get(KEY).await.ok()?;
-        let mut watch = storage.watch(KEY, revision + 1).await.ok()?;
+        let mut watch = storage.changes(KEY, revision + 1).await.ok()?;
         let mut value = Some(stored.map(|stored| stored.value).unwrap_or_default());
         loop {
             if let Some(value) = value {

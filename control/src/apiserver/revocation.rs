@@ -63,7 +63,7 @@ impl Revocations {
 
     async fn try_open(&self, storage: &Storage) -> Result<(StoreWatch, i64), StoreFailure> {
         // The watch comes first, because one from a past revision starts with a delay.
-        let mut watch = storage.watch(records::REVOKED, 0).await?;
+        let mut watch = storage.changes(records::REVOKED, 0).await?;
         watch
             .next()
             .await

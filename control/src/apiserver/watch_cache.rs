@@ -51,6 +51,16 @@ pub(crate) struct Change {
     pub previous: Option<Arc<Entry>>,
 }
 
+/// What the store's watch has reported about a key.
+#[derive(Debug)]
+struct Update {
+    /// Relative to the resource's prefix.
+    key: String,
+    revision: i64,
+    /// `None` for a deletion.
+    current: Result<Option<Arc<Entry>>, Unreadable>,
+}
+
 /// Why a stored object cannot be served.
 #[derive(Debug)]
 enum Unreadable {
@@ -434,18 +444,18 @@ impl WatchCache {
     }
 
     /// Applies the changes of complete revisions, in order.
-    fn apply(
-        &self,
-        changes: Vec<(String, Result<Change, Unreadable>)>,
-        complete_to: i64,
-        now: Instant,
-    ) {
+    fn apply(&self, updates: Vec<Update>, complete_to: i64, now: Instant) {
         let mut state = self.state.write();
         let subscribers = self.subscribers.lock();
 
-        for (key, change) in changes {
-            let mut change = match change {
-                Ok(change) => change,
+        for Update {
+            key,
+            revision,
+            current,
+        } in updates
+        {
+            let current = match current {
+                Ok(current) => current,
                 Err(why) => {
                     state.unreadable.insert(key, why);
                     continue;
@@ -453,23 +463,24 @@ impl WatchCache {
             };
             state.unreadable.remove(&key);
 
-            // Prefer the shared cached entry to the store's separate copy.
-            let before = match &change.current {
+            let previous = match &current {
                 Some(entry) => state.items.insert(key.as_str().into(), entry.clone()),
                 None => state.items.remove(key.as_str()),
             };
-            state.index(&key, before.as_ref(), change.current.as_ref());
-            state
-                .indexes
-                .change(&self.kind, before.as_ref(), change.current.as_ref());
-
-            if before.is_some() {
-                change.previous = before;
-            }
-            if change.current.is_none() && change.previous.is_none() {
+            if current.is_none() && previous.is_none() {
                 continue;
             }
 
+            state.index(&key, previous.as_ref(), current.as_ref());
+            state
+                .indexes
+                .change(&self.kind, previous.as_ref(), current.as_ref());
+
+            let change = Change {
+                revision,
+                current,
+                previous,
+            };
             subscribers.announce(
                 &key,
                 &change,

@@ -109,7 +109,7 @@ impl Follower {
         let (mut watch, mut last_error) = (None, String::new());
         loop {
             if watch.is_none() {
-                watch = self.storage.watch(PREFIX, 0).await.ok();
+                watch = self.storage.changes(PREFIX, 0).await.ok();
             }
             let leads = *leadership.borrow() && self.member.is_some();
             let pass = tokio::time::timeout(

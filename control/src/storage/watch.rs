@@ -53,6 +53,7 @@ impl StoreWatch {
         client: &mut WatchClient<Transport>,
         prefix: &str,
         start_revision: i64,
+        prev_kv: bool,
     ) -> Result<Self, StoreFailure> {
         let (requests, outgoing) = mpsc::channel(16);
         let create = pb::WatchCreateRequest {
@@ -60,7 +61,7 @@ impl StoreWatch {
             range_end: prefix_end(prefix.as_bytes()),
             start_revision,
             progress_notify: true,
-            prev_kv: true,
+            prev_kv,
             ..Default::default()
         };
         let create = pb::WatchRequest {

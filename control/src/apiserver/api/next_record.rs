@@ -58,7 +58,7 @@ impl Journal {
     }
 
     async fn watch_records(&self) -> Result<Infallible, StoreFailure> {
-        let mut watch = self.storage.watch(PREFIX, 0).await?;
+        let mut watch = self.storage.changes(PREFIX, 0).await?;
         loop {
             let batch = watch.next().await.map_err(|ended| {
                 self.storage.leave_current_endpoint();

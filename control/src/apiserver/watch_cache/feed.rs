@@ -13,7 +13,7 @@ use kontiki_rules::backoff::Backoff;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use super::{Change, Entry, Unreadable, WatchCache};
+use super::{Entry, Unreadable, Update, WatchCache};
 use crate::limits;
 use crate::storage::encryption::Keys;
 use crate::storage::{StoreFailure, StorePosition, StoreWatch, Stored, WatchError};
@@ -148,11 +148,11 @@ impl WatchCache {
         match next {
             Next::Resume => self
                 .storage
-                .watch(&prefix, self.revision() + 1)
+                .changes(&prefix, self.revision() + 1)
                 .await
                 .map(Some),
             Next::Relist => {
-                let mut watch = self.storage.watch(&prefix, 0).await?;
+                let mut watch = self.storage.changes(&prefix, 0).await?;
                 if !watch.next().await.is_ok_and(|first| first.is_created) {
                     return Ok(None);
                 }
@@ -218,47 +218,30 @@ impl WatchCache {
             if batch.is_progress && confirm(&watch, &mut progress_requests) {
                 continue;
             }
-            let mut changes = Vec::new();
+            let mut updates = Vec::new();
             for event in std::mem::take(&mut pending) {
-                changes.extend(self.change(&prefix, event).await?);
+                updates.extend(self.update(&prefix, event).await?);
             }
-            self.apply(changes, complete_to, Instant::now());
+            self.apply(updates, complete_to, Instant::now());
         }
     }
 
-    async fn change(
+    async fn update(
         &self,
         prefix: &str,
         event: mvccpb::Event,
-    ) -> Result<Option<(String, Result<Change, Unreadable>)>, StoreFailure> {
-        let deleted = event.r#type() == mvccpb::event::EventType::Delete;
+    ) -> Result<Option<Update>, StoreFailure> {
+        let is_deleted = event.r#type() == mvccpb::event::EventType::Delete;
         let Some(kv) = event.kv else { return Ok(None) };
-        let below = String::from_utf8_lossy(&kv.key)[prefix.len()..].to_owned();
-        let revision = kv.mod_revision;
-        if deleted {
-            // Prefer the cached state. The store's copy is the fallback.
-            let previous = match (self.get(&below), event.prev_kv) {
-                (None, Some(stored)) => self.entry(stored).await?.ok(),
-                (held, _) => held,
-            };
-            return Ok(Some((
-                below,
-                Ok(Change {
-                    revision,
-                    current: None,
-                    previous,
-                }),
-            )));
-        }
-        let current = self.entry(kv).await?;
-        Ok(Some((
-            below,
-            current.map(|current| Change {
-                revision,
-                current: Some(current),
-                previous: None,
-            }),
-        )))
+
+        Ok(Some(Update {
+            key: String::from_utf8_lossy(&kv.key)[prefix.len()..].into(),
+            revision: kv.mod_revision,
+            current: match is_deleted {
+                true => Ok(None),
+                false => self.entry(kv).await?.map(Some),
+            },
+        }))
     }
 
     async fn entry(

@@ -135,7 +135,7 @@ pub(crate) mod testing {
     use kontiki_kinds::catalog::json_fields::meta;
     use kontiki_kinds::catalog::kind;
 
-    use super::super::Change;
+    use super::super::Update;
     use super::*;
     use crate::apiserver::conversion::Converter;
     use crate::storage::Storage;
@@ -168,16 +168,12 @@ pub(crate) mod testing {
         fn write(&self, key: &str, object: Option<&Value>) {
             let revision = self.revision() + 1;
             let current = object.map(|object| Arc::new(Entry::new(&self.kind, object, revision)));
-            let change = Change {
+            let update = Update {
+                key: key.to_owned(),
                 revision,
-                current,
-                previous: None,
+                current: Ok(current),
             };
-            self.apply(
-                vec![(key.to_owned(), Ok(change))],
-                revision,
-                std::time::Instant::now(),
-            );
+            self.apply(vec![update], revision, std::time::Instant::now());
         }
     }
 }

@@ -20,18 +20,12 @@ fn write(cache: &WatchCache, key: &str, node: Option<&str>) {
     let (revision, (namespace, name)) = (cache.revision() + 1, key.split_once('/').unwrap());
     let pod = |node| json!({"metadata": {"namespace": namespace, "name": name}, "spec": {"nodeName": node}});
     let current = node.map(|node| Arc::new(Entry::new(cache.kind(), &pod(node), revision)));
-    cache.apply(
-        vec![(
-            key.to_owned(),
-            Ok(Change {
-                revision,
-                current,
-                previous: None,
-            }),
-        )],
+    let update = Update {
+        key: key.to_owned(),
         revision,
-        Instant::now(),
-    );
+        current: Ok(current),
+    };
+    cache.apply(vec![update], revision, Instant::now());
 }
 
 fn watch(cache: &Arc<WatchCache>, namespace: Option<&str>, fields: &str) -> (Watcher, Vec<String>) {
@@ -145,14 +139,16 @@ fn an_undecryptable_object_fails_the_lists_that_might_contain_it_until_it_is_gon
             .is_ok()
     };
     let lost = Unreadable::Undecryptable(StoreFailure::Undecryptable("no key".into()));
-    cache.apply(
-        vec![
-            ("a/p".into(), Err(lost)),
-            ("b/q".into(), Err(Unreadable::Malformed)),
-        ],
-        1,
-        Instant::now(),
-    );
+    let unreadable = |key: &str, why| Update {
+        key: key.into(),
+        revision: 1,
+        current: Err(why),
+    };
+    let updates = vec![
+        unreadable("a/p", lost),
+        unreadable("b/q", Unreadable::Malformed),
+    ];
+    cache.apply(updates, 1, Instant::now());
 
     for (namespace, fields) in [
         (None, ""),

@@ -43,7 +43,7 @@ impl Monitoring {
     /// Milliseconds from the start of a write to its response, and to its watch event.
     async fn probe(&self) -> Option<(f64, f64)> {
         let storage = self.api.storage();
-        let mut watch = storage.watch(PROBE, 0).await.ok()?;
+        let mut watch = storage.changes(PROBE, 0).await.ok()?;
         watch.next().await.ok()?;
         let started = Instant::now();
         let elapsed_ms = || started.elapsed().as_secs_f64() * 1000.0;
