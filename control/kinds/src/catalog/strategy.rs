@@ -84,10 +84,18 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         Vec::new()
     }
 
+    /// Whether the two agree in all that `validate` reads, so that an update can skip it.
+    fn is_valid_alike(&self, _new: &Value, _old: &Value) -> bool {
+        false
+    }
+
     /// Validates an update of the object or of a subresource that has the object as its body. The
     /// stored object may be older than a rule, so the errors that it has already do not count.
     fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
-        let mut errors = self.validate(new);
+        let mut errors = match self.is_valid_alike(new, old) {
+            true => Vec::new(),
+            false => self.validate(new),
+        };
         if !errors.is_empty() {
             let stored = self.validate(old);
             let known: HashSet<_> = stored

@@ -127,6 +127,11 @@ impl Strategy for Pod {
         validate::pod(object)
     }
 
+    /// Of the metadata, only the name is read, which no update changes.
+    fn is_valid_alike(&self, new: &Value, old: &Value) -> bool {
+        json::equal(&new["spec"], &old["spec"])
+    }
+
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         validate::pod_create(object)
     }
@@ -150,6 +155,14 @@ impl Strategy for Pod {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         warnings::pod_spec(&object["spec"], "spec")
+    }
+
+    /// Whoever changes a label or a finalizer is not the author of the spec.
+    fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
+        match json::equal(&new["spec"], &old["spec"]) {
+            true => Vec::new(),
+            false => self.warnings(new),
+        }
     }
 
     fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
@@ -218,8 +231,11 @@ impl Strategy for Pod {
 
 #[cfg(test)]
 mod tests {
-    use crate::catalog::kind;
+    use serde_json::json;
+
+    use super::Pod;
     use crate::catalog::testing::{context, invalid_status_update, object};
+    use crate::catalog::{Strategy, Target, kind};
 
     #[test]
     fn the_grace_period_is_requested_or_from_the_spec() {
@@ -303,5 +319,23 @@ mod tests {
                 invalid_status_update(kind("", "pods"), &format!("{{status: {status}}}"), "{}");
             assert_eq!(errors.split(": ").next(), Some(field), "{status}");
         }
+    }
+
+    #[test]
+    fn only_an_update_of_the_spec_is_validated_and_warned_about_again() {
+        let container = json!({"name": "main", "image": "web:1"});
+        let spec = json!({"containers": [container], "imagePullSecrets": [{"name": ""}]});
+        let mut old = json!({"metadata": {"name": "web"}, "spec": spec});
+        Strategy::default(&Pod, &mut old);
+
+        let [mut labelled, mut changed] = [old.clone(), old.clone()];
+        labelled["metadata"]["labels"] = json!({"tier": "front"});
+        changed["spec"]["containers"][0]["image"] = "".into();
+
+        let [labelled, changed] = [labelled, changed].map(|new| {
+            let errors = Pod.validate_change(&new, &old, Target::Main);
+            (errors.len(), Pod.update_warnings(&new, &old).len())
+        });
+        assert_eq!((labelled, changed), ((0, 0), (1, 1)));
     }
 }
