@@ -16,6 +16,7 @@ pub mod action;
 pub mod cache;
 pub mod capacity;
 pub mod clock;
+pub mod compact;
 pub mod events;
 mod index;
 pub mod json_request;

@@ -63,7 +63,7 @@ impl Cluster {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 match kind.as_str() {
                     $(stringify!($variant) => {
-                        Watched::$variant(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap())))
+                        Watched::$variant(WatchEvent::Apply(compact(serde_json::from_value(object).unwrap())))
                     })*
                     "ConfigMap" => Watched::RootCa(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap()))),
                     "Secret" => Watched::TokenSecret(WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap()))),

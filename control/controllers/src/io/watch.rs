@@ -7,6 +7,7 @@ use futures::{Stream, StreamExt};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kontiki_auth::join_token;
 use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::compact::compact;
 use kontiki_informers::resource::Resource;
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::watched::Watched;
@@ -126,7 +127,7 @@ pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscri
             let read = |event| {
                 Ok(Watched::Custom(
                     resource.clone(),
-                    map(event, Untyped::into_custom)?,
+                    map(event, |object: Untyped| object.into_custom().map(Arc::new))?,
                 ))
             };
             Box::pin(pump(
@@ -138,7 +139,7 @@ pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscri
         }
     };
     let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), &resource);
-    let metadata = |object: PartialObjectMeta<Untyped>| Ok(object.metadata);
+    let metadata = |object: PartialObjectMeta<Untyped>| Ok(Arc::new(object.metadata));
     let read = |event| Ok(Watched::Other(resource.clone(), map(event, metadata)?));
     tokio::join!(
         whole,
@@ -152,17 +153,16 @@ pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscri
 
 type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;
 
-fn read<K: kube::Resource + DeserializeOwned>(
+fn read<K: kube::Resource + DeserializeOwned + Clone + 'static>(
     event: Event<Untyped>,
 ) -> serde_json::Result<WatchEvent<K>> {
-    map(event, Untyped::read)
+    map(event, |object| object.read().map(compact))
 }
 
 fn map<T, K>(
     event: Event<T>,
-    convert: impl Fn(T) -> serde_json::Result<K>,
+    convert: impl Fn(T) -> serde_json::Result<Arc<K>>,
 ) -> serde_json::Result<WatchEvent<K>> {
-    let convert = |object| convert(object).map(Arc::new);
     Ok(match event {
         Event::Apply(object) => WatchEvent::Apply(convert(object)?),
         Event::Delete(object) => WatchEvent::Delete(convert(object)?),
