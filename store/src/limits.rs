@@ -13,7 +13,7 @@ pub const LOG_MARK_PAUSE: Duration = Duration::from_millis(5);
 /// Upper bound of that pause, which doubles while entries wait for a quorum.
 pub const LOG_MARK_PAUSE_MAX: Duration = Duration::from_secs(1);
 /// Newest log entries cached in memory; older ones are read from disk.
-pub const LOG_CACHE_BYTES: usize = 8 << 20;
+pub const LOG_CACHE_BYTES: usize = 4 << 20;
 /// Entries per read from the log, for a follower or for apply.
 pub const LOG_READ_BYTES_MAX: usize = 1 << 20;
 
@@ -67,6 +67,8 @@ pub const READ_RETRIES: usize = 16;
 /// proposals.
 pub const LEASE_CHANGES_KEPT: usize = 2 * PROPOSALS_MAX;
 
+/// Recent events in memory; a watcher that is further behind replays from disk.
+pub const WATCH_RING_BYTES: usize = 4 << 20;
 /// Revisions per watch response.
 pub const WATCH_RESPONSE_REVISIONS: usize = 1000;
 /// Event bytes after which a watch response takes no further revision.
@@ -157,6 +159,9 @@ pub const READ_INDEX_TIMEOUT: Duration = Duration::from_secs(1);
 /// Election timeouts without contact to the leader (or, on the leader, to a quorum) after which
 /// there is no leader.
 pub const SILENT_ELECTIONS: u32 = 2;
+/// Interval of heartbeats while nothing is written, unless the timing is configured. It is below
+/// the silence at which a follower that expects the usual interval widens its timeout.
+pub(crate) const IDLE_HEARTBEAT: Duration = Duration::from_millis(120);
 /// Least time for the answer to a heartbeat or a vote; a later one is discarded.
 pub const RAFT_CALL_TIMEOUT_MIN: Duration = Duration::from_secs(2);
 /// The Raft core's own leader lease, which is fixed at its start. It is longer than any that the
@@ -364,7 +369,7 @@ pub const SLOW_REQUEST_WARNING_INTERVAL: Duration = Duration::from_secs(30);
 /// Longest wait of a defragmentation for the running compaction.
 pub const DEFRAGMENT_WAIT: Duration = Duration::from_secs(30);
 
-/// Recent values in memory, and as much again of recent events. Older ones are read from disk.
+/// Recent values in memory. Older ones are read from disk.
 pub const CACHE_BYTES: usize = 16 << 20;
 /// The same beside a control plane, whose watch cache has the objects already.
 pub const EMBEDDED_CACHE_BYTES: usize = 4 << 20;

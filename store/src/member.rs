@@ -35,6 +35,7 @@ mod force_new_cluster;
 mod format;
 mod handle;
 mod identity;
+mod idle;
 mod leadership;
 mod leases;
 mod links;

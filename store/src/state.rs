@@ -75,9 +75,9 @@ impl Default for StateOptions {
     fn default() -> Self {
         Self {
             block_cache_bytes: 8 << 20,
-            write_buffer_bytes: 8 << 20,
+            write_buffer_bytes: 4 << 20,
             value_cache_bytes: limits::CACHE_BYTES,
-            watch_ring_bytes: limits::CACHE_BYTES,
+            watch_ring_bytes: limits::WATCH_RING_BYTES,
             watch_replay_keys: limits::WATCH_REPLAY_KEYS,
             background_compaction: true,
             compaction_pace: CompactionPace::default(),

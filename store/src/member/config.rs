@@ -61,7 +61,8 @@ pub struct Tuning {
     pub keep_entries: u64,
     /// The most that they may take.
     pub keep_bytes: u64,
-    /// For recent values, and again for recent events. Older ones are read from disk.
+    /// For recent values, and again for recent events, up to [`limits::WATCH_RING_BYTES`]. Older
+    /// ones are read from disk.
     pub cache_bytes: usize,
     pub segment_bytes: u64,
     /// For the newest log entries.

@@ -8,7 +8,8 @@
 //! The silences that follow it belong to it: connections come back one by one.
 //!
 //! A leader sends a follower's next heartbeat when the last one is answered, so every timeout also
-//! allows for two round trips. `elections` drives the timer, and campaigns when it is due.
+//! allows for two round trips, and for the slack of an [idle](super::idle) leader. `elections`
+//! drives the timer, and campaigns when it is due.
 
 use std::time::Duration;
 
@@ -45,13 +46,15 @@ pub(super) struct ElectionTimer {
     /// Between 0 and 1. Keeps members from campaigning together.
     jitter: f64,
     round_trip: Duration,
+    /// How much later than usual the next heartbeat is due.
+    slack: Duration,
     /// The silence at which the last campaign counts as failed.
     retry_at: Duration,
 }
 
 impl ElectionTimer {
     pub(super) fn new(timing: Timing) -> Self {
-        let [calm, recovery, silence, round_trip, retry_at] = [Duration::ZERO; 5];
+        let [calm, recovery, silence, round_trip, slack, retry_at] = [Duration::ZERO; 6];
         Self {
             timing,
             width: 1,
@@ -62,6 +65,7 @@ impl ElectionTimer {
             failures: 0,
             jitter: 0.0,
             round_trip,
+            slack,
             retry_at,
         }
     }
@@ -83,6 +87,16 @@ impl ElectionTimer {
         self.round_trip = round_trip;
     }
 
+    /// Applies from the next step on.
+    pub(super) fn set_slack(&mut self, slack: Duration) {
+        self.slack = slack;
+    }
+
+    /// The part of a silence that says nothing about the other side.
+    pub(super) fn allowance(&self) -> Duration {
+        2 * self.round_trip + self.slack
+    }
+
     /// Gives a campaign its time, in which members as far as `round_trip` can answer. A failed
     /// pre-vote changes no vote, and so does not restart the timer.
     pub(super) fn campaigned(&mut self, round_trip: Duration, jitter: f64) {
@@ -102,11 +116,17 @@ impl ElectionTimer {
     /// How long the driver may sleep before it calls [`ElectionTimer::advance`].
     pub(super) fn step(&self) -> Duration {
         let left = self.timeout().saturating_sub(self.silence);
-        if left.is_zero() {
-            self.timing.heartbeat
-        } else {
-            left.min(self.timing.heartbeat)
+        match self.role {
+            _ if left.is_zero() => self.timing.heartbeat,
+            Role::Leader => left.min(self.timing.heartbeat + self.slack),
+            Role::Follower | Role::Undecided => left.min(self.timing.heartbeat),
         }
+    }
+
+    /// The step of a follower that has just got a heartbeat. The next one ends it, so that an idle
+    /// follower wakes up once for both.
+    pub(super) fn step_after_heartbeat(&self) -> Duration {
+        self.step() * 3 / 2 + self.slack
     }
 
     /// Accounts for a sleep of at most `step` that took `elapsed`. The last message came
@@ -126,7 +146,7 @@ impl ElectionTimer {
 
         if heard_ago < self.silence {
             if self.failures == 0 {
-                self.hiccup((self.silence - heard_ago).saturating_sub(2 * self.round_trip));
+                self.hiccup((self.silence - heard_ago).saturating_sub(self.allowance()));
             }
             (self.silence, self.retry_at, self.failures) = (heard_ago, Duration::ZERO, 0);
         }
@@ -187,7 +207,7 @@ impl ElectionTimer {
         } else {
             self.earliest()
         };
-        self.randomized(base, self.round_trip).max(self.retry_at)
+        (self.randomized(base, self.round_trip) + self.slack).max(self.retry_at)
     }
 
     fn randomized(&self, base: Duration, round_trip: Duration) -> Duration {
@@ -203,7 +223,7 @@ impl ElectionTimer {
     /// How long a leader without a quorum sends heartbeats in each cycle. An acknowledgement is
     /// dated to its heartbeat, and so is two round trips old when the next one arrives.
     fn probe(&self) -> Duration {
-        self.factor() * self.latest() + 3 * self.round_trip
+        self.factor() * self.latest() + 3 * self.round_trip + self.slack
     }
 
     fn factor(&self) -> u32 {
@@ -361,6 +381,21 @@ mod tests {
             width
         });
         assert_eq!(widths, [8, 4, 2, 1, 1]);
+    }
+
+    #[test]
+    fn the_slack_of_an_idle_leader_is_neither_silence_nor_a_hiccup() {
+        let [mut leader, mut follower] = [Role::Leader, Role::Follower].map(timer);
+        leader.set_slack(ms(90));
+        follower.set_slack(ms(90));
+        assert_eq!(leader.step(), ms(120));
+
+        // As late as a heartbeat may be under load.
+        silent_until(&mut follower, |timer| timer.silence() >= ms(210));
+        hear(&mut follower, ms(30));
+
+        assert_eq!(follower.width(), 1);
+        assert_eq!(silent_until(&mut follower, ElectionTimer::is_due), ms(299));
     }
 
     #[test]

@@ -10,6 +10,7 @@ use futures::FutureExt;
 use futures::future::Fuse;
 
 use super::election_timer::{ElectionTimer, Role};
+use super::idle::Idle;
 use super::leadership::Contact;
 use super::replica::Replica;
 use crate::consensus::raft::{RaftError, ServerState};
@@ -37,6 +38,7 @@ impl Elections {
 
     pub(super) async fn run_timer(&self) {
         let mut timer = ElectionTimer::new(self.replica.config.timing);
+        let mut idle = Idle::new(self.replica.config.timing);
         let mut changes = self.replica.raft.changes();
         let mut suspicion = std::pin::pin!(Fuse::terminated());
         let (mut known, mut woke, mut is_beat) = (None, Instant::now(), false);
@@ -45,9 +47,8 @@ impl Elections {
 
         loop {
             let width = timer.width();
-            // The next heartbeat ends this sleep, so that an idle follower wakes up once for both.
             let step = if std::mem::take(&mut is_beat) {
-                timer.step() * 3 / 2
+                timer.step_after_heartbeat()
             } else {
                 timer.step()
             };
@@ -84,10 +85,16 @@ impl Elections {
             } else {
                 now.saturating_duration_since(heard)
             };
-            timer.advance(step, now - std::mem::replace(&mut woke, now), heard_ago);
+            let elapsed = now - std::mem::replace(&mut woke, now);
+            timer.advance(step, elapsed, heard_ago);
+
             if has_changed {
                 timer.restart(role, SystemRandom.fraction());
+                idle.restart();
+            } else if is_beat || role == Role::Leader {
+                idle.beat(self.replica.raft.committed(), elapsed);
             }
+            timer.set_slack(idle.slack(role));
 
             if self.saw_longer_log.swap(false, Ordering::Relaxed) {
                 timer.stand_back();
@@ -97,7 +104,9 @@ impl Elections {
                 if role == Role::Follower
                     && suspected.replace((raft.vote, heard)) != Some((raft.vote, heard))
                 {
-                    let so_far = timer.silence().saturating_sub(3 * round_trip);
+                    let so_far = timer
+                        .silence()
+                        .saturating_sub(timer.allowance() + round_trip);
                     suspicion.set(self.silence_of(leader, so_far, timer.hiccup_max()).fuse());
                 }
                 if self
@@ -122,7 +131,7 @@ impl Elections {
                 self.replica.raft.send_heartbeat().await;
             }
             self.contact
-                .note(timer.silence(), timer.width(), round_trip);
+                .note(timer.silence(), timer.width(), timer.allowance());
             if timer.width() != width {
                 tracing::info!(
                     factor = timer.width(),
@@ -146,7 +155,7 @@ impl Elections {
             Role::Undecided => None,
         };
         // Not widened by hiccups: one wide member would delay every election.
-        let lease = self.replica.config.timing.election_max + 2 * self.contact.round_trip();
+        let lease = self.replica.config.timing.election_max + self.contact.allowance();
         let has_leader =
             heard.is_some_and(|heard| heard != self.replica.started && heard.elapsed() < lease);
 

@@ -31,7 +31,7 @@ pub(super) struct Contact {
     /// What the election timer knows; times in milliseconds.
     silence: AtomicU64,
     width: AtomicU32,
-    round_trip: AtomicU64,
+    allowance: AtomicU64,
 }
 
 impl Contact {
@@ -43,18 +43,19 @@ impl Contact {
             heartbeat: Notify::new(),
             silence: AtomicU64::new(0),
             width: AtomicU32::new(0),
-            round_trip: AtomicU64::new(0),
+            allowance: AtomicU64::new(0),
         }
     }
 
-    pub(super) fn note(&self, silence: Duration, width: u32, round_trip: Duration) {
+    pub(super) fn note(&self, silence: Duration, width: u32, allowance: Duration) {
         self.silence.store(millis(silence), Ordering::Relaxed);
         self.width.store(width, Ordering::Relaxed);
-        self.round_trip.store(millis(round_trip), Ordering::Relaxed);
+        self.allowance.store(millis(allowance), Ordering::Relaxed);
     }
 
-    pub(super) fn round_trip(&self) -> Duration {
-        Duration::from_millis(self.round_trip.load(Ordering::Relaxed))
+    /// What timeouts add for distance and for an idle leader.
+    pub(super) fn allowance(&self) -> Duration {
+        Duration::from_millis(self.allowance.load(Ordering::Relaxed))
     }
 
     fn silence(&self) -> Duration {
@@ -95,7 +96,7 @@ impl Contact {
 
     /// The longest election timeout, as widened by recent hiccups and by distance.
     fn election_timeout(&self) -> Duration {
-        self.width() * self.replica.config.timing.election_max + 2 * self.round_trip()
+        self.width() * self.replica.config.timing.election_max + self.allowance()
     }
 
     /// Raft's leader, unless contact to it is lost, and how long that takes at least. `since` is

@@ -301,7 +301,7 @@ impl Leases {
         self.deadlines
             .promote(
                 mine.term,
-                self.replica.config.timing.election_max + 2 * self.contact.round_trip(),
+                self.replica.config.timing.election_max + self.contact.allowance(),
             )
             .await;
 

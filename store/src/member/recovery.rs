@@ -154,7 +154,10 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         metrics: metrics.state.clone(),
         compaction_pace: config.maintenance.compaction_pace,
         value_cache_bytes: config.tuning.cache_bytes,
-        watch_ring_bytes: config.tuning.cache_bytes,
+        watch_ring_bytes: config
+            .tuning
+            .cache_bytes
+            .min(crate::limits::WATCH_RING_BYTES),
         write_buffer_bytes: config.tuning.write_buffer_bytes,
         ..StateOptions::default()
     };

@@ -75,7 +75,10 @@ pub struct Block {
 
 impl Block {
     #[must_use]
-    pub fn new(revision: i64, changes: Vec<Change>) -> Self {
+    pub fn new(revision: i64, mut changes: Vec<Change>) -> Self {
+        // Most revisions have one change, and room for three more would double the ring's memory.
+        changes.shrink_to_fit();
+
         let bytes = 64 + changes.iter().map(Change::bytes).sum::<usize>();
         let mut by_key = Vec::new();
         if changes.len() > INLINE_BATCH_KEYS {
