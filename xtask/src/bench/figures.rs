@@ -33,10 +33,17 @@ impl Figure {
 /// Reads the two files of a benchmark.
 pub fn from_criterion(benchmark: &str, estimates: &str) -> Option<Figure> {
     let name = string(benchmark, "\"full_id\":")?.to_owned();
+    // Criterion does not record the unit.
+    let unit = if name.starts_with("allocations/") {
+        "allocations"
+    } else {
+        "ns"
+    };
+
     Some(Figure {
         name,
         median: number(after(estimates, "\"median\":")?, "\"point_estimate\":")?,
-        unit: "ns",
+        unit,
     })
 }
 
