@@ -9,10 +9,14 @@ use crate::{layers, setup, suites, web_view};
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
 const RUFF: &str = "ruff==0.17.8";
+const MYPY: &str = "mypy==2.5.0";
+/// The only Python that is not a test, and so is type-checked.
+const FIGURES: &str = "benches/figures";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 6] = [
+const PYTHON_SCRIPTS: [&str; 7] = [
+    FIGURES,
     "tests/add_ons",
     "tests/conformance",
     "tests/containerd",
@@ -62,13 +66,25 @@ fn lint_scripts() -> Result<(), Failure> {
             .args(["-m", "ruff", "check", "--no-cache"])
             .args(PYTHON_SCRIPTS),
     )?;
+    let mut mypy = Command::new(suites::virtual_environment("mypy", &[MYPY])?);
     timed(
-        "the soak's verdict",
+        "Python types",
+        mypy.current_dir(workspace()).args([
+            "-m",
+            "mypy",
+            "--strict",
+            "--cache-dir=/dev/null",
+            FIGURES,
+        ]),
+    )?;
+    timed(
+        "the soak's verdict and the format of figures",
         Command::new("python3").current_dir(workspace()).args([
             "-B",
             "-m",
             "doctest",
             "tests/soak/trend.py",
+            "benches/figures/tables.py",
         ]),
     )?;
     setup::ensure(setup::SHELL_LINTS)?;

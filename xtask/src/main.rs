@@ -18,6 +18,7 @@ mod dist;
 mod documents;
 mod drill;
 mod etcd;
+mod figures;
 #[cfg(test)]
 mod first_build;
 mod fixtures;
@@ -88,6 +89,8 @@ cargo xtask <command>
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
            the changes since the last run on this machine; with --compare, --program FILE or --etcd-bin FILE only
            compare, and pass other arguments to `kontiki bench`; with other arguments, run only `cargo bench` with them
+  figures  measure a release build against etcd and Kubernetes, and rewrite the tables and the chart of README and
+           docs/reference/benchmarks.md (needs Go and micromamba); takes --program FILE, and --reuse for saved results
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian
   fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program
@@ -125,6 +128,7 @@ fn main() -> ExitCode {
         "limits" => limits::generate(),
         "ci" => ci::run_all(),
         "bench" => bench::run_all(&rest),
+        "figures" => figures::command(&rest),
         "fixtures" => fixtures::record(&rest),
         "oracle" => oracle::record(&rest),
         "schema-table" => schema_table::generate(),
