@@ -229,6 +229,7 @@ fn a_cluster_is_measured_by_its_kubeconfig_and_left_as_it_was() {
         "--nodes=1000,2000",
         "--pods=2000,3000",
         "--watch-per-node",
+        "--routing-nodes=1",
         "--pids",
         &pid,
     ];

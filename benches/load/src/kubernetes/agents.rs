@@ -15,11 +15,18 @@ use tokio::task::JoinSet;
 
 use super::clean_up::AT_ONCE;
 use super::client::{Event, Verb};
-use super::nodes::{Changes, Nodes, Shared, write};
+use super::nodes::{Changes, NODES, Nodes, Shared, write};
 use super::turn::{Turn, concurrently};
 
 /// Pods get addresses from here on. They are reserved, so they are nobody else's.
 const FIRST_ADDRESS: Ipv4Addr = Ipv4Addr::new(248, 0, 0, 1);
+
+/// What every agent watches whole, for its routes and the rules of Services.
+const ROUTING_INPUTS: [&str; 3] = [
+    NODES,
+    "/api/v1/services",
+    "/apis/discovery.k8s.io/v1/endpointslices",
+];
 
 pub(crate) struct Agents {
     shared: Rc<Shared>,
@@ -189,6 +196,36 @@ pub(crate) async fn watch_as_agents(turn: &Turn<'_>, nodes: &[String]) -> Result
     })
     .await?;
     Ok(watches.into_inner())
+}
+
+/// Lets `count` of the nodes receive [`ROUTING_INPUTS`], and do nothing with them.
+pub(crate) async fn watch_routes(turn: &Turn<'_>, nodes: &mut Nodes, count: u32) -> Result<()> {
+    for _ in nodes.names.iter().take(count as usize) {
+        for path in ROUTING_INPUTS {
+            let changes = Changes::open(turn.client, path, String::new()).await?;
+            nodes
+                .tasks
+                .spawn_local(nodes.shared.clone().essential(discard(changes)));
+        }
+    }
+    Ok(())
+}
+
+async fn discard(mut changes: Changes) -> Result<()> {
+    #[derive(Deserialize)]
+    struct Object {
+        metadata: Versioned,
+    }
+    #[derive(Deserialize)]
+    #[serde(rename_all = "camelCase")]
+    struct Versioned {
+        resource_version: String,
+    }
+
+    loop {
+        let Event::<Object> { object, .. } = serde_json::from_slice(changes.next().await?)?;
+        changes.version = object.metadata.resource_version;
+    }
 }
 
 /// Stands for the pod's address in the template.

@@ -4,12 +4,13 @@
 //! leaves responses unparsed and, unlike `kube::Client`, never repeats a request that a server has
 //! refused.
 
+use std::net::Ipv4Addr;
 use std::time::Duration;
 
 use anyhow::{Context as _, Result, anyhow, ensure};
 use bytes::{Buf as _, Bytes};
 use http::header::{ACCEPT, CONTENT_TYPE, USER_AGENT};
-use http::{HeaderValue, Method, Request, Response, StatusCode};
+use http::{HeaderValue, Method, Request, Response, StatusCode, Uri};
 use http_body_util::{BodyExt as _, Full};
 use hyper::body::Incoming;
 use hyper_util::client::legacy::connect::HttpConnector;
@@ -24,6 +25,8 @@ use tower::{BoxError, ServiceBuilder, ServiceExt as _};
 /// The benchmark fails if what it waits for makes no progress for this long.
 pub(crate) const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(10);
+/// A server limits the connections from one address, and real nodes have an address each.
+const LOOPBACK_SOURCES: u8 = 8;
 const JSON: &str = "application/json";
 
 #[derive(Clone)]
@@ -59,6 +62,15 @@ impl Client {
         tcp.enforce_http(false);
         tcp.set_nodelay(true);
         tcp.set_connect_timeout(Some(CONNECT_TIMEOUT));
+        let tcp = tower::service_fn(move |server: Uri| {
+            let mut tcp = tcp.clone();
+            if server.host() == Some("127.0.0.1") {
+                let source = Ipv4Addr::new(127, 0, 0, rand::random_range(1..=LOOPBACK_SOURCES));
+                tcp.set_local_address(Some(source.into()));
+            }
+            tcp.oneshot(server)
+        });
+
         let tls = config.rustls_https_connector_with_connector(tcp)?;
         let pool = hyper_util::client::legacy::Client::builder(TokioExecutor::new())
             .build::<_, Full<Bytes>>(tls);

@@ -9,7 +9,7 @@ use kontiki_encodings::duration;
 use serde_json::{Value, json};
 
 use super::admission::{self, Admission};
-use super::agents::{Agents, watch_as_agents};
+use super::agents::{Agents, watch_as_agents, watch_routes};
 use super::api::{self, Numbered, simulated_pod, unscheduled_pod};
 use super::client::Verb;
 use super::nodes::{Fleet, Nodes};
@@ -48,6 +48,9 @@ pub(crate) struct Options {
     /// all.
     #[arg(long)]
     watch_per_node: bool,
+    /// Let this many nodes also watch all Nodes, Services and EndpointSlices, as real agents do.
+    #[arg(long, value_name = "N", default_value_t = 0)]
+    routing_nodes: u32,
     /// Interval of heartbeats [default: that of the cluster's own agents: what Kontiki announces,
     /// or the kubelet's 10s].
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
@@ -118,6 +121,7 @@ async fn deployments(
     } = fleet;
     let mut nodes = Nodes::ready(turn, fleet).await?;
     let agents = Agents::start(turn, &mut nodes, options.watch_per_node).await?;
+    watch_routes(turn, &mut nodes, options.routing_nodes).await?;
     turn.settle().await?;
     let before = turn.reading()?;
     deploy(turn, pods).await?;
@@ -170,6 +174,7 @@ async fn growth(turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> 
     } = fleet;
     let mut nodes = Nodes::ready(turn, fleet).await?;
     let agents = Agents::start(turn, &mut nodes, options.watch_per_node).await?;
+    watch_routes(turn, &mut nodes, options.routing_nodes).await?;
     turn.settle().await?;
     let before = turn.reading()?;
     deploy(turn, pods).await?;
