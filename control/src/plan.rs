@@ -16,7 +16,8 @@ use std::collections::BTreeSet;
 use futures::future::BoxFuture;
 use kontiki_informers::resource::Resource;
 use kontiki_informers::untyped::Untyped;
-use kontiki_kinds::catalog::json_fields::{meta, text};
+use kontiki_kinds::catalog::json_fields::text;
+use kontiki_schema::typed;
 use kube::Client;
 use serde::Deserialize;
 use serde_json::{Value, json};
@@ -98,8 +99,8 @@ fn foresee(mut sandbox: Sandbox, answers: Vec<Answer>, failure: Option<String>) 
     for answer in answers {
         let title = title(
             text(&answer.given, "/kind"),
-            meta(&answer.given, "namespace"),
-            meta(&answer.given, "name"),
+            typed::metadata(&answer.given).namespace(),
+            typed::metadata(&answer.given).name(),
         );
         match carry_out(&mut sandbox, &answer, &mut plan) {
             Ok(result) => {
@@ -135,7 +136,7 @@ fn foresee(mut sandbox: Sandbox, answers: Vec<Answer>, failure: Option<String>) 
 
 /// Puts an object into the sandbox. Returns it as it would be stored.
 fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<Value, String> {
-    let (given, namespace) = (&answer.given, meta(&answer.given, "namespace"));
+    let (given, namespace) = (&answer.given, typed::metadata(&answer.given).namespace());
     let kind = answer.resource.as_ref().and_then(built_in);
     let result = match &answer.result {
         Ok(result) => result.clone(),
@@ -195,7 +196,9 @@ async fn copy_cluster(
             .filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)))
     };
     let has_pods = changed().any(|(resource, _)| sandbox::WORKLOADS.contains(resource));
-    for namespace in BTreeSet::from_iter(changed().map(|(_, object)| meta(object, "namespace"))) {
+    for namespace in
+        BTreeSet::from_iter(changed().map(|(_, object)| typed::metadata(object).namespace()))
+    {
         if namespace.is_empty() {
             continue;
         }

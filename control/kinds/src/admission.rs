@@ -34,6 +34,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -142,9 +143,8 @@ pub trait View: Sync {
         all
     }
     fn node_label(&self, node: &str, key: &str) -> Option<String> {
-        self.get("", "nodes", None, node)?["metadata"]["labels"][key]
-            .as_str()
-            .map(str::to_owned)
+        let node = self.get("", "nodes", None, node)?;
+        typed::metadata(&node).labels().get(key).map(str::to_owned)
     }
     /// The API server's index of roles and bindings, whose type only its own plugins know.
     fn roles(&self) -> Option<&dyn Any> {

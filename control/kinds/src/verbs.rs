@@ -15,6 +15,7 @@ use std::collections::HashSet;
 
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::table::Table;
+use kontiki_schema::typed;
 use kontiki_schema::{Gvk, json, nesting, stored, strict, structural};
 use serde_json::Value;
 
@@ -147,7 +148,7 @@ pub fn check_type(kind: &Kind, object: &mut Value) -> Result<(), ApiError> {
         return Err(ApiError::invalid(
             &kind.group,
             found,
-            meta(object, "name"),
+            typed::metadata(object).name(),
             &[error],
         ));
     }

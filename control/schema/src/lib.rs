@@ -2,7 +2,7 @@
 //!
 //! The generated `table.txt` lists the fields of each message with type, protobuf tag, whether Go
 //! has a pointer, and how it merges. It drives protobuf decoding, strict validation, strategic
-//! merge patch and server-side apply.
+//! merge patch and server-side apply, and is the source of the accessors in [`typed`].
 
 #![cfg_attr(
     test,
@@ -27,6 +27,7 @@ pub mod stored;
 pub mod strict;
 pub mod structural;
 pub mod table;
+pub mod typed;
 pub mod types;
 pub mod yaml;
 

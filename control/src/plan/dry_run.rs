@@ -5,7 +5,8 @@ use std::collections::{BTreeSet, HashMap};
 use http::Method;
 use http::header::CONTENT_TYPE;
 use kontiki_informers::resource::Resource;
-use kontiki_kinds::catalog::json_fields::{items, meta, set_meta, text};
+use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
+use kontiki_schema::typed;
 use kube::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -95,7 +96,7 @@ impl<'a> DryRun<'a> {
                 result: Err(refusal),
             });
         };
-        let namespace = Some(meta(&given, "namespace"))
+        let namespace = Some(typed::metadata(&given).namespace())
             .filter(|own| !own.is_empty())
             .unwrap_or(self.namespace)
             .to_owned();
@@ -105,7 +106,7 @@ impl<'a> DryRun<'a> {
             resource.namespaced.then(|| namespace.as_str().into()),
         );
         let collection = resource.path(&encoded(&namespace));
-        let path = format!("{collection}/{}", encoded(meta(&given, "name")));
+        let path = format!("{collection}/{}", encoded(typed::metadata(&given).name()));
         let (live, written) = match get::<Value>(self.client, &path).await {
             Ok(live) => {
                 let written = self.update(&path, &resource, &live, &given).await;

@@ -20,6 +20,7 @@ use kontiki_kinds::catalog::json_fields::{meta, set_meta};
 use kontiki_kinds::catalog::{self, Kind, User};
 use kontiki_kinds::verbs;
 use kontiki_scheduler::view::ClusterView;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use crate::clock;
@@ -213,7 +214,10 @@ impl Sandbox {
             .entry((kind.resource.clone(), namespace.to_owned()))
             .or_default();
         objects.iter().for_each(|object| {
-            ledger.set(meta(object, "name").into(), Some(Usage::of(kind, object)))
+            ledger.set(
+                typed::metadata(object).name().into(),
+                Some(Usage::of(kind, object)),
+            )
         });
     }
 
@@ -225,7 +229,10 @@ impl Sandbox {
             "resourceVersion",
             Some((FIRST_VERSION + self.writes).to_string().into()),
         );
-        let key = Key::new(meta(&object, "namespace"), meta(&object, "name"));
+        let key = Key::new(
+            typed::metadata(&object).namespace(),
+            typed::metadata(&object).name(),
+        );
         if self
             .ledgers
             .contains_key(&(resource.plural.to_string(), key.namespace.clone()))

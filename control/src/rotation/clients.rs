@@ -12,6 +12,7 @@ use kontiki_kinds::catalog::json_fields::{items, meta, text};
 use kontiki_kinds::catalog::{Context, Target, User};
 use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::lead::listed;
@@ -63,7 +64,9 @@ pub(super) async fn move_to_authority(
         return Ok(Some(listed("node", &behind)));
     }
     for secret in secrets(api, join_token::SECRET_TYPE).await? {
-        if meta(&secret, "namespace") == join_token::NAMESPACE && is_older(&secret, record) {
+        if typed::metadata(&secret).namespace() == join_token::NAMESPACE
+            && is_older(&secret, record)
+        {
             unless_gone(
                 api.delete(key_of(&secret), &DeleteOptions::default(), &options())
                     .await,
@@ -100,8 +103,8 @@ pub(super) async fn move_to_token_key(
         if secret["immutable"] == true {
             immutable.push(format!(
                 "{}/{}",
-                meta(&secret, "namespace"),
-                meta(&secret, "name")
+                typed::metadata(&secret).namespace(),
+                typed::metadata(&secret).name()
             ));
         } else {
             unless_gone(
@@ -177,8 +180,8 @@ async fn secrets(api: &Api, of_type: &str) -> Result<Vec<Value>, ApiError> {
 fn key_of(secret: &Value) -> ObjectKey<'_> {
     ObjectKey {
         kind: core_kind("secrets"),
-        namespace: Some(meta(secret, "namespace")),
-        name: meta(secret, "name"),
+        namespace: Some(typed::metadata(secret).namespace()),
+        name: typed::metadata(secret).name(),
     }
 }
 

@@ -8,10 +8,10 @@ use std::collections::BTreeSet;
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::certificates::certificate_signing_request::subject;
 use kontiki_kinds::catalog::core::pod::{MIRROR, is_mirror};
-use kontiki_kinds::catalog::json_fields::{items, meta, text};
 use kontiki_kinds::catalog::{Kind, User};
 use kontiki_rules::node_labels::is_agent_label;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, authentication_v1, certificates_v1, core_v1, meta_v1};
 use serde_json::{Map, Value, json};
 
 use crate::authentication::token_request::{account_mismatch, uid_mismatch};
@@ -53,12 +53,16 @@ impl Plugin for NodeRestriction {
                 let get = |resource: &str, namespace: Option<&str>, name: &str| {
                     view.get("", resource, namespace, name)
                 };
-                return pod_certificate_error(node, object, get)
-                    .map_or(Ok(()), |why| Err(write.forbidden(&why)));
+                return pod_certificate_error(
+                    node,
+                    certificates_v1::PodCertificateRequest::of(object),
+                    get,
+                )
+                .map_or(Ok(()), |why| Err(write.forbidden(&why)));
             }
             let uid = |node: &str| {
                 view.get("", "nodes", None, node)
-                    .map(|node| meta(&node, "uid").to_owned())
+                    .map(|node| typed::metadata(&node).uid().to_owned())
             };
             return check_new(user, kind, object, uid);
         };
@@ -85,8 +89,8 @@ pub(crate) fn check_existing(
         return Ok(());
     };
     let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") => text(old, "/spec/nodeName") == node,
-        ("", "nodes") => meta(old, "name") == node,
+        ("", "pods") => core_v1::Pod::of(old).spec().node_name() == node,
+        ("", "nodes") => typed::metadata(old).name() == node,
         ("coordination.k8s.io", "leases") => is_own_lease(node, old),
         _ => true,
     };
@@ -103,7 +107,7 @@ pub(crate) fn check_existing(
         _ => format!(
             "node \"{node}\" is not allowed to modify {} \"{}\"",
             &kind.singular,
-            meta(old, "name")
+            typed::metadata(old).name()
         ),
     };
     if is_own {
@@ -127,6 +131,7 @@ pub(crate) fn check_change(
     let Some(node) = node_name(user) else {
         return Ok(());
     };
+    let (old_node, new_node) = (core_v1::Node::of(old), core_v1::Node::of(new));
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") if !changed_labels(old, new).is_empty() => Err(forbidden(
             kind,
@@ -153,8 +158,7 @@ pub(crate) fn check_change(
         // The garbage collector would delete the Node, which could then register without its taints
         // (CVE-2025-5187).
         ("", "nodes")
-            if items(old, "/metadata/ownerReferences")
-                != items(new, "/metadata/ownerReferences") =>
+            if old_node.metadata().owner_references() != new_node.metadata().owner_references() =>
         {
             Err(forbidden(
                 kind,
@@ -162,14 +166,12 @@ pub(crate) fn check_change(
                 &format!("node \"{node}\" is not allowed to modify ownerReferences"),
             ))
         }
-        ("", "nodes") if items(old, "/spec/taints") != items(new, "/spec/taints") => {
-            Err(forbidden(
-                kind,
-                old,
-                &format!("node \"{node}\" is not allowed to modify taints"),
-            ))
-        }
-        ("", "nodes") if pod_ranges(old) != pod_ranges(new) => {
+        ("", "nodes") if old_node.spec().taints() != new_node.spec().taints() => Err(forbidden(
+            kind,
+            old,
+            &format!("node \"{node}\" is not allowed to modify taints"),
+        )),
+        ("", "nodes") if pod_ranges(old_node) != pod_ranges(new_node) => {
             Err(forbidden(kind, old, &chooses_pod_range(node)))
         }
         ("", "nodes") => match forbidden_labels(old, new) {
@@ -211,23 +213,28 @@ pub(crate) fn check_new(
         return Ok(());
     };
     match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") => match mirror_pod_error(node, new, node_uid(node).as_deref()) {
-            Some(why) => Err(forbidden(kind, new, &why)),
-            None => Ok(()),
-        },
-        ("", "nodes") | ("storage.k8s.io", "csinodes") if meta(new, "name") != node => {
+        ("", "pods") => {
+            match mirror_pod_error(node, core_v1::Pod::of(new), node_uid(node).as_deref()) {
+                Some(why) => Err(forbidden(kind, new, &why)),
+                None => Ok(()),
+            }
+        }
+        ("", "nodes") | ("storage.k8s.io", "csinodes") if typed::metadata(new).name() != node => {
             let why = format!(
                 "node \"{node}\" is not allowed to modify node \"{}\"",
-                meta(new, "name")
+                typed::metadata(new).name()
             );
             Err(forbidden(kind, new, &why))
         }
-        ("", "nodes") if pod_ranges(new) != pod_ranges(&Value::Null) => {
+        ("", "nodes")
+            if pod_ranges(core_v1::Node::of(new))
+                != pod_ranges(core_v1::Node::of(&Value::Null)) =>
+        {
             Err(forbidden(kind, new, &chooses_pod_range(node)))
         }
         // An owner would take the Node away later, with any taints that an administrator has added
         // since.
-        ("", "nodes") if !items(new, "/metadata/ownerReferences").is_empty() => Err(forbidden(
+        ("", "nodes") if !typed::metadata(new).owner_references().is_empty() => Err(forbidden(
             kind,
             new,
             &format!("node \"{node}\" is not allowed to set ownerReferences"),
@@ -244,7 +251,10 @@ pub(crate) fn check_new(
             Err(forbidden(kind, new, FOREIGN_LEASE))
         }
         ("certificates.k8s.io", "certificatesigningrequests")
-            if !is_own_certificate(node, &new["spec"]) =>
+            if !is_own_certificate(
+                node,
+                certificates_v1::CertificateSigningRequest::of(new).spec(),
+            ) =>
         {
             let why = format!("can only create a node CSR with CN={}", of_node(node));
             Err(forbidden(kind, new, &why))
@@ -255,8 +265,8 @@ pub(crate) fn check_new(
 
 /// The addresses of the node's pods. With those of another node, an agent would receive its
 /// traffic.
-fn pod_ranges(node: &Value) -> (&str, &[Value]) {
-    (text(node, "/spec/podCIDR"), items(node, "/spec/podCIDRs"))
+fn pod_ranges(node: core_v1::Node<'_>) -> (&str, &[Value]) {
+    (node.spec().pod_cidr(), node.spec().pod_cidrs().as_slice())
 }
 
 fn chooses_pod_range(node: &str) -> String {
@@ -264,53 +274,65 @@ fn chooses_pod_range(node: &str) -> String {
 }
 
 /// Whether a request for a node's certificate names this node.
-fn is_own_certificate(node: &str, spec: &Value) -> bool {
+fn is_own_certificate(
+    node: &str,
+    spec: certificates_v1::CertificateSigningRequestSpec<'_>,
+) -> bool {
     let is_for_node = [
         "kubernetes.io/kube-apiserver-client-kubelet",
         "kubernetes.io/kubelet-serving",
     ]
-    .contains(&text(spec, "/signerName"));
-    !is_for_node || subject(spec).is_ok_and(|subject| subject.common_name == of_node(node))
+    .contains(&spec.signer_name());
+    !is_for_node || subject(spec.json()).is_ok_and(|subject| subject.common_name == of_node(node))
 }
 
 /// Signers believe what a PodCertificateRequest says about its pod, so all of it must be true.
 fn pod_certificate_error(
     node: &str,
-    request: &Value,
+    request: certificates_v1::PodCertificateRequest<'_>,
     get: impl Fn(&str, Option<&str>, &str) -> Option<Value>,
 ) -> Option<String> {
-    let (spec, namespace) = (&request["spec"], Some(meta(request, "namespace")));
-    let named = |resource: &str, namespace: Option<&str>, field: &str| {
-        let object = get(resource, namespace, text(spec, &format!("/{field}Name")))?;
-        (meta(&object, "uid") == text(spec, &format!("/{field}UID"))).then_some(object)
+    let (spec, namespace) = (request.spec(), Some(request.metadata().namespace()));
+    let named = |resource: &str, namespace: Option<&str>, name: &str, uid: &str| {
+        get(resource, namespace, name).filter(|object| typed::metadata(object).uid() == uid)
     };
-    if spec["nodeName"] != node || named("nodes", None, "node").is_none() {
+    if spec.node_name() != node || named("nodes", None, spec.node_name(), spec.node_uid()).is_none()
+    {
         return Some(format!(
             "spec.nodeName and spec.nodeUID must be those of node \"{node}\""
         ));
     }
-    let is_own = |pod: &Value| pod["spec"]["nodeName"] == node && !is_mirror(pod);
-    let Some(pod) = named("pods", namespace, "pod").filter(is_own) else {
+    let is_own = |pod: &Value| core_v1::Pod::of(pod).spec().node_name() == node && !is_mirror(pod);
+    let Some(pod) = named("pods", namespace, spec.pod_name(), spec.pod_uid()).filter(is_own) else {
         return Some(format!(
             "spec.podName and spec.podUID must be those of a pod that is bound to node \"{node}\""
         ));
     };
-    let account = named("serviceaccounts", namespace, "serviceAccount");
-    if account.is_none() || spec["serviceAccountName"] != pod["spec"]["serviceAccountName"] {
+    let pod = core_v1::Pod::of(&pod);
+
+    let account = named(
+        "serviceaccounts",
+        namespace,
+        spec.service_account_name(),
+        spec.service_account_uid(),
+    );
+    if account.is_none() || spec.service_account_name() != pod.spec().service_account_name() {
         return Some(
             "spec.serviceAccountName and spec.serviceAccountUID must be those of the pod"
                 .to_owned(),
         );
     }
-    let mut sources = items(&pod, "/spec/volumes")
+    let mut sources = pod
+        .spec()
+        .volumes()
         .iter()
-        .flat_map(|volume| items(volume, "/projected/sources"));
+        .flat_map(|volume| volume.projected().sources());
     let is_mounted =
-        sources.any(|source| source["podCertificate"]["signerName"] == spec["signerName"]);
+        sources.any(|source| source.pod_certificate().signer_name() == spec.signer_name());
     (!is_mounted).then(|| {
         format!(
-            "the pod mounts no podCertificate of the signer {}",
-            spec["signerName"]
+            "the pod mounts no podCertificate of the signer {:?}",
+            spec.signer_name()
         )
     })
 }
@@ -331,7 +353,13 @@ pub fn check_token(
     let Some(node) = node_name(user) else {
         return Ok(());
     };
-    match token_error(node, name, request, pod, driver_audiences) {
+    match token_error(
+        node,
+        name,
+        authentication_v1::TokenRequest::of(request),
+        pod,
+        driver_audiences,
+    ) {
         Some(why) => Err(ApiError::forbidden("", "serviceaccounts", name, &why)),
         None => Ok(()),
     }
@@ -340,33 +368,33 @@ pub fn check_token(
 fn token_error(
     node: &str,
     account: &str,
-    request: &Value,
+    request: authentication_v1::TokenRequest<'_>,
     pod: Option<&Value>,
     driver_audiences: &[String],
 ) -> Option<String> {
-    let reference = &request["spec"]["boundObjectRef"];
-    let is_pod = text(reference, "/kind") == "Pod" && text(reference, "/apiVersion") == "v1";
-    let Some(pod) = pod.filter(|_| is_pod) else {
+    let reference = request.spec().bound_object_ref();
+    let is_pod = reference.kind() == "Pod" && reference.api_version() == "v1";
+    let Some(pod) = pod.filter(|_| is_pod).map(core_v1::Pod::of) else {
         return Some("node requested token not bound to a pod".to_owned());
     };
-    let uid = text(reference, "/uid");
+    let uid = reference.uid();
     if uid.is_empty() {
         return Some("node requested token with a pod binding without a uid".to_owned());
     }
-    if uid != meta(pod, "uid") {
+    if uid != pod.metadata().uid() {
         return Some(uid_mismatch(uid));
     }
-    if text(pod, "/spec/nodeName") != node {
+    if pod.spec().node_name() != node {
         return Some(
             "node requested token bound to a pod scheduled on a different node".to_owned(),
         );
     }
-    if text(pod, "/spec/serviceAccountName") != account {
+    if pod.spec().service_account_name() != account {
         return Some(account_mismatch(account));
     }
-    let audience = match items(request, "/spec/audiences") {
+    let audience = match request.spec().audiences().to_vec()[..] {
         [] => "",
-        [audience] => audience.as_str().unwrap_or_default(),
+        [audience] => audience,
         _ => return Some("node may only request 0 or 1 audiences".to_owned()),
     };
     (!mounts_token(pod, audience) && !driver_audiences.iter().any(|wanted| wanted == audience)).then(|| {
@@ -379,17 +407,19 @@ fn token_error(
 }
 
 /// Whether the pod mounts a token for this audience; empty means the API server.
-fn mounts_token(pod: &Value, audience: &str) -> bool {
-    let sources = items(pod, "/spec/volumes")
+fn mounts_token(pod: core_v1::Pod<'_>, audience: &str) -> bool {
+    let sources = pod
+        .spec()
+        .volumes()
         .iter()
-        .flat_map(|volume| items(volume, "/projected/sources"));
-    let mut tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
-    tokens.any(|token| text(token, "/audience") == audience)
+        .flat_map(|volume| volume.projected().sources());
+    let mut tokens = sources.filter_map(|source| source.service_account_token().present());
+    tokens.any(|token| token.audience() == audience)
 }
 
 /// Why an agent may not create this pod, if so.
-fn mirror_pod_error(node: &str, pod: &Value, node_uid: Option<&str>) -> Option<String> {
-    if !is_mirror(pod) {
+fn mirror_pod_error(node: &str, pod: core_v1::Pod<'_>, node_uid: Option<&str>) -> Option<String> {
+    if !is_mirror(pod.json()) {
         return Some(format!(
             "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
         ));
@@ -399,40 +429,37 @@ fn mirror_pod_error(node: &str, pod: &Value, node_uid: Option<&str>) -> Option<S
             "node {node:?} can only create pods with {what} set to itself"
         ))
     };
-    if text(pod, "/spec/nodeName") != node {
+    if pod.spec().node_name() != node {
         return only("spec.nodeName");
     }
-    let owner = match items(pod, "/metadata/ownerReferences") {
-        [owner] => owner,
+    let owner = match pod.metadata().owner_references().as_slice() {
+        [owner] => meta_v1::OwnerReference::of(owner),
         [] => return only("an owner reference"),
         _ => return only("a single owner reference"),
     };
-    if text(owner, "/apiVersion") != "v1"
-        || text(owner, "/kind") != "Node"
-        || text(owner, "/name") != node
-    {
+    if owner.api_version() != "v1" || owner.kind() != "Node" || owner.name() != node {
         return only("an owner reference");
     }
-    if owner["controller"] != true {
+    if owner.controller() != Some(true) {
         return only("a controller owner reference");
     }
-    if owner["blockOwnerDeletion"] == true {
+    if owner.block_owner_deletion() == Some(true) {
         return Some(format!(
             "node {node:?} must not set blockOwnerDeletion on an owner reference"
         ));
     }
-    let (expected, got) = (text(owner, "/uid"), node_uid.unwrap_or_default());
+    let (expected, got) = (owner.uid(), node_uid.unwrap_or_default());
     if expected != got || got.is_empty() {
         return Some(format!(
             "node {node} UID mismatch: expected {expected} got {got}"
         ));
     }
-    first_reference(pod)
+    first_reference(pod.json())
         .map(|what| format!("node {node:?} can not create pods that reference {what}"))
 }
 
 fn is_own_lease(node: &str, lease: &Value) -> bool {
-    meta(lease, "namespace") == LEASES && meta(lease, "name") == node
+    typed::metadata(lease).namespace() == LEASES && typed::metadata(lease).name() == node
 }
 
 /// The changed labels that an agent must not change.
@@ -460,11 +487,16 @@ fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
 }
 
 fn labels(object: &Value) -> Option<&Map<String, Value>> {
-    object["metadata"]["labels"].as_object()
+    typed::metadata(object).labels().json().as_object()
 }
 
 fn forbidden(kind: &Kind, object: &Value, why: &str) -> ApiError {
-    ApiError::forbidden(&kind.group, &kind.resource, meta(object, "name"), why)
+    ApiError::forbidden(
+        &kind.group,
+        &kind.resource,
+        typed::metadata(object).name(),
+        why,
+    )
 }
 
 #[cfg(test)]

@@ -9,6 +9,7 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{meta, text};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
@@ -86,8 +87,9 @@ impl Credentials {
             } else {
                 0
             };
-            let is_valid =
-                |object: &Value| meta(object, "uid") == uid && !is_deleted(object, now_s, skew_s);
+            let is_valid = |object: &Value| {
+                typed::metadata(object).uid() == uid && !is_deleted(object, now_s, skew_s)
+            };
             let found = find(resource, namespace, name)?;
             let object = Some(found.borrow()).filter(|object| is_valid(object))?;
             let extra: &[(&str, &str)] = match resource {

@@ -205,8 +205,7 @@ mod tests {
             .find(|each| each.object["metadata"]["name"] == "system:controller:job-controller");
         assert!(binding.is_some_and(|role| role.resource == "clusterroles"));
         let bound = objects.iter().filter(|each| each.resource == "clusterrolebindings").any(|each| {
-            each.object["subjects"][0]
-                == json!({"kind": "ServiceAccount", "namespace": "kube-system", "name": "job-controller"})
+            each.object["subjects"][0] == json!({"kind": "ServiceAccount", "namespace": "kube-system", "name": "job-controller"})
         });
         assert!(bound);
     }

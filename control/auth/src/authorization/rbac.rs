@@ -10,7 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::rbac::v1::{self as rbac, PolicyRule, RoleRef};
 use kontiki_kinds::admission::View;
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::meta;
+use kontiki_schema::typed;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -181,7 +181,10 @@ impl Policy {
                 .for_each(|binding| self.bind(binding));
         } else if let Ok(rules) = Vec::<PolicyRule>::deserialize(&object["rules"]) {
             self.roles.insert(
-                role_key(namespace_of(resource, object), meta(object, "name")),
+                role_key(
+                    namespace_of(resource, object),
+                    typed::metadata(object).name(),
+                ),
                 rules.into(),
             );
         }
@@ -196,7 +199,7 @@ impl Policy {
         } else {
             self.roles.remove(&role_key(
                 namespace_of(resource, object),
-                meta(object, "name"),
+                typed::metadata(object).name(),
             ));
         }
     }
@@ -291,7 +294,7 @@ fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
             }
             _ => return None,
         };
-        let name = meta(object, "name").to_owned();
+        let name = typed::metadata(object).name().to_owned();
         Some(Binding {
             name,
             subject,
@@ -303,7 +306,7 @@ fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
 }
 
 fn namespace_of<'a>(resource: &str, object: &'a Value) -> Option<&'a str> {
-    (!resource.starts_with("cluster")).then(|| meta(object, "namespace"))
+    (!resource.starts_with("cluster")).then(|| typed::metadata(object).namespace())
 }
 
 /// Key of a role: `namespace/name`, or `name` of a ClusterRole.

@@ -3,9 +3,9 @@
 
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::selector::FieldSelector;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{authorization_v1, meta_v1};
 use serde_json::{Value, json};
 
 use super::rbac::Roles;
@@ -26,28 +26,33 @@ impl<'a> AccessReview<'a> {
     pub fn new(spec: &'a Value) -> Self {
         Self {
             spec,
-            fields: selector(&spec["resourceAttributes"]["fieldSelector"]),
+            fields: selector(
+                authorization_v1::SubjectAccessReviewSpec::of(spec)
+                    .resource_attributes()
+                    .field_selector(),
+            ),
         }
     }
 
     #[must_use]
     pub fn attributes(&self) -> Attributes<'_> {
-        let resource = &self.spec["resourceAttributes"];
-        if !resource.is_object() {
-            let path = &self.spec["nonResourceAttributes"];
+        let spec = authorization_v1::SubjectAccessReviewSpec::of(self.spec);
+        let resource = spec.resource_attributes();
+        if !resource.is_present() {
+            let path = spec.non_resource_attributes();
             return Attributes::Path {
-                verb: text(path, "/verb"),
-                path: text(path, "/path"),
+                verb: path.verb(),
+                path: path.path(),
             };
         }
         Attributes::Resource(ResourceRequest {
-            verb: text(resource, "/verb"),
-            group: text(resource, "/group"),
-            version: text(resource, "/version"),
-            resource: text(resource, "/resource"),
-            subresource: text(resource, "/subresource"),
-            namespace: text(resource, "/namespace"),
-            name: text(resource, "/name"),
+            verb: resource.verb(),
+            group: resource.group(),
+            version: resource.version(),
+            resource: resource.resource(),
+            subresource: resource.subresource(),
+            namespace: resource.namespace(),
+            name: resource.name(),
             fields: Some(&self.fields),
         })
     }
@@ -55,30 +60,27 @@ impl<'a> AccessReview<'a> {
 
 /// The equalities of a review's field selector. Dropping other requirements is safe: they only
 /// narrow the selection.
-fn selector(selector: &Value) -> FieldSelector {
+fn selector(selector: authorization_v1::FieldSelectorAttributes<'_>) -> FieldSelector {
     let escaped = |value: &str| {
         value
             .replace('\\', "\\\\")
             .replace(',', "\\,")
             .replace('=', "\\=")
     };
-    let equality = |requirement: &Value| match (
-        text(requirement, "/operator"),
-        items(requirement, "/values"),
+    let equality = |requirement: meta_v1::FieldSelectorRequirement<'_>| match (
+        requirement.operator(),
+        &requirement.values().to_vec()[..],
     ) {
-        ("In", [value]) => Some(format!(
-            "{}={}",
-            text(requirement, "/key"),
-            escaped(value.as_str()?)
-        )),
+        ("In", [value]) => Some(format!("{}={}", requirement.key(), escaped(value))),
         _ => None,
     };
-    let terms: Vec<String> = items(selector, "/requirements")
+    let terms: Vec<String> = selector
+        .requirements()
         .iter()
         .filter_map(equality)
         .collect();
     let written = if terms.is_empty() {
-        text(selector, "/rawSelector").to_owned()
+        selector.raw_selector().to_owned()
     } else {
         terms.join(",")
     };
@@ -90,17 +92,15 @@ fn selector(selector: &Value) -> FieldSelector {
 /// # Errors
 /// 422 if not.
 pub fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
-    let (resource, path) = (&spec["resourceAttributes"], &spec["nonResourceAttributes"]);
-    if resource.is_object() == path.is_object() {
+    let spec = authorization_v1::SubjectAccessReviewSpec::of(spec);
+    let (resource, path) = (spec.resource_attributes(), spec.non_resource_attributes());
+    if resource.is_present() == path.is_present() {
         let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
-        return Err(invalid(&FieldError::invalid("spec", path, detail)));
+        return Err(invalid(&FieldError::invalid("spec", path.json(), detail)));
     }
     match namespace {
-        Some(namespace) if resource["namespace"] != namespace => {
-            let (path, asked) = (
-                "spec.resourceAttributes.namespace",
-                text(resource, "/namespace"),
-            );
+        Some(namespace) if resource.namespace() != namespace => {
+            let (path, asked) = ("spec.resourceAttributes.namespace", resource.namespace());
             Err(invalid(&FieldError::invalid(
                 path,
                 &asked.into(),
@@ -126,16 +126,12 @@ fn invalid(error: &FieldError) -> ApiError {
 /// # Errors
 /// 422 without user and group.
 pub fn subject(spec: &Value) -> Result<User, ApiError> {
-    let names = |list: &[Value]| {
-        list.iter()
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect()
-    };
+    let spec = authorization_v1::SubjectAccessReviewSpec::of(spec);
+    let groups = spec.groups().iter().map(str::to_owned).collect();
     let user = User {
-        uid: text(spec, "/uid").to_owned(),
-        extra: serde_json::from_value(spec["extra"].clone()).unwrap_or_default(),
-        ..User::new(text(spec, "/user"), names(items(spec, "/groups")))
+        uid: spec.uid().to_owned(),
+        extra: serde_json::from_value(spec.extra().json().clone()).unwrap_or_default(),
+        ..User::new(spec.user(), groups)
     };
     if user.name.is_empty() && user.groups.is_empty() {
         let error = FieldError::invalid(

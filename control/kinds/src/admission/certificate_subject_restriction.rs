@@ -1,11 +1,11 @@
 //! CertificateSubjectRestriction: nobody becomes a cluster administrator by a client certificate.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::certificates_v1;
 use serde_json::Value;
 
 use super::{Attributes, Plugin, View};
 use crate::catalog::certificates::certificate_signing_request::subject;
-use crate::catalog::json_fields::text;
 
 const SIGNER: &str = "kubernetes.io/kube-apiserver-client";
 
@@ -23,11 +23,12 @@ impl Plugin for CertificateSubjectRestriction {
         object: &Value,
         _view: &dyn View,
     ) -> Result<(), ApiError> {
+        let request = certificates_v1::CertificateSigningRequest::of(object);
         let applies = write.creates("certificates.k8s.io", "certificatesigningrequests");
-        if !applies || text(object, "/spec/signerName") != SIGNER {
+        if !applies || request.spec().signer_name() != SIGNER {
             return Ok(());
         }
-        let subject = subject(&object["spec"]);
+        let subject = subject(request.spec().json());
         let subject =
             subject.map_err(|error| write.forbidden(&format!("failed to parse CSR: {error}")))?;
         if subject

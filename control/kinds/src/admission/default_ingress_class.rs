@@ -1,6 +1,7 @@
 //! DefaultIngressClass: for Ingresses that name no class.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, networking_v1};
 use serde_json::Value;
 
 use super::default_storage_class::newest;
@@ -28,17 +29,20 @@ impl Plugin for DefaultIngressClass {
         object: &mut Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
-        let has_class = object["spec"]
-            .get("ingressClassName")
-            .is_some_and(Value::is_string)
-            || object["metadata"]["annotations"]
-                .get(ingress::CLASS_ANNOTATION)
-                .is_some();
+        let given = networking_v1::Ingress::of(object);
+        let has_class = given.spec().ingress_class_name().is_some()
+            || given
+                .metadata()
+                .annotations()
+                .contains_key(ingress::CLASS_ANNOTATION);
         if !write.creates(GROUP, "ingresses") || has_class {
             return Ok(());
         }
         let is_default = |class: &&Value| {
-            class["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true"
+            typed::metadata(class)
+                .annotations()
+                .get(ingress_class::DEFAULT_ANNOTATION)
+                == Some("true")
         };
         if let Some(name) = newest(
             view.list(GROUP, "ingressclasses", None)

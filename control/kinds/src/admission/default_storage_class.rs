@@ -3,10 +3,11 @@
 use std::cmp::Reverse;
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{object_mut, set, text};
+use crate::catalog::json_fields::{object_mut, set};
 use crate::catalog::storage::storage_class;
 
 /// The predecessor of `spec.storageClassName`.
@@ -31,12 +32,12 @@ impl Plugin for DefaultStorageClass {
         view: &dyn View,
     ) -> Result<(), ApiError> {
         // An empty name asks for a volume without class.
-        let has_class = object["spec"]
-            .get("storageClassName")
-            .is_some_and(Value::is_string)
-            || object["metadata"]["annotations"]
-                .get(CLASS_ANNOTATION)
-                .is_some();
+        let claim = core_v1::PersistentVolumeClaim::of(object);
+        let has_class = claim.spec().storage_class_name().is_some()
+            || claim
+                .metadata()
+                .annotations()
+                .contains_key(CLASS_ANNOTATION);
         if !write.creates("", "persistentvolumeclaims") || has_class {
             return Ok(());
         }
@@ -58,8 +59,12 @@ pub(super) fn newest<'a>(objects: impl Iterator<Item = &'a Value>) -> Option<&'a
     let mut names: Vec<(Reverse<&str>, &str)> = objects
         .map(|object| {
             (
-                Reverse(text(object, "/metadata/creationTimestamp")),
-                text(object, "/metadata/name"),
+                Reverse(
+                    typed::metadata(object)
+                        .creation_timestamp()
+                        .unwrap_or_default(),
+                ),
+                typed::metadata(object).name(),
             )
         })
         .collect();

@@ -9,10 +9,11 @@ use kontiki_rules::fencing;
 pub use kontiki_rules::taints::DEFAULT_TOLERATION_S;
 use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{items, object_mut, set, set_default, text};
+use crate::catalog::json_fields::{object_mut, set, set_default};
 
 #[derive(Debug)]
 pub struct DefaultTolerationSeconds;
@@ -35,11 +36,11 @@ impl Plugin for DefaultTolerationSeconds {
             return Ok(());
         };
         for key in [NOT_READY, UNREACHABLE] {
-            let covers = |toleration: &Value| {
-                matches!(text(toleration, "/effect"), "NoExecute" | "")
-                    && (text(toleration, "/key") == key || text(toleration, "/key").is_empty())
+            let covers = |toleration: core_v1::Toleration<'_>| {
+                matches!(toleration.effect(), "NoExecute" | "")
+                    && (toleration.key() == key || toleration.key().is_empty())
             };
-            if items(spec, "/tolerations").iter().any(covers) {
+            if core_v1::PodSpec::of(spec).tolerations().iter().any(covers) {
                 continue;
             }
             set_default(spec, "tolerations", Value::Array(Vec::new()));
@@ -49,10 +50,9 @@ impl Plugin for DefaultTolerationSeconds {
                 }));
             }
         }
-        if write
-            .old
-            .is_some_and(|old| asks_for_fencing_late(old, object))
-        {
+        if write.old.is_some_and(|old| {
+            asks_for_fencing_late(core_v1::Pod::of(old), core_v1::Pod::of(object))
+        }) {
             set_default(&mut object["metadata"], "annotations", json!({}));
             set(object, "/metadata/annotations", UNFENCED, "true");
             write.warnings.add(
@@ -64,20 +64,20 @@ impl Plugin for DefaultTolerationSeconds {
     }
 }
 
-fn asks_for_fencing_late(old: &Value, new: &Value) -> bool {
-    let delay = |pod: &Value| {
-        let owners = items(pod, "/metadata/ownerReferences");
-        owners
-            .iter()
-            .find(|owner| text(owner, "/kind") == "StatefulSet")?;
-        let annotations = pod["metadata"]["annotations"]
+fn asks_for_fencing_late(old: core_v1::Pod<'_>, new: core_v1::Pod<'_>) -> bool {
+    let delay = |pod: core_v1::Pod<'_>| {
+        let owners = pod.metadata().owner_references();
+        owners.iter().find(|owner| owner.kind() == "StatefulSet")?;
+        let annotations = pod
+            .metadata()
+            .annotations()
             .get(UNFENCED)
             .map(|value| json!({UNFENCED: value}));
-        let spec = json!({"containers": [], "tolerations": pod["spec"]["tolerations"]});
+        let spec = json!({"containers": [], "tolerations": pod.spec().tolerations().json()});
         let pod = json!({"metadata": {"ownerReferences": owners, "annotations": annotations}, "spec": spec});
         fencing::delay(&serde_json::from_value(pod).ok()?)
     };
-    !text(old, "/spec/nodeName").is_empty()
+    !old.spec().node_name().is_empty()
         && delay(new).is_some_and(|new| delay(old).is_none_or(|old| new < old))
 }
 

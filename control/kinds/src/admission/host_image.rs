@@ -5,10 +5,11 @@
 
 use kontiki_rules::images::HOST_IMAGE;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{items, object_mut, text};
+use crate::catalog::json_fields::object_mut;
 
 #[derive(Debug)]
 pub struct HostImage;
@@ -30,17 +31,23 @@ impl Plugin for HostImage {
         let Some(spec) = object_mut(object, "spec") else {
             return Ok(());
         };
-        let has = |list, field, value| {
-            items(spec, list)
+        let given = core_v1::PodSpec::of(spec);
+        let is_used = given
+            .containers()
+            .iter()
+            .chain(given.init_containers())
+            .any(|container| container.image() == HOST_IMAGE);
+        if is_used
+            && !given
+                .volumes()
                 .iter()
-                .any(|item| text(item, field) == value)
-        };
-        let is_used = has("/containers", "/image", HOST_IMAGE)
-            || has("/initContainers", "/image", HOST_IMAGE);
-        if is_used && !has("/volumes", "/hostPath/path", "/") {
+                .any(|volume| volume.host_path().path() == "/")
+        {
             let volume =
                 json!({"name": "kontiki-host-image", "hostPath": {"path": "/", "type": ""}});
-            spec["volumes"] = items(spec, "/volumes")
+            spec["volumes"] = given
+                .volumes()
+                .as_slice()
                 .iter()
                 .cloned()
                 .chain([volume])

@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, HashSet};
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Map, Value};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{is_set, items, items_mut, object_mut, text};
-use crate::catalog::pod_resources::{Amounts, amounts, of_pod};
+use crate::catalog::json_fields::{items_mut, object_mut};
+use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_pod};
 
 const ANNOTATION: &str = "kubernetes.io/limit-ranger";
 
@@ -32,7 +33,7 @@ impl Plugin for LimitRanger {
     ) -> Result<(), ApiError> {
         if write.creates("", "pods") || write.resizes_pod() {
             for range in view.list_shared("", "limitranges", write.namespace) {
-                set_defaults(object, &range);
+                set_defaults(object, core_v1::LimitRange::of(&range));
             }
         }
         Ok(())
@@ -51,15 +52,18 @@ impl Plugin for LimitRanger {
         }
         if write
             .old
-            .is_some_and(|old| is_set(old, "/metadata/deletionTimestamp"))
+            .is_some_and(|old| typed::metadata(old).deletion_timestamp().is_some())
         {
             return Ok(());
         }
         for range in view.list_shared("", "limitranges", write.namespace) {
             let errors = if is_claim {
-                claim_errors(object, &range)
+                claim_errors(
+                    core_v1::PersistentVolumeClaim::of(object),
+                    core_v1::LimitRange::of(&range),
+                )
             } else {
-                pod_errors(object, &range)
+                pod_errors(core_v1::Pod::of(object), core_v1::LimitRange::of(&range))
             };
             if !errors.is_empty() {
                 return Err(write.forbidden(&aggregate(&errors)));
@@ -69,19 +73,22 @@ impl Plugin for LimitRanger {
     }
 }
 
-fn set_defaults(pod: &mut Value, range: &Value) {
+fn set_defaults(pod: &mut Value, range: core_v1::LimitRange<'_>) {
     let (mut requests, mut limits) = (Map::new(), Map::new());
-    for limit in items(range, "/spec/limits")
+    for limit in range
+        .spec()
+        .limits()
         .iter()
-        .filter(|limit| text(limit, "/type") == "Container")
+        .filter(|limit| limit.type_() == "Container")
     {
-        for (defaults, field) in [(&mut requests, "defaultRequest"), (&mut limits, "default")] {
+        for (defaults, given) in [
+            (&mut requests, limit.default_request()),
+            (&mut limits, limit.default()),
+        ] {
             defaults.extend(
-                limit
-                    .get(field)
-                    .and_then(Value::as_object)
-                    .cloned()
-                    .unwrap_or_default(),
+                given
+                    .iter()
+                    .map(|(name, amount)| (name.to_owned(), amount.clone())),
             );
         }
     }
@@ -94,7 +101,7 @@ fn set_defaults(pod: &mut Value, range: &Value) {
         ("initContainers", "init container"),
     ] {
         for container in items_mut(spec, list) {
-            let name = text(container, "/name").to_owned();
+            let name = core_v1::Container::of(container).name().to_owned();
             let Some(resources) = object_mut(container, "resources") else {
                 continue;
             };
@@ -145,44 +152,42 @@ struct Check<'a> {
     limits: Amounts,
 }
 
-fn pod_errors(pod: &Value, range: &Value) -> Vec<String> {
-    let spec = &pod["spec"];
+fn pod_errors(pod: core_v1::Pod<'_>, range: core_v1::LimitRange<'_>) -> Vec<String> {
+    let spec = pod.spec();
     let mut errors = Vec::new();
-    for limit in items(range, "/spec/limits") {
-        let kind = text(limit, "/type");
-        let of = |resources: &Value| Check {
+    for limit in range.spec().limits() {
+        let kind = limit.type_();
+        let of = |resources: core_v1::ResourceRequirements<'_>| Check {
             kind,
-            requests: amounts(&resources["requests"]),
-            limits: amounts(&resources["limits"]),
+            requests: amounts(resources.requests()),
+            limits: amounts(resources.limits()),
         };
         let checks: Vec<Check<'_>> = match kind {
             "Container" => {
-                let containers = items(spec, "/containers")
-                    .iter()
-                    .chain(items(spec, "/initContainers"));
+                let containers = spec.containers().iter().chain(spec.init_containers());
                 containers
-                    .map(|container| of(&container["resources"]))
+                    .map(|container| of(container.resources()))
                     .collect()
             }
             "Pod" => vec![Check {
                 kind,
-                requests: of_pod(spec, "requests"),
-                limits: of_pod(spec, "limits"),
+                requests: of_pod(spec, Requirement::Requests),
+                limits: of_pod(spec, Requirement::Limits),
             }],
             _ => Vec::new(),
         };
         for check in checks {
             errors.extend(
-                amounts(&limit["min"])
+                amounts(limit.min())
                     .iter()
                     .filter_map(|(name, min)| check.below(name, *min)),
             );
             errors.extend(
-                amounts(&limit["max"])
+                amounts(limit.max())
                     .iter()
                     .filter_map(|(name, max)| check.above(name, *max)),
             );
-            let ratios = amounts(&limit["maxLimitRequestRatio"]);
+            let ratios = amounts(limit.max_limit_request_ratio());
             errors.extend(
                 ratios
                     .iter()
@@ -193,26 +198,31 @@ fn pod_errors(pod: &Value, range: &Value) -> Vec<String> {
     errors
 }
 
-fn claim_errors(claim: &Value, range: &Value) -> Vec<String> {
+fn claim_errors(
+    claim: core_v1::PersistentVolumeClaim<'_>,
+    range: core_v1::LimitRange<'_>,
+) -> Vec<String> {
     let kind = "PersistentVolumeClaim";
-    let requests = amounts(&claim["spec"]["resources"]["requests"]);
+    let requests = amounts(claim.spec().resources().requests());
     let check = Check {
         kind,
         requests,
         limits: BTreeMap::new(),
     };
     let mut errors = Vec::new();
-    for limit in items(range, "/spec/limits")
+    for limit in range
+        .spec()
+        .limits()
         .iter()
-        .filter(|limit| text(limit, "/type") == kind)
+        .filter(|limit| limit.type_() == kind)
     {
         errors.extend(
-            amounts(&limit["min"])
+            amounts(limit.min())
                 .iter()
                 .filter_map(|(name, min)| check.below(name, *min)),
         );
         errors.extend(
-            amounts(&limit["max"])
+            amounts(limit.max())
                 .iter()
                 .filter_map(|(name, max)| check.request_above(name, *max)),
         );

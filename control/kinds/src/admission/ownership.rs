@@ -10,11 +10,11 @@ mod ingresses;
 mod services;
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use super::{Attributes, View};
 use crate::catalog::Ranges;
-use crate::catalog::json_fields::is_set;
 
 const NETWORKING: &str = "networking.k8s.io";
 
@@ -22,13 +22,16 @@ const NETWORKING: &str = "networking.k8s.io";
 /// anything.
 #[must_use]
 pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str, &'static str)] {
+    let service = core_v1::Service::of(object);
     let is_changed = |part: &str| {
         write
             .old
             .is_none_or(|old| old.pointer(part) != object.pointer(part))
     };
-    let has_addresses =
-        || is_set(object, "/spec/externalIPs") || is_set(object, "/status/loadBalancer/ingress");
+    let has_addresses = || {
+        !service.spec().external_ips().is_empty()
+            || !service.status().load_balancer().ingress().is_empty()
+    };
     if write.is(NETWORKING, "ingresses")
         && (is_changed("/spec") || is_changed("/metadata/annotations"))
     {

@@ -2,10 +2,10 @@
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{flag, text};
 
 #[derive(Debug)]
 pub struct PersistentVolumeClaimResize;
@@ -25,19 +25,26 @@ impl Plugin for PersistentVolumeClaimResize {
         object: &Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
-        let Some(old) = write.old else { return Ok(()) };
+        let claim = core_v1::PersistentVolumeClaim::of(object);
+        let Some(old) = write.old.map(core_v1::PersistentVolumeClaim::of) else {
+            return Ok(());
+        };
         if !write.is("", "persistentvolumeclaims")
             || write.operation != Operation::Update
-            || size(object) <= size(old)
+            || size(claim) <= size(old)
         {
             return Ok(());
         }
-        if text(old, "/status/phase") != "Bound" {
+        if old.status().phase() != "Bound" {
             return Err(write.forbidden("Only bound persistent volume claims can be expanded"));
         }
-        let class = text(object, "/spec/storageClassName");
+        let class = claim.spec().storage_class_name().unwrap_or_default();
         let class = view.get("storage.k8s.io", "storageclasses", None, class);
-        if class.is_some_and(|class| flag(&class, "/allowVolumeExpansion")) {
+        if class.is_some_and(|class| {
+            storage_v1::StorageClass::of(&class)
+                .allow_volume_expansion()
+                .unwrap_or(false)
+        }) {
             return Ok(());
         }
         Err(write.forbidden(
@@ -46,8 +53,8 @@ impl Plugin for PersistentVolumeClaimResize {
     }
 }
 
-fn size(claim: &Value) -> i128 {
-    Quantity::from_json(&claim["spec"]["resources"]["requests"]["storage"])
+fn size(claim: core_v1::PersistentVolumeClaim<'_>) -> i128 {
+    Quantity::from_json(claim.spec().resources().requests().at("storage"))
         .map_or(0, |quantity| quantity.nanos)
 }
 

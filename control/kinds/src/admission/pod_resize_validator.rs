@@ -2,11 +2,12 @@
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{same, text};
-use crate::catalog::pod_resources::{add, amounts, of_pod};
+use crate::catalog::json_fields::same;
+use crate::catalog::pod_resources::{Requirement, add, amounts, of_pod};
 
 #[derive(Debug)]
 pub struct PodResizeValidator;
@@ -26,26 +27,32 @@ impl Plugin for PodResizeValidator {
         pod: &Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
-        let node_name = text(pod, "/spec/nodeName");
+        let pod = core_v1::Pod::of(pod);
+        let node_name = pod.spec().node_name();
         let is_unchanged = write
             .old
-            .is_some_and(|old| same(&old["spec"], &pod["spec"]));
+            .is_some_and(|old| same(core_v1::Pod::of(old).spec().json(), pod.spec().json()));
         if !write.resizes_pod() || node_name.is_empty() || is_unchanged {
             return Ok(());
         }
         let Some(node) = view.get("", "nodes", None, node_name) else {
             return Err(write.forbidden(&format!("node {node_name:?} not found")));
         };
-        let os = text(&node, "/metadata/labels/kubernetes.io~1os");
+        let node = core_v1::Node::of(&node);
+        let os = node
+            .metadata()
+            .labels()
+            .get("kubernetes.io/os")
+            .unwrap_or_default();
         if !matches!(os, "" | "linux") {
             let why = format!(
                 "pod resize is only supported on linux nodes, node {node_name:?} is {os:?}"
             );
             return Err(with_cause(write.forbidden(&why), "UnsupportedPlatform"));
         }
-        let mut requested = of_pod(&pod["spec"], "requests");
-        add(&mut requested, &amounts(&pod["spec"]["overhead"]));
-        let allocatable = amounts(&node["status"]["allocatable"]);
+        let mut requested = of_pod(pod.spec(), Requirement::Requests);
+        add(&mut requested, &amounts(pod.spec().overhead()));
+        let allocatable = amounts(node.status().allocatable());
         let exceeded = |name: &str, unit: fn(Quantity) -> i64| {
             let requested = unit(*requested.get(name)?);
             let allocatable = allocatable.get(name).copied().map_or(0, unit);

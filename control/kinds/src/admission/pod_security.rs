@@ -8,10 +8,10 @@ use std::collections::BTreeMap;
 use std::fmt;
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{items, text};
 
 mod baseline;
 mod checks;
@@ -106,7 +106,11 @@ impl Plugin for PodSecurity {
             write.audit.set(format!("{PREFIX}exempt"), reason);
             return Ok(());
         }
-        if is_pod && write.old.is_some_and(|old| !is_significant(pod, old)) {
+        if is_pod
+            && write
+                .old
+                .is_some_and(|old| !is_significant(core_v1::Pod::of(pod), core_v1::Pod::of(old)))
+        {
             return Ok(());
         }
         let namespace = view
@@ -124,7 +128,7 @@ impl Plugin for PodSecurity {
                 .audit
                 .set(format!("{PREFIX}audit-violations"), message);
         }
-        let enforced = checks::evaluate(policy.enforce, pod);
+        let enforced = checks::evaluate(policy.enforce, core_v1::Pod::of(pod));
         if is_pod && !enforced.is_empty() {
             let why = format!(
                 "violates PodSecurity \"{}\": {}",
@@ -152,7 +156,7 @@ fn exemption(write: &Attributes<'_>, pod: &Value, settings: &Settings) -> Option
 }
 
 fn would_violate(standard: Standard, pod: &Value) -> Option<String> {
-    let violations = checks::evaluate(standard, pod);
+    let violations = checks::evaluate(standard, core_v1::Pod::of(pod));
     (!violations.is_empty()).then(|| {
         format!(
             "would violate PodSecurity \"{standard}\": {}",
@@ -197,7 +201,7 @@ fn validate_namespace(
 
 /// The warning for an exempt namespace whose labels ask for a standard.
 fn ignored_labels(name: &str, namespace: &Value, policy: Policy) -> Option<String> {
-    let has = |label: String| !namespace["metadata"]["labels"][label].is_null();
+    let has = |label: String| typed::metadata(namespace).labels().contains_key(&label);
     let is_labelled =
         |mode: &str| has(format!("{PREFIX}{mode}")) || has(format!("{PREFIX}{mode}-version"));
     let modes = [
@@ -219,7 +223,7 @@ fn ignored_labels(name: &str, namespace: &Value, policy: Policy) -> Option<Strin
 fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<String> {
     let mut by_reason: BTreeMap<String, Vec<&str>> = BTreeMap::new();
     for pod in pods {
-        let violations = checks::evaluate(standard, pod);
+        let violations = checks::evaluate(standard, core_v1::Pod::of(pod));
         if !violations.is_empty() {
             let reasons: Vec<&str> = violations
                 .iter()
@@ -228,7 +232,7 @@ fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<Str
             by_reason
                 .entry(reasons.join(", "))
                 .or_default()
-                .push(text(pod, "/metadata/name"));
+                .push(typed::metadata(pod).name());
         }
     }
     let describe = |(reasons, pods): (String, Vec<&str>)| {
@@ -251,24 +255,13 @@ fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<Str
 }
 
 /// Whether an update runs anything new. Other fields cannot weaken a pod.
-fn is_significant(new: &Value, old: &Value) -> bool {
-    let images = |pod: &Value| -> Vec<(String, String)> {
-        let lists = [
-            "/spec/containers",
-            "/spec/initContainers",
-            "/spec/ephemeralContainers",
-        ];
-        let containers = lists.into_iter().flat_map(|list| items(pod, list));
-        containers
-            .map(|container| {
-                (
-                    text(container, "/name").to_owned(),
-                    text(container, "/image").to_owned(),
-                )
-            })
-            .collect()
+fn is_significant<'a>(new: core_v1::Pod<'a>, old: core_v1::Pod<'a>) -> bool {
+    let images = |pod: core_v1::Pod<'a>| {
+        pod.spec()
+            .all_containers()
+            .map(|container| (container.name(), container.image()))
     };
-    images(new) != images(old)
+    !images(new).eq(images(old))
 }
 
 fn details(violations: &[checks::Violation]) -> String {
@@ -297,12 +290,8 @@ impl Policy {
     /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`,
     /// and as none for `warn`.
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
-        let labels = &namespace["metadata"]["labels"];
-        let label = |name: &str| {
-            labels
-                .get(format!("{PREFIX}{name}"))
-                .and_then(Value::as_str)
-        };
+        let labels = typed::metadata(namespace).labels();
+        let label = |name: &str| labels.get(&format!("{PREFIX}{name}"));
         let (mut policy, mut errors) = (defaults, Vec::new());
         let mut read = |mode: &str, standard: &mut Standard, fallback: Level| -> bool {
             let mut invalid = |name: &str, value: &str, detail: &str| {

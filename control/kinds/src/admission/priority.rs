@@ -1,10 +1,11 @@
 //! Priority: resolves the PriorityClass of a pod.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{core_v1, scheduling_v1};
 use serde_json::Value;
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{flag, integer, object_mut, set, set_default, text};
+use crate::catalog::json_fields::{object_mut, set, set_default};
 use crate::catalog::scheduling::priority_class::SYSTEM_CLASSES;
 
 const CLASSES: (&str, &str) = ("scheduling.k8s.io", "priorityclasses");
@@ -61,16 +62,17 @@ impl Plugin for Priority {
         object: &Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
+        let priority_class = scheduling_v1::PriorityClass::of(object);
         if !write.is(CLASSES.0, CLASSES.1)
             || write.operation == Operation::Delete
-            || !flag(object, "/globalDefault")
+            || !priority_class.global_default()
         {
             return Ok(());
         }
         match default_class(view) {
             Some(class)
                 if write.operation == Operation::Create
-                    || class.name != text(object, "/metadata/name") =>
+                    || class.name != priority_class.metadata().name() =>
             {
                 let why = format!(
                     "PriorityClass {} is already marked as default. Only one default can exist",
@@ -84,7 +86,7 @@ impl Plugin for Priority {
 }
 
 fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Result<(), ApiError> {
-    let wanted = text(pod, "/spec/priorityClassName");
+    let wanted = core_v1::Pod::of(pod).spec().priority_class_name();
     let class = match wanted {
         "" => default_class(view).unwrap_or(Class {
             name: String::new(),
@@ -100,14 +102,19 @@ fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Res
         value,
         policy,
     } = class;
-    if let Some(given) = integer(pod, "/spec/priority").filter(|given| *given != value) {
+    if let Some(given) = core_v1::Pod::of(pod)
+        .spec()
+        .priority()
+        .filter(|given| *given != value)
+    {
         return Err(write.forbidden(&format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
              computed {value} from the given PriorityClass name"
         )));
     }
-    if let Some(given) = pod["spec"]["preemptionPolicy"]
-        .as_str()
+    if let Some(given) = core_v1::Pod::of(pod)
+        .spec()
+        .preemption_policy()
         .filter(|given| *given != policy)
     {
         return Err(write.forbidden(&format!(
@@ -126,7 +133,7 @@ fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Res
 /// The system's classes work even before their objects exist.
 fn find(name: &str, view: &dyn View) -> Option<Class> {
     if let Some(class) = view.get_shared(CLASSES.0, CLASSES.1, None, name) {
-        return Some(read(&class));
+        return Some(read(scheduling_v1::PriorityClass::of(&class)));
     }
     let (name, value) = SYSTEM_CLASSES
         .into_iter()
@@ -142,19 +149,19 @@ fn default_class(view: &dyn View) -> Option<Class> {
     let classes = view.list_shared(CLASSES.0, CLASSES.1, None);
     classes
         .iter()
-        .filter(|class| flag(class, "/globalDefault"))
-        .map(|class| read(class))
+        .filter(|class| scheduling_v1::PriorityClass::of(class).global_default())
+        .map(|class| read(scheduling_v1::PriorityClass::of(class)))
         .min_by_key(|class| class.value)
 }
 
-fn read(class: &Value) -> Class {
-    let policy = match text(class, "/preemptionPolicy") {
+fn read(class: scheduling_v1::PriorityClass<'_>) -> Class {
+    let policy = match class.preemption_policy().unwrap_or_default() {
         "" => DEFAULT_POLICY,
         policy => policy,
     };
     Class {
-        name: text(class, "/metadata/name").to_owned(),
-        value: integer(class, "/value").unwrap_or(0),
+        name: class.metadata().name().to_owned(),
+        value: class.value(),
         policy: policy.to_owned(),
     }
 }

@@ -7,10 +7,10 @@ use std::sync::Arc;
 
 use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Map, Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
-use crate::catalog::json_fields::{is_set, text};
 use crate::catalog::pod_resources::{Amounts, add, amounts};
 
 mod ledger;
@@ -67,8 +67,14 @@ pub fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Arc<Value>> {
     } else {
         Vec::new()
     };
-    quotas
-        .retain(|quota| !limited(&hard(quota), &write.kind.group, &write.kind.resource).is_empty());
+    quotas.retain(|quota| {
+        !limited(
+            &hard(core_v1::ResourceQuota::of(quota)),
+            &write.kind.group,
+            &write.kind.resource,
+        )
+        .is_empty()
+    });
     quotas
 }
 
@@ -87,13 +93,17 @@ pub fn check(
         write.old.map(|old| Usage::of(write.kind, old)),
     );
     for quota in quotas.iter().filter(|quota| new.scopes.match_all(quota)) {
-        let name = text(quota, "/metadata/name");
-        let limits = limited(&hard(quota), &write.kind.group, &write.kind.resource);
+        let name = typed::metadata(quota).name();
+        let limits = limited(
+            &hard(core_v1::ResourceQuota::of(quota)),
+            &write.kind.group,
+            &write.kind.resource,
+        );
         let counted = old.as_ref().filter(|old| old.scopes.match_all(quota));
         // A pod that is older than the quota may lack requests, and still be updated.
         if write.is("", "pods")
             && counted.is_none()
-            && let Some(why) = usage::unspecified(&object["spec"], &limits)
+            && let Some(why) = usage::unspecified(core_v1::Pod::of(object).spec(), &limits)
         {
             return Err(write.forbidden(&format!("failed quota: {name}: {why}")));
         }
@@ -150,19 +160,20 @@ pub fn status<'a>(
     kinds: impl IntoIterator<Item = (&'a str, &'a str)>,
     objects: impl Fn(&str, &str) -> Vec<Value>,
 ) -> Value {
-    let hard = amounts(&quota["spec"]["hard"]);
+    let quota = core_v1::ResourceQuota::of(quota);
+    let hard = amounts(quota.spec().hard());
     let mut all = Amounts::new();
     for (group, resource) in kinds {
         if !limited(&hard, group, resource).is_empty() {
             all.extend(used(
-                quota,
+                quota.json(),
                 &hard,
                 (group, resource),
                 &objects(group, resource),
             ));
         }
     }
-    json!({"hard": quota["spec"]["hard"], "used": list(&all)})
+    json!({"hard": quota.spec().hard().json(), "used": list(&all)})
 }
 
 /// What the objects of one kind use, by the limits that concern it.
@@ -199,12 +210,12 @@ fn zeroed(amounts: &Amounts) -> Amounts {
 }
 
 /// The quota's limits. Its status has them once a controller has seen the quota.
-fn hard(quota: &Value) -> Amounts {
-    let status = &quota["status"]["hard"];
-    amounts(if is_set(status, "") {
-        status
+fn hard(quota: core_v1::ResourceQuota<'_>) -> Amounts {
+    let status = quota.status().hard();
+    amounts(if status.is_empty() {
+        quota.spec().hard()
     } else {
-        &quota["spec"]["hard"]
+        status
     })
 }
 

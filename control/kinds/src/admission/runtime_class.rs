@@ -4,10 +4,11 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{core_v1, node_v1};
 use serde_json::{Map, Value};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{entries, is_set, items, object_mut, set, set_default};
+use crate::catalog::json_fields::{object_mut, set, set_default};
 use crate::catalog::pod_resources::amounts;
 
 const CLASSES: (&str, &str) = ("node.k8s.io", "runtimeclasses");
@@ -34,19 +35,20 @@ impl Plugin for RuntimeClass {
         if !write.creates("", "pods") {
             return Ok(());
         }
-        let Some(class) = class_of(write, object, view)? else {
+        let Some(class) = class_of(write, core_v1::Pod::of(object), view)? else {
             return Ok(());
         };
-        let overhead = &class["overhead"]["podFixed"];
-        if is_set(overhead, "") {
-            if is_set(object, "/spec/overhead")
-                && amounts(overhead) != amounts(&object["spec"]["overhead"])
-            {
+        let class = node_v1::RuntimeClass::of(&class);
+
+        let overhead = class.overhead().pod_fixed();
+        if !overhead.is_empty() {
+            let given = core_v1::Pod::of(object).spec().overhead();
+            if !given.is_empty() && amounts(overhead) != amounts(given) {
                 return Err(write.forbidden(MISMATCH));
             }
-            set(object, "/spec", "overhead", overhead.clone());
+            set(object, "/spec", "overhead", overhead.json().clone());
         }
-        place(write, object, &class["scheduling"])
+        place(write, object, class.scheduling())
     }
 
     fn validate(
@@ -55,17 +57,20 @@ impl Plugin for RuntimeClass {
         object: &Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
+        let pod = core_v1::Pod::of(object);
         if !write.creates("", "pods") {
             return Ok(());
         }
-        let class = class_of(write, object, view)?.unwrap_or_default();
-        let (wanted, given) = (&class["overhead"]["podFixed"], &object["spec"]["overhead"]);
-        match (wanted.is_null(), given.is_null()) {
-            (true, false) => {
+        let class = class_of(write, pod, view)?.unwrap_or_default();
+        let (wanted, given) = (
+            node_v1::RuntimeClass::of(&class).overhead().pod_fixed(),
+            pod.spec().overhead(),
+        );
+        match (wanted.is_present(), given.is_present()) { (false, true) => {
                 Err(write
                     .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"))
             }
-            (false, _) if amounts(wanted) != amounts(given) => Err(write.forbidden(MISMATCH)),
+            (true, _) if amounts(wanted) != amounts(given) => Err(write.forbidden(MISMATCH)),
             _ => Ok(()),
         }
     }
@@ -73,10 +78,10 @@ impl Plugin for RuntimeClass {
 
 fn class_of(
     write: &Attributes<'_>,
-    pod: &Value,
+    pod: core_v1::Pod<'_>,
     view: &dyn View,
 ) -> Result<Option<Arc<Value>>, ApiError> {
-    let Some(name) = pod["spec"].get("runtimeClassName").and_then(Value::as_str) else {
+    let Some(name) = pod.spec().runtime_class_name() else {
         return Ok(None);
     };
     match view.get_shared(CLASSES.0, CLASSES.1, None, name) {
@@ -85,12 +90,18 @@ fn class_of(
     }
 }
 
-fn place(write: &Attributes<'_>, pod: &mut Value, scheduling: &Value) -> Result<(), ApiError> {
+fn place(
+    write: &Attributes<'_>,
+    pod: &mut Value,
+    scheduling: node_v1::Scheduling<'_>,
+) -> Result<(), ApiError> {
     let Some(spec) = object_mut(pod, "spec") else {
         return Ok(());
     };
-    let selector: Map<String, Value> = entries(scheduling, "/nodeSelector")
-        .map(|(k, v)| (k.clone(), v.clone()))
+    let selector: Map<String, Value> = scheduling
+        .node_selector()
+        .iter()
+        .map(|(key, value)| (key.to_owned(), value.into()))
         .collect();
     if !selector.is_empty()
         && let Some(Value::Object(own)) = object_mut(spec, "nodeSelector")
@@ -107,7 +118,7 @@ fn place(write: &Attributes<'_>, pod: &mut Value, scheduling: &Value) -> Result<
             own.insert(key, value);
         }
     }
-    let added: Vec<Value> = items(scheduling, "/tolerations").to_vec();
+    let added: Vec<Value> = scheduling.tolerations().as_slice().to_vec();
     if !added.is_empty() {
         set_default(spec, "tolerations", Value::Array(Vec::new()));
         if let Some(tolerations) = spec["tolerations"].as_array_mut() {

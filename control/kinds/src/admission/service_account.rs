@@ -5,13 +5,12 @@ use std::collections::HashSet;
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, Items, core_v1};
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
 use crate::catalog::core::pod::is_mirror;
-use crate::catalog::json_fields::{
-    self, is_set, items, items_mut, object_mut, set_default, set_default_zero, text,
-};
+use crate::catalog::json_fields::{self, items_mut, object_mut, set_default, set_default_zero};
 
 const DEFAULT_ACCOUNT: &str = "default";
 const TOKEN_MOUNT_PATH: &str = "/var/run/secrets/kubernetes.io/serviceaccount";
@@ -43,29 +42,31 @@ impl Plugin for ServiceAccount {
         if !write.creates("", "pods") || is_mirror(object) {
             return Ok(());
         }
-        let uid = text(object, "/metadata/uid").to_owned();
+        let uid = typed::metadata(object).uid().to_owned();
         let Some(spec) = object_mut(object, "spec") else {
             return Ok(());
         };
         set_default_zero(spec, "serviceAccountName", DEFAULT_ACCOUNT);
-        let name = spec["serviceAccountName"].clone();
+        let name = core_v1::PodSpec::of(spec).service_account_name().to_owned();
         set_default_zero(spec, "serviceAccount", name);
-        let account = account(write, spec, view)?;
-        let automount = ["automountServiceAccountToken"; 2]
-            .into_iter()
-            .zip([&*spec, &*account]);
-        let automount = automount
-            .filter_map(|(field, object)| object.get(field)?.as_bool())
-            .next();
-        if automount.unwrap_or(true) {
+        let account = account(write, core_v1::PodSpec::of(spec), view)?;
+        let account = core_v1::ServiceAccount::of(&account);
+
+        let automount = core_v1::PodSpec::of(spec).automount_service_account_token();
+        if automount
+            .or(account.automount_service_account_token())
+            .unwrap_or(true)
+        {
             mount_token(spec, &suffix(&uid));
         }
-        if !is_set(spec, "/imagePullSecrets") && is_set(&account, "/imagePullSecrets") {
+        if core_v1::PodSpec::of(spec).image_pull_secrets().is_empty()
+            && !account.image_pull_secrets().is_empty()
+        {
             json_fields::set(
                 spec,
                 "",
                 "imagePullSecrets",
-                account["imagePullSecrets"].clone(),
+                account.image_pull_secrets().json().clone(),
             );
         }
         Ok(())
@@ -83,24 +84,33 @@ impl Plugin for ServiceAccount {
         if !write.creates("", "pods") && !adds_containers {
             return Ok(());
         }
-        let spec = &object["spec"];
+        let spec = core_v1::Pod::of(object).spec();
         if is_mirror(object) {
             return mirror_error(spec).map_or(Ok(()), |why| Err(write.forbidden(why)));
         }
         let account = account(write, spec, view)?;
-        if account["metadata"]["annotations"][ENFORCE_ANNOTATION] != "true" {
+        if typed::metadata(&account)
+            .annotations()
+            .get(ENFORCE_ANNOTATION)
+            != Some("true")
+        {
             return Ok(());
         }
-        secret_error(spec, &account).map_or(Ok(()), |why| Err(write.forbidden(&why)))
+        secret_error(spec, core_v1::ServiceAccount::of(&account))
+            .map_or(Ok(()), |why| Err(write.forbidden(&why)))
     }
 }
 
 /// The pod's service account. The one named `default` is made soon after its namespace, so that it
 /// may be missing for a moment; any other must exist.
-fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Arc<Value>, ApiError> {
+fn account(
+    write: &Attributes<'_>,
+    spec: core_v1::PodSpec<'_>,
+    view: &dyn View,
+) -> Result<Arc<Value>, ApiError> {
     let (namespace, name) = (
         write.namespace.unwrap_or_default(),
-        text(spec, "/serviceAccountName"),
+        spec.service_account_name(),
     );
     match view.get_shared("", "serviceaccounts", write.namespace, name) {
         Some(account) => Ok(account),
@@ -111,17 +121,18 @@ fn account(write: &Attributes<'_>, spec: &Value, view: &dyn View) -> Result<Arc<
     }
 }
 
-fn mirror_error(spec: &Value) -> Option<&'static str> {
-    let sources = items(spec, "/volumes")
+fn mirror_error(spec: core_v1::PodSpec<'_>) -> Option<&'static str> {
+    let sources = spec
+        .volumes()
         .iter()
-        .flat_map(|volume| items(volume, "/projected/sources"));
-    if !text(spec, "/serviceAccountName").is_empty() {
+        .flat_map(|volume| volume.projected().sources());
+    if !spec.service_account_name().is_empty() {
         Some("a mirror pod may not reference service accounts")
-    } else if references_secret(spec) {
+    } else if references_secret(spec.json()) {
         Some("a mirror pod may not reference secrets")
     } else if sources
         .into_iter()
-        .any(|source| source.get("serviceAccountToken").is_some())
+        .any(|source| source.service_account_token().is_present())
     {
         Some("a mirror pod may not use ServiceAccountToken volume projections")
     } else {
@@ -148,45 +159,55 @@ fn references_secret(value: &Value) -> bool {
 }
 
 /// Accounts can restrict their pods to the secrets they list.
-fn secret_error(spec: &Value, account: &Value) -> Option<String> {
-    let owner = text(account, "/metadata/name");
+fn secret_error(
+    spec: core_v1::PodSpec<'_>,
+    account: core_v1::ServiceAccount<'_>,
+) -> Option<String> {
+    let owner = account.metadata().name();
     let why = |what: String| {
         Some(format!(
             "{what} is not allowed because service account {owner} does not reference that secret"
         ))
     };
-    let names = |list| {
-        items(account, list)
-            .iter()
-            .map(|secret| text(secret, "/name"))
-            .collect::<HashSet<_>>()
-    };
-    let (secrets, allowed_pull_secrets) = (names("/secrets"), names("/imagePullSecrets"));
-    for volume in items(spec, "/volumes") {
-        let name = text(volume, "/secret/secretName");
+    let secrets: HashSet<&str> = account
+        .secrets()
+        .iter()
+        .map(|secret| secret.name())
+        .collect();
+    let allowed_pull_secrets: HashSet<&str> = account
+        .image_pull_secrets()
+        .iter()
+        .map(|secret| secret.name())
+        .collect();
+
+    for volume in spec.volumes() {
+        let name = volume.secret().secret_name();
         if !name.is_empty() && !secrets.contains(name) {
             return why(format!("volume with secret.secretName={name:?}"));
         }
     }
     let kinds = [
-        ("initContainers", "init container"),
-        ("containers", "container"),
-        ("ephemeralContainers", "ephemeral container"),
+        (spec.init_containers(), "init container"),
+        (spec.containers(), "container"),
+        (
+            Items::of(spec.ephemeral_containers().json()),
+            "ephemeral container",
+        ),
     ];
-    for (list, what) in kinds {
-        for container in items(spec, &format!("/{list}")) {
-            let what = format!("{what} {}", text(container, "/name"));
-            for variable in items(container, "/env") {
-                let name = text(variable, "/valueFrom/secretKeyRef/name");
+    for (containers, what) in kinds {
+        for container in containers {
+            let what = format!("{what} {}", container.name());
+            for variable in container.env() {
+                let name = variable.value_from().secret_key_ref().name();
                 if !name.is_empty() && !secrets.contains(name) {
-                    let variable = text(variable, "/name");
+                    let variable = variable.name();
                     return why(format!(
                         "{what} with envVar {variable} referencing secret.secretName={name:?}"
                     ));
                 }
             }
-            for source in items(container, "/envFrom") {
-                let name = text(source, "/secretRef/name");
+            for source in container.env_from() {
+                let name = source.secret_ref().name();
                 if !name.is_empty() && !secrets.contains(name) {
                     return why(format!(
                         "{what} with envFrom referencing secret.secretName={name:?}"
@@ -195,9 +216,10 @@ fn secret_error(spec: &Value, account: &Value) -> Option<String> {
             }
         }
     }
-    let mut pull_secrets = items(spec, "/imagePullSecrets")
+    let mut pull_secrets = spec
+        .image_pull_secrets()
         .iter()
-        .map(|secret| text(secret, "/name"))
+        .map(|secret| secret.name())
         .enumerate();
     let (index, name) = pull_secrets.find(|(_, name)| !allowed_pull_secrets.contains(name))?;
     Some(format!(
@@ -217,9 +239,10 @@ fn suffix(uid: &str) -> String {
 
 /// Adds the volume `kube-api-access-…`, and mounts it in every container whose mount path is free.
 pub fn mount_token(spec: &mut Value, suffix: &str) {
-    let volumes = items(spec, "/volumes")
+    let volumes = core_v1::PodSpec::of(spec)
+        .volumes()
         .iter()
-        .map(|volume| text(volume, "/name"));
+        .map(|volume| volume.name());
     let present = volumes
         .into_iter()
         .find(|name| name.starts_with(TOKEN_VOLUME_PREFIX))
@@ -230,9 +253,10 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
     let mut mounted = false;
     for list in ["initContainers", "containers"] {
         for container in items_mut(spec, list) {
-            if items(container, "/volumeMounts")
+            if core_v1::Container::of(container)
+                .volume_mounts()
                 .iter()
-                .any(|mount| mount["mountPath"] == TOKEN_MOUNT_PATH)
+                .any(|mount| mount.mount_path() == TOKEN_MOUNT_PATH)
             {
                 continue;
             }

@@ -1,10 +1,11 @@
 //! TaintNodesByCondition: no pod is scheduled to a new node before it is ready.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{Attributes, Plugin, View};
-use crate::catalog::json_fields::{items, object_mut, set_default, text};
+use crate::catalog::json_fields::{object_mut, set_default};
 
 const NOT_READY: &str = "node.kubernetes.io/not-ready";
 
@@ -22,10 +23,15 @@ impl Plugin for TaintNodesByCondition {
         object: &mut Value,
         _view: &dyn View,
     ) -> Result<(), ApiError> {
-        let is_not_ready = |taint: &Value| {
-            text(taint, "/key") == NOT_READY && text(taint, "/effect") == "NoSchedule"
-        };
-        if !write.creates("", "nodes") || items(object, "/spec/taints").iter().any(is_not_ready) {
+        let is_not_ready =
+            |taint: core_v1::Taint<'_>| taint.key() == NOT_READY && taint.effect() == "NoSchedule";
+        if !write.creates("", "nodes")
+            || core_v1::Node::of(object)
+                .spec()
+                .taints()
+                .iter()
+                .any(is_not_ready)
+        {
             return Ok(());
         }
         let Some(spec) = object_mut(object, "spec") else {

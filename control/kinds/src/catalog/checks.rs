@@ -1,11 +1,13 @@
 //! Checks of single fields, which add upstream's errors to a list.
 
 use std::collections::HashSet;
+use std::fmt::Display;
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use super::json_fields::{items, text};
+use super::json_fields::items;
 
 /// The text must satisfy a rule of [`kontiki_rules::names`].
 pub(crate) fn named<Messages: IntoIterator<Item = String>>(
@@ -48,16 +50,19 @@ pub(crate) fn one_of(
     }
 }
 
-/// The text at the end of `path` must be one of `supported`, if there is one.
+/// The text must be one of `supported`, if there is one.
 pub(crate) fn optional_one_of(
-    object: &Value,
-    field: &str,
+    value: Option<&str>,
     supported: &[&str],
-    path: &str,
+    path: impl Display,
     errors: &mut Vec<FieldError>,
 ) {
-    if let Some(value) = object.get(field).and_then(Value::as_str) {
-        one_of(value, supported, format!("{path}.{field}"), errors);
+    if let Some(value) = value.filter(|value| !supported.contains(value)) {
+        errors.push(FieldError::not_supported(
+            path.to_string(),
+            value,
+            supported,
+        ));
     }
 }
 
@@ -111,20 +116,24 @@ pub(crate) fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
 }
 
 /// A reference by group, kind and name, as in the parameters of an IngressClass.
-pub(crate) fn typed_reference(reference: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn typed_reference(
+    reference: core_v1::TypedLocalObjectReference<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     use kontiki_rules::names::{dns1123_subdomain, path_segment};
-    if let Some(group) = reference.get("apiGroup").and_then(Value::as_str) {
+    if let Some(group) = reference.api_group() {
         named(dns1123_subdomain, group, format!("{path}.apiGroup"), errors);
     }
     required_name(
         path_segment,
-        text(reference, "/kind"),
+        reference.kind(),
         format!("{path}.kind"),
         errors,
     );
     required_name(
         path_segment,
-        text(reference, "/name"),
+        reference.name(),
         format!("{path}.name"),
         errors,
     );

@@ -4,6 +4,7 @@ use std::borrow::Cow;
 use std::collections::HashMap;
 use std::sync::LazyLock;
 
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::age;
@@ -82,7 +83,7 @@ pub static CREATED_AT_COLUMNS: [Column; 2] = [
 pub fn created_at_cells(object: &Value) -> Vec<Value> {
     vec![
         name_cell(object),
-        object["metadata"]["creationTimestamp"].clone(),
+        typed::metadata(object).creation_timestamp().into(),
     ]
 }
 
@@ -139,14 +140,14 @@ fn parse_column(line: &'static str) -> Column {
 
 #[must_use]
 pub fn name_cell(object: &Value) -> Value {
-    object["metadata"]["name"].clone()
+    typed::metadata(object).name().into()
 }
 
 /// The age of the object, such as `5s` or `2d5h`.
 #[must_use]
 pub fn age_cell(object: &Value, now: &str) -> Value {
-    let created = object["metadata"]["creationTimestamp"]
-        .as_str()
+    let created = typed::metadata(object)
+        .creation_timestamp()
         .unwrap_or_default();
     age::since(created, now).into()
 }

@@ -1,8 +1,11 @@
 //! Validation rules that several kinds share, with upstream's messages.
 
+use std::fmt::Display;
+
 use kontiki_rules::names;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::Entries;
 use serde_json::{Value, json};
 
 use super::json_fields;
@@ -10,34 +13,24 @@ use super::json_fields;
 pub(crate) const IP_RULE: &str = "must be a valid IP address, (e.g. 10.9.8.7 or 2001:db8::ffff)";
 
 /// The field must be a non-empty string.
-pub(crate) fn required(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if object
-        .get(field)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-        .is_empty()
-    {
-        errors.push(FieldError::required(format!("{path}.{field}"), ""));
+pub(crate) fn required(value: &str, path: impl Display, errors: &mut Vec<FieldError>) {
+    if value.is_empty() {
+        errors.push(FieldError::required(path.to_string(), ""));
     }
 }
 
 /// The field must have one of the `supported` values.
 pub(crate) fn enumerated(
-    object: &Value,
-    path: &str,
-    field: &str,
+    value: &str,
     supported: &[&str],
+    path: impl Display,
     errors: &mut Vec<FieldError>,
 ) {
-    match object
-        .get(field)
-        .and_then(Value::as_str)
-        .unwrap_or_default()
-    {
-        "" => errors.push(FieldError::required(format!("{path}.{field}"), "")),
+    match value {
+        "" => errors.push(FieldError::required(path.to_string(), "")),
         value if supported.contains(&value) => {}
         value => errors.push(FieldError::not_supported(
-            format!("{path}.{field}"),
+            path.to_string(),
             value,
             supported,
         )),
@@ -45,13 +38,13 @@ pub(crate) fn enumerated(
 }
 
 /// Validates the keys and values of a label map.
-pub(crate) fn labels(labels: Option<&Value>, path: &str, errors: &mut Vec<FieldError>) {
-    for (key, value) in labels.and_then(Value::as_object).into_iter().flatten() {
+pub(crate) fn labels(labels: Entries<'_, &str>, path: &str, errors: &mut Vec<FieldError>) {
+    for (key, value) in labels.iter() {
         for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(path, &json!(key), &message));
         }
-        if let Some(message) = value.as_str().and_then(names::label_value) {
-            errors.push(FieldError::invalid(path, value, &message));
+        if let Some(message) = names::label_value(value) {
+            errors.push(FieldError::invalid(path, &json!(value), &message));
         }
     }
 }
@@ -62,27 +55,30 @@ pub(crate) fn port_error(field: &str, number: i64) -> Option<FieldError> {
     (!(1..=65_535).contains(&number)).then(|| FieldError::invalid(field, &json!(number), detail))
 }
 
-/// The field of `spec` must not be negative.
-pub(crate) fn not_negative(object: &Value, field: &str, errors: &mut Vec<FieldError>) {
-    not_negative_at(&object["spec"], "spec", field, errors);
-}
-
-/// The field of the object at `path` must not be negative.
-pub(crate) fn not_negative_at(
-    object: &Value,
-    path: &str,
-    field: &str,
+/// The number must not be negative, if there is one.
+pub(crate) fn not_negative(
+    number: impl Into<Option<i64>>,
+    path: impl Display,
     errors: &mut Vec<FieldError>,
 ) {
-    if let Some(number) = object.get(field).and_then(Value::as_i64)
-        && number < 0
-    {
+    if let Some(number @ ..0) = number.into() {
         let detail = "must be greater than or equal to 0";
         errors.push(FieldError::invalid(
-            format!("{path}.{field}"),
+            path.to_string(),
             &number.into(),
             detail,
         ));
+    }
+}
+
+/// None of these fields of the object at `path` may be negative.
+pub(crate) fn none_negative<'a>(
+    fields: impl IntoIterator<Item = (&'a str, impl Into<Option<i64>>)>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for (field, number) in fields {
+        not_negative(number, format_args!("{path}.{field}"), errors);
     }
 }
 

@@ -3,9 +3,10 @@
 use std::collections::HashSet;
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::meta_v1;
 use serde_json::{Value, json};
 
-use super::json_fields::{items, text};
+use super::json_fields::items;
 
 pub(crate) mod flow_schema;
 pub(crate) mod priority_level_configuration;
@@ -17,7 +18,7 @@ fn conditions(object: &Value, errors: &mut Vec<FieldError>) {
     for (index, condition) in conditions.iter().enumerate() {
         let (path, name) = (
             format!("status.conditions[{index}].type"),
-            text(condition, "/type"),
+            meta_v1::Condition::of(condition).type_(),
         );
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path.as_str(), &json!(name)));

@@ -3,22 +3,24 @@
 use kontiki_rules::labels::LabelTerm;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::Value;
+use kontiki_schema::typed::meta_v1;
+use serde_json::{Value, json};
 
-use super::json_fields::{entries, items, or_none, text};
+use super::json_fields::or_none;
 use super::{checks, field_rules};
 
 /// Validates a selector; absent ones are valid.
 pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
+    let selector = meta_v1::LabelSelector::of(selector);
     field_rules::labels(
-        selector.get("matchLabels"),
+        selector.match_labels(),
         &format!("{path}.matchLabels"),
         errors,
     );
-    for (index, requirement) in items(selector, "/matchExpressions").iter().enumerate() {
+    for (index, requirement) in selector.match_expressions().iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
-        let values = checks::strings(requirement, "/values");
-        match text(requirement, "/operator") {
+        let values = requirement.values().to_vec();
+        match requirement.operator() {
             "In" | "NotIn" if values.is_empty() => {
                 let detail = "must be specified when `operator` is 'In' or 'NotIn'";
                 errors.push(FieldError::required(format!("{path}.values"), detail));
@@ -39,7 +41,7 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         checks::named(
             names::qualified_name_errors,
-            text(requirement, "/key"),
+            requirement.key(),
             format!("{path}.key"),
             errors,
         );
@@ -66,29 +68,26 @@ pub fn errors(selector: &Value, path: &str) -> Vec<FieldError> {
 /// nothing.
 #[must_use]
 pub fn matches(selector: &Value, labels: &Value) -> bool {
-    if !selector.is_object() {
+    let selector = meta_v1::LabelSelector::of(selector);
+    if !selector.is_present() {
         return false;
     }
-    let equal =
-        entries(selector, "/matchLabels").all(|(key, value)| labels.get(key) == Some(value));
+    let equal = selector
+        .match_labels()
+        .iter()
+        .all(|(key, value)| labels.get(key) == Some(&json!(value)));
     equal
-        && items(selector, "/matchExpressions")
-            .iter()
-            .all(|requirement| {
-                let (key, values) = (
-                    text(requirement, "/key"),
-                    checks::strings(requirement, "/values"),
-                );
-                LabelTerm::new(key, text(requirement, "/operator"), values)
-                    .matches(labels[key].as_str())
-            })
+        && selector.match_expressions().iter().all(|requirement| {
+            let (key, values) = (requirement.key(), requirement.values().to_vec());
+            LabelTerm::new(key, requirement.operator(), values).matches(labels[key].as_str())
+        })
 }
 
 /// Whether the selector has no requirement at all.
 #[must_use]
 pub fn is_empty(selector: &Value) -> bool {
-    entries(selector, "/matchLabels").next().is_none()
-        && items(selector, "/matchExpressions").is_empty()
+    let selector = meta_v1::LabelSelector::of(selector);
+    selector.match_labels().iter().next().is_none() && selector.match_expressions().is_empty()
 }
 
 /// [`syntax`] for table cells: `<none>` if the selector is empty.
@@ -100,26 +99,24 @@ pub fn shown(selector: &Value) -> String {
 /// The selector in selector syntax, sorted by key: `a=b,c in (v,w),!d`.
 #[must_use]
 pub fn syntax(selector: &Value) -> String {
-    let equal = entries(selector, "/matchLabels")
-        .map(|(key, value)| (key.as_str(), format!("{key}={}", text(value, ""))));
-    let listed = items(selector, "/matchExpressions")
+    let selector = meta_v1::LabelSelector::of(selector);
+    let equal = selector
+        .match_labels()
         .iter()
-        .map(|requirement| {
-            let key = text(requirement, "/key");
-            let mut values: Vec<&str> = items(requirement, "/values")
-                .iter()
-                .filter_map(Value::as_str)
-                .collect();
-            values.sort_unstable();
-            let values = values.join(",");
-            let shown = match text(requirement, "/operator") {
-                "In" => format!("{key} in ({values})"),
-                "NotIn" => format!("{key} notin ({values})"),
-                "DoesNotExist" => format!("!{key}"),
-                _ => key.to_owned(),
-            };
-            (key, shown)
-        });
+        .map(|(key, value)| (key, format!("{key}={value}")));
+    let listed = selector.match_expressions().iter().map(|requirement| {
+        let key = requirement.key();
+        let mut values: Vec<&str> = requirement.values().iter().collect();
+        values.sort_unstable();
+        let values = values.join(",");
+        let shown = match requirement.operator() {
+            "In" => format!("{key} in ({values})"),
+            "NotIn" => format!("{key} notin ({values})"),
+            "DoesNotExist" => format!("!{key}"),
+            _ => key.to_owned(),
+        };
+        (key, shown)
+    });
     let mut parts: Vec<(&str, String)> = equal.chain(listed).collect();
     parts.sort_by_key(|(key, _)| *key);
     parts

@@ -2,9 +2,10 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{self, meta_v1};
 use serde_json::{Map, Value, json};
 
-use crate::catalog::json_fields::{meta, set_meta};
+use crate::catalog::json_fields::set_meta;
 use crate::catalog::{Context, Kind};
 use crate::limits;
 
@@ -23,8 +24,8 @@ pub(crate) fn for_create(
     ctx: &Context,
 ) -> Result<(), ApiError> {
     check_namespace_matches(kind, namespace, object)?;
-    if meta(object, "name").is_empty() {
-        let base = meta(object, "generateName").to_owned();
+    if typed::metadata(object).name().is_empty() {
+        let base = typed::metadata(object).generate_name().to_owned();
         if !base.is_empty() {
             let cut: String = base.chars().take(GENERATE_NAME_BASE_MAX).collect();
             set_meta(
@@ -54,8 +55,9 @@ pub(crate) fn for_update(
     old: &Value,
 ) -> Result<(), ApiError> {
     check_namespace_matches(kind, namespace, new)?;
-    let name = meta(old, "name").to_owned();
-    match meta(new, "name") {
+    let old = typed::metadata(old);
+    let name = old.name().to_owned();
+    match typed::metadata(new).name() {
         "" => set_meta(new, "name", Some(name.clone().into())),
         other if other != name => {
             let why = format!(
@@ -65,11 +67,11 @@ pub(crate) fn for_update(
         }
         _ => {}
     }
-    let uid = meta(new, "uid");
-    if !uid.is_empty() && uid != meta(old, "uid") {
+    let uid = typed::metadata(new).uid();
+    if !uid.is_empty() && uid != old.uid() {
         let why = format!(
             "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
-            meta(old, "uid")
+            old.uid()
         );
         return Err(ApiError::conflict(&kind.group, &kind.resource, &name, &why));
     }
@@ -82,7 +84,7 @@ pub(crate) fn for_update(
         "generateName",
     ];
     for field in kept {
-        set_meta(new, field, old["metadata"].get(field).cloned());
+        set_meta(new, field, old.json().get(field).cloned());
     }
     set_meta(new, "selfLink", None);
     drop_empty(new);
@@ -94,7 +96,7 @@ fn check_namespace_matches(
     namespace: Option<&str>,
     object: &mut Value,
 ) -> Result<(), ApiError> {
-    let given = meta(object, "namespace");
+    let given = typed::metadata(object).namespace();
     match (kind.namespaced, namespace) {
         (true, Some(namespace)) if given.is_empty() => {
             set_meta(object, "namespace", Some(namespace.into()));
@@ -159,7 +161,10 @@ pub(crate) fn order(object: &mut Value) {
 /// Validates the metadata of an object before it is stored.
 pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (name, prefix) = (meta(object, "name"), meta(object, "generateName"));
+    let (name, prefix) = (
+        typed::metadata(object).name(),
+        typed::metadata(object).generate_name(),
+    );
     // A name may continue after a hyphen, but not end with it.
     let example = prefix
         .strip_suffix('-')
@@ -182,7 +187,7 @@ pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
     } else if let Some(why) = kind.strategy.validate_name(name) {
         errors.push(FieldError::invalid("metadata.name", &name.into(), &why));
     }
-    let metadata = &object["metadata"];
+    let metadata = typed::metadata(object);
     errors.extend(validate_texts(metadata));
     // Definitions of APIs and custom resources may have any finalizers.
     let is_strict = kind.strategy.custom().is_none()
@@ -196,12 +201,12 @@ pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
 }
 
 /// Validates labels and annotations.
-pub(crate) fn validate_texts(metadata: &Value) -> Vec<FieldError> {
+pub(crate) fn validate_texts(metadata: meta_v1::ObjectMeta<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    if let Some(labels) = metadata.get("labels") {
+    if let Some(labels) = metadata.json().get("labels") {
         validate_labels(labels, "metadata.labels", &mut errors);
     }
-    if let Some(annotations) = metadata.get("annotations") {
+    if let Some(annotations) = metadata.json().get("annotations") {
         validate_annotations(annotations, &mut errors);
     }
     errors
@@ -254,11 +259,12 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn validate_finalizers(is_strict: bool, metadata: &Value, errors: &mut Vec<FieldError>) {
-    let finalizers = metadata
-        .get("finalizers")
-        .and_then(Value::as_array)
-        .map_or(&[][..], Vec::as_slice);
+fn validate_finalizers(
+    is_strict: bool,
+    metadata: meta_v1::ObjectMeta<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    let finalizers = metadata.finalizers().as_slice();
     for (index, finalizer) in finalizers.iter().enumerate() {
         let is_unqualified =
             |name: &str| !name.contains('/') && !STANDARD_FINALIZERS.contains(&name);
@@ -289,37 +295,35 @@ fn validate_finalizers(is_strict: bool, metadata: &Value, errors: &mut Vec<Field
     }
 }
 
-fn validate_owners(metadata: &Value, errors: &mut Vec<FieldError>) {
-    let owners = metadata
-        .get("ownerReferences")
-        .and_then(Value::as_array)
-        .map_or(&[][..], Vec::as_slice);
+fn validate_owners(metadata: meta_v1::ObjectMeta<'_>, errors: &mut Vec<FieldError>) {
+    let owners = metadata.owner_references();
     for (index, owner) in owners.iter().enumerate() {
-        for field in ["apiVersion", "kind", "name", "uid"] {
-            if owner
-                .get(field)
-                .and_then(Value::as_str)
-                .unwrap_or_default()
-                .is_empty()
-            {
+        for (field, value) in [
+            ("apiVersion", owner.api_version()),
+            ("kind", owner.kind()),
+            ("name", owner.name()),
+            ("uid", owner.uid()),
+        ] {
+            if value.is_empty() {
                 let path = format!("metadata.ownerReferences[{index}].{field}");
                 errors.push(FieldError::required(path, "must not be empty"));
             }
         }
     }
-    let controllers = owners.iter().filter(|owner| owner["controller"] == true);
-    let described = |owner: &Value| {
-        let field = |name: &str| owner[name].as_str().unwrap_or_default().to_owned();
-        format!("{}/{}", field("kind"), field("name"))
-    };
-    let controllers: Vec<String> = controllers.map(described).collect();
+
+    let controllers = owners
+        .iter()
+        .filter(|owner| owner.controller() == Some(true));
+    let controllers: Vec<String> = controllers
+        .map(|owner| format!("{}/{}", owner.kind(), owner.name()))
+        .collect();
     if let [first, second, ..] = controllers.as_slice() {
         let why = format!(
             "Only one reference can have Controller set to true. Found \"true\" in references for {first} and {second}"
         );
         errors.push(FieldError::invalid(
             "metadata.ownerReferences",
-            &json!(owners),
+            owners.json(),
             &why,
         ));
     }

@@ -4,54 +4,70 @@ use std::collections::{BTreeMap, HashMap};
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_rules::resources;
+use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::Value;
-
-use crate::catalog::json_fields::{entries, items, text};
 
 /// Amounts by resource name.
 pub(crate) type Amounts = BTreeMap<String, Quantity>;
 
+/// One of the two lists of a container's or a pod's `resources`.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Requirement {
+    Requests,
+    Limits,
+}
+
+impl Requirement {
+    fn of(self, resources: core_v1::ResourceRequirements<'_>) -> Amounts {
+        amounts(match self {
+            Self::Requests => resources.requests(),
+            Self::Limits => resources.limits(),
+        })
+    }
+}
+
 /// A list such as `{cpu: 500m}`. Malformed amounts are left out; validation rejects them.
 #[must_use]
-pub(crate) fn amounts(list: &Value) -> Amounts {
-    entries(list, "")
-        .filter_map(|(name, value)| Some((name.clone(), Quantity::from_json(value).ok()?)))
+pub(crate) fn amounts(list: Entries<'_, &Value>) -> Amounts {
+    list.iter()
+        .filter_map(|(name, value)| Some((name.to_owned(), Quantity::from_json(value).ok()?)))
         .collect()
 }
 
 /// The `requests` or `limits` of a pod: what its containers need at the same time, or what the pod
 /// itself declares.
 #[must_use]
-pub(crate) fn of_pod(spec: &Value, list: &str) -> Amounts {
-    total(spec, list, |container| {
-        amounts(&container["resources"][list])
-    })
+pub(crate) fn of_pod(spec: core_v1::PodSpec<'_>, list: Requirement) -> Amounts {
+    total(spec, list, |container| list.of(container.resources()))
 }
 
 /// Like [`of_pod`], for a pod that may be running. During a resize, the pod and each container
 /// count with what they have or are to get, whichever is more.
 #[must_use]
-pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
+pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amounts {
     let mut present: HashMap<&str, Amounts> = HashMap::new();
-    for statuses in ["/status/containerStatuses", "/status/initContainerStatuses"] {
-        for status in items(pod, statuses)
+    for statuses in [
+        pod.status().container_statuses(),
+        pod.status().init_container_statuses(),
+    ] {
+        for status in statuses
             .iter()
-            .filter(|status| status["resources"].is_object())
+            .filter(|status| status.resources().is_present())
         {
-            let mut has = amounts(&status["resources"][list]);
-            if list == "requests" {
-                raise(&mut has, &amounts(&status["allocatedResources"]));
+            let mut has = list.of(status.resources());
+            if list == Requirement::Requests {
+                raise(&mut has, &amounts(status.allocated_resources()));
             }
-            present.insert(text(status, "/name"), has);
+            present.insert(status.name(), has);
         }
     }
     // The node never grants such a resize.
-    let is_infeasible = items(pod, "/status/conditions").iter().any(|condition| {
-        condition["type"] == "PodResizePending" && condition["reason"] == "Infeasible"
+    let is_infeasible = pod.status().conditions().iter().any(|condition| {
+        condition.type_() == "PodResizePending" && condition.reason() == "Infeasible"
     });
-    let mut sum = total(&pod["spec"], list, |container| {
-        let wanted = amounts(&container["resources"][list]);
-        match present.get(text(container, "/name")) {
+    let mut sum = total(pod.spec(), list, |container| {
+        let wanted = list.of(container.resources());
+        match present.get(container.name()) {
             Some(has) if is_infeasible => has.clone(),
             Some(has) => {
                 let mut most = wanted;
@@ -61,11 +77,12 @@ pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
             None => wanted,
         }
     });
-    let mut has = amounts(&pod["status"]["resources"][list]);
-    if list == "requests" {
-        raise(&mut has, &amounts(&pod["status"]["allocatedResources"]));
+    let mut has = list.of(pod.status().resources());
+    if list == Requirement::Requests {
+        raise(&mut has, &amounts(pod.status().allocated_resources()));
     }
-    has.retain(|name, _| !pod["spec"]["resources"][list][name].is_null());
+    let declared = list.of(pod.spec().resources());
+    has.retain(|name, _| declared.contains_key(name));
     raise(&mut sum, &has);
     sum
 }
@@ -73,12 +90,17 @@ pub(crate) fn of_running_pod(pod: &Value, list: &str) -> Amounts {
 /// The `requests` or `limits` of the containers that run at the same time, whatever the pod itself
 /// declares.
 #[must_use]
-pub(crate) fn of_containers(spec: &Value, list: &str) -> Amounts {
-    peak(spec, |container| amounts(&container["resources"][list]))
+pub(crate) fn of_containers(spec: core_v1::PodSpec<'_>, list: Requirement) -> Amounts {
+    peak(spec, |container| list.of(container.resources()))
 }
 
-fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
-    let declared = amounts(&spec["resources"][list])
+fn total(
+    spec: core_v1::PodSpec<'_>,
+    list: Requirement,
+    of_container: impl Fn(core_v1::Container<'_>) -> Amounts,
+) -> Amounts {
+    let declared = list
+        .of(spec.resources())
         .into_iter()
         .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory"));
     let mut sum = peak(spec, of_container);
@@ -86,12 +108,16 @@ fn total(spec: &Value, list: &str, of_container: impl Fn(&Value) -> Amounts) -> 
     sum
 }
 
-fn peak(spec: &Value, of_container: impl Fn(&Value) -> Amounts) -> Amounts {
-    let inits = items(spec, "/initContainers")
+fn peak(
+    spec: core_v1::PodSpec<'_>,
+    of_container: impl Fn(core_v1::Container<'_>) -> Amounts,
+) -> Amounts {
+    let inits = spec
+        .init_containers()
         .iter()
-        .map(|init| (init["restartPolicy"].as_str(), of_container(init)));
+        .map(|init| (init.restart_policy(), of_container(init)));
     resources::peak(
-        items(spec, "/containers").iter().map(&of_container),
+        spec.containers().iter().map(&of_container),
         inits,
         add,
         raise,
@@ -139,15 +165,19 @@ mod tests {
             container("1", "")
         );
         assert_eq!(
-            of_pod(&object(&spec), "requests")["cpu"].to_string(),
+            of_pod(core_v1::PodSpec::of(&object(&spec)), Requirement::Requests)["cpu"].to_string(),
             "1050m"
         );
         let declared = spec.replacen('{', "{resources: {requests: {cpu: 2}}, ", 1);
         assert_eq!(
-            of_pod(&object(&declared), "requests")["cpu"].to_string(),
+            of_pod(
+                core_v1::PodSpec::of(&object(&declared)),
+                Requirement::Requests
+            )["cpu"]
+                .to_string(),
             "2"
         );
-        assert!(of_pod(&object(&spec), "limits").is_empty());
+        assert!(of_pod(core_v1::PodSpec::of(&object(&spec)), Requirement::Limits).is_empty());
     }
 
     #[test]
@@ -158,7 +188,8 @@ mod tests {
                    conditions: [{{type: PodResizePending, reason: {reason}}}], containerStatuses: [{{name: a,
                    resources: {{requests: {{cpu: {actual}}}}}, allocatedResources: {{cpu: {allocated}}}}}]}}}}"
             );
-            of_running_pod(&object(&pod), "requests")["cpu"].to_string()
+            of_running_pod(core_v1::Pod::of(&object(&pod)), Requirement::Requests)["cpu"]
+                .to_string()
         };
         assert_eq!(cpu("3", "1", "2", "Deferred"), "3");
         assert_eq!(cpu("1", "1", "2", "Deferred"), "2");
@@ -167,7 +198,8 @@ mod tests {
         let shrinking =
             "{spec: {resources: {requests: {cpu: 1}}}, status: {resources: {requests: {cpu: 2}}}}";
         assert_eq!(
-            of_running_pod(&object(shrinking), "requests")["cpu"].to_string(),
+            of_running_pod(core_v1::Pod::of(&object(shrinking)), Requirement::Requests)["cpu"]
+                .to_string(),
             "2"
         );
     }

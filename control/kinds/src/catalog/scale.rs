@@ -1,9 +1,10 @@
 //! The `scale` subresource: `autoscaling/v1` Scale objects of kinds that have replicas.
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{self, autoscaling_v1};
 use serde_json::{Value, json};
 
-use super::json_fields::{integer, set, text};
+use super::json_fields::{integer, set};
 
 /// The Scale of an object. `selector` selects its pods, in selector syntax.
 #[must_use]
@@ -33,8 +34,8 @@ pub(crate) fn of(object: &Value, selector: &str) -> Value {
 ///
 /// # Errors
 /// 422 for a negative number.
-pub(crate) fn apply(object: &mut Value, scale: &Value) -> Result<(), ApiError> {
-    let replicas = integer(scale, "/spec/replicas").unwrap_or(0);
+pub(crate) fn apply(object: &mut Value, scale: autoscaling_v1::Scale<'_>) -> Result<(), ApiError> {
+    let replicas = scale.spec().replicas();
     if replicas < 0 {
         let error = FieldError::invalid(
             "spec.replicas",
@@ -44,7 +45,7 @@ pub(crate) fn apply(object: &mut Value, scale: &Value) -> Result<(), ApiError> {
         return Err(ApiError::invalid(
             "autoscaling",
             "Scale",
-            text(object, "/metadata/name"),
+            typed::metadata(object).name(),
             &[error],
         ));
     }

@@ -4,11 +4,12 @@ use std::borrow::Cow;
 use std::collections::HashSet;
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::columns::{Column, DEFAULT_COLUMNS, age_cell, name_cell};
 use super::custom::CustomResource;
-use super::json_fields::{drop_status, keep_field, remove, set, text};
+use super::json_fields::{drop_status, keep_field, remove, set};
 use super::{Claim, Claims, Context, Ranges, Taken, Target};
 
 /// Behaviour of a kind in the verbs, modelled on upstream's registry strategies. Objects are JSON
@@ -254,10 +255,10 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         ranges: &Ranges,
         ctx: &Context,
     ) -> Result<(), ApiError> {
-        let uid = text(object, "/metadata/uid");
+        let uid = typed::metadata(object).uid();
         let others = existing
             .iter()
-            .filter(|other| uid.is_empty() || text(other, "/metadata/uid") != uid);
+            .filter(|other| uid.is_empty() || typed::metadata(other).uid() != uid);
         let mut stored = Claims::default();
         stored.set(
             "others",

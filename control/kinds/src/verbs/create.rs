@@ -1,10 +1,10 @@
 //! Creates objects.
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::{check_type, drop_absent, prune_applied};
-use crate::catalog::json_fields::meta;
 use crate::catalog::{Context, Kind, metadata};
 
 /// State of a new object's namespace.
@@ -18,7 +18,7 @@ pub enum NamespaceState {
 impl NamespaceState {
     #[must_use]
     pub fn of(namespace: &Value) -> Self {
-        if meta(namespace, "deletionTimestamp").is_empty() {
+        if typed::metadata(namespace).deletion_timestamp().is_none() {
             Self::Active
         } else {
             Self::Terminating
@@ -45,7 +45,8 @@ pub fn create(
 /// # Errors
 /// 500, like all errors of that storage, if a new object has a resource version.
 pub fn check_unversioned(body: &Value) -> Result<(), ApiError> {
-    if meta(body, "resourceVersion")
+    if typed::metadata(body)
+        .resource_version()
         .parse::<u64>()
         .is_ok_and(|version| version != 0)
     {
@@ -133,8 +134,8 @@ pub(super) fn reject_invalid(
     if errors.is_empty() {
         return Ok(());
     }
-    let shown = match meta(object, "name") {
-        "" => meta(object, "generateName"),
+    let shown = match typed::metadata(object).name() {
+        "" => typed::metadata(object).generate_name(),
         name => name,
     };
     // Upstream names the stored version of events.
@@ -178,7 +179,10 @@ mod tests {
         let mut body = widget("");
         body["metadata"]["generateName"] = "w".repeat(70).into();
         let made = create(&WIDGET, Some("default"), body, &context()).unwrap();
-        assert_eq!(meta(&made, "name"), format!("{}x7k2p", "w".repeat(58)));
+        assert_eq!(
+            typed::metadata(&made).name(),
+            format!("{}x7k2p", "w".repeat(58))
+        );
     }
 
     #[test]

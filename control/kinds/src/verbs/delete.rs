@@ -1,10 +1,11 @@
 //! Deletes objects, with preconditions, grace periods, finalizers and propagation to dependents.
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{self, meta_v1};
 use serde_json::{Value, json};
 
 use super::update::is_finished;
-use crate::catalog::json_fields::{meta, set_meta};
+use crate::catalog::json_fields::set_meta;
 use crate::catalog::{Context, Kind};
 
 /// `DeleteOptions`, merged from body and query.
@@ -35,22 +36,21 @@ impl DeleteOptions {
     /// # Errors
     /// 422 for invalid values.
     pub fn from_body(body: &Value) -> Result<Self, ApiError> {
-        let text = |value: &Value| value.as_str().filter(|s| !s.is_empty()).map(str::to_owned);
+        let body = meta_v1::DeleteOptions::of(body);
+        let text = |value: Option<&str>| value.filter(|text| !text.is_empty()).map(str::to_owned);
         let mut options = Self {
-            grace_period_s: body["gracePeriodSeconds"].as_i64(),
-            uid: text(&body["preconditions"]["uid"]),
-            resource_version: text(&body["preconditions"]["resourceVersion"]),
-            propagation: text(&body["propagationPolicy"]),
-            dry_run: body["dryRun"]
-                .as_array()
-                .is_some_and(|d| d.iter().any(|v| v == "All")),
+            grace_period_s: body.grace_period_seconds(),
+            uid: text(body.preconditions().uid()),
+            resource_version: text(body.preconditions().resource_version()),
+            propagation: text(body.propagation_policy()),
+            dry_run: body.dry_run().contains("All"),
         };
-        if let Some(orphan) = body["orphanDependents"].as_bool() {
+        if let Some(orphan) = body.orphan_dependents() {
             if options.propagation.is_some() {
                 let why = "orphanDependents and deletionPropagation cannot be both set";
                 return Err(invalid(FieldError::invalid(
                     "propagationPolicy",
-                    &body["propagationPolicy"],
+                    &json!(body.propagation_policy()),
                     why,
                 )));
             }
@@ -116,11 +116,11 @@ pub fn delete(
     if kind.strategy.propagates_deletion() {
         apply_propagation(kind, &mut new, options);
     }
-    let marked = !meta(old, "deletionTimestamp").is_empty();
+    let marked = typed::metadata(old).deletion_timestamp().is_some();
     if marked {
         // A repeated deletion can only shorten the grace period.
-        let running_s = old["metadata"]["deletionGracePeriodSeconds"]
-            .as_i64()
+        let running_s = typed::metadata(old)
+            .deletion_grace_period_seconds()
             .unwrap_or(0);
         grace_s = if options.grace_period_s.is_some() {
             grace_s.min(running_s)
@@ -129,10 +129,15 @@ pub fn delete(
         };
     }
     let started = if marked {
-        let running_s = old["metadata"]["deletionGracePeriodSeconds"]
-            .as_i64()
+        let running_s = typed::metadata(old)
+            .deletion_grace_period_seconds()
             .unwrap_or(0);
-        crate::time::add_s(meta(old, "deletionTimestamp"), -running_s)
+        crate::time::add_s(
+            typed::metadata(old)
+                .deletion_timestamp()
+                .unwrap_or_default(),
+            -running_s,
+        )
     } else {
         Some(ctx.now.clone())
     };
@@ -146,9 +151,11 @@ pub fn delete(
     // nor a new generation.
     if !marked
         && kind.strategy.has_generation()
-        && new["metadata"].get("deletionGracePeriodSeconds").is_some()
+        && typed::metadata(&new)
+            .deletion_grace_period_seconds()
+            .is_some()
     {
-        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
+        let generation = typed::metadata(old).generation() + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
     if is_finished(kind, &new) {
@@ -169,8 +176,11 @@ pub fn delete(
 }
 
 fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Result<(), ApiError> {
-    let name = meta(old, "name");
-    let (uid, version) = (meta(old, "uid"), meta(old, "resourceVersion"));
+    let name = typed::metadata(old).name();
+    let (uid, version) = (
+        typed::metadata(old).uid(),
+        typed::metadata(old).resource_version(),
+    );
     let conflict = |what: &str, wanted: &str, found: &str, cause: &str| {
         let why = format!(
             "the {what} in the precondition ({wanted}) does not match the {what} in record ({found}). The object might \
@@ -197,7 +207,9 @@ fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Res
 
 /// Stores the propagation policy as a finalizer, from which the garbage collector reads it.
 fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
-    let mut finalizers: Vec<Value> = object["metadata"]["finalizers"]
+    let mut finalizers: Vec<Value> = typed::metadata(object)
+        .finalizers()
+        .json()
         .as_array()
         .cloned()
         .unwrap_or_default();

@@ -3,7 +3,8 @@
 use std::collections::HashSet;
 
 use kontiki_schema::status::{ApiError, FieldError};
-use serde_json::Value;
+use kontiki_schema::typed;
+use serde_json::{Value, json};
 
 use super::create::reject_invalid;
 use super::{check_type, differ_only_in, drop_absent, prune_applied, same};
@@ -97,14 +98,14 @@ pub fn finish_update(
         && kind.strategy.has_generation()
         && kind.strategy.bumps_generation(&new, old)
     {
-        let generation = old["metadata"]["generation"].as_i64().unwrap_or(0) + 1;
+        let generation = typed::metadata(old).generation() + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
     prune_applied(kind, &mut new)?;
     set_meta(
         &mut new,
         "resourceVersion",
-        Some(meta(old, "resourceVersion").into()),
+        Some(typed::metadata(old).resource_version().into()),
     );
     metadata::order(&mut new);
     if is_finished(kind, &new) {
@@ -132,7 +133,7 @@ pub fn check_patched_uid(kind: &Kind, new: &Value, old: &Value) -> Result<(), Ap
         old,
         &[FieldError::invalid(
             "metadata.uid",
-            &new["metadata"]["uid"],
+            &json!(typed::metadata(new).uid()),
             "field is immutable",
         )],
     )
@@ -162,7 +163,11 @@ fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
             .iter()
             .any(|[new, old]| new.len() < old.len())
         && differ_only_in(new, &old, &["metadata"])
-        && differ_only_in(&new["metadata"], &old["metadata"], &bookkeeping)
+        && differ_only_in(
+            typed::metadata(new).json(),
+            typed::metadata(&old).json(),
+            &bookkeeping,
+        )
 }
 
 /// The stored object may have empty values, from admission or an older version. Omitting them is no
@@ -185,8 +190,8 @@ fn check_resource_version(
     new: &Value,
     target: Target,
 ) -> Result<(), ApiError> {
-    let name = meta(old, "name");
-    match meta(new, "resourceVersion") {
+    let name = typed::metadata(old).name();
+    match typed::metadata(new).resource_version() {
         "" | "0" if kind.strategy.allows_unconditional_update() || target == Target::Exact => {
             Ok(())
         }
@@ -203,7 +208,7 @@ fn check_resource_version(
                 &[error],
             ))
         }
-        given if given == meta(old, "resourceVersion") => Ok(()),
+        given if given == typed::metadata(old).resource_version() => Ok(()),
         given if given.parse::<u64>().is_err() => {
             let error = FieldError::invalid(
                 "metadata.resourceVersion",
@@ -218,11 +223,11 @@ fn check_resource_version(
 
 /// No finalizers can be added during deletion.
 fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
-    if meta(old, "deletionTimestamp").is_empty() {
-        return None;
-    }
+    typed::metadata(old).deletion_timestamp()?;
     let list = |object: &Value| {
-        object["metadata"]["finalizers"]
+        typed::metadata(object)
+            .finalizers()
+            .json()
             .as_array()
             .cloned()
             .unwrap_or_default()
@@ -243,10 +248,14 @@ fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
 
 /// Whether the object is marked for deletion and nothing delays it any more.
 pub(super) fn is_finished(kind: &Kind, object: &Value) -> bool {
-    let metadata = &object["metadata"];
-    metadata.get("deletionTimestamp").is_some()
-        && metadata["finalizers"].as_array().is_none_or(Vec::is_empty)
-        && metadata["deletionGracePeriodSeconds"].as_i64().unwrap_or(0) == 0
+    let metadata = typed::metadata(object);
+    metadata.deletion_timestamp().is_some()
+        && metadata
+            .finalizers()
+            .json()
+            .as_array()
+            .is_none_or(Vec::is_empty)
+        && metadata.deletion_grace_period_seconds().unwrap_or(0) == 0
         && !kind.strategy.holds_deletion(object)
 }
 

@@ -9,9 +9,9 @@ use std::sync::Arc;
 
 use kontiki_informers::panics::contained;
 use kontiki_kinds::catalog::custom::KnownDefinitions;
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::{Catalog, Kind, kind};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::caches::Caches;
@@ -86,11 +86,11 @@ impl Caches {
 
     /// Registers a definition that has just been written, before the watch cache has it.
     pub(crate) fn register_written(&self, definition: &Value) {
-        let Ok(revision) = meta(definition, "resourceVersion").parse() else {
+        let Ok(revision) = typed::metadata(definition).resource_version().parse() else {
             return;
         };
         let mut known = self.known_definitions.lock();
-        let name = meta(definition, "name");
+        let name = typed::metadata(definition).name();
         if known.revision(name).is_some_and(|seen| seen < revision) {
             let has_changed =
                 contained(|| known.insert(name, revision, &definition.to_string().into()));

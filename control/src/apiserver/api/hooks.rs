@@ -8,7 +8,8 @@ use kontiki_kinds::admission::Attributes;
 use kontiki_kinds::admission::dynamic::constraints::SeenAs;
 use kontiki_kinds::admission::dynamic::prepared::Prepared;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::{meta, text};
+use kontiki_kinds::catalog::json_fields::text;
+use kontiki_schema::typed;
 
 use crate::apiserver::watch_cache::index::{Index, parse};
 use crate::apiserver::watch_cache::{Entry, WatchCache};
@@ -86,7 +87,7 @@ impl Phase {
         };
         let mut hooks = Vec::new();
         for Hook { own, kind, .. } in find(&self.policies, "") {
-            let bindings = find(&self.bindings, meta(&own.object, "name")).into_iter();
+            let bindings = find(&self.bindings, typed::metadata(&own.object).name()).into_iter();
             hooks.extend(bindings.map(|binding| Hook {
                 own: own.clone(),
                 binding: Some(binding.own),
@@ -161,7 +162,7 @@ mod tests {
             );
             let hooks = phase.covering(&options.attributes(Operation::Create, key, None), &[]);
             let name = |hook: &Hook| match &hook.binding {
-                Some(binding) => meta(&binding.object, "name").to_owned(),
+                Some(binding) => typed::metadata(&binding.object).name().to_owned(),
                 None => text(&hook.own.object, "/name").to_owned(),
             };
             Vec::from_iter(hooks.iter().map(name)).join(" ")

@@ -6,12 +6,13 @@
 use std::sync::Arc;
 
 use kontiki_kinds::admission::{Attributes, AuditAnnotations, Operation, Warnings};
-use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Context, Kind, Target, User};
 use kontiki_kinds::verbs;
 use kontiki_kinds::verbs::{DeleteOptions, Deletion, Update};
 use kontiki_schema::apply;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::commit::{Commit, Committed};
@@ -143,7 +144,8 @@ impl Api {
         body: Value,
         options: &WriteOptions,
     ) -> Result<Value, ApiError> {
-        let generated = meta(&body, "name").is_empty() && !meta(&body, "generateName").is_empty();
+        let generated = typed::metadata(&body).name().is_empty()
+            && !typed::metadata(&body).generate_name().is_empty();
         if !generated {
             return self.create_once(kind, namespace, body, options).await;
         }
@@ -178,7 +180,7 @@ impl Api {
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         options.track(kind, None, &mut object, &ctx.now);
 
-        let name = meta(&object, "name").to_owned();
+        let name = typed::metadata(&object).name().to_owned();
         let key = ObjectKey {
             kind,
             namespace: namespace.filter(|_| kind.namespaced),
@@ -194,7 +196,7 @@ impl Api {
             .await?;
 
         // Admission may have chosen another name.
-        let name = meta(&object, "name").to_owned();
+        let name = typed::metadata(&object).name().to_owned();
         let key = ObjectKey { name: &name, ..key };
         let write = options.attributes(Operation::Create, key, None);
         let object = verbs::finish_create(kind, object, &ctx)?;

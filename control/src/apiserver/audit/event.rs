@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_auth::authorization::ResourceRequest;
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::meta;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::{Level, Recording, Stage};
@@ -48,9 +48,9 @@ impl Event {
         // The path of a create has no name.
         if reference.is_object()
             && reference["name"].is_null()
-            && !meta(&self.request, "name").is_empty()
+            && !typed::metadata(&self.request).name().is_empty()
         {
-            reference["name"] = meta(&self.request, "name").into();
+            reference["name"] = typed::metadata(&self.request).name().into();
         }
         let event = without_empty(json!({
             "kind": "Event",

@@ -10,9 +10,9 @@ use futures::future::BoxFuture;
 use http::header::CONTENT_TYPE;
 use http::{Method, Request, Response, StatusCode};
 use kontiki_auth::authorization::Attributes;
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::{Kind, User};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 
@@ -101,7 +101,7 @@ impl HttpServer {
         }
         if live
             .as_ref()
-            .is_some_and(|live| !meta(live, "deletionTimestamp").is_empty())
+            .is_some_and(|live| typed::metadata(live).deletion_timestamp().is_some())
         {
             return Err(refuse(
                 "it is still being deleted; try again once it is gone",

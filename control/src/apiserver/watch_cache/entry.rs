@@ -5,8 +5,9 @@ use std::borrow::Cow;
 use bytes::Bytes;
 use kontiki_informers::panics::contained;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::stored::{Outline, check_types, outline};
+use kontiki_schema::typed;
 use kontiki_schema::types::TypeRef;
 use serde::{Deserialize, Serialize, Serializer};
 use serde_json::value::RawValue;
@@ -90,8 +91,8 @@ impl Entry {
             .collect();
         labels.sort_unstable();
         Self {
-            namespace: meta(object, "namespace").into(),
-            name: meta(object, "name").into(),
+            namespace: typed::metadata(object).namespace().into(),
+            name: typed::metadata(object).name().into(),
             revision,
             labels,
             fields: kind.strategy.selectable_fields(object).into(),
@@ -178,7 +179,10 @@ pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Resu
 }
 
 fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
-    let (namespace, name) = (meta(object, "namespace"), meta(object, "name"));
+    let (namespace, name) = (
+        typed::metadata(object).namespace(),
+        typed::metadata(object).name(),
+    );
     let key = if kind.namespaced {
         format!("/{namespace}/{name}")
     } else {

@@ -132,8 +132,8 @@ pub(crate) mod testing {
 
     use std::cell::Cell;
 
-    use kontiki_kinds::catalog::json_fields::meta;
     use kontiki_kinds::catalog::kind;
+    use kontiki_schema::typed;
 
     use super::super::Update;
     use super::*;
@@ -157,7 +157,11 @@ pub(crate) mod testing {
         }
 
         pub(crate) fn store(&self, object: &Value) {
-            let key = format!("{}/{}", meta(object, "namespace"), meta(object, "name"));
+            let key = format!(
+                "{}/{}",
+                typed::metadata(object).namespace(),
+                typed::metadata(object).name()
+            );
             self.write(key.trim_start_matches('/'), Some(object));
         }
 

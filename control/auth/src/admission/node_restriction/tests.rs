@@ -359,12 +359,20 @@ fn a_certificate_is_requested_only_for_an_own_pod_that_mounts_it() {
         "{spec: {signerName: a.io/pods, nodeName: a, nodeUID: nodes, podName: web, podUID: pods,
                  serviceAccountName: robot, serviceAccountUID: serviceaccounts}}",
     );
-    assert_eq!(pod_certificate_error("a", &own, get), None);
+    assert_eq!(
+        pod_certificate_error("a", certificates_v1::PodCertificateRequest::of(&own), get),
+        None
+    );
     for field in own["spec"].as_object().unwrap().keys() {
         let mut forged = own.clone();
         forged["spec"][field] = "theirs".into();
         assert!(
-            pod_certificate_error("a", &forged, get).is_some(),
+            pod_certificate_error(
+                "a",
+                certificates_v1::PodCertificateRequest::of(&forged),
+                get
+            )
+            .is_some(),
             "{field}"
         );
     }

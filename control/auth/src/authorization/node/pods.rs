@@ -4,7 +4,8 @@
 //! the name. So nothing is kept per pod, and the size of the cluster does not matter.
 
 use kontiki_kinds::catalog::core::pod::is_mirror;
-use kontiki_kinds::catalog::json_fields::{items, meta, text};
+use kontiki_kinds::catalog::json_fields::text;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 /// Kinds of objects that a node may access because of its pods.
@@ -61,7 +62,7 @@ pub fn mentions(json: &[u8], name: &str) -> bool {
 /// References of a pod. Mirror pods have none, because the agent itself writes them.
 fn references(json: &[u8]) -> Vec<(Referent, String)> {
     match serde_json::from_slice::<Value>(json) {
-        Ok(pod) if !is_mirror(&pod) => named_by(&pod),
+        Ok(pod) if !is_mirror(&pod) => named_by(core_v1::Pod::of(&pod)),
         _ => Vec::new(),
     }
 }
@@ -70,6 +71,7 @@ fn references(json: &[u8]) -> Vec<(Referent, String)> {
 /// tokens and certificates count.
 #[must_use]
 pub fn first_reference(pod: &Value) -> Option<&'static str> {
+    let pod = core_v1::Pod::of(pod);
     let named = named_by(pod);
     let kinds = [
         (Referent::ServiceAccount, "a service account"),
@@ -83,52 +85,56 @@ pub fn first_reference(pod: &Value) -> Option<&'static str> {
     {
         return Some(what);
     }
-    let issued = [
-        ("clusterTrustBundle", "clustertrustbundles"),
-        ("serviceAccountToken", "service account tokens"),
-        ("podCertificate", "pod certificates"),
-    ];
-    let mut sources = items(pod, "/spec/volumes")
+    let mut sources = pod
+        .spec()
+        .volumes()
         .iter()
-        .flat_map(|volume| items(volume, "/projected/sources"));
-    sources
-        .find_map(|source| issued.iter().find(|(field, _)| source.get(field).is_some()))
-        .map(|(_, what)| *what)
+        .flat_map(|volume| volume.projected().sources());
+    sources.find_map(|source| {
+        if source.cluster_trust_bundle().is_present() {
+            Some("clustertrustbundles")
+        } else if source.service_account_token().is_present() {
+            Some("service account tokens")
+        } else {
+            source
+                .pod_certificate()
+                .is_present()
+                .then_some("pod certificates")
+        }
+    })
 }
 
 /// All objects named in a pod's spec.
-fn named_by(pod: &Value) -> Vec<(Referent, String)> {
+fn named_by(pod: core_v1::Pod<'_>) -> Vec<(Referent, String)> {
     let mut found = Vec::new();
-    let spec = &pod["spec"];
+    let spec = pod.spec();
     let mut add = |referent, name: &str| {
         if !name.is_empty() {
             found.push((referent, name.to_owned()));
         }
     };
-    add(Referent::ServiceAccount, text(spec, "/serviceAccountName"));
-    items(spec, "/imagePullSecrets")
+    add(Referent::ServiceAccount, spec.service_account_name());
+    spec.image_pull_secrets()
         .iter()
-        .for_each(|secret| add(Referent::Secret, text(secret, "/name")));
-    for list in ["/initContainers", "/containers", "/ephemeralContainers"] {
-        for container in items(spec, list) {
-            for variable in items(container, "/env") {
-                add(
-                    Referent::Secret,
-                    text(variable, "/valueFrom/secretKeyRef/name"),
-                );
-                add(
-                    Referent::ConfigMap,
-                    text(variable, "/valueFrom/configMapKeyRef/name"),
-                );
-            }
-            for source in items(container, "/envFrom") {
-                add(Referent::Secret, text(source, "/secretRef/name"));
-                add(Referent::ConfigMap, text(source, "/configMapRef/name"));
-            }
+        .for_each(|secret| add(Referent::Secret, secret.name()));
+    for container in spec.all_containers() {
+        for variable in container.env() {
+            add(
+                Referent::Secret,
+                variable.value_from().secret_key_ref().name(),
+            );
+            add(
+                Referent::ConfigMap,
+                variable.value_from().config_map_key_ref().name(),
+            );
+        }
+        for source in container.env_from() {
+            add(Referent::Secret, source.secret_ref().name());
+            add(Referent::ConfigMap, source.config_map_ref().name());
         }
     }
-    for volume in items(spec, "/volumes") {
-        volume_references(volume, meta(pod, "name"), &mut add);
+    for volume in spec.volumes() {
+        volume_references(volume, pod.metadata().name(), &mut add);
     }
     found
 }
@@ -147,20 +153,20 @@ const SECRETS_OF_VOLUMES: [&str; 10] = [
     "/storageos/secretRef/name",
 ];
 
-fn volume_references(volume: &Value, pod: &str, add: &mut impl FnMut(Referent, &str)) {
+fn volume_references(volume: core_v1::Volume<'_>, pod: &str, add: &mut impl FnMut(Referent, &str)) {
     SECRETS_OF_VOLUMES
         .iter()
-        .for_each(|place| add(Referent::Secret, text(volume, place)));
-    add(Referent::ConfigMap, text(volume, "/configMap/name"));
-    for source in items(volume, "/projected/sources") {
-        add(Referent::Secret, text(source, "/secret/name"));
-        add(Referent::ConfigMap, text(source, "/configMap/name"));
+        .for_each(|place| add(Referent::Secret, text(volume.json(), place)));
+    add(Referent::ConfigMap, volume.config_map().name());
+    for source in volume.projected().sources() {
+        add(Referent::Secret, source.secret().name());
+        add(Referent::ConfigMap, source.config_map().name());
     }
     add(
         Referent::Claim,
-        text(volume, "/persistentVolumeClaim/claimName"),
+        volume.persistent_volume_claim().claim_name(),
     );
-    if volume["ephemeral"].is_object() {
-        add(Referent::Claim, &format!("{pod}-{}", text(volume, "/name")));
+    if volume.ephemeral().is_present() {
+        add(Referent::Claim, &format!("{pod}-{}", volume.name()));
     }
 }

@@ -5,13 +5,14 @@ use std::sync::Arc;
 use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::status::{ApiError, truncated};
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::expressions::{Authorizer, Programs, Scope};
 use super::review::Review;
 use super::{denied, fails_closed};
 use crate::admission::{Attributes, View};
-use crate::catalog::json_fields::{items, meta, text};
+use crate::catalog::json_fields::{items, text};
 use crate::catalog::selector::LabelSelector;
 
 /// Longer messages of expressions are ignored, as upstream does.
@@ -121,7 +122,11 @@ impl BoundPolicy<'_> {
         for annotation in items(policy, "/spec/auditAnnotations") {
             match run(text(annotation, "/valueExpression")) {
                 Ok(Value::String(value)) if !value.is_empty() => {
-                    let key = format!("{}/{}", meta(policy, "name"), text(annotation, "/key"));
+                    let key = format!(
+                        "{}/{}",
+                        typed::metadata(policy).name(),
+                        text(annotation, "/key")
+                    );
                     write.audit.set(key, truncated(&value, ANNOTATION_SIZE_MAX));
                 }
                 Ok(_) => {}
@@ -137,7 +142,10 @@ impl BoundPolicy<'_> {
             message,
             reason,
         } = violation;
-        let (policy, binding) = (meta(self.policy, "name"), meta(self.binding, "name"));
+        let (policy, binding) = (
+            typed::metadata(self.policy).name(),
+            typed::metadata(self.binding).name(),
+        );
         let actions = items(self.binding, "/spec/validationActions");
         let has = |wanted: &str| actions.iter().any(|action| action == wanted);
         if has("Warn") {
@@ -163,7 +171,10 @@ impl BoundPolicy<'_> {
     }
 
     fn denial(&self, write: &Attributes<'_>, why: &str, reason: &str) -> ApiError {
-        let (policy, binding) = (meta(self.policy, "name"), meta(self.binding, "name"));
+        let (policy, binding) = (
+            typed::metadata(self.policy).name(),
+            typed::metadata(self.binding).name(),
+        );
         let kind = match text(self.policy, "/kind") {
             "MutatingAdmissionPolicy" => "policy",
             kind => kind,

@@ -9,11 +9,11 @@ use std::net::IpAddr;
 use kontiki_rules::ingress::{SOCKETS_ANNOTATION, sockets};
 use kontiki_rules::load_balancer::{PEER_PORT, SHARED_ADDRESSES_ANNOTATION};
 use kontiki_rules::network::{Family, Network};
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use crate::admission::{Attributes, View};
 use crate::catalog::core::service::external_ips;
-use crate::catalog::json_fields::{integer, items, text};
 use crate::catalog::{Claim, Ranges};
 
 /// Number and protocol.
@@ -29,17 +29,22 @@ struct Claims<'a> {
 impl<'a> Claims<'a> {
     fn of(service: &'a Value) -> Self {
         Self {
-            addresses: external_ips(service).collect(),
-            ports: ports(service, "/port"),
+            addresses: external_ips(core_v1::Service::of(service)).collect(),
+            ports: ports(core_v1::Service::of(service), core_v1::ServicePort::port),
         }
     }
 }
 
-fn ports<'a>(service: &'a Value, field: &str) -> BTreeSet<Port<'a>> {
-    let ports = items(service, "/spec/ports").iter();
-    ports
-        .filter_map(|port| Some((integer(port, field)?, text(port, "/protocol"))))
-        .collect()
+fn ports<'a>(
+    service: core_v1::Service<'a>,
+    number: fn(core_v1::ServicePort<'a>) -> i64,
+) -> BTreeSet<Port<'a>> {
+    let ports = service
+        .spec()
+        .ports()
+        .iter()
+        .map(|port| (number(port), port.protocol()));
+    ports.filter(|(number, _)| *number != 0).collect()
 }
 
 /// What is new in a write: all ports of the added addresses, and the added ports of the others.
@@ -164,13 +169,16 @@ pub(super) fn refusal(
     let services = view.holders("", "services", &contested);
     services
         .iter()
-        .filter(|other| text(other, "/metadata/namespace") != namespace)
+        .filter(|other| typed::metadata(other).namespace() != namespace)
         .find_map(|other| {
             let claims = Claims::of(other);
             let taken = added.find(claims.addresses.iter().copied(), &claims.ports);
-            if let Some(port) =
-                taken.or_else(|| added.find(machine.into_iter(), &ports(other, "/nodePort")))
-            {
+            if let Some(port) = taken.or_else(|| {
+                added.find(
+                    machine.into_iter(),
+                    &ports(core_v1::Service::of(other), core_v1::ServicePort::node_port),
+                )
+            }) {
                 return Some(format!("{port} belongs to a Service of another namespace"));
             }
             let address = claims
@@ -202,16 +210,13 @@ fn machines(
         .get("", "endpoints", Some("default"), "kubernetes")
         .unwrap_or_default();
     let mut server_ports = vec![PEER_PORT.into()];
-    for subset in items(&servers, "/subsets") {
-        server_ports.extend(
-            items(subset, "/ports")
-                .iter()
-                .filter_map(|port| integer(port, "/port")),
-        );
+    for subset in core_v1::Endpoints::of(&servers).subsets() {
+        server_ports.extend(subset.ports().iter().map(|port| port.port()));
         add(
-            items(subset, "/addresses")
+            subset
+                .addresses()
                 .iter()
-                .map(|address| text(address, "/ip"))
+                .map(|address| address.ip())
                 .collect(),
             server_ports.clone(),
         );
@@ -221,21 +226,29 @@ fn machines(
         "nodes",
         &Vec::from_iter(wanted.iter().copied().map(Claim::NodeAddress)),
     ) {
+        let node = core_v1::Node::of(&node);
         let proxy = sockets(
-            node["metadata"]["annotations"][SOCKETS_ANNOTATION]
-                .as_str()
+            node.metadata()
+                .annotations()
+                .get(SOCKETS_ANNOTATION)
                 .unwrap_or_default(),
         );
-        let agent = integer(&node, "/status/daemonEndpoints/kubeletEndpoint/Port");
+        let agent = node
+            .status()
+            .daemon_endpoints()
+            .kubelet_endpoint()
+            .present()
+            .map(|agent| agent.port());
         // A server that is down is not among the endpoints, so any node may be one.
         let ports = proxy
             .map(|socket| socket.port().into())
             .chain(agent)
             .chain(server_ports.iter().copied());
         add(
-            items(&node, "/status/addresses")
+            node.status()
+                .addresses()
                 .iter()
-                .map(|entry| text(entry, "/address"))
+                .map(|entry| entry.address())
                 .collect(),
             ports.collect(),
         );
@@ -247,8 +260,9 @@ fn shared_addresses(namespace: &str, view: &dyn View) -> Vec<Network> {
     let namespace = view
         .get("", "namespaces", None, namespace)
         .unwrap_or_default();
-    let listed = namespace["metadata"]["annotations"][SHARED_ADDRESSES_ANNOTATION]
-        .as_str()
+    let listed = typed::metadata(&namespace)
+        .annotations()
+        .get(SHARED_ADDRESSES_ANNOTATION)
         .unwrap_or_default();
     let single = |text: &str| {
         text.trim()

@@ -3,10 +3,8 @@
 use std::collections::BTreeSet;
 
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
-use serde_json::Value;
 
 use super::checks::{Subject, Violation, named, plural, quoted, quoted_set};
-use crate::catalog::json_fields::{entries, flag, integer, items, text};
 
 const CAPABILITIES: [&str; 13] = [
     "AUDIT_WRITE",
@@ -43,8 +41,9 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
     let mut setters: Vec<String> = pod
         .setters(|context| {
             let kind = context
-                .get("appArmorProfile")
-                .map(|profile| text(profile, "/type"));
+                .app_armor_profile()
+                .present()
+                .map(|profile| profile.type_());
             let unsafe_kind = kind.filter(|kind| !is_safe_profile(kind));
             values.extend(unsafe_kind);
             unsafe_kind.is_some()
@@ -54,9 +53,10 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
     let mut values: Vec<String> = values.into_iter().map(str::to_owned).collect();
     let is_bad =
         |value: &str| !matches!(value, "" | "runtime/default") && !value.starts_with("localhost/");
-    let annotations =
-        entries(pod.annotations, "").filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
-    let annotations = annotations.filter_map(|(key, value)| Some((key, value.as_str()?)));
+    let annotations = pod
+        .annotations
+        .iter()
+        .filter(|(key, _)| key.starts_with(APP_ARMOR_PREFIX));
     let mut annotations: Vec<String> = annotations
         .filter(|(_, value)| is_bad(value))
         .map(|(key, value)| format!("{key}={value:?}"))
@@ -87,9 +87,7 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
 pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
     let mut added = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let more = items(container, "/securityContext/capabilities/add")
-            .iter()
-            .filter_map(Value::as_str);
+        let more = container.security_context().capabilities().add().iter();
         let more: Vec<&str> = more
             .filter(|capability| !CAPABILITIES.contains(capability))
             .collect();
@@ -108,19 +106,26 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
 }
 
 pub(super) fn host_namespaces(pod: Subject<'_>) -> Option<Violation> {
-    let fields = ["hostNetwork", "hostPID", "hostIPC"].into_iter();
+    let fields = [
+        ("hostNetwork", pod.spec.host_network()),
+        ("hostPID", pod.spec.host_pid()),
+        ("hostIPC", pod.spec.host_ipc()),
+    ];
     let shared: Vec<String> = fields
-        .filter(|field| flag(pod.spec, &format!("/{field}")))
-        .map(|field| format!("{field}=true"))
+        .into_iter()
+        .filter(|(_, is_shared)| *is_shared)
+        .map(|(field, _)| format!("{field}=true"))
         .collect();
     (!shared.is_empty()).then(|| Violation::new("host namespaces", shared.join(", ")))
 }
 
 pub(super) fn host_paths(pod: Subject<'_>) -> Option<Violation> {
-    let volumes = items(pod.spec, "/volumes")
+    let volumes = pod
+        .spec
+        .volumes()
         .iter()
-        .filter(|volume| volume.get("hostPath").is_some());
-    let names: Vec<&str> = volumes.map(|volume| text(volume, "/name")).collect();
+        .filter(|volume| volume.host_path().is_present());
+    let names: Vec<&str> = volumes.map(|volume| volume.name()).collect();
     let detail = || {
         format!(
             "{} {}",
@@ -134,9 +139,7 @@ pub(super) fn host_paths(pod: Subject<'_>) -> Option<Violation> {
 pub(super) fn host_ports(pod: Subject<'_>) -> Option<Violation> {
     let mut ports = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let used = items(container, "/ports")
-            .iter()
-            .filter_map(|port| integer(port, "/hostPort"));
+        let used = container.ports().iter().map(|port| port.host_port());
         let used: Vec<String> = used
             .filter(|port| *port != 0)
             .map(|port| port.to_string())
@@ -158,24 +161,29 @@ pub(super) fn host_ports(pod: Subject<'_>) -> Option<Violation> {
 
 /// Probes could reach hosts that the pod cannot.
 pub(super) fn probe_hosts(pod: Subject<'_>) -> Option<Violation> {
-    const HANDLERS: [&str; 5] = [
-        "/livenessProbe",
-        "/readinessProbe",
-        "/startupProbe",
-        "/lifecycle/postStart",
-        "/lifecycle/preStop",
-    ];
     if pod.minor < 34 {
         return None;
     }
     let mut hosts = BTreeSet::new();
     let containers = pod.containers_that(|container| {
-        let actions = HANDLERS
+        let probes = [
+            container.liveness_probe(),
+            container.readiness_probe(),
+            container.startup_probe(),
+        ];
+        let hooks = [
+            container.lifecycle().post_start(),
+            container.lifecycle().pre_stop(),
+        ];
+        let probed = probes.map(|probe| [probe.http_get().host(), probe.tcp_socket().host()]);
+        let hooked = hooks.map(|hook| [hook.http_get().host(), hook.tcp_socket().host()]);
+
+        let found: Vec<&str> = probed
             .into_iter()
-            .flat_map(|handler| ["httpGet", "tcpSocket"].map(|action| (handler, action)));
-        let found =
-            actions.map(|(handler, action)| text(container, &format!("{handler}/{action}/host")));
-        let found: Vec<&str> = found.filter(|host| !host.is_empty()).collect();
+            .chain(hooked)
+            .flatten()
+            .filter(|host| !host.is_empty())
+            .collect();
         hosts.extend(&found);
         !found.is_empty()
     });
@@ -201,7 +209,7 @@ pub(super) fn probe_hosts(pod: Subject<'_>) -> Option<Violation> {
 
 pub(super) fn privileged(pod: Subject<'_>) -> Option<Violation> {
     let containers =
-        pod.containers_that(|container| flag(container, "/securityContext/privileged"));
+        pod.containers_that(|container| container.security_context().privileged().unwrap_or(false));
     let detail = || {
         format!(
             "{} must not set securityContext.privileged=true",
@@ -221,16 +229,19 @@ pub(super) fn proc_mount(pod: Subject<'_>) -> Option<Violation> {
 
 pub(super) fn any_proc_mount(pod: Subject<'_>) -> Option<Violation> {
     let mut types = BTreeSet::new();
-    let containers =
-        pod.containers_that(
-            |container| match text(container, "/securityContext/procMount") {
-                "" | "Default" => false,
-                other => {
-                    types.insert(other);
-                    true
-                }
-            },
-        );
+    let containers = pod.containers_that(|container| {
+        match container
+            .security_context()
+            .proc_mount()
+            .unwrap_or_default()
+        {
+            "" | "Default" => false,
+            other => {
+                types.insert(other);
+                true
+            }
+        }
+    });
     let detail = || {
         format!(
             "{} must not set securityContext.procMount to {}",
@@ -244,17 +255,14 @@ pub(super) fn any_proc_mount(pod: Subject<'_>) -> Option<Violation> {
 pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
     let (mut types, mut has_user, mut has_role) = (BTreeSet::new(), false, false);
     let setters = pod.setters(|context| {
-        let Some(options) = context.get("seLinuxOptions") else {
+        let Some(options) = context.se_linux_options().present() else {
             return false;
         };
-        let kind = text(options, "/type");
+        let kind = options.type_();
         let is_allowed = SELINUX_TYPES
             .iter()
             .any(|(name, since)| *name == kind && *since <= pod.minor);
-        let (user, role) = (
-            !text(options, "/user").is_empty(),
-            !text(options, "/role").is_empty(),
-        );
+        let (user, role) = (!options.user().is_empty(), !options.role().is_empty());
         if !is_allowed {
             types.insert(kind);
         }
@@ -289,8 +297,9 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
     let mut types = BTreeSet::new();
     let setters = pod.setters(|context| {
         let kind = context
-            .get("seccompProfile")
-            .map(|profile| text(profile, "/type"));
+            .seccomp_profile()
+            .present()
+            .map(|profile| profile.type_());
         let unsafe_kind = kind.filter(|kind| !is_safe_profile(kind));
         types.extend(unsafe_kind);
         unsafe_kind.is_some()
@@ -305,13 +314,13 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
 fn seccomp_annotations(pod: Subject<'_>) -> Option<Violation> {
     let keys = pod
         .containers()
-        .map(|container| format!("{SECCOMP_PREFIX}{}", text(container, "/name")));
+        .map(|container| format!("{SECCOMP_PREFIX}{}", container.name()));
     let is_bad = |value: &str| {
         !matches!(value, "runtime/default" | "docker/default") && !value.starts_with("localhost/")
     };
     let values = keys
         .chain([SECCOMP_POD.to_owned()])
-        .filter_map(|key| Some((pod.annotations.get(&key)?.as_str()?, key)));
+        .filter_map(|key| Some((pod.annotations.get(&key)?, key)));
     let bad: BTreeSet<String> = values
         .filter(|(value, _)| is_bad(value))
         .map(|(value, key)| format!("{key}={value:?}"))
@@ -329,15 +338,18 @@ pub(super) fn sysctls(pod: Subject<'_>) -> Option<Violation> {
             .iter()
             .any(|(safe, since)| *safe == name && *since <= pod.minor)
     };
-    let set = items(pod.spec, "/securityContext/sysctls")
+    let set = pod
+        .spec
+        .security_context()
+        .sysctls()
         .iter()
-        .map(|sysctl| text(sysctl, "/name"));
+        .map(|sysctl| sysctl.name());
     let forbidden: Vec<&str> = set.filter(|name| !is_allowed(name)).collect();
     (!forbidden.is_empty()).then(|| Violation::new("forbidden sysctls", forbidden.join(", ")))
 }
 
 pub(super) fn windows_host_process(pod: Subject<'_>) -> Option<Violation> {
-    let setters = pod.setters(|context| flag(context, "/windowsOptions/hostProcess"))?;
+    let setters = pod.setters(|context| context.windows_options().host_process() == Some(true))?;
     let detail = format!("{setters} must not set securityContext.windowsOptions.hostProcess=true");
     Some(Violation::new("hostProcess", detail))
 }

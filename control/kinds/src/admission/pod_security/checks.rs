@@ -1,11 +1,9 @@
 //! Evaluates the checks of a standard.
 
+use kontiki_schema::typed::{Entries, core_v1};
 use std::collections::BTreeSet;
 
-use serde_json::Value;
-
 use super::{Level, Standard, baseline, restricted};
-use crate::catalog::json_fields::{flag, items, text};
 
 /// Why a pod does not meet a standard.
 #[derive(Debug, PartialEq, Eq)]
@@ -24,10 +22,10 @@ impl Violation {
 }
 
 /// A pod or a pod template, to be judged by the rules of a minor version.
-#[derive(Clone, Copy, Debug)]
+#[derive(Clone, Copy)]
 pub(super) struct Subject<'a> {
-    pub annotations: &'a Value,
-    pub spec: &'a Value,
+    pub annotations: Entries<'a, &'a str>,
+    pub spec: core_v1::PodSpec<'a>,
     pub minor: u32,
 }
 
@@ -58,11 +56,11 @@ const RESTRICTED: [Check; 7] = [
     restricted::seccomp,
 ];
 
-pub(super) fn evaluate(standard: Standard, pod: &Value) -> Vec<Violation> {
+pub(super) fn evaluate(standard: Standard, pod: core_v1::Pod<'_>) -> Vec<Violation> {
     let minor = standard.minor.unwrap_or(u32::MAX);
     let subject = Subject {
-        annotations: &pod["metadata"]["annotations"],
-        spec: &pod["spec"],
+        annotations: pod.metadata().annotations(),
+        spec: pod.spec(),
         minor,
     };
     let is_restricted = standard.level == Level::Restricted;
@@ -83,29 +81,35 @@ pub(super) fn evaluate(standard: Standard, pod: &Value) -> Vec<Violation> {
 }
 
 impl<'a> Subject<'a> {
-    pub(super) fn containers(self) -> impl Iterator<Item = &'a Value> {
-        let lists = ["/initContainers", "/containers", "/ephemeralContainers"];
-        lists
-            .into_iter()
-            .flat_map(move |list| items(self.spec, list))
+    pub(super) fn containers(self) -> impl Iterator<Item = core_v1::Container<'a>> {
+        self.spec.all_containers()
     }
 
     /// Names of the containers for which this holds.
-    pub(super) fn containers_that(self, is_bad: impl FnMut(&&'a Value) -> bool) -> Vec<&'a str> {
+    pub(super) fn containers_that(
+        self,
+        is_bad: impl FnMut(&core_v1::Container<'a>) -> bool,
+    ) -> Vec<&'a str> {
         self.containers()
             .filter(is_bad)
-            .map(|container| text(container, "/name"))
+            .map(|container| container.name())
             .collect()
     }
 
     /// The pod, if its own security context is bad, and the containers with a bad one:
-    /// `pod and container "a"`. `None` if there are none.
-    pub(super) fn setters(self, mut is_bad: impl FnMut(&'a Value) -> bool) -> Option<String> {
+    /// `pod and container "a"`. `None` if there are none. The pod's context is read as a container's,
+    /// for the fields that both have.
+    pub(super) fn setters(
+        self,
+        mut is_bad: impl FnMut(core_v1::SecurityContext<'a>) -> bool,
+    ) -> Option<String> {
         let mut setters = Vec::new();
-        if is_bad(&self.spec["securityContext"]) {
+        if is_bad(core_v1::SecurityContext::of(
+            self.spec.security_context().json(),
+        )) {
             setters.push("pod".to_owned());
         }
-        let containers = self.containers_that(|container| is_bad(&container["securityContext"]));
+        let containers = self.containers_that(|container| is_bad(container.security_context()));
         if !containers.is_empty() {
             setters.push(named(&containers));
         }
@@ -113,12 +117,12 @@ impl<'a> Subject<'a> {
     }
 
     pub(super) fn is_windows(self) -> bool {
-        text(self.spec, "/os/name") == "windows"
+        self.spec.os().name() == "windows"
     }
 
     /// In a user namespace, root in a container is nobody on the node.
     pub(super) fn has_own_users(self) -> bool {
-        self.minor >= 35 && self.spec.get("hostUsers").is_some() && !flag(self.spec, "/hostUsers")
+        self.minor >= 35 && self.spec.host_users() == Some(false)
     }
 }
 

@@ -6,7 +6,6 @@ use serde_json::Value;
 
 use super::baseline::{any_proc_mount, is_safe_profile};
 use super::checks::{Subject, Violation, named, plural, quoted, quoted_set};
-use crate::catalog::json_fields::{flag, integer, items, text};
 
 const VOLUMES: [&str; 9] = [
     "configMap",
@@ -30,7 +29,7 @@ pub(super) fn privilege_escalation(pod: Subject<'_>) -> Option<Violation> {
         return None;
     }
     let containers = pod.containers_that(|container| {
-        container["securityContext"].get("allowPrivilegeEscalation") != Some(&Value::Bool(false))
+        container.security_context().allow_privilege_escalation() != Some(false)
     });
     let detail = || {
         format!(
@@ -45,24 +44,19 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
     if pod.minor < 22 || is_exempt(pod) {
         return None;
     }
-    let list = |container: &Value, list: &str| -> Vec<String> {
-        let list = items(container, &format!("/securityContext/capabilities/{list}"));
-        list.iter()
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect()
-    };
     let keeping = pod.containers_that(|container| {
-        !list(container, "drop")
-            .iter()
-            .any(|dropped| dropped == "ALL")
+        !container
+            .security_context()
+            .capabilities()
+            .drop()
+            .contains("ALL")
     });
     let mut added = BTreeSet::new();
     let adding = pod.containers_that(|container| {
-        let more = list(container, "add")
-            .into_iter()
-            .filter(|capability| capability != "NET_BIND_SERVICE");
-        let more: Vec<String> = more.collect();
+        let more = container.security_context().capabilities().add().iter();
+        let more: Vec<&str> = more
+            .filter(|capability| *capability != "NET_BIND_SERVICE")
+            .collect();
         let is_bad = !more.is_empty();
         added.extend(more);
         is_bad
@@ -75,7 +69,7 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
         ));
     }
     if !adding.is_empty() {
-        let added = quoted(added.iter().map(String::as_str));
+        let added = quoted_set(&added);
         details.push(format!(
             "{} must not include {added} in securityContext.capabilities.add",
             named(&adding)
@@ -102,9 +96,11 @@ pub(super) fn volumes(pod: Subject<'_>) -> Option<Violation> {
             .cloned()
             .unwrap_or_else(|| "unknown".to_owned())
     };
-    let all = items(pod.spec, "/volumes")
+    let all = pod
+        .spec
+        .volumes()
         .iter()
-        .map(|volume| (text(volume, "/name"), source(volume)));
+        .map(|volume| (volume.name(), source(volume.json())));
     let bad: Vec<(&str, String)> = all
         .filter(|(_, source)| !VOLUMES.contains(&source.as_str()))
         .collect();
@@ -132,17 +128,24 @@ pub(super) fn non_root(pod: Subject<'_>) -> Option<Violation> {
         return None;
     }
     let reason = "runAsNonRoot != true";
-    if let Some(setters) =
-        pod.setters(|context| context.get("runAsNonRoot") == Some(&Value::Bool(false)))
-    {
+    if let Some(setters) = pod.setters(|context| context.run_as_non_root() == Some(false)) {
         return Some(Violation::new(
             reason,
             format!("{setters} must not set securityContext.runAsNonRoot=false"),
         ));
     }
-    let is_set = flag(pod.spec, "/securityContext/runAsNonRoot");
-    let containers = pod
-        .containers_that(|container| !is_set && !flag(container, "/securityContext/runAsNonRoot"));
+    let is_set = pod
+        .spec
+        .security_context()
+        .run_as_non_root()
+        .unwrap_or(false);
+    let containers = pod.containers_that(|container| {
+        !is_set
+            && !container
+                .security_context()
+                .run_as_non_root()
+                .unwrap_or(false)
+    });
     let detail = || {
         format!(
             "pod or {} must set securityContext.runAsNonRoot=true",
@@ -156,7 +159,7 @@ pub(super) fn run_as_user(pod: Subject<'_>) -> Option<Violation> {
     if pod.minor < 23 || pod.has_own_users() {
         return None;
     }
-    let setters = pod.setters(|context| integer(context, "/runAsUser") == Some(0))?;
+    let setters = pod.setters(|context| context.run_as_user() == Some(0))?;
     Some(Violation::new(
         "runAsUser=0",
         format!("{setters} must not set runAsUser=0"),
@@ -170,10 +173,10 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
     if let Some(violation) = super::baseline::seccomp(pod) {
         return Some(violation);
     }
-    let kind = |context: &Value| is_safe_profile(text(context, "/seccompProfile/type"));
-    let is_set = kind(&pod.spec["securityContext"]);
-    let containers =
-        pod.containers_that(|container| !is_set && !kind(&container["securityContext"]));
+    let is_set = is_safe_profile(pod.spec.security_context().seccomp_profile().type_());
+    let containers = pod.containers_that(|container| {
+        !is_set && !is_safe_profile(container.security_context().seccomp_profile().type_())
+    });
     (!containers.is_empty()).then(|| {
         let what =
             "must set securityContext.seccompProfile.type to \"RuntimeDefault\" or \"Localhost\"";

@@ -1,10 +1,9 @@
 //! Scopes: quotas for some of the pods and claims only.
 
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use crate::catalog::checks::strings;
 use crate::catalog::core::pod::qos;
-use crate::catalog::json_fields::{integer, is_set, items, text};
 
 /// All that scopes can ask about an object.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord, Hash)]
@@ -24,23 +23,34 @@ pub(super) enum Scopes {
 
 impl Scopes {
     pub(super) fn of(resource: &str, object: &Value) -> Self {
-        let spec = &object["spec"];
+        let spec = core_v1::Pod::of(object).spec();
         match resource {
             "pods" => Self::Pod {
-                is_terminating: integer(spec, "/activeDeadlineSeconds")
+                is_terminating: spec
+                    .active_deadline_seconds()
                     .is_some_and(|deadline| deadline >= 0),
                 is_best_effort: qos::class(spec) == "BestEffort",
-                priority_class: text(spec, "/priorityClassName").to_owned(),
+                priority_class: spec.priority_class_name().to_owned(),
                 reaches_other_namespaces: reaches_other_namespaces(spec),
             },
             "persistentvolumeclaims" => {
+                let claim = core_v1::PersistentVolumeClaim::of(object);
                 let classes = [
-                    "/spec/volumeAttributesClassName",
-                    "/status/currentVolumeAttributesClassName",
-                    "/status/modifyVolumeStatus/targetVolumeAttributesClassName",
+                    claim
+                        .spec()
+                        .volume_attributes_class_name()
+                        .unwrap_or_default(),
+                    claim
+                        .status()
+                        .current_volume_attributes_class_name()
+                        .unwrap_or_default(),
+                    claim
+                        .status()
+                        .modify_volume_status()
+                        .target_volume_attributes_class_name(),
                 ];
                 Self::Claim {
-                    attributes_classes: classes.map(|pointer| text(object, pointer).to_owned()),
+                    attributes_classes: classes.map(str::to_owned),
                 }
             }
             _ => Self::Other,
@@ -49,17 +59,23 @@ impl Scopes {
 
     /// Whether the object is in all scopes of the quota.
     pub(super) fn match_all(&self, quota: &Value) -> bool {
-        let is_selected = |selector: &Value| {
+        let quota = core_v1::ResourceQuota::of(quota);
+        let is_selected = |selector: core_v1::ScopedResourceSelectorRequirement<'_>| {
             self.matches(
-                text(selector, "/scopeName"),
-                text(selector, "/operator"),
-                &strings(selector, "/values"),
+                selector.scope_name(),
+                selector.operator(),
+                &selector.values().to_vec(),
             )
         };
-        strings(quota, "/spec/scopes")
-            .into_iter()
+        quota
+            .spec()
+            .scopes()
+            .iter()
             .all(|scope| self.matches(scope, "Exists", &[]))
-            && items(quota, "/spec/scopeSelector/matchExpressions")
+            && quota
+                .spec()
+                .scope_selector()
+                .match_expressions()
                 .iter()
                 .all(is_selected)
     }
@@ -106,16 +122,15 @@ fn has_value(operator: &str, wanted: &[&str], values: &[String]) -> bool {
     }
 }
 
-fn reaches_other_namespaces(spec: &Value) -> bool {
-    let reaches =
-        |term: &Value| is_set(term, "/namespaces") || term.get("namespaceSelector").is_some();
-    ["podAffinity", "podAntiAffinity"].into_iter().any(|kind| {
-        let list = |list: &str| items(spec, &format!("/affinity/{kind}/{list}"));
-        list("requiredDuringSchedulingIgnoredDuringExecution")
-            .iter()
-            .any(reaches)
-            || list("preferredDuringSchedulingIgnoredDuringExecution")
-                .iter()
-                .any(|term| reaches(&term["podAffinityTerm"]))
+fn reaches_other_namespaces(spec: core_v1::PodSpec<'_>) -> bool {
+    spec.affinity().to_pods().into_iter().any(|(_, affinity)| {
+        let required = affinity
+            .required_during_scheduling_ignored_during_execution()
+            .iter();
+        let preferred = affinity
+            .preferred_during_scheduling_ignored_during_execution()
+            .iter();
+        let mut terms = required.chain(preferred.map(|weighted| weighted.pod_affinity_term()));
+        terms.any(|term| !term.namespaces().is_empty() || term.namespace_selector().is_present())
     })
 }

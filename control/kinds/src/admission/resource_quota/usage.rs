@@ -4,10 +4,10 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_schema::status::qualified_resource;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{integer, is_set, items, text};
-use crate::catalog::pod_resources::{Amounts, amounts, of_running_pod};
+use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_running_pod};
 
 /// Kinds that quotas can name without `count/`.
 const COUNTED: [&str; 4] = [
@@ -75,14 +75,21 @@ pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts 
         count(1),
     )]);
     match (group, resource) {
-        ("", "pods") if !matches!(text(object, "/status/phase"), "Succeeded" | "Failed") => {
+        ("", "pods")
+            if !matches!(
+                core_v1::Pod::of(object).status().phase(),
+                "Succeeded" | "Failed"
+            ) =>
+        {
             usage.extend(compute(
-                &of_running_pod(object, "requests"),
-                &of_running_pod(object, "limits"),
+                &of_running_pod(core_v1::Pod::of(object), Requirement::Requests),
+                &of_running_pod(core_v1::Pod::of(object), Requirement::Limits),
             ));
         }
-        ("", "persistentvolumeclaims") => usage.extend(storage(object)),
-        ("", "services") => usage.extend(ports(object)),
+        ("", "persistentvolumeclaims") => {
+            usage.extend(storage(core_v1::PersistentVolumeClaim::of(object)))
+        }
+        ("", "services") => usage.extend(ports(core_v1::Service::of(object))),
         ("", _) if COUNTED.contains(&resource) => {
             usage.insert(resource.to_owned(), count(1));
         }
@@ -119,12 +126,12 @@ fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
     usage
 }
 
-fn storage(claim: &Value) -> Amounts {
+fn storage(claim: core_v1::PersistentVolumeClaim<'_>) -> Amounts {
     let mut usage = Amounts::from([("persistentvolumeclaims".to_owned(), count(1))]);
-    if let Some(size) = amounts(&claim["spec"]["resources"]["requests"]).get("storage") {
+    if let Some(size) = amounts(claim.spec().resources().requests()).get("storage") {
         usage.insert("requests.storage".to_owned(), *size);
     }
-    let class = text(claim, "/spec/storageClassName");
+    let class = claim.spec().storage_class_name().unwrap_or_default();
     if !class.is_empty() {
         let by_class: Amounts = usage
             .iter()
@@ -135,14 +142,10 @@ fn storage(claim: &Value) -> Amounts {
     usage
 }
 
-fn ports(service: &Value) -> Amounts {
-    let (kind, ports) = (text(service, "/spec/type"), items(service, "/spec/ports"));
-    let chosen = ports
-        .iter()
-        .filter(|port| integer(port, "/nodePort").unwrap_or(0) != 0)
-        .count();
-    let allocates =
-        service["spec"].get("allocateLoadBalancerNodePorts") != Some(&Value::Bool(false));
+fn ports(service: core_v1::Service<'_>) -> Amounts {
+    let (kind, ports) = (service.spec().type_(), service.spec().ports());
+    let chosen = ports.iter().filter(|port| port.node_port() != 0).count();
+    let allocates = service.spec().allocate_load_balancer_node_ports() != Some(false);
     let node_ports = match kind {
         "NodePort" => ports.len(),
         "LoadBalancer" => {
@@ -165,29 +168,20 @@ fn ports(service: &Value) -> Amounts {
 }
 
 /// Which limited resources the containers of a pod do not specify, if any.
-pub(super) fn unspecified(spec: &Value, limited: &Amounts) -> Option<String> {
-    if is_set(spec, "/resources") {
+pub(super) fn unspecified(spec: core_v1::PodSpec<'_>, limited: &Amounts) -> Option<String> {
+    if spec.resources().is_set() {
         return None;
     }
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
-    for container in items(spec, "/containers")
-        .iter()
-        .chain(items(spec, "/initContainers"))
-    {
-        let resources = &container["resources"];
-        let specified = compute(
-            &amounts(&resources["requests"]),
-            &amounts(&resources["limits"]),
-        );
+    for container in spec.containers().iter().chain(spec.init_containers()) {
+        let resources = container.resources();
+        let specified = compute(&amounts(resources.requests()), &amounts(resources.limits()));
         let mandatory = limited
             .keys()
             .map(String::as_str)
             .filter(|name| MANDATORY.contains(name));
         for name in mandatory.filter(|name| !specified.contains_key(*name)) {
-            missing
-                .entry(name)
-                .or_default()
-                .insert(text(container, "/name"));
+            missing.entry(name).or_default().insert(container.name());
         }
     }
     let describe = |(name, containers): (&str, BTreeSet<&str>)| {

@@ -5,11 +5,12 @@ use std::collections::HashSet;
 use kontiki_rules::names;
 use kontiki_schema::cel::Type;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, admissionregistration_v1};
 use serde_json::{Value, json};
 
 use super::rules::{self, FAILURE_POLICIES, REINVOCATION_POLICIES};
 use crate::catalog::expressions::{self, Scope};
-use crate::catalog::json_fields::{is_set, items, object_mut, set_default, text};
+use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
@@ -62,21 +63,21 @@ impl Strategy for Policy {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let policy = admissionregistration_v1::ValidatingAdmissionPolicy::of(object);
+        let (mut errors, spec) = (Vec::new(), policy.spec());
         checks::optional_one_of(
-            spec,
-            "failurePolicy",
+            spec.failure_policy(),
             &FAILURE_POLICIES,
-            "spec",
+            "spec.failurePolicy",
             &mut errors,
         );
-        if let Some(kind) = spec.get("paramKind").filter(|kind| kind.is_object()) {
+        if let Some(kind) = spec.param_kind().present() {
             param_kind(kind, &mut errors);
         }
-        let constraints = &spec["matchConstraints"];
-        if constraints.is_object() {
+        let constraints = spec.match_constraints();
+        if constraints.is_present() {
             rules::match_resources(constraints, "spec.matchConstraints", &mut errors);
-            if !is_set(constraints, "/resourceRules") {
+            if constraints.resource_rules().is_empty() {
                 errors.push(FieldError::required(
                     "spec.matchConstraints.resourceRules",
                     "",
@@ -86,26 +87,25 @@ impl Strategy for Policy {
             errors.push(FieldError::required("spec.matchConstraints", ""));
         }
         let mut scope = Scope::admission();
-        if spec["paramKind"].is_object() {
+        if spec.param_kind().is_present() {
             scope = scope.with("params", Type::Dyn);
         }
         rules::match_conditions(
-            items(spec, "/matchConditions"),
+            spec.match_conditions(),
             &scope,
             "spec.matchConditions",
             &mut errors,
         );
-        let scope = variables(
-            items(spec, "/variables"),
-            scope,
-            self.is_mutating,
-            &mut errors,
-        );
+        let scope = variables(spec.variables(), scope, self.is_mutating, &mut errors);
         if self.is_mutating {
             rules::mutating_operations(constraints, "spec.matchConstraints", &mut errors);
-            mutations(spec, &scope.mutating(), &mut errors);
+            mutations(
+                admissionregistration_v1::MutatingAdmissionPolicySpec::of(spec.json()),
+                &scope.mutating(),
+                &mut errors,
+            );
         } else {
-            validations(object, &scope, &mut errors);
+            validations(policy, &scope, &mut errors);
         }
         errors
     }
@@ -119,26 +119,29 @@ impl Strategy for Policy {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let list = if self.is_mutating {
-            "/spec/mutations"
-        } else {
-            "/spec/validations"
+        let spec = admissionregistration_v1::ValidatingAdmissionPolicy::of(object).spec();
+        let count = match self.is_mutating {
+            true => admissionregistration_v1::MutatingAdmissionPolicy::of(object)
+                .spec()
+                .mutations()
+                .len(),
+            false => spec.validations().len(),
         };
-        let parameters = match object["spec"].get("paramKind") {
-            Some(kind) => format!("{}/{}", text(kind, "/apiVersion"), text(kind, "/kind")),
+        let parameters = match spec.param_kind().present() {
+            Some(kind) => format!("{}/{}", kind.api_version(), kind.kind()),
             None => "<unset>".to_owned(),
         };
         vec![
             name_cell(object),
-            items(object, list).len().into(),
+            count.into(),
             parameters.into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn param_kind(kind: &Value, errors: &mut Vec<FieldError>) {
-    let (api_version, name) = (text(kind, "/apiVersion"), text(kind, "/kind"));
+fn param_kind(kind: admissionregistration_v1::ParamKind<'_>, errors: &mut Vec<FieldError>) {
+    let (api_version, name) = (kind.api_version(), kind.kind());
     let path = "spec.paramKind.apiVersion";
     match api_version.split_once('/') {
         None if api_version.is_empty() => errors.push(FieldError::required(path, "")),
@@ -166,7 +169,7 @@ fn param_kind(kind: &Value, errors: &mut Vec<FieldError>) {
 
 /// Validates the variables, each of which can read those before it, and adds them to the scope.
 fn variables(
-    variables: &[Value],
+    variables: Items<'_, admissionregistration_v1::Variable<'_>>,
     scope: Scope,
     is_mutating: bool,
     errors: &mut Vec<FieldError>,
@@ -181,15 +184,19 @@ fn variables(
     for (index, variable) in variables.iter().enumerate() {
         let path = format!("spec.variables[{index}]");
         variable_name(variable, &path, errors);
-        if let Some(type_) = expression(variable, &with(&known), &[], &path, errors) {
-            known.push((text(variable, "/name").to_owned(), type_));
+        if let Some(type_) = expression(variable.expression(), &with(&known), &[], &path, errors) {
+            known.push((variable.name().to_owned(), type_));
         }
     }
     with(&known)
 }
 
-fn variable_name(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let name = text(variable, "/name");
+fn variable_name(
+    variable: admissionregistration_v1::Variable<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let name = variable.name();
     let is_word = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
@@ -212,13 +219,13 @@ fn variable_name(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Validates the field `expression` and returns its type.
 fn expression(
-    object: &Value,
+    text: &str,
     scope: &Scope,
     expected: &[Type<'static>],
     path: &str,
     errors: &mut Vec<FieldError>,
 ) -> Option<Type<'static>> {
-    let (text, path) = (text(object, "/expression"), format!("{path}.expression"));
+    let path = format!("{path}.expression");
     if text.trim().is_empty() {
         errors.push(FieldError::required(path, "expression is not specified"));
         return None;
@@ -226,10 +233,14 @@ fn expression(
     Some(expressions::compiled(text, scope, expected, path, errors))
 }
 
-fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
+fn validations(
+    policy: admissionregistration_v1::ValidatingAdmissionPolicy<'_>,
+    scope: &Scope,
+    errors: &mut Vec<FieldError>,
+) {
     let (validations, annotations) = (
-        items(policy, "/spec/validations"),
-        items(policy, "/spec/auditAnnotations"),
+        policy.spec().validations(),
+        policy.spec().audit_annotations(),
     );
     if validations.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
@@ -238,8 +249,8 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
     }
     for (index, validation) in validations.iter().enumerate() {
         let path = format!("spec.validations[{index}]");
-        expression(validation, scope, &[Type::Bool], &path, errors);
-        let message = text(validation, "/messageExpression");
+        expression(validation.expression(), scope, &[Type::Bool], &path, errors);
+        let message = validation.message_expression();
         if !message.trim().is_empty() {
             expressions::compiled(
                 message,
@@ -249,8 +260,10 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
                 errors,
             );
         }
-        for field in ["messageExpression", "message"] {
-            let message = text(validation, &format!("/{field}"));
+        for (field, message) in [
+            ("messageExpression", validation.message_expression()),
+            ("message", validation.message()),
+        ] {
             if !message.is_empty() && message.trim().is_empty() {
                 let detail = "must be non-empty if specified";
                 errors.push(FieldError::invalid(
@@ -267,23 +280,25 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
                 ));
             }
         }
-        checks::optional_one_of(validation, "reason", &REASONS, &path, errors);
+        checks::optional_one_of(
+            validation.reason(),
+            &REASONS,
+            format_args!("{path}.reason"),
+            errors,
+        );
     }
     if annotations.len() > ANNOTATIONS_MAX {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
         errors.push(FieldError::invalid(
             "spec.auditAnnotations",
-            &json!(annotations),
+            annotations.json(),
             &detail,
         ));
     }
     let mut seen = HashSet::new();
     for (index, annotation) in annotations.iter().enumerate() {
-        let (path, key) = (
-            format!("spec.auditAnnotations[{index}]"),
-            text(annotation, "/key"),
-        );
-        let full_key = format!("{}/{key}", text(policy, "/metadata/name"));
+        let (path, key) = (format!("spec.auditAnnotations[{index}]"), annotation.key());
+        let full_key = format!("{}/{key}", policy.metadata().name());
         checks::named(
             names::qualified_name_errors,
             &full_key,
@@ -294,7 +309,7 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::duplicate(format!("{path}.key"), &json!(key)));
         }
         let (value, path) = (
-            text(annotation, "/valueExpression"),
+            annotation.value_expression(),
             format!("{path}.valueExpression"),
         );
         if value.trim().is_empty() {
@@ -308,8 +323,12 @@ fn validations(policy: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
-    let mutations = items(spec, "/mutations");
+fn mutations(
+    spec: admissionregistration_v1::MutatingAdmissionPolicySpec<'_>,
+    scope: &Scope,
+    errors: &mut Vec<FieldError>,
+) {
+    let mutations = spec.mutations();
     if mutations.is_empty() {
         errors.push(FieldError::required(
             "spec.mutations",
@@ -318,9 +337,23 @@ fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
     }
     for (index, mutation) in mutations.iter().enumerate() {
         let path = format!("spec.mutations[{index}]");
-        let (wanted, other) = match text(mutation, "/patchType") {
-            "JSONPatch" => ("jsonPatch", "applyConfiguration"),
-            "ApplyConfiguration" => ("applyConfiguration", "jsonPatch"),
+        let json_patch = (
+            "jsonPatch",
+            mutation
+                .json_patch()
+                .present()
+                .map(|patch| patch.expression()),
+        );
+        let configuration = (
+            "applyConfiguration",
+            mutation
+                .apply_configuration()
+                .present()
+                .map(|patch| patch.expression()),
+        );
+        let ((wanted, expression), (other, unwanted)) = match mutation.patch_type() {
+            "JSONPatch" => (json_patch, configuration),
+            "ApplyConfiguration" => (configuration, json_patch),
             "" => {
                 errors.push(FieldError::required(format!("{path}.patchType"), ""));
                 continue;
@@ -335,24 +368,24 @@ fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
                 continue;
             }
         };
-        let patch_type = text(mutation, "/patchType");
-        match mutation.get(wanted) {
+        let patch_type = mutation.patch_type();
+        match expression {
             None => {
                 let detail = format!("must be specified when patchType is {patch_type}");
                 errors.push(FieldError::required(format!("{path}.{wanted}"), &detail));
             }
-            Some(patch) if text(patch, "/expression").trim().is_empty() => {
+            Some(expression) if expression.trim().is_empty() => {
                 errors.push(FieldError::required(
                     format!("{path}.{wanted}.expression"),
                     "",
                 ));
             }
-            Some(patch) => {
+            Some(expression) => {
                 let path = format!("{path}.{wanted}.expression");
-                expressions::compiled(text(patch, "/expression"), scope, &[], path, errors);
+                expressions::compiled(expression, scope, &[], path, errors);
             }
         }
-        if mutation.get(other).is_some() {
+        if unwanted.is_some() {
             let detail = format!("must not be specified when patchType is {patch_type}");
             errors.push(FieldError::invalid(
                 format!("{path}.{other}"),
@@ -361,7 +394,7 @@ fn mutations(spec: &Value, scope: &Scope, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    match text(spec, "/reinvocationPolicy") {
+    match spec.reinvocation_policy() {
         "" => errors.push(FieldError::required("spec.reinvocationPolicy", "")),
         policy => checks::one_of(
             policy,

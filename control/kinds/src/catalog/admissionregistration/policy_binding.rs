@@ -5,10 +5,11 @@ use std::collections::HashSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::admissionregistration_v1;
 use serde_json::{Value, json};
 
 use super::rules;
-use crate::catalog::json_fields::{object_mut, text};
+use crate::catalog::json_fields::object_mut;
 use crate::catalog::{Column, Strategy, age_cell, checks, label_selector, name_cell, published};
 
 const ACTIONS: [&str; 3] = ["Audit", "Deny", "Warn"];
@@ -30,24 +31,24 @@ impl Strategy for PolicyBinding {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let (mut errors, spec) = (
+            Vec::new(),
+            admissionregistration_v1::ValidatingAdmissionPolicyBinding::of(object).spec(),
+        );
         checks::required_name(
             names::dns1123_subdomain,
-            text(spec, "/policyName"),
+            spec.policy_name(),
             "spec.policyName",
             &mut errors,
         );
-        if let Some(reference) = spec
-            .get("paramRef")
-            .filter(|reference| reference.is_object())
-        {
+        if let Some(reference) = spec.param_ref().present() {
             param_ref(reference, &mut errors);
         }
-        rules::match_resources(&spec["matchResources"], "spec.matchResources", &mut errors);
+        rules::match_resources(spec.match_resources(), "spec.matchResources", &mut errors);
         if self.is_mutating {
-            rules::mutating_operations(&spec["matchResources"], "spec.matchResources", &mut errors);
+            rules::mutating_operations(spec.match_resources(), "spec.matchResources", &mut errors);
         } else {
-            actions(&checks::strings(spec, "/validationActions"), &mut errors);
+            actions(&spec.validation_actions().to_vec(), &mut errors);
         }
         errors
     }
@@ -61,10 +62,11 @@ impl Strategy for PolicyBinding {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let reference = &object["spec"]["paramRef"];
-        let parameters = match (text(reference, "/namespace"), text(reference, "/name")) {
-            (_, "") if reference.get("selector").is_some() => {
-                label_selector::shown(&reference["selector"])
+        let binding = admissionregistration_v1::ValidatingAdmissionPolicyBinding::of(object);
+        let reference = binding.spec().param_ref();
+        let parameters = match (reference.namespace(), reference.name()) {
+            (_, "") if reference.selector().is_present() => {
+                label_selector::shown(reference.selector().json())
             }
             (_, "") => "<unset>".to_owned(),
             ("", name) => format!("*/{name}"),
@@ -72,22 +74,20 @@ impl Strategy for PolicyBinding {
         };
         vec![
             name_cell(object),
-            text(object, "/spec/policyName").into(),
+            binding.spec().policy_name().into(),
             parameters.into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn param_ref(reference: &Value, errors: &mut Vec<FieldError>) {
-    let (path, name) = ("spec.paramRef", text(reference, "/name"));
-    let selector = reference
-        .get("selector")
-        .filter(|selector| selector.is_object());
+fn param_ref(reference: admissionregistration_v1::ParamRef<'_>, errors: &mut Vec<FieldError>) {
+    let (path, name) = ("spec.paramRef", reference.name());
+    let selector = reference.selector().present();
     checks::named(names::path_segment, name, format!("{path}.name"), errors);
     if let Some(selector) = selector {
         errors.extend(label_selector::errors(
-            selector,
+            selector.json(),
             &format!("{path}.selector"),
         ));
     }
@@ -106,7 +106,7 @@ fn param_ref(reference: &Value, errors: &mut Vec<FieldError>) {
         )),
         _ => {}
     }
-    match text(reference, "/parameterNotFoundAction") {
+    match reference.parameter_not_found_action().unwrap_or_default() {
         "" => errors.push(FieldError::required(
             format!("{path}.parameterNotFoundAction"),
             "",

@@ -5,10 +5,11 @@ use std::collections::HashSet;
 use kontiki_rules::names;
 use kontiki_schema::cel::Type;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, admissionregistration_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::expressions::{self, Scope};
-use crate::catalog::json_fields::{items, items_mut, object_mut, set_default, text};
+use crate::catalog::json_fields::{items_mut, object_mut, set_default};
 use crate::catalog::{checks, label_selector};
 
 pub(super) const FAILURE_POLICIES: [&str; 2] = ["Fail", "Ignore"];
@@ -44,18 +45,33 @@ pub(super) fn default_match_resources(spec: &mut Value, field: &str) {
     }
 }
 
-pub(super) fn match_resources(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::optional_one_of(resources, "matchPolicy", &MATCH_POLICIES, path, errors);
-    for selector in ["namespaceSelector", "objectSelector"] {
+pub(super) fn match_resources(
+    resources: admissionregistration_v1::MatchResources<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    checks::optional_one_of(
+        resources.match_policy(),
+        &MATCH_POLICIES,
+        format_args!("{path}.matchPolicy"),
+        errors,
+    );
+    for (field, selector) in [
+        ("namespaceSelector", resources.namespace_selector()),
+        ("objectSelector", resources.object_selector()),
+    ] {
         errors.extend(label_selector::errors(
-            &resources[selector],
-            &format!("{path}.{selector}"),
+            selector.json(),
+            &format!("{path}.{field}"),
         ));
     }
-    for list in ["resourceRules", "excludeResourceRules"] {
-        for (index, item) in items(resources, &format!("/{list}")).iter().enumerate() {
+    for (list, rules) in [
+        ("resourceRules", resources.resource_rules()),
+        ("excludeResourceRules", resources.exclude_resource_rules()),
+    ] {
+        for (index, item) in rules.iter().enumerate() {
             let path = format!("{path}.{list}[{index}]");
-            let names = checks::strings(item, "/resourceNames");
+            let names = item.resource_names();
             let mut seen = HashSet::new();
             for (index, name) in names.iter().enumerate() {
                 let path = format!("{path}.resourceNames[{index}]");
@@ -64,16 +80,25 @@ pub(super) fn match_resources(resources: &Value, path: &str, errors: &mut Vec<Fi
                     errors.push(FieldError::duplicate(path, &json!(name)));
                 }
             }
-            rule(item, &path, errors);
+            rule(
+                admissionregistration_v1::RuleWithOperations::of(item.json()),
+                &path,
+                errors,
+            );
         }
     }
 }
 
 /// Policies that change objects cannot match deletions.
-pub(super) fn mutating_operations(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for operation in items(resources, "/resourceRules")
+pub(super) fn mutating_operations(
+    resources: admissionregistration_v1::MatchResources<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for operation in resources
+        .resource_rules()
         .iter()
-        .flat_map(|rule| checks::strings(rule, "/operations"))
+        .flat_map(|rule| rule.operations().to_vec())
     {
         checks::one_of(
             operation,
@@ -85,8 +110,12 @@ pub(super) fn mutating_operations(resources: &Value, path: &str, errors: &mut Ve
 }
 
 /// Operations on resources.
-pub(super) fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let operations = checks::strings(rule, "/operations");
+pub(super) fn rule(
+    rule: admissionregistration_v1::RuleWithOperations<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let operations = rule.operations().to_vec();
     wildcard_alone(&operations, "operations", "operations", path, errors);
     for (index, operation) in operations.into_iter().enumerate() {
         checks::one_of(
@@ -97,13 +126,13 @@ pub(super) fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
         );
     }
     wildcard_alone(
-        &checks::strings(rule, "/apiGroups"),
+        &rule.api_groups().to_vec(),
         "apiGroups",
         "API groups",
         path,
         errors,
     );
-    let versions = checks::strings(rule, "/apiVersions");
+    let versions = rule.api_versions().to_vec();
     wildcard_alone(&versions, "apiVersions", "API versions", path, errors);
     for (index, _) in versions
         .iter()
@@ -116,11 +145,11 @@ pub(super) fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
     resources(
-        &checks::strings(rule, "/resources"),
+        &rule.resources().to_vec(),
         &format!("{path}.resources"),
         errors,
     );
-    checks::optional_one_of(rule, "scope", &SCOPES, path, errors);
+    checks::optional_one_of(rule.scope(), &SCOPES, format_args!("{path}.scope"), errors);
 }
 
 /// The list must not be empty, and `*` must be its only item.
@@ -182,7 +211,7 @@ fn resources(list: &[&str], path: &str, errors: &mut Vec<FieldError>) {
 
 /// CEL expressions that must all hold.
 pub(super) fn match_conditions(
-    conditions: &[Value],
+    conditions: Items<'_, admissionregistration_v1::MatchCondition<'_>>,
     scope: &Scope,
     path: &str,
     errors: &mut Vec<FieldError>,
@@ -193,7 +222,7 @@ pub(super) fn match_conditions(
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        match text(condition, "/expression") {
+        match condition.expression() {
             blank if blank.trim().is_empty() => {
                 errors.push(FieldError::required(format!("{path}.expression"), ""))
             }
@@ -205,7 +234,7 @@ pub(super) fn match_conditions(
                 errors,
             )),
         }
-        let name = text(condition, "/name");
+        let name = condition.name();
         checks::required_name(
             names::qualified_name_errors,
             name,

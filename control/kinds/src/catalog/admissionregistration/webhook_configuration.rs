@@ -5,11 +5,12 @@ use std::collections::HashSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::admissionregistration_v1;
 use serde_json::{Value, json};
 
 use super::rules::{self, FAILURE_POLICIES, MATCH_POLICIES, REINVOCATION_POLICIES};
 use crate::catalog::expressions::Scope;
-use crate::catalog::json_fields::{integer, items, items_mut, set_default, text};
+use crate::catalog::json_fields::{items_mut, set_default};
 use crate::catalog::{
     Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
 };
@@ -48,13 +49,16 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, webhooks) = (Vec::new(), items(object, "/webhooks"));
+        let (mut errors, webhooks) = (
+            Vec::new(),
+            admissionregistration_v1::MutatingWebhookConfiguration::of(object).webhooks(),
+        );
         let mut seen = HashSet::new();
         for (index, webhook) in webhooks.iter().enumerate() {
-            let (path, name) = (format!("webhooks[{index}]"), text(webhook, "/name"));
+            let (path, name) = (format!("webhooks[{index}]"), webhook.name());
             self.webhook(webhook, &path, &mut errors);
             review_versions(
-                &checks::strings(webhook, "/admissionReviewVersions"),
+                &webhook.admission_review_versions().to_vec(),
                 &path,
                 &mut errors,
             );
@@ -76,15 +80,24 @@ impl Strategy for WebhookConfiguration {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            items(object, "/webhooks").len().into(),
+            admissionregistration_v1::MutatingWebhookConfiguration::of(object)
+                .webhooks()
+                .len()
+                .into(),
             age_cell(object, now),
         ]
     }
 }
 
 impl WebhookConfiguration {
-    fn webhook(&self, webhook: &Value, path: &str, errors: &mut Vec<FieldError>) {
-        let name = text(webhook, "/name");
+    /// A validating webhook has the same fields, but for `reinvocationPolicy`.
+    fn webhook(
+        &self,
+        webhook: admissionregistration_v1::MutatingWebhook<'_>,
+        path: &str,
+        errors: &mut Vec<FieldError>,
+    ) {
+        let name = webhook.name();
         checks::required_name(
             names::dns1123_subdomain,
             name,
@@ -99,12 +112,22 @@ impl WebhookConfiguration {
                 detail,
             ));
         }
-        for (index, rule) in items(webhook, "/rules").iter().enumerate() {
+        for (index, rule) in webhook.rules().iter().enumerate() {
             rules::rule(rule, &format!("{path}.rules[{index}]"), errors);
         }
-        checks::optional_one_of(webhook, "failurePolicy", &FAILURE_POLICIES, path, errors);
-        checks::optional_one_of(webhook, "matchPolicy", &MATCH_POLICIES, path, errors);
-        match webhook.get("sideEffects").and_then(Value::as_str) {
+        checks::optional_one_of(
+            webhook.failure_policy(),
+            &FAILURE_POLICIES,
+            format_args!("{path}.failurePolicy"),
+            errors,
+        );
+        checks::optional_one_of(
+            webhook.match_policy(),
+            &MATCH_POLICIES,
+            format_args!("{path}.matchPolicy"),
+            errors,
+        );
+        match webhook.side_effects() {
             Some(effects) => checks::one_of(
                 effects,
                 &SIDE_EFFECTS,
@@ -116,9 +139,7 @@ impl WebhookConfiguration {
                 errors.push(FieldError::required(format!("{path}.sideEffects"), &detail));
             }
         }
-        if let Some(timeout_s) =
-            integer(webhook, "/timeoutSeconds").filter(|s| !(1..=30).contains(s))
-        {
+        if let Some(timeout_s) = webhook.timeout_seconds().filter(|s| !(1..=30).contains(s)) {
             let detail = "the timeout value must be between 1 and 30 seconds";
             errors.push(FieldError::invalid(
                 format!("{path}.timeoutSeconds"),
@@ -126,27 +147,29 @@ impl WebhookConfiguration {
                 detail,
             ));
         }
-        for selector in ["namespaceSelector", "objectSelector"] {
+        for (field, selector) in [
+            ("namespaceSelector", webhook.namespace_selector()),
+            ("objectSelector", webhook.object_selector()),
+        ] {
             errors.extend(label_selector::errors(
-                &webhook[selector],
-                &format!("{path}.{selector}"),
+                selector.json(),
+                &format!("{path}.{field}"),
             ));
         }
         if self.is_mutating {
             checks::optional_one_of(
-                webhook,
-                "reinvocationPolicy",
+                webhook.reinvocation_policy(),
                 &REINVOCATION_POLICIES,
-                path,
+                format_args!("{path}.reinvocationPolicy"),
                 errors,
             );
         }
         client(
-            &webhook["clientConfig"],
+            webhook.client_config(),
             &format!("{path}.clientConfig"),
             errors,
         );
-        let conditions = items(webhook, "/matchConditions");
+        let conditions = webhook.match_conditions();
         rules::match_conditions(
             conditions,
             &Scope::admission(),
@@ -192,9 +215,12 @@ fn review_versions(versions: &[&str], path: &str, errors: &mut Vec<FieldError>) 
     }
 }
 
-fn client(client: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let service = client.get("service").filter(|service| service.is_object());
-    match (client.get("url").and_then(Value::as_str), service) {
+fn client(
+    client: admissionregistration_v1::WebhookClientConfig<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    match (client.url(), client.service().present()) {
         (Some(address), None) => url(address, &format!("{path}.url"), errors),
         (None, Some(target)) => self::service(target, &format!("{path}.service"), errors),
         _ => errors.push(FieldError::required(
@@ -232,11 +258,18 @@ fn url(url: &str, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn service(service: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for field in ["name", "namespace"] {
-        field_rules::required(service, field, path, errors);
-    }
-    let port = integer(service, "/port").unwrap_or(0);
+fn service(
+    service: admissionregistration_v1::ServiceReference<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    field_rules::required(service.name(), format_args!("{path}.name"), errors);
+    field_rules::required(
+        service.namespace(),
+        format_args!("{path}.namespace"),
+        errors,
+    );
+    let port = service.port().unwrap_or(0);
     if !(1..=65_535).contains(&port) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(FieldError::invalid(
@@ -245,7 +278,7 @@ fn service(service: &Value, path: &str, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
-    let url_path = text(service, "/path");
+    let url_path = service.path().unwrap_or_default();
     if matches!(url_path, "" | "/") {
         return;
     }

@@ -2,10 +2,11 @@
 
 use kontiki_schema::status::FieldError;
 use kontiki_schema::structural::{default_definition, validate_definition};
+use kontiki_schema::typed::{self, apiextensions_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::custom::{CLEANUP, conditions};
-use crate::catalog::json_fields::{items, keep_field, set_meta};
+use crate::catalog::json_fields::{keep_field, set_meta};
 use crate::catalog::{Context, Strategy, Target};
 
 #[derive(Debug)]
@@ -31,8 +32,12 @@ impl Strategy for CustomResourceDefinition {
 
     fn validate_change(&self, new: &Value, old: &Value, target: Target) -> Vec<FieldError> {
         // Schemas take long to check, and a change of conditions concerns none of them.
-        let is_same = |field: &str| new["status"][field] == old["status"][field];
-        if target == Target::Status && is_same("storedVersions") && is_same("acceptedNames") {
+        let [after, before] = [new, old]
+            .map(|object| apiextensions_v1::CustomResourceDefinition::of(object).status());
+        if target == Target::Status
+            && after.stored_versions() == before.stored_versions()
+            && after.accepted_names() == before.accepted_names()
+        {
             return Vec::new();
         }
         validate_definition(new, Some(old))
@@ -48,7 +53,7 @@ impl Strategy for CustomResourceDefinition {
             return;
         }
         set_meta(object, "deletionGracePeriodSeconds", None);
-        let mut finalizers = items(object, "/metadata/finalizers").to_vec();
+        let mut finalizers = typed::metadata(object).finalizers().as_slice().to_vec();
         if !finalizers.iter().any(|name| name == CLEANUP) {
             finalizers.push(CLEANUP.into());
             set_meta(object, "finalizers", Some(finalizers.into()));

@@ -6,10 +6,11 @@ use std::collections::BTreeSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::apiregistration_v1;
 use serde_json::{Value, json};
 
 use super::priority::Priority;
-use crate::catalog::json_fields::{flag, integer, is_set, items, set_default, text};
+use crate::catalog::json_fields::set_default;
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, kinds,
@@ -65,10 +66,11 @@ impl Strategy for ApiService {
             return;
         };
         map.shift_remove("status");
-        if !map
-            .get("spec")
-            .is_some_and(|spec| spec["service"].is_object())
-        {
+        if !map.get("spec").is_some_and(|spec| {
+            apiregistration_v1::APIServiceSpec::of(spec)
+                .service()
+                .is_present()
+        }) {
             let condition = json!({
                 "type": "Available", "status": "True", "lastTransitionTime": ctx.now, "reason": "Local",
                 "message": "Local APIServices are always available",
@@ -94,9 +96,10 @@ impl Strategy for ApiService {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        let (group, version) = (text(spec, "/group"), text(spec, "/version"));
-        let (name, wanted) = (text(object, "/metadata/name"), format!("{version}.{group}"));
+        let service = apiregistration_v1::APIService::of(object);
+        let (mut errors, spec) = (Vec::new(), service.spec());
+        let (group, version) = (spec.group(), spec.version());
+        let (name, wanted) = (service.metadata().name(), format!("{version}.{group}"));
         if !name.is_empty() && name != wanted {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             errors.push(FieldError::invalid("metadata.name", &json!(name), &detail));
@@ -108,8 +111,14 @@ impl Strategy for ApiService {
             errors.push(FieldError::required("spec.group", detail));
         }
         checks::named(names::dns1035_label, version, "spec.version", &mut errors);
-        for (field, max) in [("groupPriorityMinimum", 20_000), ("versionPriority", 1_000)] {
-            let priority = integer(spec, &format!("/{field}")).unwrap_or(0);
+        for (field, priority, max) in [
+            (
+                "groupPriorityMinimum",
+                spec.group_priority_minimum(),
+                20_000,
+            ),
+            ("versionPriority", spec.version_priority(), 1_000),
+        ] {
             if !(1..=max).contains(&priority) {
                 let detail = format!("must be positive and less than {max}");
                 errors.push(FieldError::invalid(
@@ -128,14 +137,15 @@ impl Strategy for ApiService {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let service = match object["spec"].get("service") {
-            Some(service) => format!("{}/{}", text(service, "/namespace"), text(service, "/name")),
+        let api_service = apiregistration_v1::APIService::of(object);
+        let service = match api_service.spec().service().present() {
+            Some(service) => format!("{}/{}", service.namespace(), service.name()),
             None => "Local".to_owned(),
         };
-        let mut conditions = items(object, "/status/conditions").iter();
-        let available = match conditions.find(|condition| text(condition, "/type") == "Available") {
+        let mut conditions = api_service.status().conditions().iter();
+        let available = match conditions.find(|condition| condition.type_() == "Available") {
             None => "Unknown".into(),
-            Some(condition) => match (text(condition, "/status"), text(condition, "/reason")) {
+            Some(condition) => match (condition.status(), condition.reason()) {
                 (status, "") | (status @ "True", _) => Cow::Borrowed(status),
                 (status, reason) => Cow::Owned(format!("{status} ({reason})")),
             },
@@ -149,14 +159,14 @@ impl Strategy for ApiService {
     }
 }
 
-fn server(spec: &Value, errors: &mut Vec<FieldError>) {
+fn server(spec: apiregistration_v1::APIServiceSpec<'_>, errors: &mut Vec<FieldError>) {
     let (is_insecure, path) = (
-        flag(spec, "/insecureSkipTLSVerify"),
+        spec.insecure_skip_tls_verify(),
         "spec.insecureSkipTLSVerify",
     );
-    let Some(service) = spec.get("service").filter(|service| service.is_object()) else {
-        if is_set(spec, "/caBundle") {
-            let size = format!("{} bytes", text(spec, "/caBundle").len() / 4 * 3);
+    let Some(service) = spec.service().present() else {
+        if !spec.ca_bundle().is_empty() {
+            let size = format!("{} bytes", spec.ca_bundle().len() / 4 * 3);
             let detail = "local APIServices may not have a caBundle";
             errors.push(FieldError::invalid("spec.caBundle", &json!(size), detail));
         }
@@ -166,10 +176,9 @@ fn server(spec: &Value, errors: &mut Vec<FieldError>) {
         }
         return;
     };
-    for field in ["namespace", "name"] {
-        field_rules::required(service, field, "spec.service", errors);
-    }
-    let port = integer(service, "/port").unwrap_or(0);
+    field_rules::required(service.namespace(), "spec.service.namespace", errors);
+    field_rules::required(service.name(), "spec.service.name", errors);
+    let port = service.port().unwrap_or(0);
     if !(1..=65_535).contains(&port) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(FieldError::invalid(
@@ -178,7 +187,7 @@ fn server(spec: &Value, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
-    if is_insecure && is_set(spec, "/caBundle") {
+    if is_insecure && !spec.ca_bundle().is_empty() {
         errors.push(FieldError::invalid(
             path,
             &json!(true),

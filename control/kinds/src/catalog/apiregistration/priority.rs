@@ -1,9 +1,9 @@
 //! The order of groups and versions in discovery, which decides what an ambiguous name means to
 //! kubectl.
 
+use kontiki_schema::typed::apiregistration_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::integer;
 use crate::catalog::metrics;
 
 /// The priorities of an APIService. Higher ones come first.
@@ -18,10 +18,10 @@ impl Priority {
     /// From the `spec` of an APIService.
     #[must_use]
     pub fn of_spec(spec: &Value) -> Self {
-        let field = |pointer| integer(spec, pointer).unwrap_or(0);
+        let spec = apiregistration_v1::APIServiceSpec::of(spec);
         Self {
-            group: field("/groupPriorityMinimum"),
-            version: field("/versionPriority"),
+            group: spec.group_priority_minimum(),
+            version: spec.version_priority(),
         }
     }
 

@@ -1,10 +1,10 @@
 //! ControllerRevision: an earlier state of a DaemonSet or StatefulSet, for rollbacks.
 
+use crate::catalog::field_rules::not_negative;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::apps_v1;
 use serde_json::Value;
 
-use super::workload::count;
-use crate::catalog::json_fields::{flag, items, text};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, name_cell};
 
 static COLUMNS: [Column; 4] = [
@@ -29,31 +29,34 @@ impl Strategy for ControllerRevision {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        if let Some(revision) = object.get("revision").and_then(Value::as_i64)
-            && revision < 0
-        {
-            let detail = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid("revision", &revision.into(), detail));
-        }
+        not_negative(
+            apps_v1::ControllerRevision::of(object).revision(),
+            "revision",
+            &mut errors,
+        );
         errors
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let detail = match object.get("data") {
-            Some(Value::Object(_)) => return Vec::new(),
-            None | Some(Value::Null) => "data is mandatory",
-            Some(_) => "data must be a valid JSON object",
+        let detail = match apps_v1::ControllerRevision::of(object).data() {
+            Value::Object(_) => return Vec::new(),
+            Value::Null => "data is mandatory",
+            _ => "data must be a valid JSON object",
         };
         vec![FieldError::required("data", detail)]
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        if new["data"] == old["data"] {
+        let (new, old) = (
+            apps_v1::ControllerRevision::of(new),
+            apps_v1::ControllerRevision::of(old),
+        );
+        if new.data() == old.data() {
             return Vec::new();
         }
         vec![FieldError::invalid(
             "data",
-            &new["data"],
+            new.data(),
             "field is immutable",
         )]
     }
@@ -63,30 +66,31 @@ impl Strategy for ControllerRevision {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let revision = apps_v1::ControllerRevision::of(object);
         vec![
             name_cell(object),
-            controller(object).into(),
-            count(object, "/revision"),
+            controller(revision).into(),
+            revision.revision().into(),
             age_cell(object, now),
         ]
     }
 }
 
 /// `statefulset.apps/db`, or `<none>`.
-fn controller(object: &Value) -> String {
-    let owners = items(object, "/metadata/ownerReferences");
-    let Some(owner) = owners.iter().find(|owner| flag(owner, "/controller")) else {
+fn controller(object: apps_v1::ControllerRevision<'_>) -> String {
+    let owners = object.metadata().owner_references();
+    let Some(owner) = owners
+        .iter()
+        .find(|owner| owner.controller().unwrap_or(false))
+    else {
         return "<none>".to_owned();
     };
-    let group = text(owner, "/apiVersion")
+    let group = owner
+        .api_version()
         .split_once('/')
         .map(|(group, _)| format!(".{group}"))
         .unwrap_or_default();
-    format!(
-        "{}{group}/{}",
-        text(owner, "/kind").to_lowercase(),
-        text(owner, "/name")
-    )
+    format!("{}{group}/{}", owner.kind().to_lowercase(), owner.name())
 }
 
 #[cfg(test)]

@@ -1,13 +1,14 @@
 //! DaemonSet: one pod on each matching node.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::apps_v1;
 use serde_json::{Value, json};
 
-use super::workload::{self, count};
+use super::workload;
 use crate::catalog::core::pod_template;
-use crate::catalog::field_rules::{self, immutable, not_negative, not_negative_at};
+use crate::catalog::field_rules::{self, immutable, none_negative, not_negative};
 use crate::catalog::json_fields::{
-    is_set, keep_field, labels_text, object_mut, remove, same, set_default, set_default_zero, text,
+    is_set, keep_field, labels_text, object_mut, remove, same, set_default, set_default_zero,
 };
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell};
@@ -47,7 +48,7 @@ pub(crate) struct DaemonSet;
 impl Strategy for DaemonSet {
     fn default(&self, object: &mut Value) {
         // Here already, so that it has a manager.
-        set_template_generation(object, template_generation(object));
+        set_template_generation(object, template_generation(apps_v1::DaemonSet::of(object)));
         let Some(spec) = object_mut(object, "spec") else {
             return;
         };
@@ -57,7 +58,7 @@ impl Strategy for DaemonSet {
             return;
         };
         set_default_zero(strategy, "type", "RollingUpdate");
-        if strategy["type"] == "RollingUpdate"
+        if apps_v1::DaemonSetUpdateStrategy::of(strategy).type_() == "RollingUpdate"
             && let Some(rolling) = object_mut(strategy, "rollingUpdate")
         {
             set_default(rolling, "maxUnavailable", 1);
@@ -69,14 +70,19 @@ impl Strategy for DaemonSet {
         object["status"] = json!({
             "currentNumberScheduled": 0, "numberMisscheduled": 0, "desiredNumberScheduled": 0, "numberReady": 0,
         });
-        let generation = template_generation(object).max(1);
+        let generation = template_generation(apps_v1::DaemonSet::of(object)).max(1);
         set_template_generation(object, generation);
     }
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "status");
         self.default(new);
-        let changed = !same(&new["spec"]["template"], &old["spec"]["template"]);
+
+        let old = apps_v1::DaemonSet::of(old);
+        let changed = !same(
+            apps_v1::DaemonSet::of(new).spec().template().json(),
+            old.spec().template().json(),
+        );
         set_template_generation(
             new,
             template_generation(old).saturating_add(i64::from(changed)),
@@ -85,21 +91,30 @@ impl Strategy for DaemonSet {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
-        set_template_generation(new, template_generation(old));
+        set_template_generation(new, template_generation(apps_v1::DaemonSet::of(old)));
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let daemon_set = apps_v1::DaemonSet::of(object);
+        let (mut errors, spec) = (Vec::new(), daemon_set.spec());
         workload::pods(
-            spec,
-            &spec["template"],
+            spec.selector(),
+            spec.template(),
             "DaemonSet",
             "daemonset",
             &mut errors,
         );
-        not_negative(object, "minReadySeconds", &mut errors);
-        update_strategy(&spec["updateStrategy"], &mut errors);
-        not_negative(object, "revisionHistoryLimit", &mut errors);
+        not_negative(
+            spec.min_ready_seconds(),
+            "spec.minReadySeconds",
+            &mut errors,
+        );
+        update_strategy(spec.update_strategy(), &mut errors);
+        not_negative(
+            spec.revision_history_limit(),
+            "spec.revisionHistoryLimit",
+            &mut errors,
+        );
         errors
     }
 
@@ -108,7 +123,10 @@ impl Strategy for DaemonSet {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        pod_template::warnings(&object["spec"]["template"], "spec.template")
+        pod_template::warnings(
+            apps_v1::DaemonSet::of(object).spec().template(),
+            "spec.template",
+        )
     }
 
     fn validate_subresource_update(
@@ -117,21 +135,34 @@ impl Strategy for DaemonSet {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
+        let (status, old) = (
+            apps_v1::DaemonSet::of(new).status(),
+            apps_v1::DaemonSet::of(old).status(),
+        );
+        let counters = [
+            (
+                "currentNumberScheduled",
+                Some(status.current_number_scheduled()),
+            ),
+            ("numberMisscheduled", Some(status.number_misscheduled())),
+            (
+                "desiredNumberScheduled",
+                Some(status.desired_number_scheduled()),
+            ),
+            ("numberReady", Some(status.number_ready())),
+            ("observedGeneration", Some(status.observed_generation())),
+            (
+                "updatedNumberScheduled",
+                Some(status.updated_number_scheduled()),
+            ),
+            ("numberAvailable", Some(status.number_available())),
+            ("numberUnavailable", Some(status.number_unavailable())),
+            ("collisionCount", status.collision_count()),
+        ];
+
         let mut errors = Vec::new();
-        for field in [
-            "currentNumberScheduled",
-            "numberMisscheduled",
-            "desiredNumberScheduled",
-            "numberReady",
-            "observedGeneration",
-            "updatedNumberScheduled",
-            "numberAvailable",
-            "numberUnavailable",
-            "collisionCount",
-        ] {
-            not_negative_at(&new["status"], "status", field, &mut errors);
-        }
-        workload::collisions(new, old, &mut errors);
+        none_negative(counters, "status", &mut errors);
+        workload::collisions(status.collision_count(), old.collision_count(), &mut errors);
         errors
     }
 
@@ -140,19 +171,20 @@ impl Strategy for DaemonSet {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let template = &object["spec"]["template"];
+        let daemon_set = apps_v1::DaemonSet::of(object);
+        let template = daemon_set.spec().template();
         vec![
             name_cell(object),
-            count(object, "/status/desiredNumberScheduled"),
-            count(object, "/status/currentNumberScheduled"),
-            count(object, "/status/numberReady"),
-            count(object, "/status/updatedNumberScheduled"),
-            count(object, "/status/numberAvailable"),
-            labels_text(template.pointer("/spec/nodeSelector")).into(),
+            daemon_set.status().desired_number_scheduled().into(),
+            daemon_set.status().current_number_scheduled().into(),
+            daemon_set.status().number_ready().into(),
+            daemon_set.status().updated_number_scheduled().into(),
+            daemon_set.status().number_available().into(),
+            labels_text(Some(template.spec().node_selector().json())).into(),
             age_cell(object, now),
             pod_template::containers_cell(template),
             pod_template::images_cell(template),
-            label_selector::shown(&object["spec"]["selector"]).into(),
+            label_selector::shown(daemon_set.spec().selector().json()).into(),
         ]
     }
 }
@@ -169,9 +201,11 @@ pub(crate) fn hide_template_generation(metadata: &mut Value) {
     }
 }
 
-fn template_generation(object: &Value) -> i64 {
-    object["metadata"]["annotations"][TEMPLATE_GENERATION]
-        .as_str()
+fn template_generation(object: apps_v1::DaemonSet<'_>) -> i64 {
+    object
+        .metadata()
+        .annotations()
+        .get(TEMPLATE_GENERATION)
         .and_then(|text| text.parse().ok())
         .unwrap_or(0)
 }
@@ -184,15 +218,15 @@ fn set_template_generation(object: &mut Value, generation: i64) {
     }
 }
 
-fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
+fn update_strategy(strategy: apps_v1::DaemonSetUpdateStrategy<'_>, errors: &mut Vec<FieldError>) {
     let (rolling, path) = (
-        &strategy["rollingUpdate"],
+        strategy.rolling_update(),
         "spec.updateStrategy.rollingUpdate",
     );
-    match text(strategy, "/type") {
+    match strategy.type_() {
         "OnDelete" => {}
         "RollingUpdate" => {
-            let (unavailable, surge) = (&rolling["maxUnavailable"], &rolling["maxSurge"]);
+            let (unavailable, surge) = (rolling.max_unavailable(), rolling.max_surge());
             for (value, field) in [(unavailable, "maxUnavailable"), (surge, "maxSurge")] {
                 int_or_percent::validate(value, &format!("{path}.{field}"), errors);
                 int_or_percent::at_most_all(value, &format!("{path}.{field}"), errors);
@@ -220,7 +254,7 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
             }
         }
         other => {
-            let shown = json!({"Type": other, "RollingUpdate": rolling});
+            let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
             errors.push(field_rules::unsupported(
                 "spec.updateStrategy",
                 &shown,

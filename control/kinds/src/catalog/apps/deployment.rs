@@ -1,14 +1,13 @@
 //! Deployment: replaces pods step by step when their template changes.
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{self, apps_v1, autoscaling_v1};
 use serde_json::{Value, json};
 
-use super::workload::{self, count};
+use super::workload;
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::{self, immutable, not_negative};
-use crate::catalog::json_fields::{
-    integer, keep_field, object_mut, same, set_default, set_default_zero, text,
-};
+use crate::catalog::json_fields::{keep_field, object_mut, same, set_default, set_default_zero};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
 
@@ -45,7 +44,7 @@ impl Strategy for Deployment {
             return;
         };
         set_default_zero(strategy, "type", "RollingUpdate");
-        if strategy["type"] == "RollingUpdate"
+        if apps_v1::DeploymentStrategy::of(strategy).type_() == "RollingUpdate"
             && let Some(rolling) = object_mut(strategy, "rollingUpdate")
         {
             set_default(rolling, "maxUnavailable", "25%");
@@ -55,33 +54,47 @@ impl Strategy for Deployment {
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
-        keep_field(&mut new["metadata"], &old["metadata"], "labels");
+        keep_field(&mut new["metadata"], typed::metadata(old).json(), "labels");
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        new.get("spec") != old.get("spec")
+        let (new, old) = (apps_v1::Deployment::of(new), apps_v1::Deployment::of(old));
+        new.spec() != old.spec()
             || !same(
-                &new["metadata"]["annotations"],
-                &old["metadata"]["annotations"],
+                new.metadata().annotations().json(),
+                old.metadata().annotations().json(),
             )
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        not_negative(object, "replicas", &mut errors);
+        let deployment = apps_v1::Deployment::of(object);
+        let (mut errors, spec) = (Vec::new(), deployment.spec());
+        not_negative(spec.replicas(), "spec.replicas", &mut errors);
         workload::pods(
-            spec,
-            &spec["template"],
+            spec.selector(),
+            spec.template(),
             "ReplicaSet",
             "deployment",
             &mut errors,
         );
-        update_strategy(&spec["strategy"], &mut errors);
-        not_negative(object, "minReadySeconds", &mut errors);
-        not_negative(object, "revisionHistoryLimit", &mut errors);
-        not_negative(object, "progressDeadlineSeconds", &mut errors);
-        if let Some(deadline) = integer(spec, "/progressDeadlineSeconds")
-            && deadline <= integer(spec, "/minReadySeconds").unwrap_or(0)
+        update_strategy(spec.strategy(), &mut errors);
+        not_negative(
+            spec.min_ready_seconds(),
+            "spec.minReadySeconds",
+            &mut errors,
+        );
+        not_negative(
+            spec.revision_history_limit(),
+            "spec.revisionHistoryLimit",
+            &mut errors,
+        );
+        not_negative(
+            spec.progress_deadline_seconds(),
+            "spec.progressDeadlineSeconds",
+            &mut errors,
+        );
+        if let Some(deadline) = spec.progress_deadline_seconds()
+            && deadline <= spec.min_ready_seconds()
         {
             let detail = "must be greater than minReadySeconds";
             errors.push(FieldError::invalid(
@@ -103,25 +116,44 @@ impl Strategy for Deployment {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
+        let (status, old) = (
+            apps_v1::Deployment::of(new).status(),
+            apps_v1::Deployment::of(old).status(),
+        );
         let counters = [
-            "observedGeneration",
-            "replicas",
-            "updatedReplicas",
-            "readyReplicas",
-            "availableReplicas",
-            "unavailableReplicas",
-            "terminatingReplicas",
-            "collisionCount",
+            ("observedGeneration", Some(status.observed_generation())),
+            ("replicas", Some(status.replicas())),
+            ("updatedReplicas", Some(status.updated_replicas())),
+            ("readyReplicas", Some(status.ready_replicas())),
+            ("availableReplicas", Some(status.available_replicas())),
+            ("unavailableReplicas", Some(status.unavailable_replicas())),
+            ("terminatingReplicas", status.terminating_replicas()),
+            ("collisionCount", status.collision_count()),
         ];
-        let parts = ["updatedReplicas", "readyReplicas", "availableReplicas"];
-        let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
-        workload::available_are_ready(&new["status"], "readyReplicas", &mut errors);
-        workload::collisions(new, old, &mut errors);
+        let parts = [
+            ("updatedReplicas", status.updated_replicas()),
+            ("readyReplicas", status.ready_replicas()),
+            ("availableReplicas", status.available_replicas()),
+        ];
+
+        let mut errors = Vec::new();
+        field_rules::none_negative(counters, "status", &mut errors);
+        workload::parts_of(status.replicas(), &parts, &mut errors);
+        workload::available_are_ready(
+            status.available_replicas(),
+            status.ready_replicas(),
+            "readyReplicas",
+            &mut errors,
+        );
+        workload::collisions(status.collision_count(), old.collision_count(), &mut errors);
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let mut warnings = pod_template::warnings(&object["spec"]["template"], "spec.template");
+        let mut warnings = pod_template::warnings(
+            apps_v1::Deployment::of(object).spec().template(),
+            "spec.template",
+        );
         warnings.extend(pod_template::name_warning(object));
         warnings
     }
@@ -129,12 +161,12 @@ impl Strategy for Deployment {
     fn scale(&self, object: &Value) -> Option<Value> {
         Some(scale::of(
             object,
-            &label_selector::syntax(&object["spec"]["selector"]),
+            &label_selector::syntax(apps_v1::Deployment::of(object).spec().selector().json()),
         ))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
-        scale::apply(object, scale)
+        scale::apply(object, autoscaling_v1::Scale::of(scale))
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -142,25 +174,29 @@ impl Strategy for Deployment {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let template = &object["spec"]["template"];
+        let deployment = apps_v1::Deployment::of(object);
+        let template = deployment.spec().template();
         vec![
             name_cell(object),
-            workload::ready(object),
-            count(object, "/status/updatedReplicas"),
-            count(object, "/status/availableReplicas"),
+            workload::ready(
+                deployment.status().ready_replicas(),
+                deployment.spec().replicas(),
+            ),
+            deployment.status().updated_replicas().into(),
+            deployment.status().available_replicas().into(),
             age_cell(object, now),
             pod_template::containers_cell(template),
             pod_template::images_cell(template),
-            label_selector::syntax(&object["spec"]["selector"]).into(),
+            label_selector::syntax(deployment.spec().selector().json()).into(),
         ]
     }
 }
 
-fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
+fn update_strategy(strategy: apps_v1::DeploymentStrategy<'_>, errors: &mut Vec<FieldError>) {
     let path = "spec.strategy.rollingUpdate";
-    let rolling = &strategy["rollingUpdate"];
-    match text(strategy, "/type") {
-        "Recreate" if rolling.is_object() => {
+    let rolling = strategy.rolling_update();
+    match strategy.type_() {
+        "Recreate" if rolling.is_present() => {
             errors.push(FieldError::forbidden(
                 path,
                 "may not be specified when strategy `type` is 'Recreate'",
@@ -168,7 +204,7 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
         }
         "Recreate" => {}
         "RollingUpdate" => {
-            let (unavailable, surge) = (&rolling["maxUnavailable"], &rolling["maxSurge"]);
+            let (unavailable, surge) = (rolling.max_unavailable(), rolling.max_surge());
             int_or_percent::validate(unavailable, &format!("{path}.maxUnavailable"), errors);
             int_or_percent::validate(surge, &format!("{path}.maxSurge"), errors);
             if int_or_percent::is_zero(unavailable) && int_or_percent::is_zero(surge) {
@@ -182,7 +218,7 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
             int_or_percent::at_most_all(unavailable, &format!("{path}.maxUnavailable"), errors);
         }
         other => {
-            let shown = json!({"Type": other, "RollingUpdate": rolling});
+            let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
             errors.push(field_rules::unsupported(
                 "spec.strategy",
                 &shown,

@@ -1,11 +1,12 @@
 //! ReplicaSet: keeps a given number of identical pods running.
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{apps_v1, autoscaling_v1};
 use serde_json::{Value, json};
 
-use super::workload::{self, count};
+use super::workload;
 use crate::catalog::core::pod_template;
-use crate::catalog::field_rules::{immutable, not_negative};
+use crate::catalog::field_rules::{immutable, none_negative, not_negative};
 use crate::catalog::json_fields::{object_mut, set_default};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, label_selector, name_cell, scale};
@@ -41,13 +42,18 @@ impl Strategy for ReplicaSet {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        not_negative(object, "replicas", &mut errors);
-        not_negative(object, "minReadySeconds", &mut errors);
+        let replica_set = apps_v1::ReplicaSet::of(object);
+        let (mut errors, spec) = (Vec::new(), replica_set.spec());
+        not_negative(spec.replicas(), "spec.replicas", &mut errors);
+        not_negative(
+            spec.min_ready_seconds(),
+            "spec.minReadySeconds",
+            &mut errors,
+        );
         // Upstream's message names the wrong kind.
         workload::pods(
-            spec,
-            &spec["template"],
+            spec.selector(),
+            spec.template(),
             "ReplicaSet",
             "deployment",
             &mut errors,
@@ -65,22 +71,41 @@ impl Strategy for ReplicaSet {
         _old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
-        let counters = [
-            "replicas",
-            parts[0],
-            parts[1],
-            parts[2],
-            "observedGeneration",
-            "terminatingReplicas",
+        let status = apps_v1::ReplicaSet::of(new).status();
+        let parts = [
+            ("fullyLabeledReplicas", status.fully_labeled_replicas()),
+            ("readyReplicas", status.ready_replicas()),
+            ("availableReplicas", status.available_replicas()),
         ];
-        let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
-        workload::available_are_ready(&new["status"], "readyReplicas", &mut errors);
+
+        let mut errors = Vec::new();
+        not_negative(status.replicas(), "status.replicas", &mut errors);
+        none_negative(parts, "status", &mut errors);
+        not_negative(
+            status.observed_generation(),
+            "status.observedGeneration",
+            &mut errors,
+        );
+        not_negative(
+            status.terminating_replicas(),
+            "status.terminatingReplicas",
+            &mut errors,
+        );
+        workload::parts_of(status.replicas(), &parts, &mut errors);
+        workload::available_are_ready(
+            status.available_replicas(),
+            status.ready_replicas(),
+            "readyReplicas",
+            &mut errors,
+        );
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let mut warnings = pod_template::warnings(&object["spec"]["template"], "spec.template");
+        let mut warnings = pod_template::warnings(
+            apps_v1::ReplicaSet::of(object).spec().template(),
+            "spec.template",
+        );
         warnings.extend(pod_template::name_warning(object));
         warnings
     }
@@ -88,12 +113,12 @@ impl Strategy for ReplicaSet {
     fn scale(&self, object: &Value) -> Option<Value> {
         Some(scale::of(
             object,
-            &label_selector::syntax(&object["spec"]["selector"]),
+            &label_selector::syntax(apps_v1::ReplicaSet::of(object).spec().selector().json()),
         ))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
-        scale::apply(object, scale)
+        scale::apply(object, autoscaling_v1::Scale::of(scale))
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -101,16 +126,17 @@ impl Strategy for ReplicaSet {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let template = &object["spec"]["template"];
+        let replica_set = apps_v1::ReplicaSet::of(object);
+        let template = replica_set.spec().template();
         vec![
             name_cell(object),
-            count(object, "/spec/replicas"),
-            count(object, "/status/replicas"),
-            count(object, "/status/readyReplicas"),
+            replica_set.spec().replicas().unwrap_or(0).into(),
+            replica_set.status().replicas().into(),
+            replica_set.status().ready_replicas().into(),
             age_cell(object, now),
             pod_template::containers_cell(template),
             pod_template::images_cell(template),
-            label_selector::shown(&object["spec"]["selector"]).into(),
+            label_selector::shown(replica_set.spec().selector().json()).into(),
         ]
     }
 }

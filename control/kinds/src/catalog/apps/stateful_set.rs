@@ -2,14 +2,13 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{apps_v1, autoscaling_v1, core_v1};
 use serde_json::{Value, json};
 
 use super::workload;
 use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
-use crate::catalog::field_rules::{immutable, not_negative, not_negative_at};
-use crate::catalog::json_fields::{
-    integer, items, items_mut, object_mut, remove, set_default, set_default_zero, text,
-};
+use crate::catalog::field_rules::{immutable, none_negative, not_negative};
+use crate::catalog::json_fields::{items_mut, object_mut, remove, set_default, set_default_zero};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
 
@@ -45,11 +44,14 @@ impl Strategy for StatefulSet {
         let Some(strategy) = object_mut(spec, "updateStrategy") else {
             return;
         };
-        if text(strategy, "/type").is_empty() {
+        if apps_v1::StatefulSetUpdateStrategy::of(strategy)
+            .type_()
+            .is_empty()
+        {
             strategy["type"] = "RollingUpdate".into();
             set_default(strategy, "rollingUpdate", json!({}));
         }
-        if strategy["type"] == "RollingUpdate"
+        if apps_v1::StatefulSetUpdateStrategy::of(strategy).type_() == "RollingUpdate"
             && let Some(rolling) = strategy.get_mut("rollingUpdate")
         {
             set_default(rolling, "partition", 0);
@@ -66,23 +68,25 @@ impl Strategy for StatefulSet {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        let policy = &spec["podManagementPolicy"];
-        if !matches!(policy.as_str(), Some("OrderedReady" | "Parallel")) {
+        let stateful_set = apps_v1::StatefulSet::of(object);
+        let (mut errors, spec) = (Vec::new(), stateful_set.spec());
+        let policy = spec.pod_management_policy();
+        if !matches!(policy, "OrderedReady" | "Parallel") {
             let detail = "must be 'OrderedReady' or 'Parallel'";
             errors.push(FieldError::invalid(
                 "spec.podManagementPolicy",
-                policy,
+                &json!(policy),
                 detail,
             ));
         }
-        update_strategy(&spec["updateStrategy"], &mut errors);
-        for field in ["whenDeleted", "whenScaled"] {
+        update_strategy(spec.update_strategy(), &mut errors);
+        let retention = spec.persistent_volume_claim_retention_policy();
+        for (field, policy) in [
+            ("whenDeleted", retention.when_deleted()),
+            ("whenScaled", retention.when_scaled()),
+        ] {
             let path = format!("spec.persistentVolumeClaimRetentionPolicy.{field}");
-            match text(
-                &spec["persistentVolumeClaimRetentionPolicy"],
-                &format!("/{field}"),
-            ) {
+            match policy {
                 "Retain" | "Delete" => {}
                 other => errors.push(FieldError::not_supported(
                     path,
@@ -91,12 +95,16 @@ impl Strategy for StatefulSet {
                 )),
             }
         }
-        not_negative(object, "replicas", &mut errors);
-        not_negative(object, "minReadySeconds", &mut errors);
-        not_negative_at(&spec["ordinals"], "spec.ordinals", "start", &mut errors);
+        not_negative(spec.replicas(), "spec.replicas", &mut errors);
+        not_negative(
+            spec.min_ready_seconds(),
+            "spec.minReadySeconds",
+            &mut errors,
+        );
+        not_negative(spec.ordinals().start(), "spec.ordinals.start", &mut errors);
         workload::pods(
-            spec,
-            &with_claims(spec),
+            spec.selector(),
+            core_v1::PodTemplateSpec::of(&with_claims(spec)),
             "StatefulSet",
             "statefulset",
             &mut errors,
@@ -105,18 +113,21 @@ impl Strategy for StatefulSet {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let stateful_set = apps_v1::StatefulSet::of(object);
         let mut errors = Vec::new();
-        for (index, template) in items(object, "/spec/volumeClaimTemplates")
+        for (index, template) in stateful_set
+            .spec()
+            .volume_claim_templates()
             .iter()
             .enumerate()
         {
             claim::spec(
-                &template["spec"],
+                template.spec(),
                 &format!("spec.volumeClaimTemplates[{index}].spec"),
                 &mut errors,
             );
         }
-        let service = text(object, "/spec/serviceName");
+        let service = stateful_set.spec().service_name();
         if !service.is_empty()
             && let Some(message) = names::dns1123_label(service)
         {
@@ -148,32 +159,47 @@ impl Strategy for StatefulSet {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
+        let (status, old) = (
+            apps_v1::StatefulSet::of(new).status(),
+            apps_v1::StatefulSet::of(old).status(),
+        );
         let parts = [
-            "readyReplicas",
-            "currentReplicas",
-            "updatedReplicas",
-            "availableReplicas",
+            ("readyReplicas", status.ready_replicas()),
+            ("currentReplicas", status.current_replicas()),
+            ("updatedReplicas", status.updated_replicas()),
+            ("availableReplicas", status.available_replicas()),
         ];
-        let counters = [
-            "replicas",
-            parts[0],
-            parts[1],
-            parts[2],
-            parts[3],
-            "observedGeneration",
-            "collisionCount",
-        ];
-        let mut errors = workload::replica_counts(&new["status"], &counters, &parts);
-        workload::available_are_ready(&new["status"], "status.readyReplicas", &mut errors);
-        workload::collisions(new, old, &mut errors);
+
+        let mut errors = Vec::new();
+        not_negative(status.replicas(), "status.replicas", &mut errors);
+        none_negative(parts, "status", &mut errors);
+        not_negative(
+            status.observed_generation(),
+            "status.observedGeneration",
+            &mut errors,
+        );
+        not_negative(
+            status.collision_count(),
+            "status.collisionCount",
+            &mut errors,
+        );
+        workload::parts_of(status.replicas(), &parts, &mut errors);
+        workload::available_are_ready(
+            status.available_replicas(),
+            status.ready_replicas(),
+            "status.readyReplicas",
+            &mut errors,
+        );
+        workload::collisions(status.collision_count(), old.collision_count(), &mut errors);
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let negative = integer(object, "/spec/revisionHistoryLimit").unwrap_or(0) < 0;
+        let stateful_set = apps_v1::StatefulSet::of(object);
+        let negative = stateful_set.spec().revision_history_limit().unwrap_or(0) < 0;
         let warning = "spec.revisionHistoryLimit: a negative value retains all historical revisions; a value >= 0 is \
                        recommended";
-        let mut warnings = pod_template::warnings(&object["spec"]["template"], "spec.template");
+        let mut warnings = pod_template::warnings(stateful_set.spec().template(), "spec.template");
         warnings.extend(negative.then(|| warning.to_owned()));
         warnings
     }
@@ -181,12 +207,12 @@ impl Strategy for StatefulSet {
     fn scale(&self, object: &Value) -> Option<Value> {
         Some(scale::of(
             object,
-            &label_selector::syntax(&object["spec"]["selector"]),
+            &label_selector::syntax(apps_v1::StatefulSet::of(object).spec().selector().json()),
         ))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
-        scale::apply(object, scale)
+        scale::apply(object, autoscaling_v1::Scale::of(scale))
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -194,10 +220,14 @@ impl Strategy for StatefulSet {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let template = &object["spec"]["template"];
+        let stateful_set = apps_v1::StatefulSet::of(object);
+        let template = stateful_set.spec().template();
         vec![
             name_cell(object),
-            workload::ready(object),
+            workload::ready(
+                stateful_set.status().ready_replicas(),
+                stateful_set.spec().replicas(),
+            ),
             age_cell(object, now),
             pod_template::containers_cell(template),
             pod_template::images_cell(template),
@@ -207,20 +237,23 @@ impl Strategy for StatefulSet {
 
 /// The template as the controller completes it: each claim becomes a volume, and the controller
 /// sets the host name.
-fn with_claims(spec: &Value) -> Value {
-    let mut template = spec["template"].clone();
+fn with_claims(spec: apps_v1::StatefulSetSpec<'_>) -> Value {
+    let mut template = spec.template().json().clone();
     let Some(pod) = template.get_mut("spec").filter(|pod| pod.is_object()) else {
         return template;
     };
     remove(pod, "hostname");
     remove(pod, "subdomain");
-    let claims = items(spec, "/volumeClaimTemplates")
+    let claims = spec
+        .volume_claim_templates()
         .iter()
-        .map(|template| text(template, "/metadata/name"));
+        .map(|template| template.metadata().name());
     let claims: std::collections::BTreeSet<&str> = claims.collect();
-    let own = items(pod, "/volumes")
+    let own = core_v1::PodSpec::of(pod)
+        .volumes()
         .iter()
-        .filter(|volume| !claims.contains(text(volume, "/name")))
+        .filter(|volume| !claims.contains(volume.name()))
+        .map(core_v1::Volume::json)
         .cloned();
     let claimed = claims
         .iter()
@@ -230,21 +263,25 @@ fn with_claims(spec: &Value) -> Value {
     template
 }
 
-fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
+fn update_strategy(strategy: apps_v1::StatefulSetUpdateStrategy<'_>, errors: &mut Vec<FieldError>) {
     let (rolling, path) = (
-        &strategy["rollingUpdate"],
+        strategy.rolling_update(),
         "spec.updateStrategy.rollingUpdate",
     );
-    match text(strategy, "/type") {
+    match strategy.type_() {
         "OnDelete" | "Recreate" => {
-            if rolling.is_object() {
+            if rolling.is_present() {
                 let detail = "only allowed for updateStrategy 'RollingUpdate'";
-                errors.push(FieldError::invalid(path, rolling, detail));
+                errors.push(FieldError::invalid(path, rolling.json(), detail));
             }
         }
         "RollingUpdate" => {
-            not_negative_at(rolling, path, "partition", errors);
-            let (most, path) = (&rolling["maxUnavailable"], format!("{path}.maxUnavailable"));
+            not_negative(
+                rolling.partition(),
+                format_args!("{path}.partition"),
+                errors,
+            );
+            let (most, path) = (rolling.max_unavailable(), format!("{path}.maxUnavailable"));
             if most.is_null() {
                 return;
             }
@@ -255,7 +292,7 @@ fn update_strategy(strategy: &Value, errors: &mut Vec<FieldError>) {
             int_or_percent::at_most_all(most, &path, errors);
         }
         other => {
-            let shown = json!({"Type": other, "RollingUpdate": rolling});
+            let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
             let detail = "must be 'RollingUpdate', 'OnDelete', or 'Recreate'";
             errors.push(FieldError::invalid("spec.updateStrategy", &shown, detail));
         }

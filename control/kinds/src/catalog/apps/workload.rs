@@ -2,22 +2,22 @@
 //! it selects.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{core_v1, meta_v1};
 use serde_json::Value;
 
 use crate::catalog::core::pod_template;
-use crate::catalog::json_fields::integer;
 use crate::catalog::label_selector;
 
 /// Validates `spec.selector` and the template, for a `controller` such as `ReplicaSet`. `word` is
 /// how the message about empty selectors calls it.
 pub(super) fn pods(
-    spec: &Value,
-    template: &Value,
+    selector: meta_v1::LabelSelector<'_>,
+    template: core_v1::PodTemplateSpec<'_>,
     controller: &str,
     word: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let selector = &spec["selector"];
+    let selector = selector.json();
     let malformed = label_selector::errors(selector, "spec.selector");
     let usable = malformed.is_empty();
     errors.extend(malformed);
@@ -42,62 +42,42 @@ pub(super) fn pods(
         error.message.truncate(error.message.len() - ": ".len());
         errors.push(error);
     }
-    if usable && !label_selector::matches(selector, &template["metadata"]["labels"]) {
+    if usable && !label_selector::matches(selector, template.metadata().labels().json()) {
         errors.push(pod_template::not_selected(template));
     }
     pod_template::validate(template, "spec.template", errors);
     pod_template::runs_forever(template, controller, errors);
 }
 
-/// An integer cell; 0 if the field is absent.
-pub(super) fn count(object: &Value, pointer: &str) -> Value {
-    integer(object, pointer).unwrap_or(0).into()
-}
-
 /// `1/3`: ready and desired pods.
-pub(super) fn ready(object: &Value) -> Value {
-    format!(
-        "{}/{}",
-        count(object, "/status/readyReplicas"),
-        count(object, "/spec/replicas")
-    )
-    .into()
+pub(super) fn ready(ready: i64, desired: Option<i64>) -> Value {
+    format!("{ready}/{}", desired.unwrap_or(0)).into()
 }
 
-/// Validates counters of `status`, and that none of the `parts` exceeds `status.replicas`.
-pub(in crate::catalog) fn replica_counts(
-    status: &Value,
-    counters: &[&str],
-    parts: &[&str],
-) -> Vec<FieldError> {
-    let mut errors = Vec::new();
-    for field in counters {
-        crate::catalog::field_rules::not_negative_at(status, "status", field, &mut errors);
-    }
-    let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    for field in parts
-        .iter()
-        .filter(|field| number(field) > number("replicas"))
-    {
+/// None of these counters of the status may exceed its `replicas`.
+pub(in crate::catalog) fn parts_of(
+    replicas: i64,
+    parts: &[(&str, i64)],
+    errors: &mut Vec<FieldError>,
+) {
+    for (field, number) in parts.iter().filter(|(_, number)| *number > replicas) {
         let detail = "cannot be greater than status.replicas";
         errors.push(FieldError::invalid(
             format!("status.{field}"),
-            &number(field).into(),
+            &(*number).into(),
             detail,
         ));
     }
-    errors
 }
 
 /// There cannot be more available than ready pods. `what` is how the message calls the ready ones.
 pub(in crate::catalog) fn available_are_ready(
-    status: &Value,
+    available: i64,
+    ready: i64,
     what: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    let available = number("availableReplicas");
-    if available > number("readyReplicas") {
+    if available > ready {
         let detail = format!("cannot be greater than {what}");
         errors.push(FieldError::invalid(
             "status.availableReplicas",
@@ -108,11 +88,7 @@ pub(in crate::catalog) fn available_are_ready(
 }
 
 /// Controllers count name collisions to find free names, so the count must never decrease.
-pub(super) fn collisions(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let (new, old) = (
-        integer(new, "/status/collisionCount"),
-        integer(old, "/status/collisionCount"),
-    );
+pub(super) fn collisions(new: Option<i64>, old: Option<i64>, errors: &mut Vec<FieldError>) {
     if new < old {
         errors.push(FieldError::invalid(
             "status.collisionCount",

@@ -4,10 +4,11 @@
 //! annotations ([`v1`]); its objects pass all rules as objects of version 2.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::autoscaling_v2;
 use serde_json::{Value, json};
 
-use crate::catalog::field_rules::not_negative_at;
-use crate::catalog::json_fields::{integer, keep_field, object_mut, same, set_default, text};
+use crate::catalog::field_rules::none_negative;
+use crate::catalog::json_fields::{keep_field, object_mut, same, set_default};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, name_cell};
 
 mod metrics;
@@ -101,12 +102,16 @@ impl Strategy for HorizontalPodAutoscaler {
     /// A stored target may keep its wrong version, but only together with its kind.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let (new, old) = (
-            &new["spec"]["scaleTargetRef"],
-            &old["spec"]["scaleTargetRef"],
+            autoscaling_v2::HorizontalPodAutoscaler::of(new)
+                .spec()
+                .scale_target_ref(),
+            autoscaling_v2::HorizontalPodAutoscaler::of(old)
+                .spec()
+                .scale_target_ref(),
         );
-        let kept = validate::target_version(new)
-            .filter(|error| validate::target_version(old).as_ref() == Some(error));
-        kept.filter(|_| new["kind"] != old["kind"])
+        let kept = validate::target_version(new.json())
+            .filter(|error| validate::target_version(old.json()).as_ref() == Some(error));
+        kept.filter(|_| new.kind() != old.kind())
             .into_iter()
             .collect()
     }
@@ -117,10 +122,16 @@ impl Strategy for HorizontalPodAutoscaler {
         _old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
+        let status = autoscaling_v2::HorizontalPodAutoscaler::of(new).status();
         let mut errors = Vec::new();
-        for field in ["currentReplicas", "desiredReplicas"] {
-            not_negative_at(&new["status"], "status", field, &mut errors);
-        }
+        none_negative(
+            [
+                ("currentReplicas", status.current_replicas()),
+                ("desiredReplicas", status.desired_replicas()),
+            ],
+            "status",
+            &mut errors,
+        );
         errors
     }
 
@@ -146,18 +157,19 @@ impl Strategy for HorizontalPodAutoscaler {
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let object = &self.as_v2(object);
-        let target = &object["spec"]["scaleTargetRef"];
-        let least = integer(object, "/spec/minReplicas")
+        let autoscaler = autoscaling_v2::HorizontalPodAutoscaler::of(object);
+        let target = autoscaler.spec().scale_target_ref();
+        let least = autoscaler
+            .spec()
+            .min_replicas()
             .map_or_else(|| "<unset>".to_owned(), |least| least.to_string());
         vec![
             name_cell(object),
-            format!("{}/{}", text(target, "/kind"), text(target, "/name")).into(),
+            format!("{}/{}", target.kind(), target.name()).into(),
             metrics::cell(object),
             least.into(),
-            integer(object, "/spec/maxReplicas").unwrap_or(0).into(),
-            integer(object, "/status/currentReplicas")
-                .unwrap_or(0)
-                .into(),
+            autoscaler.spec().max_replicas().into(),
+            autoscaler.status().current_replicas().into(),
             age_cell(object, now),
         ]
     }

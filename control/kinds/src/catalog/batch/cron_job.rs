@@ -4,14 +4,13 @@ use std::borrow::Cow;
 
 use jiff::tz::TimeZone;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::batch_v1;
 use serde_json::Value;
 
 use super::{job, job_spec, schedule};
 use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::not_negative;
-use crate::catalog::json_fields::{
-    flag, items, object_mut, or_none, set_default, set_default_zero, text,
-};
+use crate::catalog::json_fields::{object_mut, or_none, set_default, set_default_zero};
 use crate::catalog::{
     AGE_COLUMN, Column, NAME_COLUMN, Strategy, age, age_cell, label_selector, name_cell,
 };
@@ -68,8 +67,9 @@ impl Strategy for CronJob {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        match text(spec, "/schedule") {
+        let cron_job = batch_v1::CronJob::of(object);
+        let (mut errors, spec) = (Vec::new(), cron_job.spec());
+        match spec.schedule() {
             "" => errors.push(FieldError::required("spec.schedule", "")),
             // `validate_create` and `validate_update` decide about time zones in schedules.
             zoned if zoned.contains("TZ") => {}
@@ -79,14 +79,15 @@ impl Strategy for CronJob {
                 }
             }
         }
-        not_negative(object, "startingDeadlineSeconds", &mut errors);
-        if let Some(zone) = spec.get("timeZone").and_then(Value::as_str) {
+        not_negative(
+            spec.starting_deadline_seconds(),
+            "spec.startingDeadlineSeconds",
+            &mut errors,
+        );
+        if let Some(zone) = spec.time_zone() {
             errors.extend(time_zone(zone));
         }
-        let (policy, policies) = (
-            text(spec, "/concurrencyPolicy"),
-            ["Allow", "Forbid", "Replace"],
-        );
+        let (policy, policies) = (spec.concurrency_policy(), ["Allow", "Forbid", "Replace"]);
         if !policies.contains(&policy) {
             errors.push(FieldError::not_supported(
                 "spec.concurrencyPolicy",
@@ -94,17 +95,17 @@ impl Strategy for CronJob {
                 &policies,
             ));
         }
-        let (job, path) = (&spec["jobTemplate"]["spec"], "spec.jobTemplate.spec");
+        let (job, path) = (spec.job_template().spec(), "spec.jobTemplate.spec");
         job_spec::validate(job, path, &mut errors);
-        if let Some(selector) = job.get("selector") {
+        if let Some(selector) = job.selector().present() {
             let detail = "`selector` will be auto-generated";
             errors.push(FieldError::invalid(
                 format!("{path}.selector"),
-                selector,
+                selector.json(),
                 detail,
             ));
         }
-        if flag(job, "/manualSelector") {
+        if job.manual_selector().unwrap_or(false) {
             let path = format!("{path}.manualSelector");
             errors.push(crate::catalog::field_rules::unsupported(
                 &path,
@@ -112,15 +113,24 @@ impl Strategy for CronJob {
                 &["nil", "false"],
             ));
         }
-        not_negative(object, "successfulJobsHistoryLimit", &mut errors);
-        not_negative(object, "failedJobsHistoryLimit", &mut errors);
+        not_negative(
+            spec.successful_jobs_history_limit(),
+            "spec.successfulJobsHistoryLimit",
+            &mut errors,
+        );
+        not_negative(
+            spec.failed_jobs_history_limit(),
+            "spec.failedJobsHistoryLimit",
+            &mut errors,
+        );
         errors
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let cron_job = batch_v1::CronJob::of(object);
         let mut errors = Vec::new();
-        errors.extend(zone_in_schedule(object));
-        let name = text(object, "/metadata/name");
+        errors.extend(zone_in_schedule(cron_job));
+        let name = cron_job.metadata().name();
         if name.len() > NAME_SIZE_MAX {
             let detail = format!("must be no more than {NAME_SIZE_MAX} characters");
             errors.push(FieldError::invalid("metadata.name", &name.into(), &detail));
@@ -129,8 +139,8 @@ impl Strategy for CronJob {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let kept = text(old, "/spec/schedule").contains("TZ");
-        zone_in_schedule(new)
+        let kept = batch_v1::CronJob::of(old).spec().schedule().contains("TZ");
+        zone_in_schedule(batch_v1::CronJob::of(new))
             .filter(|_| !kept)
             .into_iter()
             .collect()
@@ -139,7 +149,7 @@ impl Strategy for CronJob {
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut warnings: Vec<String> = name_warning(object).into_iter().collect();
         warnings.extend(job_spec::warnings(
-            &object["spec"]["jobTemplate"]["spec"],
+            batch_v1::CronJob::of(object).spec().job_template().spec(),
             "spec.jobTemplate.spec",
         ));
         warnings
@@ -150,33 +160,34 @@ impl Strategy for CronJob {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let job = &object["spec"]["jobTemplate"]["spec"];
-        let suspended = match object["spec"]["suspend"].as_bool() {
+        let cron_job = batch_v1::CronJob::of(object);
+        let job = cron_job.spec().job_template().spec();
+        let suspended = match cron_job.spec().suspend() {
             Some(true) => "True",
             Some(false) => "False",
             None => "<unset>",
         };
-        let last = match text(object, "/status/lastScheduleTime") {
+        let last = match cron_job.status().last_schedule_time().unwrap_or_default() {
             "" => "<none>".to_owned(),
             time => age::since(time, now),
         };
         vec![
             name_cell(object),
-            text(object, "/spec/schedule").into(),
-            or_none(text(object, "/spec/timeZone")).into(),
+            cron_job.spec().schedule().into(),
+            or_none(cron_job.spec().time_zone().unwrap_or_default()).into(),
             suspended.into(),
-            items(object, "/status/active").len().into(),
+            cron_job.status().active().len().into(),
             last.into(),
             age_cell(object, now),
-            pod_template::containers_cell(&job["template"]),
-            pod_template::images_cell(&job["template"]),
-            label_selector::shown(&job["selector"]).into(),
+            pod_template::containers_cell(job.template()),
+            pod_template::images_cell(job.template()),
+            label_selector::shown(job.selector().json()).into(),
         ]
     }
 }
 
-fn zone_in_schedule(object: &Value) -> Option<FieldError> {
-    let schedule = text(object, "/spec/schedule");
+fn zone_in_schedule(object: batch_v1::CronJob<'_>) -> Option<FieldError> {
+    let schedule = object.spec().schedule();
     let detail = "cannot use TZ or CRON_TZ in schedule, use timeZone field instead";
     schedule
         .contains("TZ")

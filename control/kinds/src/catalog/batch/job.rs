@@ -4,12 +4,13 @@ use std::borrow::Cow;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{batch_v1, core_v1};
 use serde_json::{Value, json};
 
 use super::job_spec;
 use crate::catalog::core::pod_template::{self, name_warning};
-use crate::catalog::field_rules::{immutable, not_negative_at};
-use crate::catalog::json_fields::{flag, integer, is_set, items, keep_field, same, set_meta, text};
+use crate::catalog::field_rules::{immutable, none_negative};
+use crate::catalog::json_fields::{keep_field, same, set_meta};
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age, age_cell, json_fields, label_selector,
     name_cell,
@@ -48,16 +49,20 @@ impl Strategy for Job {
             return;
         };
         pod_template::default(spec);
-        if !is_set(spec, "/completions") && !is_set(spec, "/parallelism") {
+
+        let given = batch_v1::JobSpec::of(spec);
+        let per_index = given.backoff_limit_per_index().is_some();
+        let has_failure_policy = given.pod_failure_policy().is_present();
+        if given.completions().is_none() && given.parallelism().is_none() {
             json_fields::set_default(spec, "completions", 1);
         }
         json_fields::set_default(spec, "parallelism", 1);
-        let per_index = is_set(spec, "/backoffLimitPerIndex");
+
         json_fields::set_default(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
         json_fields::set_default(spec, "completionMode", "NonIndexed");
         json_fields::set_default(spec, "suspend", false);
         json_fields::set_default(spec, "manualSelector", false);
-        let replacement = if spec["podFailurePolicy"].is_object() {
+        let replacement = if has_failure_policy {
             "Failed"
         } else {
             "TerminatingOrFailed"
@@ -68,60 +73,72 @@ impl Strategy for Job {
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
         object["status"] = json!({});
-        if !flag(object, "/spec/manualSelector") {
+        let job = batch_v1::Job::of(object);
+        if !job.spec().manual_selector().unwrap_or(false) {
             let is_labelled_alike =
-                object["metadata"]["labels"] == object["spec"]["template"]["metadata"]["labels"];
+                job.metadata().labels() == job.spec().template().metadata().labels();
             generate_selector(object, &ctx.uid);
             if is_labelled_alike {
-                let labels = object["spec"]["template"]["metadata"]["labels"].clone();
+                let labels = batch_v1::Job::of(object)
+                    .spec()
+                    .template()
+                    .metadata()
+                    .labels()
+                    .json()
+                    .clone();
                 set_meta(object, "labels", Some(labels));
             }
         }
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let job = batch_v1::Job::of(object);
+        let (mut errors, spec) = (Vec::new(), job.spec());
         job_spec::validate(spec, "spec", &mut errors);
-        let malformed = label_selector::errors(&spec["selector"], "spec.selector");
-        if !spec["selector"].is_object() {
+        let malformed = label_selector::errors(spec.selector().json(), "spec.selector");
+        if !spec.selector().is_present() {
             errors.push(FieldError::required("spec.selector", ""));
         }
         if malformed.is_empty()
-            && !label_selector::matches(&spec["selector"], &spec["template"]["metadata"]["labels"])
+            && !label_selector::matches(
+                spec.selector().json(),
+                spec.template().metadata().labels().json(),
+            )
         {
-            errors.push(pod_template::not_selected(&spec["template"]));
+            errors.push(pod_template::not_selected(spec.template()));
         }
         errors.extend(malformed);
-        errors.extend(host_names(object));
+        errors.extend(host_names(job));
         errors
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        generated_selector(object, &mut errors);
+        generated_selector(batch_v1::Job::of(object), &mut errors);
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
+        let (new, old) = (batch_v1::Job::of(new), batch_v1::Job::of(old));
+        let (new_spec, old_spec) = (new.spec(), old.spec());
         let mut errors = Vec::new();
-        if text(new_spec, "/completionMode") != "Indexed" {
-            errors.extend(immutable(new, old, &["completions"]));
-        } else if new_spec["completions"] != old_spec["completions"]
-            && new_spec["completions"] != new_spec["parallelism"]
+        if new_spec.completion_mode() != Some("Indexed") {
+            errors.extend(immutable(new.json(), old.json(), &["completions"]));
+        } else if new_spec.completions() != old_spec.completions()
+            && new_spec.completions() != new_spec.parallelism()
         {
             let detail = "can only be modified in tandem with spec.parallelism";
             errors.push(FieldError::invalid(
                 "spec.completions",
-                &new_spec["completions"],
+                &json!(new_spec.completions()),
                 detail,
             ));
         }
-        errors.extend(immutable(new, old, &["selector"]));
+        errors.extend(immutable(new.json(), old.json(), &["selector"]));
         errors.extend(template_change(new, old));
         errors.extend(immutable(
-            new,
-            old,
+            new.json(),
+            old.json(),
             &[
                 "completionMode",
                 "podFailurePolicy",
@@ -139,14 +156,18 @@ impl Strategy for Job {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let (mut errors, status) = (Vec::new(), &new["status"]);
-        for field in ["active", "succeeded", "failed", "ready", "terminating"] {
-            not_negative_at(status, "status", field, &mut errors);
-        }
-        let (active, ready) = (
-            integer(status, "/active").unwrap_or(0),
-            integer(status, "/ready").unwrap_or(0),
-        );
+        let (new, old) = (batch_v1::Job::of(new), batch_v1::Job::of(old));
+        let (mut errors, status) = (Vec::new(), new.status());
+        let counters = [
+            ("active", Some(status.active())),
+            ("succeeded", Some(status.succeeded())),
+            ("failed", Some(status.failed())),
+            ("ready", status.ready()),
+            ("terminating", status.terminating()),
+        ];
+        none_negative(counters, "status", &mut errors);
+
+        let (active, ready) = (status.active(), status.ready().unwrap_or(0));
         if ready > active {
             errors.push(FieldError::invalid(
                 "status.ready",
@@ -154,17 +175,21 @@ impl Strategy for Job {
                 "cannot set more ready pods than active",
             ));
         }
-        let (start, started) = (&status["startTime"], &old["status"]["startTime"]);
-        if !started.is_null() && start != started && !flag(new, "/spec/suspend") {
+        let (start, started) = (status.start_time(), old.status().start_time());
+        if started.is_some() && start != started && !new.spec().suspend().unwrap_or(false) {
             let detail = "field is immutable for unsuspended job once set";
-            errors.push(FieldError::invalid("status.startTime", start, detail));
+            errors.push(FieldError::invalid(
+                "status.startTime",
+                &json!(start),
+                detail,
+            ));
         }
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let mut warnings: Vec<String> = name_warning(object).into_iter().collect();
-        warnings.extend(job_spec::warnings(&object["spec"], "spec"));
+        warnings.extend(job_spec::warnings(batch_v1::Job::of(object).spec(), "spec"));
         warnings
     }
 
@@ -184,24 +209,23 @@ impl Strategy for Job {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let job = batch_v1::Job::of(object);
         vec![
             name_cell(object),
-            state(object).into(),
-            completions(object).into(),
-            duration(object, now).into(),
+            state(job).into(),
+            completions(job).into(),
+            duration(job, now).into(),
             age_cell(object, now),
-            pod_template::containers_cell(&object["spec"]["template"]),
-            pod_template::images_cell(&object["spec"]["template"]),
-            label_selector::shown(&object["spec"]["selector"]).into(),
+            pod_template::containers_cell(job.spec().template()),
+            pod_template::images_cell(job.spec().template()),
+            label_selector::shown(job.spec().selector().json()).into(),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![(
             "status.successful".into(),
-            integer(object, "/status/succeeded")
-                .unwrap_or(0)
-                .to_string(),
+            batch_v1::Job::of(object).status().succeeded().to_string(),
         )]
     }
 
@@ -212,7 +236,7 @@ impl Strategy for Job {
 
 /// Labels the pods with the name and uid of the job, and selects them by uid.
 fn generate_selector(job: &mut Value, uid: &str) {
-    let name = text(job, "/metadata/name").to_owned();
+    let name = batch_v1::Job::of(job).metadata().name().to_owned();
     let Some(spec) = json_fields::object_mut(job, "spec") else {
         return;
     };
@@ -237,11 +261,14 @@ fn generate_selector(job: &mut Value, uid: &str) {
 }
 
 /// Pods of an indexed job are also host names.
-fn host_names(job: &Value) -> Option<FieldError> {
-    let completions = integer(job, "/spec/completions").filter(|completions| *completions > 0)?;
+fn host_names(job: batch_v1::Job<'_>) -> Option<FieldError> {
+    let completions = job
+        .spec()
+        .completions()
+        .filter(|completions| *completions > 0)?;
     let (name, indexed) = (
-        text(job, "/metadata/name"),
-        text(job, "/spec/completionMode") == "Indexed",
+        job.metadata().name(),
+        job.spec().completion_mode() == Some("Indexed"),
     );
     let last = format!("{name}-{}", completions - 1);
     (indexed && names::dns1123_label(&last).is_some()).then(|| {
@@ -252,25 +279,25 @@ fn host_names(job: &Value) -> Option<FieldError> {
 
 /// A job must not count the pods of other owners, so only `manualSelector` permits a selector that
 /// was not generated.
-fn generated_selector(job: &Value, errors: &mut Vec<FieldError>) {
-    let selector = &job["spec"]["selector"];
-    if flag(job, "/spec/manualSelector") || !selector.is_object() {
+fn generated_selector(job: batch_v1::Job<'_>, errors: &mut Vec<FieldError>) {
+    let selector = job.spec().selector();
+    if job.spec().manual_selector().unwrap_or(false) || !selector.is_present() {
         return;
     }
-    let (uid, name) = (text(job, "/metadata/uid"), text(job, "/metadata/name"));
+    let (uid, name) = (job.metadata().uid(), job.metadata().name());
     let expected = [
         (OLD_UID_LABEL, uid),
         (OLD_NAME_LABEL, name),
         (UID_LABEL, uid),
         (NAME_LABEL, name),
     ];
-    let labels = &job["spec"]["template"]["metadata"]["labels"];
+    let labels = job.spec().template().metadata().labels();
     for (label, value) in expected {
-        if labels.get(label).and_then(Value::as_str) != Some(value) {
+        if labels.get(label) != Some(value) {
             let path = format!("spec.template.metadata.labels[{label}]");
             errors.push(FieldError::invalid(
                 path,
-                labels,
+                labels.json(),
                 &format!("must be '{value}'"),
             ));
         }
@@ -279,10 +306,10 @@ fn generated_selector(job: &Value, errors: &mut Vec<FieldError>) {
         .into_iter()
         .map(|(label, value)| (label.to_owned(), Value::from(value)))
         .collect();
-    if !label_selector::matches(selector, &generated) {
+    if !label_selector::matches(selector.json(), &generated) {
         errors.push(FieldError::invalid(
             "spec.selector",
-            selector,
+            selector.json(),
             "`selector` not auto-generated",
         ));
     }
@@ -290,46 +317,48 @@ fn generated_selector(job: &Value, errors: &mut Vec<FieldError>) {
 
 /// The template is immutable, except for scheduling and resources while a suspended job has no
 /// pods.
-fn template_change(new: &Value, old: &Value) -> Option<FieldError> {
-    let suspended = flag(old, "/spec/suspend")
-        && (!is_set(old, "/status/startTime") || has(old, "Suspended"))
-        && integer(old, "/status/active").unwrap_or(0) == 0;
-    let (template, mut allowed) = (&new["spec"]["template"], old["spec"]["template"].clone());
+fn template_change(new: batch_v1::Job<'_>, old: batch_v1::Job<'_>) -> Option<FieldError> {
+    let suspended = old.spec().suspend().unwrap_or(false)
+        && (old.status().start_time().is_none() || has(old, "Suspended"))
+        && old.status().active() == 0;
+    let (template, mut allowed) = (new.spec().template(), old.spec().template().json().clone());
     if suspended {
         keep_scheduling(&mut allowed, template);
     }
-    if same(template, &allowed) {
+    if same(template.json(), &allowed) {
         return None;
     }
     let (path, shown) = if suspended {
-        ("spec.template.spec", &template["spec"])
+        ("spec.template.spec", template.spec().json())
     } else {
-        ("spec.template", template)
+        ("spec.template", template.json())
     };
     Some(FieldError::invalid(path, shown, "field is immutable"))
 }
 
 /// Copies what may change from the new template.
-fn keep_scheduling(allowed: &mut Value, new: &Value) {
+fn keep_scheduling(allowed: &mut Value, new: core_v1::PodTemplateSpec<'_>) {
     if let Some(metadata) = json_fields::object_mut(allowed, "metadata") {
         for field in ["labels", "annotations"] {
-            keep_field(metadata, &new["metadata"], field);
+            keep_field(metadata, new.metadata().json(), field);
         }
     }
     let Some(spec) = json_fields::object_mut(allowed, "spec") else {
         return;
     };
     for field in ["nodeSelector", "tolerations", "schedulingGates"] {
-        keep_field(spec, &new["spec"], field);
+        keep_field(spec, new.spec().json(), field);
     }
     if let Some(affinity) = json_fields::object_mut(spec, "affinity") {
-        keep_field(affinity, &new["spec"]["affinity"], "nodeAffinity");
+        keep_field(affinity, new.spec().affinity().json(), "nodeAffinity");
     }
-    for list in ["containers", "initContainers"] {
-        let named = items(&new["spec"], &format!("/{list}"));
+    for (list, named) in [
+        ("containers", new.spec().containers()),
+        ("initContainers", new.spec().init_containers()),
+    ] {
         for (container, new) in json_fields::items_mut(spec, list).zip(named) {
-            if container.get("name") == new.get("name") {
-                keep_field(container, new, "resources");
+            if core_v1::Container::of(container).name() == new.name() {
+                keep_field(container, new.json(), "resources");
             }
         }
     }
@@ -347,18 +376,19 @@ pub(super) fn default_conditions(spec: &mut Value) {
     }
 }
 
-fn has(job: &Value, condition: &str) -> bool {
-    items(job, "/status/conditions")
+fn has(job: batch_v1::Job<'_>, condition: &str) -> bool {
+    job.status()
+        .conditions()
         .iter()
-        .any(|c| c["type"] == condition && c["status"] == "True")
+        .any(|c| c.type_() == condition && c.status() == "True")
 }
 
-fn state(job: &Value) -> &'static str {
+fn state(job: batch_v1::Job<'_>) -> &'static str {
     if has(job, "Complete") {
         "Complete"
     } else if has(job, "Failed") {
         "Failed"
-    } else if is_set(job, "/metadata/deletionTimestamp") {
+    } else if job.metadata().deletion_timestamp().is_some() {
         "Terminating"
     } else if has(job, "Suspended") {
         "Suspended"
@@ -371,11 +401,11 @@ fn state(job: &Value) -> &'static str {
     }
 }
 
-fn completions(job: &Value) -> String {
-    let succeeded = integer(job, "/status/succeeded").unwrap_or(0);
+fn completions(job: batch_v1::Job<'_>) -> String {
+    let succeeded = job.status().succeeded();
     match (
-        integer(job, "/spec/completions"),
-        integer(job, "/spec/parallelism").unwrap_or(0),
+        job.spec().completions(),
+        job.spec().parallelism().unwrap_or(0),
     ) {
         (Some(wanted), _) => format!("{succeeded}/{wanted}"),
         (None, parallelism @ 2..) => format!("{succeeded}/1 of {parallelism}"),
@@ -383,12 +413,12 @@ fn completions(job: &Value) -> String {
     }
 }
 
-fn duration(job: &Value, now: &str) -> String {
-    let start = text(job, "/status/startTime");
+fn duration(job: batch_v1::Job<'_>, now: &str) -> String {
+    let start = job.status().start_time().unwrap_or_default();
     if start.is_empty() {
         return String::new();
     }
-    match text(job, "/status/completionTime") {
+    match job.status().completion_time().unwrap_or_default() {
         "" => age::since(start, now),
         end => age::since(start, end),
     }

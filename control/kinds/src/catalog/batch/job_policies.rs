@@ -4,10 +4,10 @@ use std::collections::HashSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, batch_v1};
+use serde_json::json;
 
-use crate::catalog::field_rules::{invalid_whole, not_negative_at};
-use crate::catalog::json_fields::{integer, items, text};
+use crate::catalog::field_rules::{invalid_whole, not_negative};
 
 const RULES_MAX: usize = 20;
 const EXIT_CODES_MAX: usize = 255;
@@ -16,8 +16,12 @@ const INDEXES_SIZE_MAX: usize = 64 * 1024;
 
 const ACTIONS: [&str; 4] = ["Count", "FailIndex", "FailJob", "Ignore"];
 
-pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let rules = items(spec, "/podFailurePolicy/rules");
+pub(super) fn pod_failure_policy(
+    spec: batch_v1::JobSpec<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let rules = spec.pod_failure_policy().rules();
     if rules.len() > RULES_MAX {
         errors.push(FieldError::too_many(
             format!("{path}.rules"),
@@ -27,9 +31,9 @@ pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<Fiel
     }
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.rules[{index}]");
-        let action = text(rule, "/action");
+        let action = rule.action();
         match action {
-            "FailIndex" if !spec["backoffLimitPerIndex"].is_number() => {
+            "FailIndex" if spec.backoff_limit_per_index().is_none() => {
                 let detail = "requires the backoffLimitPerIndex to be set";
                 errors.push(FieldError::invalid(
                     format!("{path}.action"),
@@ -37,14 +41,14 @@ pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<Fiel
                     detail,
                 ));
             }
-            _ => one_of(rule, "action", &path, &ACTIONS, errors),
+            _ => one_of(action, &ACTIONS, format!("{path}.action"), errors),
         }
-        let (codes, conditions) = (&rule["onExitCodes"], items(rule, "/onPodConditions"));
-        if codes.is_object() {
+        let (codes, conditions) = (rule.on_exit_codes(), rule.on_pod_conditions());
+        if codes.is_present() {
             exit_codes(spec, codes, &format!("{path}.onExitCodes"), errors);
         }
         pod_conditions(conditions, &format!("{path}.onPodConditions"), errors);
-        match (codes.is_object(), conditions.is_empty()) {
+        match (codes.is_present(), conditions.is_empty()) {
             (true, false) => {
                 let detail = "specifying both OnExitCodes and OnPodConditions is not supported";
                 errors.push(invalid_whole(path, detail));
@@ -59,44 +63,51 @@ pub(super) fn pod_failure_policy(spec: &Value, path: &str, errors: &mut Vec<Fiel
 }
 
 /// Like `field_rules::enumerated`, but the message about a missing value lists the valid ones.
-fn one_of(object: &Value, field: &str, path: &str, values: &[&str], errors: &mut Vec<FieldError>) {
-    match text(object, &format!("/{field}")) {
+fn one_of(value: &str, values: &[&str], path: String, errors: &mut Vec<FieldError>) {
+    match value {
         "" => {
             let shown: Vec<String> = values.iter().map(|value| format!("{value:?}")).collect();
             let detail = format!("valid values: [{}]", shown.join(" "));
-            errors.push(FieldError::required(format!("{path}.{field}"), &detail));
+            errors.push(FieldError::required(path, &detail));
         }
         value if values.contains(&value) => {}
-        value => errors.push(FieldError::not_supported(
-            format!("{path}.{field}"),
-            value,
-            values,
-        )),
+        value => errors.push(FieldError::not_supported(path, value, values)),
     }
 }
 
-fn exit_codes(spec: &Value, codes: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    one_of(codes, "operator", path, &["In", "NotIn"], errors);
-    if let Some(name) = codes.get("containerName") {
-        let lists = ["/template/spec/containers", "/template/spec/initContainers"];
-        if !lists
+fn exit_codes(
+    spec: batch_v1::JobSpec<'_>,
+    codes: batch_v1::PodFailurePolicyOnExitCodesRequirement<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    one_of(
+        codes.operator(),
+        &["In", "NotIn"],
+        format!("{path}.operator"),
+        errors,
+    );
+    if let Some(name) = codes.container_name() {
+        let pod = spec.template().spec();
+        if !pod
+            .containers()
             .iter()
-            .flat_map(|list| items(spec, list))
-            .any(|container| container.get("name") == Some(name))
+            .chain(pod.init_containers())
+            .any(|container| container.name() == name)
         {
             let detail = "must be one of the container or initContainer names in the pod template";
             errors.push(FieldError::invalid(
                 format!("{path}.containerName"),
-                name,
+                &json!(name),
                 detail,
             ));
         }
     }
-    let (values, path) = (items(codes, "/values"), format!("{path}.values"));
+    let (values, path) = (codes.values(), format!("{path}.values"));
     if values.is_empty() {
         errors.push(FieldError::invalid(
             path.as_str(),
-            &codes["values"],
+            values.json(),
             "at least one value is required",
         ));
     } else if values.len() > EXIT_CODES_MAX {
@@ -109,33 +120,33 @@ fn exit_codes(spec: &Value, codes: &Value, path: &str, errors: &mut Vec<FieldErr
     let mut seen = HashSet::new();
     for (index, value) in values.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        if *value == 0 && codes["operator"] == "In" {
+        if value == 0 && codes.operator() == "In" {
             errors.push(FieldError::invalid(
                 path.as_str(),
-                value,
+                &json!(value),
                 "must not be 0 for the In operator",
             ));
         }
-        if !seen.insert(value.as_i64()) {
-            errors.push(FieldError::duplicate(path, value));
+        if !seen.insert(value) {
+            errors.push(FieldError::duplicate(path, &json!(value)));
         }
     }
-    if !values.is_sorted_by_key(Value::as_i64) {
-        errors.push(FieldError::invalid(
-            path,
-            &codes["values"],
-            "must be ordered",
-        ));
+    if !values.iter().is_sorted() {
+        errors.push(FieldError::invalid(path, values.json(), "must be ordered"));
     }
 }
 
-fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+fn pod_conditions(
+    conditions: Items<'_, batch_v1::PodFailurePolicyOnPodConditionsPattern<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let kind = text(condition, "/type");
+        let kind = condition.type_();
         for message in names::qualified_name_errors(kind) {
             errors.push(FieldError::invalid(
                 format!("{path}.type"),
@@ -144,17 +155,20 @@ fn pod_conditions(conditions: &[Value], path: &str, errors: &mut Vec<FieldError>
             ));
         }
         one_of(
-            condition,
-            "status",
-            &path,
+            condition.status(),
             &["False", "True", "Unknown"],
+            format!("{path}.status"),
             errors,
         );
     }
 }
 
-pub(super) fn success_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let rules = items(spec, "/successPolicy/rules");
+pub(super) fn success_policy(
+    spec: batch_v1::JobSpec<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let rules = spec.success_policy().rules();
     if rules.is_empty() {
         let detail = "at least one rules must be specified when the successPolicy is specified";
         errors.push(FieldError::required(format!("{path}.rules"), detail));
@@ -166,17 +180,19 @@ pub(super) fn success_policy(spec: &Value, path: &str, errors: &mut Vec<FieldErr
             RULES_MAX,
         ));
     }
-    let completions = integer(spec, "/completions").unwrap_or(0);
+    let completions = spec.completions().unwrap_or(0);
     for (index, rule) in rules.iter().enumerate() {
         success_rule(rule, completions, &format!("{path}.rules[{index}]"), errors);
     }
 }
 
-fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Vec<FieldError>) {
-    let (count, indexes) = (
-        integer(rule, "/succeededCount"),
-        rule.get("succeededIndexes").and_then(Value::as_str),
-    );
+fn success_rule(
+    rule: batch_v1::SuccessPolicyRule<'_>,
+    completions: i64,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let (count, indexes) = (rule.succeeded_count(), rule.succeeded_indexes());
     if count.is_none() && indexes.is_none() {
         let detail = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(FieldError::required(path, detail));
@@ -195,7 +211,11 @@ fn success_rule(rule: &Value, completions: i64, path: &str, errors: &mut Vec<Fie
             }
         }
     }
-    not_negative_at(rule, path, "succeededCount", errors);
+    not_negative(
+        rule.succeeded_count(),
+        format_args!("{path}.succeededCount"),
+        errors,
+    );
     let Some(count) = count else { return };
     let mut limit = |most: i64, what: &str| {
         if count > most {

@@ -1,12 +1,11 @@
 //! Validation of job specs, in Jobs and in the template of CronJobs.
 
 use kontiki_schema::status::FieldError;
-use serde_json::Value;
+use kontiki_schema::typed::batch_v1;
 
 use super::job_policies::{pod_failure_policy, success_policy};
 use crate::catalog::core::pod_template;
-use crate::catalog::field_rules::not_negative_at;
-use crate::catalog::json_fields::{integer, is_set, text};
+use crate::catalog::field_rules::none_negative;
 
 const PARALLELISM_MAX: i64 = 100_000;
 const FAILED_INDEXES_MAX: i64 = 100_000;
@@ -16,40 +15,41 @@ const MANY_COMPLETIONS_MAX: i64 = 10_000;
 const MANAGED_BY_SIZE_MAX: usize = 63;
 
 /// Validates everything but the selector.
-pub(super) fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for field in [
-        "parallelism",
-        "completions",
-        "activeDeadlineSeconds",
-        "backoffLimit",
-        "ttlSecondsAfterFinished",
-        "backoffLimitPerIndex",
-        "maxFailedIndexes",
-    ] {
-        not_negative_at(spec, path, field, errors);
-    }
-    if is_set(spec, "/maxFailedIndexes") && !is_set(spec, "/backoffLimitPerIndex") {
+pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let numbers = [
+        ("parallelism", spec.parallelism()),
+        ("completions", spec.completions()),
+        ("activeDeadlineSeconds", spec.active_deadline_seconds()),
+        ("backoffLimit", spec.backoff_limit()),
+        ("ttlSecondsAfterFinished", spec.ttl_seconds_after_finished()),
+        ("backoffLimitPerIndex", spec.backoff_limit_per_index()),
+        ("maxFailedIndexes", spec.max_failed_indexes()),
+    ];
+    none_negative(numbers, path, errors);
+
+    if spec.max_failed_indexes().is_some() && spec.backoff_limit_per_index().is_none() {
         let detail = "when maxFailedIndexes is specified";
         errors.push(FieldError::required(
             format!("{path}.backoffLimitPerIndex"),
             detail,
         ));
     }
-    if let Some(manager) = spec.get("managedBy").and_then(Value::as_str) {
+    if let Some(manager) = spec.managed_by() {
         managed_by(manager, &format!("{path}.managedBy"), errors);
     }
-    let mode = text(spec, "/completionMode");
+    let mode = spec.completion_mode().unwrap_or_default();
     match mode {
         "Indexed" => indexed(spec, path, errors),
-        _ if mode == "NonIndexed" || spec["completionMode"].is_null() => {
-            for field in ["backoffLimitPerIndex", "maxFailedIndexes"]
-                .iter()
-                .filter(|field| spec[**field].is_number())
-            {
+        _ if mode == "NonIndexed" || spec.completion_mode().is_none() => {
+            let limits = [
+                ("backoffLimitPerIndex", spec.backoff_limit_per_index()),
+                ("maxFailedIndexes", spec.max_failed_indexes()),
+            ];
+            for (field, limit) in limits.into_iter().filter(|(_, limit)| limit.is_some()) {
                 let detail = "requires indexed completion mode";
                 errors.push(FieldError::invalid(
                     format!("{path}.{field}"),
-                    &spec[*field],
+                    &limit.into(),
                     detail,
                 ));
             }
@@ -62,23 +62,23 @@ pub(super) fn validate(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    if spec["podFailurePolicy"].is_object() {
+    if spec.pod_failure_policy().is_present() {
         pod_failure_policy(spec, &format!("{path}.podFailurePolicy"), errors);
     }
-    if spec["successPolicy"].is_object() {
+    if spec.success_policy().is_present() {
         let path = format!("{path}.successPolicy");
         if mode == "Indexed" {
             success_policy(spec, &path, errors);
         } else {
             errors.push(FieldError::invalid(
                 path,
-                &spec["successPolicy"],
+                spec.success_policy().json(),
                 "requires indexed completion mode",
             ));
         }
     }
     replacement_policy(spec, path, errors);
-    pod_template::validate(&spec["template"], &format!("{path}.template"), errors);
+    pod_template::validate(spec.template(), &format!("{path}.template"), errors);
     restart_policy(spec, &format!("{path}.template.spec.restartPolicy"), errors);
 }
 
@@ -102,12 +102,9 @@ fn managed_by(manager: &str, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn indexed(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let completions = integer(spec, "/completions");
-    let (parallelism, failed) = (
-        integer(spec, "/parallelism").unwrap_or(0),
-        integer(spec, "/maxFailedIndexes"),
-    );
+fn indexed(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let completions = spec.completions();
+    let (parallelism, failed) = (spec.parallelism().unwrap_or(0), spec.max_failed_indexes());
     let too_high = |field: &str, value: i64, detail: String| {
         FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail)
     };
@@ -136,7 +133,7 @@ fn indexed(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         let detail = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
         errors.push(too_high("maxFailedIndexes", failed, detail));
     }
-    if completions.unwrap_or(0) <= MANY_COMPLETIONS || !is_set(spec, "/backoffLimitPerIndex") {
+    if completions.unwrap_or(0) <= MANY_COMPLETIONS || spec.backoff_limit_per_index().is_none() {
         return;
     }
     let limited = format!(
@@ -158,13 +155,13 @@ fn indexed(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn replacement_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(policy) = spec.get("podReplacementPolicy").and_then(Value::as_str) else {
+fn replacement_policy(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let Some(policy) = spec.pod_replacement_policy() else {
         return;
     };
     // A pod's failure can only be judged once the pod has stopped.
     let all = ["Failed", "TerminatingOrFailed"];
-    let supported = if spec["podFailurePolicy"].is_object() {
+    let supported = if spec.pod_failure_policy().is_present() {
         &all[..1]
     } else {
         &all[..]
@@ -178,13 +175,13 @@ fn replacement_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn restart_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    match text(spec, "/template/spec/restartPolicy") {
+fn restart_policy(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    match spec.template().spec().restart_policy() {
         "" | "Always" => errors.push(FieldError::required(
             path,
             r#"valid values: "OnFailure", "Never""#,
         )),
-        "OnFailure" if spec["podFailurePolicy"].is_object() => {
+        "OnFailure" if spec.pod_failure_policy().is_present() => {
             let detail = r#"only "Never" is supported when podFailurePolicy is specified"#;
             errors.push(FieldError::invalid(path, &"OnFailure".into(), detail));
         }
@@ -198,19 +195,18 @@ fn restart_policy(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Very large jobs cannot record all of their indexes. `path` is that of the job spec.
-pub(super) fn warnings(spec: &Value, path: &str) -> Vec<String> {
-    let count = |field: &str| integer(spec, field).unwrap_or(0);
-    let mut warnings = pod_template::warnings(&spec["template"], &format!("{path}.template"));
-    if spec["completionMode"] == "Indexed"
-        && count("/completions") > MANY_COMPLETIONS
-        && count("/parallelism") > MANY_COMPLETIONS_MAX
+pub(super) fn warnings(spec: batch_v1::JobSpec<'_>, path: &str) -> Vec<String> {
+    let mut warnings = pod_template::warnings(spec.template(), &format!("{path}.template"));
+    if spec.completion_mode() == Some("Indexed")
+        && spec.completions() > Some(MANY_COMPLETIONS)
+        && spec.parallelism() > Some(MANY_COMPLETIONS_MAX)
     {
         warnings.push(format!(
             "{path}: In Indexed Jobs with a number of completions higher than 10^5 and a parallelism higher than 10^4, \
              Kubernetes might not be able to track completedIndexes when a big number of indexes fail"
         ));
     }
-    if spec["scheduling"].is_object() {
+    if spec.scheduling().is_present() {
         warnings.push(format!(
             "{path}.scheduling: has no effect, pods are scheduled one by one"
         ));

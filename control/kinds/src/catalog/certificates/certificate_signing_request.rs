@@ -10,14 +10,13 @@ use std::collections::{HashMap, HashSet};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, certificates_v1};
 use serde_json::{Map, Value, json};
 use x509_parser::certification_request::X509CertificationRequest;
 use x509_parser::extensions::{GeneralName, ParsedExtension};
 use x509_parser::prelude::FromDer as _;
 
-use crate::catalog::json_fields::{
-    integer, is_set, items, items_mut, keep_field, object_mut, or_none, set_default, text,
-};
+use crate::catalog::json_fields::{items_mut, keep_field, object_mut, or_none, set_default};
 use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
 
 const LIFETIME_MIN_S: i64 = 600;
@@ -71,15 +70,16 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
-        keep_field(new, old, "spec");
+        let old = certificates_v1::CertificateSigningRequest::of(old);
+        keep_field(new, old.json(), "spec");
         let Some(status) = object_mut(new, "status") else {
             return;
         };
         for decision in &FINAL_CONDITIONS[..2] {
             let mut before = conditions(old, decision).into_iter();
-            for condition in
-                items_mut(status, "conditions").filter(|c| text(c, "/type") == *decision)
-            {
+            for condition in items_mut(status, "conditions").filter(|c| {
+                certificates_v1::CertificateSigningRequestCondition::of(c).type_() == *decision
+            }) {
                 if let Some(before) = before.next() {
                     condition.clone_from(before);
                 }
@@ -95,12 +95,13 @@ impl Strategy for CertificateSigningRequest {
         _subresource: &str,
         ctx: &Context,
     ) {
-        keep_field(new, old, "spec");
+        let old = certificates_v1::CertificateSigningRequest::of(old);
+        keep_field(new, old.json(), "spec");
         let Some(status) = object_mut(new, "status") else {
             return;
         };
         set_times(status, old, &ctx.now);
-        keep_field(status, &old["status"], "certificate");
+        keep_field(status, old.status().json(), "certificate");
     }
 
     fn unmanaged_fields(&self, subresource: &str) -> Option<&'static [&'static [&'static str]]> {
@@ -120,11 +121,16 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        if let Err(why) = subject(spec) {
-            errors.push(FieldError::invalid("spec.request", &spec["request"], &why));
+        let request = certificates_v1::CertificateSigningRequest::of(object);
+        let (mut errors, spec) = (Vec::new(), request.spec());
+        if let Err(why) = subject(spec.json()) {
+            errors.push(FieldError::invalid(
+                "spec.request",
+                &json!(spec.request()),
+                &why,
+            ));
         }
-        let usages = checks::strings(spec, "/usages");
+        let usages = spec.usages().to_vec();
         if usages.is_empty() {
             errors.push(FieldError::required("spec.usages", ""));
         }
@@ -138,19 +144,20 @@ impl Strategy for CertificateSigningRequest {
                 ));
             }
         }
-        match text(spec, "/signerName") {
+        match spec.signer_name() {
             "kubernetes.io/legacy-unknown" => {
                 let detail = "the legacy signerName is not allowed via this API version";
                 errors.push(FieldError::invalid(
                     "spec.signerName",
-                    &spec["signerName"],
+                    &json!(spec.signer_name()),
                     detail,
                 ));
             }
             name => super::signer_name(name, "spec.signerName", &mut errors),
         }
-        if let Some(lifetime_s) =
-            integer(spec, "/expirationSeconds").filter(|lifetime| *lifetime < LIFETIME_MIN_S)
+        if let Some(lifetime_s) = spec
+            .expiration_seconds()
+            .filter(|lifetime| *lifetime < LIFETIME_MIN_S)
         {
             let detail = "may not specify a duration less than 600 seconds (10 minutes)";
             errors.push(FieldError::invalid(
@@ -159,7 +166,7 @@ impl Strategy for CertificateSigningRequest {
                 detail,
             ));
         }
-        validate_conditions(items(object, "/status/conditions"), &mut errors);
+        validate_conditions(request.status().conditions(), &mut errors);
         errors
     }
 
@@ -169,6 +176,10 @@ impl Strategy for CertificateSigningRequest {
         old: &Value,
         subresource: &str,
     ) -> Vec<FieldError> {
+        let (new, old) = (
+            certificates_v1::CertificateSigningRequest::of(new),
+            certificates_v1::CertificateSigningRequest::of(old),
+        );
         let (mut errors, path) = (Vec::new(), "status.conditions");
         for name in FINAL_CONDITIONS {
             let (before, after) = (conditions(old, name), conditions(new, name));
@@ -185,9 +196,9 @@ impl Strategy for CertificateSigningRequest {
                 ));
             }
         }
-        let certificate = text(new, "/status/certificate");
-        if subresource == "status" && certificate != text(old, "/status/certificate") {
-            if is_set(old, "/status/certificate") {
+        let certificate = new.status().certificate();
+        if subresource == "status" && certificate != old.status().certificate() {
+            if !old.status().certificate().is_empty() {
                 let detail = "updates may not modify existing certificate content";
                 errors.push(FieldError::forbidden("status.certificate", detail));
             }
@@ -207,22 +218,28 @@ impl Strategy for CertificateSigningRequest {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let lifetime = integer(object, "/spec/expirationSeconds")
+        let request = certificates_v1::CertificateSigningRequest::of(object);
+        let lifetime = request
+            .spec()
+            .expiration_seconds()
             .map(|s| age::human(s.saturating_mul(1_000_000)));
         vec![
             name_cell(object),
             age_cell(object, now),
-            or_none(text(object, "/spec/signerName")).into(),
-            text(object, "/spec/username").into(),
+            or_none(request.spec().signer_name()).into(),
+            request.spec().username().into(),
             lifetime.unwrap_or_else(|| "<none>".to_owned()).into(),
-            state(object).into(),
+            state(request).into(),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![(
             "spec.signerName".into(),
-            text(object, "/spec/signerName").to_owned(),
+            certificates_v1::CertificateSigningRequest::of(object)
+                .spec()
+                .signer_name()
+                .to_owned(),
         )]
     }
 }
@@ -250,7 +267,7 @@ pub enum AlternativeName {
 pub fn subject(spec: &Value) -> Result<Subject, String> {
     subject_of(
         &STANDARD
-            .decode(text(spec, "/request"))
+            .decode(certificates_v1::CertificateSigningRequestSpec::of(spec).request())
             .map_err(|error| error.to_string())?,
     )
 }
@@ -325,41 +342,51 @@ fn certificate_error(encoded: &str) -> Option<String> {
     (count == 0).then(|| "must contain at least one CERTIFICATE PEM block".to_owned())
 }
 
-fn conditions<'a>(request: &'a Value, name: &str) -> Vec<&'a Value> {
-    items(request, "/status/conditions")
+fn conditions<'a>(
+    request: certificates_v1::CertificateSigningRequest<'a>,
+    name: &str,
+) -> Vec<&'a Value> {
+    request
+        .status()
+        .conditions()
         .iter()
-        .filter(|condition| text(condition, "/type") == name)
+        .filter(|condition| condition.type_() == name)
+        .map(certificates_v1::CertificateSigningRequestCondition::json)
         .collect()
 }
 
 /// Completes the times of conditions; a state that has not changed keeps its transition time.
-fn set_times(status: &mut Value, old: &Value, now: &str) {
-    let state = |condition: &Value| [condition["type"].clone(), condition["status"].clone()];
+fn set_times(status: &mut Value, old: certificates_v1::CertificateSigningRequest<'_>, now: &str) {
+    let state = |condition: certificates_v1::CertificateSigningRequestCondition<'_>| {
+        [condition.type_().to_owned(), condition.status().to_owned()]
+    };
     // Reversed, so that the first of several counts.
-    let before: HashMap<_, _> = items(old, "/status/conditions")
+    let before: HashMap<_, _> = old
+        .status()
+        .conditions()
         .iter()
         .rev()
-        .map(|old| (state(old), old))
+        .map(|old| (state(old), old.last_transition_time()))
         .collect();
+
     for condition in items_mut(status, "conditions") {
         set_default(condition, "lastUpdateTime", now);
-        let since = before
-            .get(&state(condition))
-            .and_then(|other| other.get("lastTransitionTime"))
-            .cloned();
-        set_default(
+        let state = state(certificates_v1::CertificateSigningRequestCondition::of(
             condition,
-            "lastTransitionTime",
-            since.unwrap_or_else(|| now.into()),
-        );
+        ));
+        let since = before.get(&state).copied().flatten();
+        set_default(condition, "lastTransitionTime", since.unwrap_or(now));
     }
 }
 
-fn validate_conditions(conditions: &[Value], errors: &mut Vec<FieldError>) {
+fn validate_conditions(
+    conditions: Items<'_, certificates_v1::CertificateSigningRequestCondition<'_>>,
+    errors: &mut Vec<FieldError>,
+) {
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("status.conditions[{index}]");
-        let (name, status) = (text(condition, "/type"), text(condition, "/status"));
+        let (name, status) = (condition.type_(), condition.status());
         let statuses: &[&str] = if FINAL_CONDITIONS.contains(&name) {
             &["True"]
         } else {
@@ -389,7 +416,7 @@ fn validate_conditions(conditions: &[Value], errors: &mut Vec<FieldError>) {
     }
 }
 
-fn state(request: &Value) -> String {
+fn state(request: certificates_v1::CertificateSigningRequest<'_>) -> String {
     let has = |name: &str| !conditions(request, name).is_empty();
     let decision = match (has("Denied"), has("Approved")) {
         (true, _) => "Denied",
@@ -397,7 +424,7 @@ fn state(request: &Value) -> String {
         (false, false) => "Pending",
     };
     let failed = if has("Failed") { ",Failed" } else { "" };
-    let issued = if is_set(request, "/status/certificate") {
+    let issued = if !request.status().certificate().is_empty() {
         ",Issued"
     } else {
         ""

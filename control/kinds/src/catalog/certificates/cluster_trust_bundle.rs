@@ -4,10 +4,11 @@ use std::borrow::Cow;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::certificates_v1;
 use serde_json::{Value, json};
 use x509_parser::pem::Pem;
 
-use crate::catalog::json_fields::{or_none, text};
+use crate::catalog::json_fields::or_none;
 use crate::catalog::{Column, Strategy, checks, name_cell, published};
 
 const BUNDLE_SIZE_MAX: usize = 1 << 20;
@@ -30,15 +31,16 @@ impl Strategy for ClusterTrustBundle {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, signer) = (Vec::new(), text(object, "/spec/signerName"));
-        let name = text(object, "/metadata/name");
+        let cluster_trust_bundle = certificates_v1::ClusterTrustBundle::of(object);
+        let (mut errors, signer) = (Vec::new(), cluster_trust_bundle.spec().signer_name());
+        let name = cluster_trust_bundle.metadata().name();
         if let Some(why) = name_error(name, signer).filter(|_| !name.is_empty()) {
             errors.push(FieldError::invalid("metadata.name", &json!(name), &why));
         }
         if !signer.is_empty() {
             super::signer_name(signer, "spec.signerName", &mut errors);
         }
-        let bundle = text(object, "/spec/trustBundle");
+        let bundle = cluster_trust_bundle.spec().trust_bundle();
         if bundle.len() > BUNDLE_SIZE_MAX {
             errors.push(FieldError::too_long("spec.trustBundle", BUNDLE_SIZE_MAX));
         } else {
@@ -61,14 +63,22 @@ impl Strategy for ClusterTrustBundle {
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            or_none(text(object, "/spec/signerName")).into(),
+            or_none(
+                certificates_v1::ClusterTrustBundle::of(object)
+                    .spec()
+                    .signer_name(),
+            )
+            .into(),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![(
             "spec.signerName".into(),
-            text(object, "/spec/signerName").to_owned(),
+            certificates_v1::ClusterTrustBundle::of(object)
+                .spec()
+                .signer_name()
+                .to_owned(),
         )]
     }
 }

@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::certificates_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{integer, items, labels_text, set_default, text};
+use crate::catalog::json_fields::{labels_text, set_default};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
 
@@ -37,13 +38,15 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        let field = |name| {
-            (
-                format!("spec.{name}").into(),
-                text(&object["spec"], &format!("/{name}")).to_owned(),
-            )
-        };
-        ["signerName", "podName", "nodeName"].map(field).into()
+        let spec = certificates_v1::PodCertificateRequest::of(object).spec();
+        let fields = [
+            ("signerName", spec.signer_name()),
+            ("podName", spec.pod_name()),
+            ("nodeName", spec.node_name()),
+        ];
+        fields
+            .map(|(name, value)| (format!("spec.{name}").into(), value.to_owned()))
+            .into()
     }
 
     fn allows_unconditional_update(&self) -> bool {
@@ -51,28 +54,35 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        super::signer_name(text(spec, "/signerName"), "spec.signerName", &mut errors);
-        for (name, uid) in [
-            ("podName", "podUID"),
-            ("serviceAccountName", "serviceAccountUID"),
-            ("nodeName", "nodeUID"),
+        let (mut errors, spec) = (
+            Vec::new(),
+            certificates_v1::PodCertificateRequest::of(object).spec(),
+        );
+        super::signer_name(spec.signer_name(), "spec.signerName", &mut errors);
+        for (object, name, uid) in [
+            ("pod", spec.pod_name(), spec.pod_uid()),
+            (
+                "serviceAccount",
+                spec.service_account_name(),
+                spec.service_account_uid(),
+            ),
+            ("node", spec.node_name(), spec.node_uid()),
         ] {
             checks::named(
                 names::dns1123_subdomain,
-                text(spec, &format!("/{name}")),
-                format!("spec.{name}"),
+                name,
+                format!("spec.{object}Name"),
                 &mut errors,
             );
-            if text(spec, &format!("/{uid}")).is_empty() {
+            if uid.is_empty() {
                 errors.push(FieldError::invalid(
-                    format!("spec.{uid}"),
+                    format!("spec.{object}UID"),
                     &json!(""),
                     "must not be empty",
                 ));
             }
         }
-        match integer(spec, "/maxExpirationSeconds") {
+        match spec.max_expiration_seconds() {
             None => errors.push(FieldError::required(
                 "spec.maxExpirationSeconds",
                 "must be set",
@@ -103,22 +113,25 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
+        let request = certificates_v1::PodCertificateRequest::of(object);
         let states = ["Issued", "Denied", "Failed"];
-        let mut conditions = items(object, "/status/conditions")
+        let mut conditions = request
+            .status()
+            .conditions()
             .iter()
-            .map(|condition| text(condition, "/type"));
+            .map(|condition| condition.type_());
         let state = conditions
             .rfind(|name| states.contains(name))
             .unwrap_or("Pending");
-        let field = |name: &str| Value::from(text(object, &format!("/spec/{name}")));
+        let spec = request.spec();
         vec![
             name_cell(object),
-            field("podName"),
-            field("serviceAccountName"),
-            field("nodeName"),
-            field("signerName"),
+            spec.pod_name().into(),
+            spec.service_account_name().into(),
+            spec.node_name().into(),
+            spec.signer_name().into(),
             state.into(),
-            labels_text(object["spec"].get("unverifiedUserAnnotations")).into(),
+            labels_text(Some(spec.unverified_user_annotations().json())).into(),
         ]
     }
 }

@@ -4,10 +4,11 @@
 //! Unlike an etcd lease, it never expires by itself.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::coordination_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{keep_field, remove};
-use crate::catalog::{Column, Context, Strategy, age_cell, json_fields, name_cell, published};
+use crate::catalog::{Column, Context, Strategy, age_cell, name_cell, published};
 
 /// Fields of coordinated leader election, which upstream has not enabled yet.
 const DISABLED_FIELDS: [&str; 2] = ["strategy", "preferredHolder"];
@@ -25,12 +26,13 @@ impl Strategy for Lease {
     }
 
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        let old = coordination_v1::Lease::of(old);
         if let Some(spec) = new.get_mut("spec") {
             for field in DISABLED_FIELDS
                 .into_iter()
-                .filter(|field| old["spec"].get(field).is_none())
+                .filter(|field| old.spec().json().get(field).is_none())
             {
-                keep_field(spec, &old["spec"], field);
+                keep_field(spec, old.spec().json(), field);
             }
         }
     }
@@ -48,10 +50,9 @@ impl Strategy for Lease {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Vec::new();
-        let at_least = |field: &str, min: i64, detail: &str| {
-            let number = json_fields::integer(object, &format!("/spec/{field}"))
-                .filter(|number| *number < min)?;
+        let (mut errors, spec) = (Vec::new(), coordination_v1::Lease::of(object).spec());
+        let at_least = |field: &str, number: Option<i64>, min: i64, detail: &str| {
+            let number = number.filter(|number| *number < min)?;
             Some(FieldError::invalid(
                 format!("spec.{field}"),
                 &json!(number),
@@ -60,11 +61,13 @@ impl Strategy for Lease {
         };
         errors.extend(at_least(
             "leaseDurationSeconds",
+            spec.lease_duration_seconds(),
             1,
             "must be greater than 0",
         ));
         errors.extend(at_least(
             "leaseTransitions",
+            spec.lease_transitions(),
             0,
             "must be greater than or equal to 0",
         ));
@@ -78,7 +81,11 @@ impl Strategy for Lease {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            json_fields::text(object, "/spec/holderIdentity").into(),
+            coordination_v1::Lease::of(object)
+                .spec()
+                .holder_identity()
+                .unwrap_or_default()
+                .into(),
             age_cell(object, now),
         ]
     }

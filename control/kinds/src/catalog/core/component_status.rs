@@ -1,9 +1,9 @@
 //! ComponentStatus: the health of a part of the control plane. It is not stored, but checked for
 //! each request.
 
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::text;
 use crate::catalog::{Column, NAME_COLUMN, Strategy, name_cell};
 
 static COLUMNS: [Column; 4] = [
@@ -35,8 +35,10 @@ impl Strategy for ComponentStatus {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
-        let condition = &object["conditions"][0];
-        let status = if condition["status"] == "True" {
+        let condition = core_v1::ComponentCondition::of(
+            &core_v1::ComponentStatus::of(object).conditions().json()[0],
+        );
+        let status = if condition.status() == "True" {
             "Healthy"
         } else {
             "Unhealthy"
@@ -44,8 +46,8 @@ impl Strategy for ComponentStatus {
         vec![
             name_cell(object),
             status.into(),
-            text(condition, "/message").into(),
-            text(condition, "/error").into(),
+            condition.message().into(),
+            condition.error().into(),
         ]
     }
 }

@@ -2,6 +2,7 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell};
@@ -25,24 +26,25 @@ impl Strategy for ConfigMap {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let config_map = core_v1::ConfigMap::of(object);
         let mut errors = Vec::new();
         let mut size = 0;
-        for (key, value) in json_fields::entries(object, "/data") {
+        for (key, value) in config_map.data().iter() {
             errors.extend(key_error("data", key));
-            size += value.as_str().map_or(0, str::len);
-            if object["binaryData"].get(key).is_some() {
+            size += Some(value).map_or(0, str::len);
+            if config_map.binary_data().get(key).is_some() {
                 let detail = "duplicate of key present in binaryData";
                 errors.push(FieldError::invalid(
                     format!("data[{key}]"),
-                    &Value::from(key.as_str()),
+                    &Value::from(key),
                     detail,
                 ));
             }
         }
-        for (key, value) in json_fields::entries(object, "/binaryData") {
+        for (key, value) in config_map.binary_data().iter() {
             errors.extend(key_error("binaryData", key));
             // The size after decoding base64.
-            size += value.as_str().map_or(0, str::len) / 4 * 3;
+            size += Some(value).map_or(0, str::len) / 4 * 3;
         }
         if size > CONFIG_SIZE_MAX {
             errors.push(FieldError::too_long("", CONFIG_SIZE_MAX));
@@ -59,8 +61,8 @@ impl Strategy for ConfigMap {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let count = json_fields::entries(object, "/data").count()
-            + json_fields::entries(object, "/binaryData").count();
+        let config_map = core_v1::ConfigMap::of(object);
+        let count = config_map.data().iter().count() + config_map.binary_data().iter().count();
         vec![name_cell(object), count.into(), age_cell(object, now)]
     }
 }

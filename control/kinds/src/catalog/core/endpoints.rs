@@ -4,9 +4,9 @@ use std::net::IpAddr;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{integer, items, text};
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy};
 use crate::catalog::{addresses, age_cell, checks, field_rules, json_fields, name_cell};
 
@@ -37,12 +37,13 @@ impl Strategy for Endpoints {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let endpoints = core_v1::Endpoints::of(object);
         let mut errors = Vec::new();
         // The addresses of the API servers are in default/kubernetes, and on a single machine they
         // may be local ones.
-        let is_own = text(object, "/metadata/namespace") == "default"
-            && text(object, "/metadata/name") == "kubernetes";
-        for (index, item) in items(object, "/subsets").iter().enumerate() {
+        let is_own = endpoints.metadata().namespace() == "default"
+            && endpoints.metadata().name() == "kubernetes";
+        for (index, item) in endpoints.subsets().iter().enumerate() {
             subset(item, is_own, &format!("subsets[{index}]"), &mut errors);
         }
         errors
@@ -55,26 +56,31 @@ impl Strategy for Endpoints {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            shown(object).into(),
+            shown(core_v1::Endpoints::of(object)).into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<FieldError>) {
-    let lists = ["addresses", "notReadyAddresses"];
-    if lists
-        .iter()
-        .all(|list| items(subset, &format!("/{list}")).is_empty())
-    {
+fn subset(
+    subset: core_v1::EndpointSubset<'_>,
+    may_be_local: bool,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let lists = [
+        ("addresses", subset.addresses()),
+        ("notReadyAddresses", subset.not_ready_addresses()),
+    ];
+    if lists.iter().all(|(_, addresses)| addresses.is_empty()) {
         errors.push(FieldError::required(
             path,
             "must specify `addresses` or `notReadyAddresses`",
         ));
     }
-    for list in lists {
-        for (index, address) in items(subset, &format!("/{list}")).iter().enumerate() {
-            let (path, ip) = (format!("{path}.{list}[{index}]"), text(address, "/ip"));
+    for (list, listed) in lists {
+        for (index, address) in listed.iter().enumerate() {
+            let (path, ip) = (format!("{path}.{list}[{index}]"), address.ip());
             let why = match ip.parse::<IpAddr>() {
                 Ok(_) if may_be_local => None,
                 Ok(ip) => addresses::endpoint_error(ip),
@@ -90,7 +96,7 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
             };
             errors
                 .extend(why.map(|why| FieldError::invalid(format!("{path}.ip"), &json!(ip), &why)));
-            let name = text(address, "/hostname");
+            let name = address.hostname();
             if !name.is_empty() {
                 checks::named(
                     names::dns1123_label,
@@ -99,7 +105,7 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
                     errors,
                 );
             }
-            if let Some(node) = address["nodeName"].as_str() {
+            if let Some(node) = address.node_name() {
                 checks::named(
                     names::dns1123_subdomain,
                     node,
@@ -109,10 +115,10 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
             }
         }
     }
-    let ports = items(subset, "/ports");
+    let ports = subset.ports();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("{path}.ports[{index}]");
-        let name = text(port, "/name");
+        let name = port.name();
         if name.is_empty() && ports.len() > 1 {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if let Some(message) = Some(name)
@@ -125,10 +131,15 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
                 &message,
             ));
         }
-        let number = integer(port, "/port").unwrap_or(0);
+        let number = port.port();
         errors.extend(field_rules::port_error(&format!("{path}.port"), number));
-        field_rules::enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
-        if let Some(protocol) = port["appProtocol"].as_str() {
+        field_rules::enumerated(
+            port.protocol(),
+            &["SCTP", "TCP", "UDP"],
+            format_args!("{path}.protocol"),
+            errors,
+        );
+        if let Some(protocol) = port.app_protocol() {
             checks::named(
                 names::qualified_name_errors,
                 protocol,
@@ -140,18 +151,16 @@ fn subset(subset: &Value, may_be_local: bool, path: &str, errors: &mut Vec<Field
 }
 
 /// `10.1.0.2:80,10.1.0.3:80 + 4 more...`, one entry for each address and port.
-fn shown(endpoints: &Value) -> String {
+fn shown(endpoints: core_v1::Endpoints<'_>) -> String {
     let mut all = Vec::new();
-    for subset in items(endpoints, "/subsets") {
-        let ips = items(subset, "/addresses")
-            .iter()
-            .map(|address| text(address, "/ip"));
-        let ports = items(subset, "/ports");
+    for subset in endpoints.subsets() {
+        let ips = subset.addresses().iter().map(|address| address.ip());
+        let ports = subset.ports();
         if ports.is_empty() {
             all.extend(ips.map(str::to_owned));
             continue;
         }
-        for port in ports.iter().map(|port| integer(port, "/port").unwrap_or(0)) {
+        for port in ports.iter().map(|port| port.port()) {
             all.extend(ips.clone().map(|ip| {
                 if ip.contains(':') {
                     format!("[{ip}]:{port}")
@@ -161,7 +170,7 @@ fn shown(endpoints: &Value) -> String {
             }));
         }
     }
-    if items(endpoints, "/subsets").is_empty() {
+    if endpoints.subsets().is_empty() {
         "<none>".to_owned()
     } else {
         field_rules::first_few(all)

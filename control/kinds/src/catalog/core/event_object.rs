@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{first_set, integer, is_set, text};
+use crate::catalog::json_fields::first_set;
 use crate::catalog::{Column, Strategy, age, checks, name_cell};
 use crate::limits::EVENT_TTL_S;
 
@@ -78,10 +79,11 @@ impl Strategy for EventObject {
     /// Events about cluster-scoped objects must be in the namespace `default`. Those with an
     /// `eventTime` come from newer clients, which have to say more.
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let about = text(object, "/involvedObject/namespace");
-        let own = text(object, "/metadata/namespace");
+        let event = core_v1::Event::of(object);
+        let about = event.involved_object().namespace();
+        let own = event.metadata().namespace();
         let mut errors = Vec::new();
-        let is_new = is_set(object, "/eventTime");
+        let is_new = event.event_time().is_some();
         let agrees = match (about.is_empty(), is_new) {
             (true, false) => matches!(own, "" | "default"),
             (true, true) => matches!(own, "default" | "kube-system"),
@@ -96,7 +98,7 @@ impl Strategy for EventObject {
             ));
         }
         if is_new {
-            reporter(object, &mut errors);
+            reporter(event, &mut errors);
         }
         errors
     }
@@ -106,33 +108,37 @@ impl Strategy for EventObject {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let first_time = first_set(text(object, "/firstTimestamp"), text(object, "/eventTime"));
-        let series = &object["series"];
-        let (last_time, count) = if series.is_object() {
+        let event = core_v1::Event::of(object);
+        let first_time = first_set(
+            event.first_timestamp().unwrap_or_default(),
+            event.event_time().unwrap_or_default(),
+        );
+        let series = event.series();
+        let (last_time, count) = if series.is_present() {
             (
-                text(series, "/lastObservedTime"),
-                integer(series, "/count").unwrap_or(0),
+                series.last_observed_time().unwrap_or_default(),
+                series.count(),
             )
         } else {
-            let count = integer(object, "/count").filter(|count| *count != 0);
+            let count = Some(event.count()).filter(|count| *count != 0);
             (
-                first_set(text(object, "/lastTimestamp"), first_time),
+                first_set(event.last_timestamp().unwrap_or_default(), first_time),
                 count.unwrap_or(1),
             )
         };
-        let kind = text(object, "/involvedObject/kind").to_lowercase();
-        let target = match text(object, "/involvedObject/name") {
+        let kind = event.involved_object().kind().to_lowercase();
+        let target = match event.involved_object().name() {
             "" => kind,
             name => format!("{kind}/{name}"),
         };
         vec![
             age::since(last_time, now).into(),
-            text(object, "/type").into(),
-            text(object, "/reason").into(),
+            event.type_().into(),
+            event.reason().into(),
             target.into(),
-            text(object, "/involvedObject/fieldPath").into(),
-            source(object).into(),
-            text(object, "/message").trim().into(),
+            event.involved_object().field_path().into(),
+            source(event).into(),
+            event.message().trim().into(),
             age::since(first_time, now).into(),
             count.into(),
             name_cell(object),
@@ -140,36 +146,25 @@ impl Strategy for EventObject {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        let field = |pointer: &str| text(object, pointer).to_owned();
-        let component = first_set(
-            text(object, "/source/component"),
-            text(object, "/reportingComponent"),
-        );
-        vec![
-            ("involvedObject.kind".into(), field("/involvedObject/kind")),
-            (
-                "involvedObject.namespace".into(),
-                field("/involvedObject/namespace"),
-            ),
-            ("involvedObject.name".into(), field("/involvedObject/name")),
-            ("involvedObject.uid".into(), field("/involvedObject/uid")),
-            (
-                "involvedObject.apiVersion".into(),
-                field("/involvedObject/apiVersion"),
-            ),
-            (
-                "involvedObject.resourceVersion".into(),
-                field("/involvedObject/resourceVersion"),
-            ),
-            (
-                "involvedObject.fieldPath".into(),
-                field("/involvedObject/fieldPath"),
-            ),
-            ("reason".into(), field("/reason")),
-            ("reportingComponent".into(), field("/reportingComponent")),
-            ("source".into(), component.to_owned()),
-            ("type".into(), field("/type")),
-        ]
+        let event = core_v1::Event::of(object);
+        let about = event.involved_object();
+        let component = first_set(event.source().component(), event.reporting_component());
+        let fields = [
+            ("involvedObject.kind", about.kind()),
+            ("involvedObject.namespace", about.namespace()),
+            ("involvedObject.name", about.name()),
+            ("involvedObject.uid", about.uid()),
+            ("involvedObject.apiVersion", about.api_version()),
+            ("involvedObject.resourceVersion", about.resource_version()),
+            ("involvedObject.fieldPath", about.field_path()),
+            ("reason", event.reason()),
+            ("reportingComponent", event.reporting_component()),
+            ("source", component),
+            ("type", event.type_()),
+        ];
+        fields
+            .map(|(name, value)| (name.into(), value.to_owned()))
+            .into()
     }
 
     fn default(&self, object: &mut Value) {
@@ -177,7 +172,7 @@ impl Strategy for EventObject {
         for field in ["reportingComponent", "reportingInstance"] {
             crate::catalog::json_fields::set_default(object, field, "");
         }
-        if !is_set(object, "/source")
+        if !core_v1::Event::of(object).source().is_set()
             && let Some(map) = object.as_object_mut()
         {
             map.insert("source".to_owned(), json!({}));
@@ -185,8 +180,8 @@ impl Strategy for EventObject {
     }
 }
 
-fn reporter(event: &Value, errors: &mut Vec<FieldError>) {
-    let controller = text(event, "/reportingComponent");
+fn reporter(event: core_v1::Event<'_>, errors: &mut Vec<FieldError>) {
+    let controller = event.reporting_component();
     if controller.is_empty() {
         errors.push(FieldError::required("reportingComponent", ""));
     }
@@ -196,19 +191,17 @@ fn reporter(event: &Value, errors: &mut Vec<FieldError>) {
         "reportingComponent",
         errors,
     );
-    for field in ["reportingInstance", "action", "reason"] {
-        let value = text(event, &format!("/{field}"));
+    for (field, value) in [
+        ("reportingInstance", event.reporting_instance()),
+        ("action", event.action()),
+        ("reason", event.reason()),
+    ] {
         if value.is_empty() {
             errors.push(FieldError::required(field, ""));
         }
         too_long(value, FIELD_LENGTH_MAX, field, errors);
     }
-    too_long(
-        text(event, "/message"),
-        MESSAGE_LENGTH_MAX,
-        "message",
-        errors,
-    );
+    too_long(event.message(), MESSAGE_LENGTH_MAX, "message", errors);
 }
 
 fn too_long(value: &str, max: usize, field: &str, errors: &mut Vec<FieldError>) {
@@ -221,15 +214,9 @@ fn too_long(value: &str, max: usize, field: &str, errors: &mut Vec<FieldError>) 
     }
 }
 
-fn source(event: &Value) -> String {
-    let component = first_set(
-        text(event, "/source/component"),
-        text(event, "/reportingComponent"),
-    );
-    match first_set(
-        text(event, "/source/host"),
-        text(event, "/reportingInstance"),
-    ) {
+fn source(event: core_v1::Event<'_>) -> String {
+    let component = first_set(event.source().component(), event.reporting_component());
+    match first_set(event.source().host(), event.reporting_instance()) {
         "" => component.to_owned(),
         host => format!("{component}, {host}"),
     }

@@ -6,12 +6,11 @@ use std::collections::BTreeSet;
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use crate::catalog::core::resource_names;
-use crate::catalog::json_fields::{
-    entries, is_set, items, items_mut, object_mut, set_default, text,
-};
+use crate::catalog::json_fields::{entries, is_set, items_mut, object_mut, set_default};
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Context, Strategy, checks, created_at_cells};
 
 const LISTS: [&str; 5] = [
@@ -35,7 +34,7 @@ impl Strategy for LimitRange {
             for list in LISTS {
                 quantity::canonicalise_list(limit.get_mut(list));
             }
-            if limit["type"] == "Container" {
+            if core_v1::LimitRangeItem::of(limit).type_() == "Container" {
                 // Each list completes the next one.
                 fill(limit, "default", "max");
                 fill(limit, "defaultRequest", "default");
@@ -60,9 +59,14 @@ impl Strategy for LimitRange {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
-        for (index, limit) in items(object, "/spec/limits").iter().enumerate() {
+        for (index, limit) in core_v1::LimitRange::of(object)
+            .spec()
+            .limits()
+            .iter()
+            .enumerate()
+        {
             let path = format!("spec.limits[{index}]");
-            let kind = text(limit, "/type");
+            let kind = limit.type_();
             if names::qualified_name(kind).is_some() {
                 checks::named(
                     names::qualified_name_errors,
@@ -111,17 +115,17 @@ fn fill(limit: &mut Value, list: &str, from: &str) {
     }
 }
 
-fn item(limit: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn item(limit: core_v1::LimitRangeItem<'_>, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
     let mut names = BTreeSet::new();
     for list in LISTS {
         if kind == "Pod" && list.starts_with("default") {
-            if is_set(limit, &format!("/{list}")) {
+            if is_set(limit.json(), &format!("/{list}")) {
                 let detail = "may not be specified when `type` is 'Pod'";
                 errors.push(FieldError::forbidden(format!("{path}.{list}"), detail));
             }
             continue;
         }
-        for (name, _) in entries(limit, &format!("/{list}")) {
+        for (name, _) in entries(limit.json(), &format!("/{list}")) {
             let path = format!("{path}.{list}[{name}]");
             if matches!(kind, "Pod" | "Container") {
                 resource_names::container(name, &path, errors);
@@ -132,8 +136,8 @@ fn item(limit: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
         }
     }
     if kind == "PersistentVolumeClaim"
-        && limit["min"].get("storage").is_none()
-        && limit["max"].get("storage").is_none()
+        && limit.min().get("storage").is_none()
+        && limit.max().get("storage").is_none()
     {
         let detail =
             "either minimum or maximum storage value is required, but neither was provided";
@@ -145,10 +149,15 @@ fn item(limit: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates that the amounts of a resource are in order.
-fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) {
+fn amounts(
+    limit: core_v1::LimitRangeItem<'_>,
+    name: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let amount = |list: &str| {
-        let unused = limit["type"] == "Pod" && list.starts_with("default");
-        limit[list]
+        let unused = limit.type_() == "Pod" && list.starts_with("default");
+        limit.json()[list]
             .get(name)
             .filter(|_| !unused)
             .and_then(|value| Quantity::from_json(value).ok())
@@ -192,7 +201,7 @@ fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) 
                 .unwrap_or(field);
             errors.push(FieldError::invalid(
                 format!("{path}.{field}[{name}]"),
-                &limit[shown][name],
+                &limit.json()[shown][name],
                 &detail,
             ));
         }
@@ -200,7 +209,7 @@ fn amounts(limit: &Value, name: &str, path: &str, errors: &mut Vec<FieldError>) 
     let mut invalid = |list: &str, detail: String| {
         errors.push(FieldError::invalid(
             format!("{path}.{list}[{name}]"),
-            &limit[list][name],
+            &limit.json()[list][name],
             &detail,
         ));
     };

@@ -8,6 +8,7 @@ use std::borrow::Cow;
 
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::keep_field;
@@ -31,12 +32,12 @@ pub struct Namespace;
 
 impl Strategy for Namespace {
     fn default(&self, object: &mut Value) {
-        let name = object["metadata"]["name"].clone();
+        let name = typed::metadata(object).name().to_owned();
         if let Some(labels) = json_fields::object_mut(object, "metadata")
             .and_then(|m| json_fields::object_mut(m, "labels"))
-            && name.as_str().is_some_and(|n| !n.is_empty())
+            && !name.is_empty()
         {
-            labels[NAME_LABEL] = name;
+            labels[NAME_LABEL] = name.into();
         }
         if let Some(status) = json_fields::object_mut(object, "status") {
             json_fields::set_default_zero(status, "phase", "Active");
@@ -46,7 +47,10 @@ impl Strategy for Namespace {
     fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
         object["status"] = json!({"phase": "Active"});
         if let Some(spec) = json_fields::object_mut(object, "spec") {
-            let mut finalizers = json_fields::items(spec, "/finalizers").to_vec();
+            let mut finalizers = core_v1::NamespaceSpec::of(spec)
+                .finalizers()
+                .as_slice()
+                .to_vec();
             if !finalizers.iter().any(|f| f == "kubernetes") {
                 finalizers.push("kubernetes".into());
             }
@@ -65,7 +69,7 @@ impl Strategy for Namespace {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        for name in checks::strings(object, "/spec/finalizers") {
+        for name in core_v1::Namespace::of(object).spec().finalizers().to_vec() {
             finalizer(name, &mut errors);
         }
         errors
@@ -85,11 +89,14 @@ impl Strategy for Namespace {
     }
 
     fn holds_deletion(&self, object: &Value) -> bool {
-        !json_fields::items(object, "/spec/finalizers").is_empty()
+        !core_v1::Namespace::of(object)
+            .spec()
+            .finalizers()
+            .is_empty()
     }
 
     fn check_delete(&self, object: &Value) -> Result<(), ApiError> {
-        let name = json_fields::text(object, "/metadata/name");
+        let name = core_v1::Namespace::of(object).metadata().name();
         if PROTECTED.contains(&name) {
             return Err(ApiError::forbidden(
                 "",
@@ -108,7 +115,7 @@ impl Strategy for Namespace {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            json_fields::text(object, "/status/phase").into(),
+            core_v1::Namespace::of(object).status().phase().into(),
             age_cell(object, now),
         ]
     }
@@ -116,7 +123,7 @@ impl Strategy for Namespace {
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![(
             "status.phase".into(),
-            json_fields::text(object, "/status/phase").to_owned(),
+            core_v1::Namespace::of(object).status().phase().to_owned(),
         )]
     }
 }

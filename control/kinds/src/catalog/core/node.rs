@@ -7,11 +7,12 @@ use kontiki_rules::names;
 use kontiki_rules::network::Network;
 use kontiki_rules::quantity;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{Items, core_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{entries, flag, is_set, items, or_none, text};
+use crate::catalog::json_fields::or_none;
 use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
-use crate::catalog::{age_cell, checks, field_rules, json_fields, name_cell};
+use crate::catalog::{age_cell, field_rules, json_fields, name_cell};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
@@ -40,21 +41,19 @@ pub(crate) struct Node;
 
 impl Strategy for Node {
     fn default(&self, object: &mut Value) {
-        match (
-            is_set(object, "/spec/podCIDR"),
-            items(object, "/spec/podCIDRs").first().cloned(),
-        ) {
-            // Clients that do not know the list only set the first block.
-            (true, first) if first.as_ref() != Some(&object["spec"]["podCIDR"]) => {
-                object["spec"]["podCIDRs"] = json!([object["spec"]["podCIDR"]])
-            }
-            (false, Some(first)) => object["spec"]["podCIDR"] = first,
+        // Clients that do not know the list only set the first block.
+        let spec = core_v1::Node::of(object).spec();
+        match (spec.pod_cidr(), spec.pod_cidrs().first()) {
+            ("", Some(first)) => object["spec"]["podCIDR"] = first.into(),
+            ("", None) => {}
+            (block, first) if first != Some(block) => object["spec"]["podCIDRs"] = json!([block]),
             _ => {}
         }
+
         let Some(status) = object.get_mut("status").filter(|status| status.is_object()) else {
             return;
         };
-        if !is_set(status, "/allocatable")
+        if core_v1::NodeStatus::of(status).allocatable().is_empty()
             && let Some(capacity) = status.get("capacity").cloned()
         {
             status["allocatable"] = capacity;
@@ -72,10 +71,14 @@ impl Strategy for Node {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let node = core_v1::Node::of(object);
         let mut errors = Vec::new();
-        taints(items(object, "/spec/taints"), &mut errors);
-        for list in ["capacity", "allocatable"] {
-            for (name, value) in entries(object, &format!("/status/{list}")) {
+        taints(node.spec().taints(), &mut errors);
+        for (list, amounts) in [
+            ("capacity", node.status().capacity()),
+            ("allocatable", node.status().allocatable()),
+        ] {
+            for (name, value) in amounts.iter() {
                 field_rules::resource_amount(
                     name,
                     value,
@@ -84,13 +87,13 @@ impl Strategy for Node {
                 );
             }
         }
-        pod_blocks(&object["spec"], &mut errors);
+        pod_blocks(node.spec(), &mut errors);
         let mut seen = HashSet::new();
-        for (index, address) in items(object, "/status/addresses").iter().enumerate() {
-            if !seen.insert(address) {
+        for (index, address) in node.status().addresses().iter().enumerate() {
+            if !seen.insert(address.json()) {
                 errors.push(FieldError::duplicate(
                     format!("status.addresses[{index}]"),
-                    address,
+                    address.json(),
                 ));
             }
         }
@@ -98,18 +101,20 @@ impl Strategy for Node {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let (new, old) = (core_v1::Node::of(new).spec(), core_v1::Node::of(old).spec());
         let fixed = [
-            ("podCIDR", "spec.podCIDRs"),
-            ("providerID", "spec.providerID"),
+            ("podCIDR", "spec.podCIDRs", new.pod_cidr(), old.pod_cidr()),
+            (
+                "providerID",
+                "spec.providerID",
+                new.provider_id(),
+                old.provider_id(),
+            ),
         ];
-        let changed = |field: &str| {
-            let pointer = format!("/spec/{field}");
-            is_set(old, &pointer) && text(old, &pointer) != text(new, &pointer)
-        };
         fixed
             .into_iter()
-            .filter(|(field, _)| changed(field))
-            .map(|(field, path)| {
+            .filter(|(_, _, new, old)| !old.is_empty() && new != old)
+            .map(|(field, path, ..)| {
                 let detail =
                     format!("node updates may not change {field} except from \"\" to valid");
                 FieldError::forbidden(path, &detail)
@@ -118,16 +123,21 @@ impl Strategy for Node {
     }
 
     fn allocates(&self, object: &Value) -> bool {
-        !is_set(object, "/spec/podCIDR")
+        core_v1::Node::of(object).spec().pod_cidr().is_empty()
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let ranges = checks::strings(object, "/spec/podCIDRs")
-            .into_iter()
-            .chain([text(object, "/spec/podCIDR")]);
-        let addresses = items(object, "/status/addresses")
+        let node = core_v1::Node::of(object);
+        let ranges = node
+            .spec()
+            .pod_cidrs()
             .iter()
-            .filter_map(|entry| text(entry, "/address").parse().ok());
+            .chain([node.spec().pod_cidr()]);
+        let addresses = node
+            .status()
+            .addresses()
+            .iter()
+            .filter_map(|entry| entry.address().parse().ok());
         let claims = ranges
             .filter_map(Network::parse)
             .map(Claim::PodRange)
@@ -155,7 +165,7 @@ impl Strategy for Node {
         let Some(free) = ranges.pods.and_then(|network| network.free_around(taken)) else {
             return Ok(());
         };
-        if object["spec"].is_null() {
+        if !core_v1::Node::of(object).spec().is_present() {
             object["spec"] = json!({});
         }
         json_fields::set(object, "/spec", "podCIDRs", json!(free));
@@ -168,41 +178,36 @@ impl Strategy for Node {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let info = |field: &str| match text(object, &format!("/status/nodeInfo/{field}")) {
-            "" => Value::from("<unknown>"),
-            text => text.into(),
-        };
+        let node = core_v1::Node::of(object);
+        let info = node.status().node_info();
+        let or_unknown = |text| Value::from(json_fields::first_set(text, "<unknown>"));
         vec![
             name_cell(object),
-            status(object).into(),
-            roles(object).into(),
+            status(node).into(),
+            roles(node).into(),
             age_cell(object, now),
-            text(object, "/status/nodeInfo/kubeletVersion").into(),
-            address(object, "InternalIP").into(),
-            address(object, "ExternalIP").into(),
-            info("osImage"),
-            info("kernelVersion"),
-            info("containerRuntimeVersion"),
+            info.kubelet_version().into(),
+            address(node, "InternalIP").into(),
+            address(node, "ExternalIP").into(),
+            or_unknown(info.os_image()),
+            or_unknown(info.kernel_version()),
+            or_unknown(info.container_runtime_version()),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![(
             "spec.unschedulable".into(),
-            flag(object, "/spec/unschedulable").to_string(),
+            core_v1::Node::of(object).spec().unschedulable().to_string(),
         )]
     }
 }
 
-fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
+fn taints(taints: Items<'_, core_v1::Taint<'_>>, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (index, taint) in taints.iter().enumerate() {
         let path = format!("spec.taints[{index}]");
-        let (key, value, effect) = (
-            text(taint, "/key"),
-            text(taint, "/value"),
-            text(taint, "/effect"),
-        );
+        let (key, value, effect) = (taint.key(), taint.value(), taint.effect());
         for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(
                 format!("{path}.key"),
@@ -227,7 +232,7 @@ fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
             ));
         }
         if !seen.insert((key, effect)) {
-            let mut error = FieldError::duplicate(path, taint);
+            let mut error = FieldError::duplicate(path, taint.json());
             error
                 .message
                 .push_str(": taints must be unique by key and effect pair");
@@ -236,8 +241,8 @@ fn taints(taints: &[Value], errors: &mut Vec<FieldError>) {
     }
 }
 
-fn pod_blocks(spec: &Value, errors: &mut Vec<FieldError>) {
-    let blocks = checks::strings(spec, "/podCIDRs");
+fn pod_blocks(spec: core_v1::NodeSpec<'_>, errors: &mut Vec<FieldError>) {
+    let blocks = spec.pod_cidrs().to_vec();
     for (index, block) in blocks
         .iter()
         .enumerate()
@@ -270,16 +275,18 @@ pub(super) fn is_cidr(text: &str) -> bool {
 }
 
 /// `Ready`, `NotReady` or `Unknown`, with `SchedulingDisabled` when cordoned.
-fn status(node: &Value) -> String {
-    let ready = items(node, "/status/conditions")
+fn status(node: core_v1::Node<'_>) -> String {
+    let ready = node
+        .status()
+        .conditions()
         .iter()
-        .find(|condition| condition["type"] == "Ready");
-    let state = match ready.map(|condition| condition["status"] == "True") {
+        .find(|condition| condition.type_() == "Ready");
+    let state = match ready.map(|condition| condition.status() == "True") {
         Some(true) => "Ready",
         Some(false) => "NotReady",
         None => "Unknown",
     };
-    let cordoned = if flag(node, "/spec/unschedulable") {
+    let cordoned = if node.spec().unschedulable() {
         ",SchedulingDisabled"
     } else {
         ""
@@ -287,24 +294,29 @@ fn status(node: &Value) -> String {
     format!("{state}{cordoned}")
 }
 
-fn roles(node: &Value) -> String {
-    let role = |(key, value): (&String, &Value)| match key.strip_prefix(ROLE_PREFIX) {
+fn roles(node: core_v1::Node<'_>) -> String {
+    let role = |(key, value): (&str, &str)| match key.strip_prefix(ROLE_PREFIX) {
         Some(role) => Some(role.to_owned()),
-        None if key == "kubernetes.io/role" => value.as_str().map(str::to_owned),
+        None if key == "kubernetes.io/role" => Some(value.to_owned()),
         None => None,
     };
-    let roles: BTreeSet<String> = entries(node, "/metadata/labels")
+    let roles: BTreeSet<String> = node
+        .metadata()
+        .labels()
+        .iter()
         .filter_map(role)
         .filter(|role| !role.is_empty())
         .collect();
     or_none(&roles.into_iter().collect::<Vec<_>>().join(",")).to_owned()
 }
 
-fn address<'a>(node: &'a Value, kind: &str) -> &'a str {
-    let found = items(node, "/status/addresses")
+fn address<'a>(node: core_v1::Node<'a>, kind: &str) -> &'a str {
+    let found = node
+        .status()
+        .addresses()
         .iter()
-        .find(|address| address["type"] == kind);
-    or_none(found.map_or("", |address| json_fields::text(address, "/address")))
+        .find(|address| address.type_() == kind);
+    or_none(found.map_or("", |address| address.address()))
 }
 
 #[cfg(test)]

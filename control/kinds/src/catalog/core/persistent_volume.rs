@@ -3,14 +3,14 @@
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, core_v1, meta_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::core::persistent_volume_claim::{CLASS_ANNOTATION, or_unset};
 use crate::catalog::core::pod;
 use crate::catalog::field_rules::{required, unsupported};
 use crate::catalog::json_fields::{
-    entries, is_set, items, items_mut, object_mut, remove, same, set_default, set_default_zero,
-    text,
+    entries, items_mut, object_mut, remove, same, set_default, set_default_zero,
 };
 use crate::catalog::{
     AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, name_cell,
@@ -107,23 +107,17 @@ impl Strategy for PersistentVolume {
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
+        let csi = core_v1::PersistentVolume::of(object).spec().csi();
         let secrets = [
-            "nodeStageSecretRef",
-            "nodePublishSecretRef",
-            "nodeExpandSecretRef",
-        ]
-        .map(|field| &object["spec"]["csi"][field]);
-        let key = |secret: &Value| {
-            Some(format!(
-                "{}/{}",
-                secret["namespace"].as_str()?,
-                secret["name"].as_str()?
-            ))
-        };
-        secrets
+            csi.node_stage_secret_ref(),
+            csi.node_publish_secret_ref(),
+            csi.node_expand_secret_ref(),
+        ];
+        let named = secrets
             .into_iter()
-            .filter_map(key)
-            .map(|key| Claim::Secret(key.into()))
+            .filter(|secret| !secret.namespace().is_empty() && !secret.name().is_empty());
+        named
+            .map(|secret| Claim::Secret(format!("{}/{}", secret.namespace(), secret.name()).into()))
             .collect()
     }
 
@@ -132,17 +126,21 @@ impl Strategy for PersistentVolume {
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
-        new["spec"] = old["spec"].clone();
+        let old = core_v1::PersistentVolume::of(old);
+        new["spec"] = old.spec().json().clone();
         self.default(new);
-        let (before, Some(now)) = (&old["status"], object_mut(new, "status")) else {
+        let (before, Some(now)) = (old.status(), object_mut(new, "status")) else {
             return;
         };
-        let (moved, field) = (now["phase"] != before["phase"], "lastPhaseTransitionTime");
-        if moved && (now.get(field).is_none() || now.get(field) == before.get(field)) {
+        let (moved, field) = (
+            core_v1::PersistentVolumeStatus::of(now).phase() != before.phase(),
+            "lastPhaseTransitionTime",
+        );
+        if moved && (now.get(field).is_none() || now.get(field) == before.json().get(field)) {
             now[field] = ctx.now.as_str().into();
         } else if !moved
             && now.get(field).is_none()
-            && let Some(time) = before.get(field)
+            && let Some(time) = before.json().get(field)
         {
             now[field] = time.clone();
         }
@@ -153,11 +151,13 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        required_list(spec, "accessModes", &mut errors);
-        access_modes(spec, "spec", &mut errors);
+        let (mut errors, spec) = (Vec::new(), core_v1::PersistentVolume::of(object).spec());
+        if spec.access_modes().is_empty() {
+            errors.push(FieldError::required("spec.accessModes", ""));
+        }
+        access_modes(spec.access_modes(), "spec", &mut errors);
         capacity(spec, &mut errors);
-        let policy = text(spec, "/persistentVolumeReclaimPolicy");
+        let policy = spec.persistent_volume_reclaim_policy();
         let policies = ["Delete", "Recycle", "Retain"];
         if !policies.contains(&policy) {
             errors.push(FieldError::not_supported(
@@ -166,10 +166,10 @@ impl Strategy for PersistentVolume {
                 &policies,
             ));
         }
-        if spec["nodeAffinity"].is_object() {
+        if spec.node_affinity().is_present() {
             let path = "spec.nodeAffinity.required";
-            match &spec["nodeAffinity"]["required"] {
-                required if required.is_object() => {
+            match spec.node_affinity().required() {
+                required if required.is_present() => {
                     pod::validate::node_selector(required, path, &mut errors)
                 }
                 _ => errors.push(FieldError::required(
@@ -179,8 +179,13 @@ impl Strategy for PersistentVolume {
             }
         }
         source(spec, &mut errors);
-        for field in ["storageClassName", "volumeAttributesClassName"] {
-            let name = text(spec, &format!("/{field}"));
+        for (field, name) in [
+            ("storageClassName", spec.storage_class_name()),
+            (
+                "volumeAttributesClassName",
+                spec.volume_attributes_class_name().unwrap_or_default(),
+            ),
+        ] {
             if !name.is_empty()
                 && let Some(message) = names::dns1123_subdomain(name)
             {
@@ -191,14 +196,19 @@ impl Strategy for PersistentVolume {
                 ));
             }
         }
-        volume_mode(spec, "spec", &mut errors);
+        volume_mode(spec.volume_mode(), "spec", &mut errors);
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let (new, old) = (
+            core_v1::PersistentVolume::of(new).spec(),
+            core_v1::PersistentVolume::of(old).spec(),
+        );
         let mut errors = Vec::new();
-        let source = |volume: &Value| {
-            let mut source = volume["spec"].clone();
+
+        let source = |spec: core_v1::PersistentVolumeSpec<'_>| {
+            let mut source = spec.json().clone();
             for field in COMMON_FIELDS {
                 remove(&mut source, field);
             }
@@ -206,7 +216,7 @@ impl Strategy for PersistentVolume {
         };
         let (mut changed, kept) = (source(new), source(old));
         // Drivers that learn to expand volumes need a secret for volumes that exist.
-        if kept["csi"].get("controllerExpandSecretRef").is_none()
+        if !old.csi().controller_expand_secret_ref().is_present()
             && let Some(csi) = changed.get_mut("csi")
         {
             remove(csi, "controllerExpandSecretRef");
@@ -221,24 +231,24 @@ impl Strategy for PersistentVolume {
                 &detail,
             ));
         }
-        let (new, old) = (&new["spec"], &old["spec"]);
-        if !same(&new["volumeMode"], &old["volumeMode"]) {
+
+        if new.volume_mode().unwrap_or_default() != old.volume_mode().unwrap_or_default() {
             errors.push(FieldError::invalid(
                 "volumeMode",
-                &new["volumeMode"],
+                &json!(new.volume_mode()),
                 "field is immutable",
             ));
         }
-        if is_set(old, "/nodeAffinity")
+        if old.node_affinity().is_set()
             && !same(
-                &new["nodeAffinity"],
-                &with_renamed_labels(&old["nodeAffinity"], &new["nodeAffinity"]),
+                new.node_affinity().json(),
+                &with_renamed_labels(old.node_affinity().json(), new.node_affinity()),
             )
         {
             let detail = "field is immutable, except for updating from beta label to GA";
             errors.push(FieldError::invalid(
                 "nodeAffinity",
-                &new["nodeAffinity"],
+                new.node_affinity().json(),
                 detail,
             ));
         }
@@ -246,8 +256,9 @@ impl Strategy for PersistentVolume {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
+        let volume = core_v1::PersistentVolume::of(object);
         let mut warnings = Vec::new();
-        if object["spec"]["persistentVolumeReclaimPolicy"] == "Recycle" {
+        if volume.spec().persistent_volume_reclaim_policy() == "Recycle" {
             let detail = "The Recycle reclaim policy is deprecated. Instead, the recommended approach is to use dynamic \
                           provisioning.";
             warnings.push(format!("spec.persistentVolumeReclaimPolicy: {detail}"));
@@ -263,7 +274,7 @@ impl Strategy for PersistentVolume {
             ("glusterfs", "deprecated in v1.25, non-functional in v1.26+"),
             ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
         ] {
-            if object["spec"].get(field).is_some() {
+            if volume.spec().json().get(field).is_some() {
                 let shown = if field == "storageos" {
                     "storageOS"
                 } else {
@@ -280,67 +291,65 @@ impl Strategy for PersistentVolume {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let deleted = is_set(object, "/metadata/deletionTimestamp");
-        let claim = &object["spec"]["claimRef"];
-        let claim = if claim.is_object() {
-            format!("{}/{}", text(claim, "/namespace"), text(claim, "/name"))
+        let volume = core_v1::PersistentVolume::of(object);
+        let deleted = volume.metadata().deletion_timestamp().is_some();
+        let claim = volume.spec().claim_ref();
+        let claim = if claim.is_present() {
+            format!("{}/{}", claim.namespace(), claim.name())
         } else {
             String::new()
         };
         vec![
             name_cell(object),
-            quantity_cell(&object["spec"]["capacity"]["storage"]),
-            access_modes_cell(&object["spec"]),
-            text(object, "/spec/persistentVolumeReclaimPolicy").into(),
+            quantity_cell(volume.spec().capacity().at("storage")),
+            access_modes_cell(volume.spec().access_modes()),
+            volume.spec().persistent_volume_reclaim_policy().into(),
             if deleted {
                 "Terminating"
             } else {
-                text(object, "/status/phase")
+                volume.status().phase()
             }
             .into(),
             claim.into(),
-            class_name(object).into(),
-            or_unset(object, "/spec/volumeAttributesClassName"),
-            text(object, "/status/reason").into(),
+            class_name(volume.metadata(), volume.spec().storage_class_name()).into(),
+            or_unset(volume.spec().volume_attributes_class_name()),
+            volume.status().reason().into(),
             age_cell(object, now),
-            or_unset(object, "/spec/volumeMode"),
+            or_unset(volume.spec().volume_mode()),
         ]
     }
 }
 
 /// The `old` node affinity, with the successors of beta labels wherever `new` has them.
-fn with_renamed_labels(old: &Value, new: &Value) -> Value {
+fn with_renamed_labels(old: &Value, new: core_v1::VolumeNodeAffinity<'_>) -> Value {
     let mut renamed = old.clone();
     let Some(required) = renamed.get_mut("required") else {
         return renamed;
     };
     for (term, new) in
-        items_mut(required, "nodeSelectorTerms").zip(items(new, "/required/nodeSelectorTerms"))
+        items_mut(required, "nodeSelectorTerms").zip(new.required().node_selector_terms())
     {
-        for (requirement, new) in
-            items_mut(term, "matchExpressions").zip(items(new, "/matchExpressions"))
-        {
-            if RENAMED_LABELS.contains(&(text(requirement, "/key"), text(new, "/key"))) {
-                requirement["key"] = new["key"].clone();
+        for (requirement, new) in items_mut(term, "matchExpressions").zip(new.match_expressions()) {
+            if RENAMED_LABELS.contains(&(
+                core_v1::NodeSelectorRequirement::of(requirement).key(),
+                new.key(),
+            )) {
+                requirement["key"] = new.key().into();
             }
         }
     }
     renamed
 }
 
-fn required_list(spec: &Value, field: &str, errors: &mut Vec<FieldError>) {
-    if !is_set(spec, &format!("/{field}")) {
-        errors.push(FieldError::required(format!("spec.{field}"), ""));
+fn capacity(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>) {
+    let capacity = spec.capacity();
+    if capacity.is_empty() {
+        errors.push(FieldError::required("spec.capacity", ""));
     }
-}
-
-fn capacity(spec: &Value, errors: &mut Vec<FieldError>) {
-    required_list(spec, "capacity", errors);
-    let capacity = &spec["capacity"];
-    if capacity.get("storage").is_none() || capacity.as_object().is_some_and(|map| map.len() > 1) {
-        errors.push(unsupported("spec.capacity", capacity, &["storage"]));
+    if !capacity.contains_key("storage") || capacity.len() > 1 {
+        errors.push(unsupported("spec.capacity", capacity.json(), &["storage"]));
     }
-    for (name, value) in entries(capacity, "") {
+    for (name, value) in capacity.iter() {
         let detail = match Quantity::from_json(value) {
             Ok(quantity) if quantity.nanos > 0 => continue,
             Ok(_) => "must be greater than zero".to_owned(),
@@ -354,8 +363,8 @@ fn capacity(spec: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn source(spec: &Value, errors: &mut Vec<FieldError>) {
-    let mut sources = entries(spec, "")
+fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>) {
+    let mut sources = entries(spec.json(), "")
         .filter(|(name, source)| !COMMON_FIELDS.contains(&name.as_str()) && source.is_object());
     let Some((name, source)) = sources.next() else {
         errors.push(FieldError::required("spec", "must specify a volume type"));
@@ -363,24 +372,30 @@ fn source(spec: &Value, errors: &mut Vec<FieldError>) {
     };
     let path = format!("spec.{name}");
     match name.as_str() {
-        "hostPath" | "nfs" => pod::validate::volume_source(name, source, &path, errors),
+        "hostPath" | "nfs" => {
+            pod::validate::volume_source(name, core_v1::Volume::of(spec.json()), &path, errors)
+        }
         "csi" => {
-            let driver = text(source, "/driver");
+            let driver = spec.csi().driver();
             checks::required_name(
                 names::dns1123_subdomain,
                 driver,
                 format!("{path}.driver"),
                 errors,
             );
-            required(source, "volumeHandle", &path, errors);
+            required(
+                spec.csi().volume_handle(),
+                format_args!("{path}.volumeHandle"),
+                errors,
+            );
             for (field, reference) in
                 entries(source, "").filter(|(field, _)| field.ends_with("SecretRef"))
             {
-                let (path, name, namespace) = (
+                let (path, reference) = (
                     format!("{path}.{field}"),
-                    text(reference, "/name"),
-                    text(reference, "/namespace"),
+                    core_v1::SecretReference::of(reference),
                 );
+                let (name, namespace) = (reference.name(), reference.namespace());
                 checks::required_name(
                     names::dns1123_subdomain,
                     name,
@@ -396,8 +411,8 @@ fn source(spec: &Value, errors: &mut Vec<FieldError>) {
             }
         }
         "local" => {
-            required(source, "path", &path, errors);
-            if !spec["nodeAffinity"].is_object() {
+            required(spec.local().path(), format_args!("{path}.path"), errors);
+            if !spec.node_affinity().is_present() {
                 errors.push(FieldError::required(
                     "spec.nodeAffinity",
                     "Local volume requires node affinity",
@@ -412,7 +427,7 @@ fn source(spec: &Value, errors: &mut Vec<FieldError>) {
             "may not specify more than 1 volume type",
         ));
     }
-    if text(spec, "/hostPath/path") == "/" && spec["persistentVolumeReclaimPolicy"] == "Recycle" {
+    if spec.host_path().path() == "/" && spec.persistent_volume_reclaim_policy() == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.push(FieldError::forbidden(
             "spec.persistentVolumeReclaimPolicy",
@@ -422,21 +437,20 @@ fn source(spec: &Value, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the access modes of the volume or claim spec at `path`.
-pub(super) fn access_modes(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn access_modes(modes: Items<'_, &str>, path: &str, errors: &mut Vec<FieldError>) {
     let mut names = ACCESS_MODES.map(|(name, _)| name);
     names.sort_unstable();
-    let (modes, path) = (items(spec, "/accessModes"), format!("{path}.accessModes"));
-    let known = |mode: &&Value| mode.as_str().is_some_and(|mode| names.contains(&mode));
-    for mode in modes.iter().filter(|mode| !known(mode)) {
-        errors.push(FieldError::not_supported(
-            path.as_str(),
-            mode.as_str().unwrap_or_default(),
-            &names,
-        ));
+    let path = format!("{path}.accessModes");
+
+    for mode in modes.iter().filter(|mode| !names.contains(mode)) {
+        errors.push(FieldError::not_supported(path.as_str(), mode, &names));
     }
-    let exclusive = |mode: &&Value| **mode == "ReadWriteOncePod";
-    if modes.iter().any(|mode| exclusive(&mode))
-        && modes.iter().filter(known).any(|mode| !exclusive(&mode))
+
+    let exclusive = "ReadWriteOncePod";
+    if modes.contains(exclusive)
+        && modes
+            .iter()
+            .any(|mode| mode != exclusive && names.contains(&mode))
     {
         errors.push(FieldError::forbidden(
             path,
@@ -446,8 +460,8 @@ pub(super) fn access_modes(spec: &Value, path: &str, errors: &mut Vec<FieldError
 }
 
 /// Validates the volume mode of the volume or claim spec at `path`.
-pub(super) fn volume_mode(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let mode = text(spec, "/volumeMode");
+pub(super) fn volume_mode(mode: Option<&str>, path: &str, errors: &mut Vec<FieldError>) {
+    let mode = mode.unwrap_or_default();
     if !matches!(mode, "Block" | "Filesystem") {
         errors.push(FieldError::not_supported(
             format!("{path}.volumeMode"),
@@ -458,11 +472,8 @@ pub(super) fn volume_mode(spec: &Value, path: &str, errors: &mut Vec<FieldError>
 }
 
 /// `RWO,RWX`.
-pub(super) fn access_modes_cell(owner: &Value) -> Value {
-    let modes = items(owner, "/accessModes");
-    let set = ACCESS_MODES
-        .iter()
-        .filter(|(name, _)| modes.iter().any(|mode| mode == name));
+pub(super) fn access_modes_cell(modes: Items<'_, &str>) -> Value {
+    let set = ACCESS_MODES.iter().filter(|(name, _)| modes.contains(name));
     set.map(|(_, short)| *short)
         .collect::<Vec<_>>()
         .join(",")
@@ -477,11 +488,11 @@ pub(super) fn quantity_cell(value: &Value) -> Value {
 }
 
 /// The storage class of a volume or claim.
-pub(super) fn class_name(object: &Value) -> &str {
-    let noted = object["metadata"]["annotations"]
+pub(super) fn class_name<'a>(metadata: meta_v1::ObjectMeta<'a>, in_spec: &'a str) -> &'a str {
+    metadata
+        .annotations()
         .get(CLASS_ANNOTATION)
-        .and_then(Value::as_str);
-    noted.unwrap_or_else(|| text(object, "/spec/storageClassName"))
+        .unwrap_or(in_spec)
 }
 
 #[cfg(test)]

@@ -3,6 +3,7 @@
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::core::persistent_volume::{
@@ -10,7 +11,7 @@ use crate::catalog::core::persistent_volume::{
 };
 use crate::catalog::core::pod;
 use crate::catalog::json_fields::{
-    is_set, keep_field, object_mut, remove, same, set, set_default, set_default_zero, text,
+    keep_field, object_mut, remove, same, set, set_default, set_default_zero,
 };
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, label_selector, name_cell};
@@ -77,7 +78,7 @@ impl Strategy for PersistentVolumeClaim {
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "status");
         if let Some(spec) = new.get_mut("spec") {
-            data_source(spec, Some(&old["spec"]));
+            data_source(spec, Some(core_v1::PersistentVolumeClaim::of(old).spec()));
         }
     }
 
@@ -87,30 +88,36 @@ impl Strategy for PersistentVolumeClaim {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        spec(&object["spec"], "spec", &mut errors);
+        spec(
+            core_v1::PersistentVolumeClaim::of(object).spec(),
+            "spec",
+            &mut errors,
+        );
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let (new, old) = (
+            core_v1::PersistentVolumeClaim::of(new),
+            core_v1::PersistentVolumeClaim::of(old),
+        );
         let mut errors = Vec::new();
-        let (changed, kept) = (&new["spec"], with_allowed_changes(new, old));
-        if !same(changed, &kept) {
+        let (changed, kept) = (new.spec(), with_allowed_changes(new, old));
+        if !same(changed.json(), &kept) {
             let detail = format!(
                 "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \
                  claims\n{}",
-                pod::validate::difference(&kept, changed, "")
+                pod::validate::difference(&kept, changed.json(), "")
             );
             errors.push(FieldError::forbidden("spec", &detail));
         }
-        let size = |value: Option<&Value>| {
-            value
-                .and_then(|value| Quantity::from_json(value).ok())
-                .map_or(0, |quantity| quantity.nanos)
+        let size = |amounts: Entries<'_, &Value>| {
+            Quantity::from_json(amounts.at("storage")).map_or(0, |quantity| quantity.nanos)
         };
-        let requested = |claim: &Value| size(claim.pointer("/spec/resources/requests/storage"));
+        let requested = size(changed.resources().requests());
         // A failed expansion can be reduced again, but not below what the volume has.
-        if requested(new) < requested(old)
-            && requested(new) <= size(old.pointer("/status/capacity/storage"))
+        if requested < size(old.spec().resources().requests())
+            && requested <= size(old.status().capacity())
         {
             let detail = "field can not be less than status.capacity";
             errors.push(FieldError::forbidden(
@@ -118,15 +125,23 @@ impl Strategy for PersistentVolumeClaim {
                 detail,
             ));
         }
-        if !same(&changed["volumeMode"], &old["spec"]["volumeMode"]) {
+        if changed.volume_mode().unwrap_or_default() != old.spec().volume_mode().unwrap_or_default()
+        {
             errors.push(FieldError::invalid(
                 "volumeMode",
-                &changed["volumeMode"],
+                &json!(changed.volume_mode()),
                 "field is immutable",
             ));
         }
-        if is_set(old, "/status/currentVolumeAttributesClassName")
-            && !is_set(changed, "/volumeAttributesClassName")
+        if !old
+            .status()
+            .current_volume_attributes_class_name()
+            .unwrap_or_default()
+            .is_empty()
+            && changed
+                .volume_attributes_class_name()
+                .unwrap_or_default()
+                .is_empty()
         {
             let detail = "update to nil is forbidden when status.currentVolumeAttributesClassName is not nil";
             errors.push(FieldError::forbidden(
@@ -138,16 +153,18 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
+        let claim = core_v1::PersistentVolumeClaim::of(object);
         let mut warnings = Vec::new();
-        if object["metadata"]["annotations"]
-            .get(CLASS_ANNOTATION)
-            .is_some()
+        if claim
+            .metadata()
+            .annotations()
+            .contains_key(CLASS_ANNOTATION)
         {
             warnings.push(format!(
                 "metadata.annotations[{CLASS_ANNOTATION}]: deprecated since v1.8; use \"storageClassName\" attribute instead"
             ));
         }
-        warnings.extend(fractional_sizes(&object["spec"], "spec"));
+        warnings.extend(fractional_sizes(claim.spec(), "spec"));
         warnings
     }
 
@@ -156,14 +173,15 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let deleted = is_set(object, "/metadata/deletionTimestamp");
-        let volume = text(object, "/spec/volumeName");
+        let claim = core_v1::PersistentVolumeClaim::of(object);
+        let deleted = claim.metadata().deletion_timestamp().is_some();
+        let volume = claim.spec().volume_name();
         let (capacity, modes) = if volume.is_empty() {
             (Value::from(""), Value::from(""))
         } else {
             (
-                quantity_cell(&object["status"]["capacity"]["storage"]),
-                access_modes_cell(&object["status"]),
+                quantity_cell(claim.status().capacity().at("storage")),
+                access_modes_cell(claim.status().access_modes()),
             )
         };
         vec![
@@ -171,44 +189,50 @@ impl Strategy for PersistentVolumeClaim {
             if deleted {
                 "Terminating"
             } else {
-                text(object, "/status/phase")
+                claim.status().phase()
             }
             .into(),
             volume.into(),
             capacity,
             modes,
-            class_name(object).into(),
-            or_unset(object, "/spec/volumeAttributesClassName"),
+            class_name(
+                claim.metadata(),
+                claim.spec().storage_class_name().unwrap_or_default(),
+            )
+            .into(),
+            or_unset(claim.spec().volume_attributes_class_name()),
             age_cell(object, now),
-            or_unset(object, "/spec/volumeMode"),
+            or_unset(claim.spec().volume_mode()),
         ]
     }
 }
 
-pub(super) fn or_unset(object: &Value, pointer: &str) -> Value {
-    object
-        .pointer(pointer)
-        .and_then(Value::as_str)
-        .unwrap_or("<unset>")
-        .into()
+pub(super) fn or_unset(text: Option<&str>) -> Value {
+    text.unwrap_or("<unset>").into()
 }
 
 /// Validates the claim spec at `path`, which may be in a template.
-pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if !is_set(spec, "/accessModes") {
+pub(crate) fn spec(
+    spec: core_v1::PersistentVolumeClaimSpec<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    if spec.access_modes().is_empty() {
         errors.push(FieldError::required(
             format!("{path}.accessModes"),
             "at least 1 access mode is required",
         ));
     }
     errors.extend(label_selector::errors(
-        &spec["selector"],
+        spec.selector().json(),
         &format!("{path}.selector"),
     ));
-    access_modes(spec, path, errors);
+    access_modes(spec.access_modes(), path, errors);
     let storage = format!("{path}.resources[storage]");
     match spec
-        .pointer("/resources/requests/storage")
+        .resources()
+        .requests()
+        .get("storage")
         .map(|value| (value, Quantity::from_json(value)))
     {
         None => errors.push(FieldError::required(storage, "")),
@@ -224,9 +248,14 @@ pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         Some((_, Ok(_))) => {}
     }
-    for field in ["storageClassName", "volumeAttributesClassName"] {
-        let name = text(spec, &format!("/{field}"));
-        if !name.is_empty()
+    for (field, name) in [
+        ("storageClassName", spec.storage_class_name()),
+        (
+            "volumeAttributesClassName",
+            spec.volume_attributes_class_name(),
+        ),
+    ] {
+        if let Some(name) = name.filter(|name| !name.is_empty())
             && let Some(message) = names::dns1123_subdomain(name)
         {
             errors.push(FieldError::invalid(
@@ -236,18 +265,23 @@ pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    volume_mode(spec, path, errors);
-    let (source, reference) = (&spec["dataSource"], &spec["dataSourceRef"]);
+    volume_mode(spec.volume_mode(), path, errors);
+
+    // A local reference has the same fields, but for the namespace.
+    let (source, reference) = (
+        core_v1::TypedObjectReference::of(spec.data_source().json()),
+        spec.data_source_ref(),
+    );
     for (source, field) in [(source, "dataSource"), (reference, "dataSourceRef")] {
-        if source.is_object() {
+        if source.is_present() {
             source_reference(source, &format!("{path}.{field}"), errors);
         }
     }
-    if source.is_object() && reference.is_object() {
-        let elsewhere = is_set(reference, "/namespace");
-        let equal = ["apiGroup", "kind", "name"]
-            .iter()
-            .all(|field| same(&source[field], &reference[field]));
+    if source.is_present() && reference.is_present() {
+        let elsewhere = !reference.namespace().unwrap_or_default().is_empty();
+        let equal = source.api_group().unwrap_or_default()
+            == reference.api_group().unwrap_or_default()
+            && (source.kind(), source.name()) == (reference.kind(), reference.name());
         if elsewhere || !equal {
             let detail = if elsewhere {
                 "may not be specified when dataSourceRef.namespace is specified"
@@ -259,18 +293,18 @@ pub(crate) fn spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn source_reference(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for field in ["name", "kind"] {
-        crate::catalog::field_rules::required(source, field, path, errors);
+fn source_reference(
+    source: core_v1::TypedObjectReference<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for (field, value) in [("name", source.name()), ("kind", source.kind())] {
+        crate::catalog::field_rules::required(value, format_args!("{path}.{field}"), errors);
     }
-    let group = text(source, "/apiGroup");
-    if group.is_empty() && source["kind"] != "PersistentVolumeClaim" {
+    let group = source.api_group().unwrap_or_default();
+    if group.is_empty() && source.kind() != "PersistentVolumeClaim" {
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
-        errors.push(FieldError::invalid(
-            path,
-            &text(source, "/kind").into(),
-            detail,
-        ));
+        errors.push(FieldError::invalid(path, &source.kind().into(), detail));
     }
     if !group.is_empty()
         && let Some(message) = names::dns1123_subdomain(group)
@@ -284,9 +318,12 @@ fn source_reference(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Storage is counted in whole bytes.
-pub(super) fn fractional_sizes(spec: &Value, path: &str) -> Vec<String> {
-    let fractional = |list: &str| {
-        let value = spec.pointer(&format!("/resources/{list}/storage"))?;
+pub(super) fn fractional_sizes(
+    spec: core_v1::PersistentVolumeClaimSpec<'_>,
+    path: &str,
+) -> Vec<String> {
+    let fractional = |(list, amounts): (&str, Entries<'_, &Value>)| {
+        let value = amounts.get("storage")?;
         let quantity = Quantity::from_json(value)
             .ok()
             .filter(|quantity| quantity.nanos % 1_000_000_000 != 0)?;
@@ -295,54 +332,66 @@ pub(super) fn fractional_sizes(spec: &Value, path: &str) -> Vec<String> {
             "{field}: fractional byte value \"{quantity}\" is invalid, must be an integer"
         ))
     };
-    ["requests", "limits"]
-        .into_iter()
-        .filter_map(fractional)
-        .collect()
+    [
+        ("requests", spec.resources().requests()),
+        ("limits", spec.resources().limits()),
+    ]
+    .into_iter()
+    .filter_map(fractional)
+    .collect()
 }
 
 /// `dataSource` and `dataSourceRef` mean the same, so both are set. Old API versions ignored data
 /// sources of other kinds than claims and snapshots in the first one, and so does a new claim.
-fn data_source(spec: &mut Value, old: Option<&Value>) {
-    let in_use = old.is_some_and(|old| is_set(old, "/dataSource") || is_set(old, "/dataSourceRef"));
-    if !in_use && !is_set(spec, "/dataSourceRef") {
+fn data_source(spec: &mut Value, old: Option<core_v1::PersistentVolumeClaimSpec<'_>>) {
+    let given = core_v1::PersistentVolumeClaimSpec::of(spec);
+    let in_use =
+        old.is_some_and(|old| old.data_source().is_set() || old.data_source_ref().is_set());
+    if !in_use && !given.data_source_ref().is_set() {
         let known = [
             ("", "PersistentVolumeClaim"),
             ("snapshot.storage.k8s.io", "VolumeSnapshot"),
         ];
-        if !known.contains(&(
-            text(spec, "/dataSource/apiGroup"),
-            text(spec, "/dataSource/kind"),
-        )) {
+        let source = given.data_source();
+        if !known.contains(&(source.api_group().unwrap_or_default(), source.kind())) {
             remove(spec, "dataSource");
         }
     }
-    let (source, reference) = (spec["dataSource"].clone(), spec["dataSourceRef"].clone());
-    if source.is_object() && !reference.is_object() {
-        spec["dataSourceRef"] = source;
-    } else if reference.is_object() && !source.is_object() && !is_set(&reference, "/namespace") {
-        spec["dataSource"] = reference;
+
+    let kept = core_v1::PersistentVolumeClaimSpec::of(spec);
+    match (
+        kept.data_source().present(),
+        kept.data_source_ref().present(),
+    ) {
+        (Some(source), None) => spec["dataSourceRef"] = source.json().clone(),
+        (None, Some(reference)) if reference.namespace().is_none_or(str::is_empty) => {
+            spec["dataSource"] = reference.json().clone()
+        }
+        _ => {}
     }
 }
 
 /// The old spec, with all permitted changes applied.
-fn with_allowed_changes(new: &Value, old: &Value) -> Value {
-    let (mut allowed, new_spec) = (old["spec"].clone(), &new["spec"]);
+fn with_allowed_changes(
+    new: core_v1::PersistentVolumeClaim<'_>,
+    old: core_v1::PersistentVolumeClaim<'_>,
+) -> Value {
+    let (mut allowed, new_spec) = (old.spec().json().clone(), new.spec());
     if !allowed.is_object() {
         return allowed;
     }
-    if !is_set(&allowed, "/volumeName") {
-        keep_field(&mut allowed, new_spec, "volumeName");
+    if old.spec().volume_name().is_empty() {
+        keep_field(&mut allowed, new_spec.json(), "volumeName");
     }
-    let noted = old["metadata"]["annotations"].get(CLASS_ANNOTATION);
-    if allowed.get("storageClassName").is_none()
-        && noted.is_none_or(|noted| Some(noted) == new_spec.get("storageClassName"))
+    let noted = old.metadata().annotations().get(CLASS_ANNOTATION);
+    if old.spec().storage_class_name().is_none()
+        && noted.is_none_or(|noted| Some(noted) == new_spec.storage_class_name())
     {
-        keep_field(&mut allowed, new_spec, "storageClassName");
+        keep_field(&mut allowed, new_spec.json(), "storageClassName");
     }
-    if old["status"]["phase"] == "Bound" {
-        keep_field(&mut allowed, new_spec, "volumeAttributesClassName");
-        if let Some(size) = new_spec.pointer("/resources/requests/storage") {
+    if old.status().phase() == "Bound" {
+        keep_field(&mut allowed, new_spec.json(), "volumeAttributesClassName");
+        if let Some(size) = new_spec.resources().requests().get("storage") {
             set(&mut allowed, "/resources/requests", "storage", size.clone());
         }
     }

@@ -7,6 +7,7 @@ use std::borrow::Cow;
 
 use kontiki_schema::json;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::keep_field;
@@ -30,7 +31,10 @@ pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
 #[must_use]
 pub fn is_mirror(pod: &Value) -> bool {
-    pod["metadata"]["annotations"].get(MIRROR).is_some()
+    core_v1::Pod::of(pod)
+        .metadata()
+        .annotations()
+        .contains_key(MIRROR)
 }
 
 #[derive(Debug)]
@@ -44,20 +48,28 @@ impl Strategy for Pod {
         }
         if let Some(status) = json_fields::object_mut(object, "status") {
             // Validation takes `podIP` where the two disagree.
-            if ["/podIP", "/podIPs"]
-                .iter()
-                .all(|field| json_fields::is_set(status, field))
-                && status["podIP"] != status["podIPs"][0]["ip"]
+            let given = core_v1::PodStatus::of(status);
+            let address = given.pod_ip();
+            if !address.is_empty()
+                && given
+                    .pod_ips()
+                    .first()
+                    .is_some_and(|first| first.ip() != address)
             {
-                status["podIPs"] = json!([{"ip": status["podIP"]}]);
+                status["podIPs"] = json!([{"ip": address}]);
             }
         }
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
         own_resources::complete(&mut object["spec"]);
-        let mut status = json!({"phase": "Pending", "qosClass": qos::class(&object["spec"])});
-        if json_fields::is_set(object, "/spec/schedulingGates") {
+        let mut status =
+            json!({"phase": "Pending", "qosClass": qos::class(core_v1::Pod::of(object).spec())});
+        if !core_v1::Pod::of(object)
+            .spec()
+            .scheduling_gates()
+            .is_empty()
+        {
             status["conditions"] = json!([{
                 "type": "PodScheduled",
                 "lastTransitionTime": ctx.now,
@@ -73,28 +85,29 @@ impl Strategy for Pod {
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "status");
         // Older clients do not know the field.
-        if new["spec"]["resources"].is_null() {
-            keep_field(&mut new["spec"], &old["spec"], "resources");
+        if !core_v1::Pod::of(new).spec().resources().is_present() {
+            keep_field(
+                &mut new["spec"],
+                core_v1::Pod::of(old).spec().json(),
+                "resources",
+            );
         }
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
+        let old = core_v1::Pod::of(old);
         if let Some(metadata) = new.get_mut("metadata") {
             for field in [
                 "ownerReferences",
                 "deletionTimestamp",
                 "deletionGracePeriodSeconds",
             ] {
-                keep_field(metadata, &old["metadata"], field);
+                keep_field(metadata, old.metadata().json(), field);
             }
         }
         if let Some(status) = json_fields::object_mut(new, "status") {
-            json_fields::set_default_zero(
-                status,
-                "qosClass",
-                json_fields::text(old, "/status/qosClass"),
-            );
+            json_fields::set_default_zero(status, "qosClass", old.status().qos_class());
         }
     }
 
@@ -106,38 +119,48 @@ impl Strategy for Pod {
         _ctx: &Context,
     ) {
         let sent = std::mem::replace(new, old.clone());
+        let sent = core_v1::Pod::of(&sent);
+
         // Records who has changed what.
-        keep_field(&mut new["metadata"], &sent["metadata"], "managedFields");
+        keep_field(
+            &mut new["metadata"],
+            sent.metadata().json(),
+            "managedFields",
+        );
         match subresource {
             "ephemeralcontainers" => {
-                keep_field(&mut new["spec"], &sent["spec"], "ephemeralContainers")
+                keep_field(&mut new["spec"], sent.spec().json(), "ephemeralContainers")
             }
-            "resize" => resize::replace(&mut new["spec"], &sent["spec"]),
+            "resize" => resize::replace(&mut new["spec"], sent.spec()),
             _ => {}
         }
     }
 
     /// A binding is no change of what the user asked for.
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        !json::equal(&new["spec"], &old["spec"])
-            && new["spec"]["nodeName"] == old["spec"]["nodeName"]
+        let (new, old) = (core_v1::Pod::of(new), core_v1::Pod::of(old));
+        !json::equal(new.spec().json(), old.spec().json())
+            && new.spec().node_name() == old.spec().node_name()
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::pod(object)
+        validate::pod(core_v1::Pod::of(object))
     }
 
     /// Of the metadata, only the name is read, which no update changes.
     fn is_valid_alike(&self, new: &Value, old: &Value) -> bool {
-        json::equal(&new["spec"], &old["spec"])
+        json::equal(
+            core_v1::Pod::of(new).spec().json(),
+            core_v1::Pod::of(old).spec().json(),
+        )
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        validate::pod_create(object)
+        validate::pod_create(core_v1::Pod::of(object))
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::pod_update(new, old)
+        validate::pod_update(core_v1::Pod::of(new), core_v1::Pod::of(old))
     }
 
     fn validate_subresource_update(
@@ -146,35 +169,37 @@ impl Strategy for Pod {
         old: &Value,
         subresource: &str,
     ) -> Vec<FieldError> {
+        let (new, old) = (core_v1::Pod::of(new), core_v1::Pod::of(old));
         match subresource {
             "ephemeralcontainers" => ephemeral::validate_change(new, old),
             "resize" => resize::validate_change(new, old),
-            _ => validate::pod_status(&new["status"]),
+            _ => validate::pod_status(new.status()),
         }
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        warnings::pod_spec(&object["spec"], "spec")
+        warnings::pod_spec(core_v1::Pod::of(object).spec(), "spec")
     }
 
     /// Whoever changes a label or a finalizer is not the author of the spec.
     fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
-        match json::equal(&new["spec"], &old["spec"]) {
+        match json::equal(
+            core_v1::Pod::of(new).spec().json(),
+            core_v1::Pod::of(old).spec().json(),
+        ) {
             true => Vec::new(),
             false => self.warnings(new),
         }
     }
 
     fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
-        let finished = matches!(
-            json_fields::text(object, "/status/phase"),
-            "Succeeded" | "Failed"
-        );
-        if finished || json_fields::text(object, "/spec/nodeName").is_empty() {
+        let pod = core_v1::Pod::of(object);
+        let finished = matches!(pod.status().phase(), "Succeeded" | "Failed");
+        if finished || pod.spec().node_name().is_empty() {
             return 0;
         }
         let period = requested
-            .or_else(|| json_fields::integer(object, "/spec/terminationGracePeriodSeconds"))
+            .or_else(|| pod.spec().termination_grace_period_seconds())
             .unwrap_or(0);
         if period < 0 { 1 } else { period }
     }
@@ -188,11 +213,11 @@ impl Strategy for Pod {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        table::cells(object, now)
+        table::cells(core_v1::Pod::of(object), now)
     }
 
     fn row_conditions(&self, object: &Value) -> Vec<Value> {
-        let (reason, message) = match json_fields::text(object, "/status/phase") {
+        let (reason, message) = match core_v1::Pod::of(object).status().phase() {
             "Succeeded" => ("Succeeded", "The pod has completed successfully."),
             "Failed" => ("Failed", "The pod failed."),
             _ => return Vec::new(),
@@ -201,29 +226,24 @@ impl Strategy for Pod {
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        let text = |pointer| json_fields::text(object, pointer).to_owned();
-        let ips: Vec<&str> = json_fields::items(object, "/status/podIPs")
-            .iter()
-            .map(|ip| json_fields::text(ip, "/ip"))
-            .collect();
+        let pod = core_v1::Pod::of(object);
+        let (spec, status) = (pod.spec(), pod.status());
+        let ips: Vec<&str> = status.pod_ips().iter().map(|ip| ip.ip()).collect();
         vec![
-            ("spec.nodeName".into(), text("/spec/nodeName")),
-            ("spec.restartPolicy".into(), text("/spec/restartPolicy")),
-            ("spec.schedulerName".into(), text("/spec/schedulerName")),
+            ("spec.nodeName".into(), spec.node_name().into()),
+            ("spec.restartPolicy".into(), spec.restart_policy().into()),
+            ("spec.schedulerName".into(), spec.scheduler_name().into()),
             (
                 "spec.serviceAccountName".into(),
-                text("/spec/serviceAccountName"),
+                spec.service_account_name().into(),
             ),
-            (
-                "spec.hostNetwork".into(),
-                json_fields::flag(object, "/spec/hostNetwork").to_string(),
-            ),
-            ("status.phase".into(), text("/status/phase")),
-            ("status.podIP".into(), text("/status/podIP")),
+            ("spec.hostNetwork".into(), spec.host_network().to_string()),
+            ("status.phase".into(), status.phase().into()),
+            ("status.podIP".into(), status.pod_ip().into()),
             ("status.podIPs".into(), ips.join(",")),
             (
                 "status.nominatedNodeName".into(),
-                text("/status/nominatedNodeName"),
+                status.nominated_node_name().into(),
             ),
         ]
     }

@@ -2,10 +2,11 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use crate::catalog::core::pod;
-use crate::catalog::json_fields::{entries, is_set, items, object_mut, text};
+use crate::catalog::json_fields::object_mut;
 use crate::catalog::{Column, field_rules};
 
 pub(crate) const CONTAINERS_COLUMN: Column =
@@ -31,7 +32,7 @@ pub(crate) fn default_labels(object: &mut Value) {
         .cloned()
         .unwrap_or(Value::Null);
     if labels.is_object()
-        && !is_set(object, "/metadata/labels")
+        && typed::metadata(object).labels().is_empty()
         && let Some(metadata) = object_mut(object, "metadata")
     {
         metadata["labels"] = labels;
@@ -39,23 +40,27 @@ pub(crate) fn default_labels(object: &mut Value) {
 }
 
 /// Validates the template at `path`.
-pub(crate) fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn validate(
+    template: core_v1::PodTemplateSpec<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     field_rules::labels(
-        template.pointer("/metadata/labels"),
+        template.metadata().labels(),
         &format!("{path}.labels"),
         errors,
     );
-    for (key, _) in entries(template, "/metadata/annotations") {
+    for key in template.metadata().annotations().keys() {
         for message in names::qualified_name_errors(&key.to_lowercase()) {
             errors.push(FieldError::invalid(
                 format!("{path}.annotations"),
-                &Value::from(key.as_str()),
+                &Value::from(key),
                 &message,
             ));
         }
     }
-    pod::validate::pod_spec(&template["spec"], &format!("{path}.spec"), errors);
-    if is_set(template, "/spec/ephemeralContainers") {
+    pod::validate::pod_spec(template.spec(), &format!("{path}.spec"), errors);
+    if !template.spec().ephemeral_containers().is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
         errors.push(FieldError::forbidden(
             format!("{path}.spec.ephemeralContainers"),
@@ -65,8 +70,12 @@ pub(crate) fn validate(template: &Value, path: &str, errors: &mut Vec<FieldError
 }
 
 /// Controllers keep their pods running, so the pods must restart and must not have a deadline.
-pub(crate) fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<FieldError>) {
-    let policy = text(template, "/spec/restartPolicy");
+pub(crate) fn runs_forever(
+    template: core_v1::PodTemplateSpec<'_>,
+    controller: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let policy = template.spec().restart_policy();
     if policy != "Always" {
         errors.push(FieldError::not_supported(
             "spec.template.spec.restartPolicy",
@@ -74,7 +83,7 @@ pub(crate) fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<
             &["Always"],
         ));
     }
-    if is_set(template, "/spec/activeDeadlineSeconds") {
+    if template.spec().active_deadline_seconds().is_some() {
         let detail = format!("activeDeadlineSeconds in {controller} is not Supported");
         errors.push(FieldError::forbidden(
             "spec.template.spec.activeDeadlineSeconds",
@@ -85,11 +94,8 @@ pub(crate) fn runs_forever(template: &Value, controller: &str, errors: &mut Vec<
 
 /// The error of a selector that does not select the pods of the template.
 #[must_use]
-pub(crate) fn not_selected(template: &Value) -> FieldError {
-    let mut labels = template
-        .pointer("/metadata/labels")
-        .cloned()
-        .unwrap_or(Value::Null);
+pub(crate) fn not_selected(template: core_v1::PodTemplateSpec<'_>) -> FieldError {
+    let mut labels = template.metadata().labels().json().clone();
     if let Value::Object(labels) = &mut labels {
         labels.sort_keys();
     }
@@ -99,8 +105,8 @@ pub(crate) fn not_selected(template: &Value) -> FieldError {
 
 /// Returns the warnings about the template at `path`.
 #[must_use]
-pub(crate) fn warnings(template: &Value, path: &str) -> Vec<String> {
-    let (spec, path) = (&template["spec"], format!("{path}.spec"));
+pub(crate) fn warnings(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Vec<String> {
+    let (spec, path) = (template.spec(), format!("{path}.spec"));
     let refusals = pod::validate::new_pod_spec(spec, &path).into_iter();
     let refusals = refusals.map(|error| {
         format!(
@@ -116,7 +122,7 @@ pub(crate) fn warnings(template: &Value, path: &str) -> Vec<String> {
 /// Pods are named after the object, and their names are also host names.
 #[must_use]
 pub(crate) fn name_warning(object: &Value) -> Option<String> {
-    let message = names::dns1123_label(text(object, "/metadata/name"))?;
+    let message = names::dns1123_label(typed::metadata(object).name())?;
     Some(format!(
         "metadata.name: this is used in Pod names and hostnames, which can result in surprising behavior; a DNS label is \
          recommended: [{message}]"
@@ -125,21 +131,24 @@ pub(crate) fn name_warning(object: &Value) -> Option<String> {
 
 /// Names of the containers: `a,b`.
 #[must_use]
-pub(crate) fn containers_cell(template: &Value) -> Value {
-    joined(template, "/name")
+pub(crate) fn containers_cell(template: core_v1::PodTemplateSpec<'_>) -> Value {
+    joined(template, core_v1::Container::name)
 }
 
 /// Images of the containers: `debian,busybox`.
 #[must_use]
-pub(crate) fn images_cell(template: &Value) -> Value {
-    joined(template, "/image")
+pub(crate) fn images_cell(template: core_v1::PodTemplateSpec<'_>) -> Value {
+    joined(template, core_v1::Container::image)
 }
 
-fn joined(template: &Value, pointer: &str) -> Value {
-    let containers = items(template, "/spec/containers");
+fn joined<'a>(
+    template: core_v1::PodTemplateSpec<'a>,
+    field: fn(core_v1::Container<'a>) -> &'a str,
+) -> Value {
+    let containers = template.spec().containers();
     containers
         .iter()
-        .map(|container| text(container, pointer))
+        .map(field)
         .collect::<Vec<_>>()
         .join(",")
         .into()

@@ -3,11 +3,11 @@
 use std::borrow::Cow;
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::{autoscaling_v1, core_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::apps::workload::{available_are_ready, replica_counts};
+use crate::catalog::apps::workload::{available_are_ready, parts_of};
 use crate::catalog::core::pod_template;
-use crate::catalog::json_fields::{entries, integer, is_set, text};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, field_rules, json_fields, name_cell, scale};
 
@@ -38,11 +38,16 @@ impl Strategy for ReplicationController {
         let Some(spec) = json_fields::object_mut(object, "spec") else {
             return;
         };
-        if spec["template"].is_object() {
+        if core_v1::ReplicationControllerSpec::of(spec)
+            .template()
+            .is_present()
+        {
             pod_template::default(spec);
         }
         json_fields::set_default(spec, "replicas", 1);
-        if !is_set(spec, "/selector")
+        if core_v1::ReplicationControllerSpec::of(spec)
+            .selector()
+            .is_empty()
             && let Some(labels) = labels
         {
             spec["selector"] = labels;
@@ -54,19 +59,29 @@ impl Strategy for ReplicationController {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let controller = core_v1::ReplicationController::of(object);
         let mut errors = Vec::new();
-        field_rules::not_negative(object, "minReadySeconds", &mut errors);
-        field_rules::not_negative(object, "replicas", &mut errors);
-        if !is_set(object, "/spec/selector") {
+        field_rules::not_negative(
+            controller.spec().min_ready_seconds(),
+            "spec.minReadySeconds",
+            &mut errors,
+        );
+        field_rules::not_negative(controller.spec().replicas(), "spec.replicas", &mut errors);
+        if controller.spec().selector().is_empty() {
             errors.push(FieldError::required("spec.selector", ""));
         }
-        let template = &object["spec"]["template"];
-        if !template.is_object() {
+        let template = controller.spec().template();
+        if !template.is_present() {
             errors.push(FieldError::required("spec.template", ""));
             return errors;
         }
-        let labels = &template["metadata"]["labels"];
-        if entries(object, "/spec/selector").any(|(key, value)| labels.get(key) != Some(value)) {
+        let labels = template.metadata().labels();
+        if controller
+            .spec()
+            .selector()
+            .iter()
+            .any(|(key, value)| labels.get(key) != Some(value))
+        {
             errors.push(pod_template::not_selected(template));
         }
         pod_template::validate(template, "spec.template", &mut errors);
@@ -80,22 +95,36 @@ impl Strategy for ReplicationController {
         _old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let status = &new["status"];
-        let parts = ["fullyLabeledReplicas", "readyReplicas", "availableReplicas"];
-        let counters = [
-            "replicas",
-            parts[0],
-            parts[1],
-            parts[2],
-            "observedGeneration",
+        let status = core_v1::ReplicationController::of(new).status();
+        let parts = [
+            ("fullyLabeledReplicas", status.fully_labeled_replicas()),
+            ("readyReplicas", status.ready_replicas()),
+            ("availableReplicas", status.available_replicas()),
         ];
-        let mut errors = replica_counts(status, &counters, &parts);
-        available_are_ready(status, "readyReplicas", &mut errors);
+
+        let mut errors = Vec::new();
+        field_rules::not_negative(status.replicas(), "status.replicas", &mut errors);
+        field_rules::none_negative(parts, "status", &mut errors);
+        field_rules::not_negative(
+            status.observed_generation(),
+            "status.observedGeneration",
+            &mut errors,
+        );
+        parts_of(status.replicas(), &parts, &mut errors);
+        available_are_ready(
+            status.available_replicas(),
+            status.ready_replicas(),
+            "readyReplicas",
+            &mut errors,
+        );
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        pod_template::warnings(&object["spec"]["template"], "spec.template")
+        pod_template::warnings(
+            core_v1::ReplicationController::of(object).spec().template(),
+            "spec.template",
+        )
     }
 
     fn default_propagation(&self) -> &'static str {
@@ -103,15 +132,18 @@ impl Strategy for ReplicationController {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        let selector = entries(object, "/spec/selector")
-            .map(|(key, value)| format!("{key}={}", text(value, "")));
+        let selector = core_v1::ReplicationController::of(object)
+            .spec()
+            .selector()
+            .iter()
+            .map(|(key, value)| format!("{key}={}", value));
         let mut selector: Vec<String> = selector.collect();
         selector.sort();
         Some(scale::of(object, &selector.join(",")))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {
-        scale::apply(object, scale)
+        scale::apply(object, autoscaling_v1::Scale::of(scale))
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -119,23 +151,26 @@ impl Strategy for ReplicationController {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let count = |pointer: &str| Value::from(integer(object, pointer).unwrap_or(0));
+        let controller = core_v1::ReplicationController::of(object);
         vec![
             name_cell(object),
-            count("/spec/replicas"),
-            count("/status/replicas"),
-            count("/status/readyReplicas"),
+            controller.spec().replicas().unwrap_or(0).into(),
+            controller.status().replicas().into(),
+            controller.status().ready_replicas().into(),
             age_cell(object, now),
-            pod_template::containers_cell(&object["spec"]["template"]),
-            pod_template::images_cell(&object["spec"]["template"]),
-            json_fields::labels_text(object.pointer("/spec/selector")).into(),
+            pod_template::containers_cell(controller.spec().template()),
+            pod_template::images_cell(controller.spec().template()),
+            json_fields::labels_text(Some(controller.spec().selector().json())).into(),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         vec![(
             "status.replicas".into(),
-            integer(object, "/status/replicas").unwrap_or(0).to_string(),
+            core_v1::ReplicationController::of(object)
+                .status()
+                .replicas()
+                .to_string(),
         )]
     }
 }

@@ -4,11 +4,12 @@ use std::collections::HashSet;
 
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::Value;
 
 use crate::catalog::core::persistent_volume::quantity_cell;
 use crate::catalog::core::resource_names;
-use crate::catalog::json_fields::{entries, items, text};
+use crate::catalog::json_fields::text;
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, Strategy, age_cell, name_cell};
 
 static COLUMNS: [Column; 4] = [
@@ -43,30 +44,27 @@ impl Strategy for ResourceQuota {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        amounts(spec, "/hard", "spec.hard", &mut errors);
-        let scopes = items(spec, "/scopes");
+        let (mut errors, spec) = (Vec::new(), core_v1::ResourceQuota::of(object).spec());
+        amounts(spec.hard(), "spec.hard", &mut errors);
+        let scopes = spec.scopes();
         // Each check reads all of `hard`.
         let mut checked = HashSet::new();
-        for scope in scopes
-            .iter()
-            .filter(|scope| checked.insert(text(scope, "")))
-        {
+        for scope in scopes.iter().filter(|scope| checked.insert(*scope)) {
             scope_errors(
                 spec,
-                text(scope, ""),
+                scope,
                 "spec.scopes",
-                &spec["scopes"],
+                spec.scopes().json(),
                 &mut errors,
             );
         }
-        let names: Vec<&str> = scopes.iter().filter_map(Value::as_str).collect();
-        conflicts(&names, "spec.scopes", &spec["scopes"], &mut errors);
-        let selected = items(spec, "/scopeSelector/matchExpressions");
+        let names: Vec<&str> = scopes.iter().collect();
+        conflicts(&names, "spec.scopes", spec.scopes().json(), &mut errors);
+        let selected = spec.scope_selector().match_expressions();
         let path = "spec.scopeSelector.matchExpressions";
         checked.clear();
         for requirement in selected {
-            let scope = text(requirement, "/scopeName");
+            let scope = requirement.scope_name();
             if !SCOPES.contains(&scope) {
                 errors.push(FieldError::invalid(
                     format!("{path}.scopeName"),
@@ -74,23 +72,24 @@ impl Strategy for ResourceQuota {
                     "unsupported scope",
                 ));
             } else if checked.insert(scope) {
-                scope_errors(spec, scope, path, &spec["scopeSelector"], &mut errors);
+                scope_errors(spec, scope, path, spec.scope_selector().json(), &mut errors);
             }
             scope_operator(requirement, scope, path, &mut errors);
         }
         let names: Vec<&str> = selected
             .iter()
-            .map(|requirement| text(requirement, "/scopeName"))
+            .map(|requirement| requirement.scope_name())
             .collect();
-        conflicts(&names, path, &spec["scopes"], &mut errors);
+        conflicts(&names, path, spec.scopes().json(), &mut errors);
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let scopes = |object: &Value| -> std::collections::BTreeSet<String> {
-            items(object, "/spec/scopes")
+            core_v1::ResourceQuota::of(object)
+                .spec()
+                .scopes()
                 .iter()
-                .filter_map(Value::as_str)
                 .map(str::to_owned)
                 .collect()
         };
@@ -99,7 +98,7 @@ impl Strategy for ResourceQuota {
         }
         vec![FieldError::invalid(
             "spec.scopes",
-            &new["spec"]["scopes"],
+            core_v1::ResourceQuota::of(new).spec().scopes().json(),
             "field is immutable",
         )]
     }
@@ -110,14 +109,15 @@ impl Strategy for ResourceQuota {
         _old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
+        let new = core_v1::ResourceQuota::of(new);
         let mut errors = Vec::new();
-        amounts(&new["status"], "/hard", "status.hard", &mut errors);
-        amounts(&new["status"], "/used", "status.used", &mut errors);
+        amounts(new.status().hard(), "status.hard", &mut errors);
+        amounts(new.status().used(), "status.used", &mut errors);
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let hard = &object["spec"]["hard"];
+        let hard = core_v1::ResourceQuota::of(object).spec().hard();
         let amount = |name: &str| Quantity::from_json(hard.get(name)?).ok();
         let checked = ["cpu", "memory", "ephemeral-storage"]
             .into_iter()
@@ -143,17 +143,16 @@ impl Strategy for ResourceQuota {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let mut names: Vec<&String> = entries(object, "/status/hard")
-            .map(|(name, _)| name)
-            .collect();
+        let quota = core_v1::ResourceQuota::of(object);
+        let mut names: Vec<&str> = quota.status().hard().keys().collect();
         names.sort();
-        let (limits, requests): (Vec<&String>, Vec<&String>) = names
+        let (limits, requests): (Vec<&str>, Vec<&str>) = names
             .into_iter()
             .partition(|name| name.starts_with("limits."));
-        let shown = |names: Vec<&String>| {
-            let amount = |list: &str, name: &str| quantity_cell(&object["status"][list][name]);
-            let one = |name: &&String| {
-                let (used, hard) = (amount("used", name), amount("hard", name));
+        let shown = |names: Vec<&str>| {
+            let one = |name: &&str| {
+                let used = quantity_cell(quota.status().used().at(name));
+                let hard = quantity_cell(quota.status().hard().at(name));
                 format!("{name}: {}/{}", text(&used, ""), text(&hard, ""))
             };
             Value::from(names.iter().map(one).collect::<Vec<_>>().join(", "))
@@ -167,8 +166,8 @@ impl Strategy for ResourceQuota {
     }
 }
 
-fn amounts(owner: &Value, pointer: &str, path: &str, errors: &mut Vec<FieldError>) {
-    for (name, value) in entries(owner, pointer) {
+fn amounts(amounts: Entries<'_, &Value>, path: &str, errors: &mut Vec<FieldError>) {
+    for (name, value) in amounts.iter() {
         let path = format!("{path}[{name}]");
         resource_names::quota(name, &path, errors);
         resource_names::amount(name, value, &path, errors);
@@ -177,7 +176,7 @@ fn amounts(owner: &Value, pointer: &str, path: &str, errors: &mut Vec<FieldError
 
 /// Scopes select pods or claims, so they only apply to what these use.
 fn scope_errors(
-    spec: &Value,
+    spec: core_v1::ResourceQuotaSpec<'_>,
     scope: &str,
     path: &str,
     shown: &Value,
@@ -200,8 +199,10 @@ fn scope_errors(
         "VolumeAttributesClass" => matches!(name, "persistentvolumeclaims" | "requests.storage"),
         _ => name == "pods" || pods.contains(&name),
     };
-    for _ in
-        entries(spec, "/hard").filter(|(name, _)| resource_names::is_quota(name) && !applies(name))
+    for _ in spec
+        .hard()
+        .iter()
+        .filter(|(name, _)| resource_names::is_quota(name) && !applies(name))
     {
         errors.push(FieldError::invalid(
             path,
@@ -211,11 +212,13 @@ fn scope_errors(
     }
 }
 
-fn scope_operator(requirement: &Value, scope: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let (operator, values) = (
-        text(requirement, "/operator"),
-        items(requirement, "/values"),
-    );
+fn scope_operator(
+    requirement: core_v1::ScopedResourceSelectorRequirement<'_>,
+    scope: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let (operator, values) = (requirement.operator(), requirement.values());
     if SCOPES.contains(&scope)
         && !matches!(scope, "PriorityClass" | "VolumeAttributesClass")
         && operator != "Exists"
@@ -240,7 +243,7 @@ fn scope_operator(requirement: &Value, scope: &str, path: &str, errors: &mut Vec
                 "must be no value when `operator` is 'Exist' or 'DoesNotExist' for scope selector";
             errors.push(FieldError::invalid(
                 format!("{path}.values"),
-                &requirement["values"],
+                requirement.values().json(),
                 detail,
             ));
         }

@@ -5,10 +5,10 @@ use std::borrow::Cow;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Map, Value, json};
 
 use crate::catalog::core::config_map::{CONFIG_SIZE_MAX, immutable_errors, key_error};
-use crate::catalog::json_fields::{entries, text};
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, json_fields, name_cell,
 };
@@ -52,7 +52,7 @@ impl Strategy for Secret {
 
     /// An update may omit the type.
     fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        if text(new, "/type").is_empty() {
+        if core_v1::Secret::of(new).type_().is_empty() {
             new["type"] = old["type"].clone();
         }
     }
@@ -62,11 +62,12 @@ impl Strategy for Secret {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let secret = core_v1::Secret::of(object);
         let mut errors = Vec::new();
         let mut size = 0;
-        for (key, value) in entries(object, "/data") {
+        for (key, value) in secret.data().iter() {
             errors.extend(key_error("data", key));
-            match STANDARD.decode(value.as_str().unwrap_or_default()) {
+            match STANDARD.decode(value) {
                 Ok(bytes) => size += bytes.len(),
                 Err(_) => {
                     let hidden = json!("<secret contents redacted>");
@@ -81,28 +82,30 @@ impl Strategy for Secret {
         if size > CONFIG_SIZE_MAX {
             errors.push(FieldError::too_long("data", CONFIG_SIZE_MAX));
         }
-        required_keys(object, &mut errors);
-        registry_logins(object, &mut errors);
+        required_keys(secret, &mut errors);
+        registry_logins(secret, &mut errors);
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        let (new, old) = (core_v1::Secret::of(new), core_v1::Secret::of(old));
         let mut errors = Vec::new();
-        if new["type"] != old["type"] {
+        if new.type_() != old.type_() {
             errors.push(FieldError::invalid(
                 "type",
-                &new["type"],
+                &json!(new.type_()),
                 "field is immutable",
             ));
         }
-        errors.extend(immutable_errors(new, old, &["data"]));
+        errors.extend(immutable_errors(new.json(), old.json(), &["data"]));
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let is_tls = object["type"] == "kubernetes.io/tls";
+        let secret = core_v1::Secret::of(object);
+        let is_tls = secret.type_() == "kubernetes.io/tls";
         is_tls
-            .then(|| key_pair_error(object))
+            .then(|| key_pair_error(secret))
             .flatten()
             .map(|why| format!("tls: {why}"))
             .into_iter()
@@ -114,25 +117,29 @@ impl Strategy for Secret {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let count = entries(object, "/data").count();
+        let secret = core_v1::Secret::of(object);
+        let count = secret.data().iter().count();
         vec![
             name_cell(object),
-            text(object, "/type").into(),
+            secret.type_().into(),
             count.into(),
             age_cell(object, now),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        vec![("type".into(), text(object, "/type").to_owned())]
+        vec![(
+            "type".into(),
+            core_v1::Secret::of(object).type_().to_owned(),
+        )]
     }
 }
 
 /// Whether certificate or key is missing in its PEM text, in the words of Go's `tls.X509KeyPair`.
-fn key_pair_error(secret: &Value) -> Option<&'static str> {
+fn key_pair_error(secret: core_v1::Secret<'_>) -> Option<&'static str> {
     let labels = |key: &str| -> Vec<String> {
         let pem = STANDARD
-            .decode(text(&secret["data"][key], ""))
+            .decode(secret.data().get(key).unwrap_or_default())
             .unwrap_or_default();
         let label = |line: &str| {
             Some(
@@ -167,16 +174,13 @@ fn key_pair_error(secret: &Value) -> Option<&'static str> {
 }
 
 /// Logins to image registries are JSON.
-fn registry_logins(secret: &Value, errors: &mut Vec<FieldError>) {
-    let key = match text(secret, "/type") {
+fn registry_logins(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
+    let key = match secret.type_() {
         "kubernetes.io/dockercfg" => ".dockercfg",
         "kubernetes.io/dockerconfigjson" => ".dockerconfigjson",
         _ => return,
     };
-    let Some(Ok(login)) = secret["data"][key]
-        .as_str()
-        .map(|login| STANDARD.decode(login))
-    else {
+    let Some(Ok(login)) = secret.data().get(key).map(|login| STANDARD.decode(login)) else {
         return;
     };
     if let Err(why) = serde_json::from_slice::<Map<String, Value>>(&login) {
@@ -190,10 +194,10 @@ fn registry_logins(secret: &Value, errors: &mut Vec<FieldError>) {
 }
 
 /// Well-known types have mandatory keys.
-fn required_keys(secret: &Value, errors: &mut Vec<FieldError>) {
-    let has = |key: &str| secret["data"].get(key).is_some();
+fn required_keys(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
+    let has = |key: &str| secret.data().get(key).is_some();
     let missing = |key: &str| FieldError::required(format!("data[{key}]"), "");
-    let all_of: &[&str] = match text(secret, "/type") {
+    let all_of: &[&str] = match secret.type_() {
         "kubernetes.io/dockercfg" => &[".dockercfg"],
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
         "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
@@ -202,7 +206,13 @@ fn required_keys(secret: &Value, errors: &mut Vec<FieldError>) {
             &["username", "password"]
         }
         "kubernetes.io/service-account-token" => {
-            if text(&secret["metadata"]["annotations"][ACCOUNT_ANNOTATION], "").is_empty() {
+            if secret
+                .metadata()
+                .annotations()
+                .get(ACCOUNT_ANNOTATION)
+                .unwrap_or_default()
+                .is_empty()
+            {
                 errors.push(FieldError::required(
                     format!("metadata.annotations[{ACCOUNT_ANNOTATION}]"),
                     "",

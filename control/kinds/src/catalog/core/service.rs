@@ -4,9 +4,10 @@ use std::borrow::Cow;
 
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{integer, is_set, items, keep_field, or_none, text};
+use crate::catalog::json_fields::{keep_field, or_none};
 use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
 
@@ -47,12 +48,15 @@ impl Strategy for Service {
         };
         json_fields::set_default_zero(spec, "type", "ClusterIP");
         json_fields::set_default_zero(spec, "sessionAffinity", "None");
-        if text(spec, "/sessionAffinity") == "ClientIP"
-            && !is_set(spec, "/sessionAffinityConfig/clientIP/timeoutSeconds")
-        {
+        let given = core_v1::ServiceSpec::of(spec);
+        let timeout_s = given
+            .session_affinity_config()
+            .client_ip()
+            .timeout_seconds();
+        if given.session_affinity() == "ClientIP" && timeout_s.is_none() {
             spec["sessionAffinityConfig"] = json!({"clientIP": {"timeoutSeconds": 10_800}});
         }
-        if text(spec, "/sessionAffinity") == "None" {
+        if core_v1::ServiceSpec::of(spec).session_affinity() == "None" {
             json_fields::remove(spec, "sessionAffinityConfig");
         }
         for port in json_fields::items_mut(spec, "ports") {
@@ -60,13 +64,13 @@ impl Strategy for Service {
             let number = port.get("port").cloned().unwrap_or(Value::Null);
             json_fields::set_default_zero(port, "targetPort", number);
         }
-        if text(spec, "/type") != "ExternalName" {
+        if core_v1::ServiceSpec::of(spec).type_() != "ExternalName" {
             json_fields::set_default(spec, "internalTrafficPolicy", "Cluster");
         }
-        if is_external(spec) {
+        if is_external(core_v1::ServiceSpec::of(spec)) {
             json_fields::set_default_zero(spec, "externalTrafficPolicy", "Cluster");
         }
-        if text(spec, "/type") == "LoadBalancer" {
+        if core_v1::ServiceSpec::of(spec).type_() == "LoadBalancer" {
             json_fields::set_default(spec, "allocateLoadBalancerNodePorts", true);
         }
     }
@@ -76,13 +80,13 @@ impl Strategy for Service {
             return;
         };
         allocate::pair_cluster_ips(spec);
-        if needs_cluster_ip(spec) {
-            let family = if text(spec, "/clusterIP").contains(':') {
+        if needs_cluster_ip(core_v1::ServiceSpec::of(spec)) {
+            let family = if core_v1::ServiceSpec::of(spec).cluster_ip().contains(':') {
                 "IPv6"
             } else {
                 "IPv4"
             };
-            let policy = if is_only_a_name(spec) {
+            let policy = if is_only_a_name(core_v1::ServiceSpec::of(spec)) {
                 "RequireDualStack"
             } else {
                 "SingleStack"
@@ -101,7 +105,7 @@ impl Strategy for Service {
         // Type and protocol determine what is kept, so they need their defaults first.
         self.default(new);
         if let Some(spec) = new.get_mut("spec") {
-            allocate::keep_allocated(spec, &old["spec"]);
+            allocate::keep_allocated(spec, core_v1::Service::of(old).spec());
         }
     }
 
@@ -114,7 +118,7 @@ impl Strategy for Service {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::service(object)
+        validate::service(core_v1::Service::of(object))
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
@@ -123,7 +127,7 @@ impl Strategy for Service {
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         [
-            validate::service_update(new, old),
+            validate::service_update(core_v1::Service::of(new), core_v1::Service::of(old)),
             checks::introduced(validate::new_service, new, old),
         ]
         .concat()
@@ -135,11 +139,11 @@ impl Strategy for Service {
         _old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        validate::service_status(new)
+        validate::service_status(core_v1::Service::of(new))
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        validate::warnings(object)
+        validate::warnings(core_v1::Service::of(object))
     }
 
     fn validate_name(&self, name: &str) -> Option<String> {
@@ -151,7 +155,7 @@ impl Strategy for Service {
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        allocate::claims(object)
+        allocate::claims(core_v1::Service::of(object))
     }
 
     fn allocate_around(
@@ -165,7 +169,7 @@ impl Strategy for Service {
     }
 
     fn hide_allocated(&self, object: &mut Value, requested: &Value, ranges: &Ranges) {
-        allocate::hide_cluster_ips(object, requested, ranges);
+        allocate::hide_cluster_ips(object, core_v1::Service::of(requested), ranges);
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -173,61 +177,56 @@ impl Strategy for Service {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let service = core_v1::Service::of(object);
         vec![
             name_cell(object),
-            text(object, "/spec/type").into(),
-            or_none(text(object, "/spec/clusterIP")).into(),
-            external_addresses(object).into(),
-            ports(object).into(),
+            service.spec().type_().into(),
+            or_none(service.spec().cluster_ip()).into(),
+            external_addresses(service).into(),
+            ports(service).into(),
             age_cell(object, now),
-            json_fields::labels_text(object.pointer("/spec/selector")).into(),
+            json_fields::labels_text(Some(service.spec().selector().json())).into(),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
-        let field = |pointer: &str| text(object, pointer).to_owned();
+        let spec = core_v1::Service::of(object).spec();
         vec![
-            ("spec.clusterIP".into(), field("/spec/clusterIP")),
-            ("spec.type".into(), field("/spec/type")),
+            ("spec.clusterIP".into(), spec.cluster_ip().into()),
+            ("spec.type".into(), spec.type_().into()),
         ]
     }
 }
 
 /// Whether Services of this type have a cluster IP.
-pub(super) fn needs_cluster_ip(spec: &Value) -> bool {
-    matches!(
-        text(spec, "/type"),
-        "ClusterIP" | "NodePort" | "LoadBalancer"
-    )
+pub(super) fn needs_cluster_ip(spec: core_v1::ServiceSpec<'_>) -> bool {
+    matches!(spec.type_(), "ClusterIP" | "NodePort" | "LoadBalancer")
 }
 
 /// Whether Services of this type have node ports.
-pub(super) fn needs_node_port(spec: &Value) -> bool {
-    matches!(text(spec, "/type"), "NodePort" | "LoadBalancer")
+pub(super) fn needs_node_port(spec: core_v1::ServiceSpec<'_>) -> bool {
+    matches!(spec.type_(), "NodePort" | "LoadBalancer")
 }
 
 /// Whether the Service has neither an address nor a selector. Its endpoints may then be of any
 /// family, also of one that the cluster lacks.
-fn is_only_a_name(spec: &Value) -> bool {
-    spec["clusterIP"] == "None" && !is_set(spec, "/selector")
+fn is_only_a_name(spec: core_v1::ServiceSpec<'_>) -> bool {
+    spec.cluster_ip() == "None" && spec.selector().is_empty()
 }
 
 /// Whether the Service takes traffic from outside the cluster.
-fn is_external(spec: &Value) -> bool {
-    needs_node_port(spec) || (spec["type"] == "ClusterIP" && is_set(spec, "/externalIPs"))
+fn is_external(spec: core_v1::ServiceSpec<'_>) -> bool {
+    needs_node_port(spec) || (spec.type_() == "ClusterIP" && !spec.external_ips().is_empty())
 }
 
-fn external_addresses(service: &Value) -> String {
-    let mut addresses: Vec<&str> = items(service, "/spec/externalIPs")
-        .iter()
-        .filter_map(Value::as_str)
-        .collect();
-    match text(service, "/spec/type") {
-        "ExternalName" => return text(service, "/spec/externalName").to_owned(),
+fn external_addresses(service: core_v1::Service<'_>) -> String {
+    let mut addresses: Vec<&str> = service.spec().external_ips().iter().collect();
+    match service.spec().type_() {
+        "ExternalName" => return service.spec().external_name().to_owned(),
         "LoadBalancer" => {
-            let ingress = items(service, "/status/loadBalancer/ingress").iter();
-            let names = ingress.map(|point| match text(point, "/ip") {
-                "" => text(point, "/hostname"),
+            let ingress = service.status().load_balancer().ingress().iter();
+            let names = ingress.map(|point| match point.ip() {
+                "" => point.hostname(),
                 ip => ip,
             });
             addresses.splice(0..0, names);
@@ -241,13 +240,15 @@ fn external_addresses(service: &Value) -> String {
 }
 
 /// `80/TCP,443:30443/TCP`.
-fn ports(service: &Value) -> String {
-    let shown: Vec<String> = items(service, "/spec/ports")
+fn ports(service: core_v1::Service<'_>) -> String {
+    let shown: Vec<String> = service
+        .spec()
+        .ports()
         .iter()
         .map(|port| {
-            let number = integer(port, "/port").unwrap_or(0);
-            let protocol = text(port, "/protocol");
-            match integer(port, "/nodePort").unwrap_or(0) {
+            let number = port.port();
+            let protocol = port.protocol();
+            match port.node_port() {
                 0 => format!("{number}/{protocol}"),
                 node_port => format!("{number}:{node_port}/{protocol}"),
             }

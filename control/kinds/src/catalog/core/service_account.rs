@@ -1,5 +1,6 @@
 //! ServiceAccount: an identity for pods.
 
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::items_mut;
@@ -24,7 +25,9 @@ impl Strategy for ServiceAccount {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        if object["metadata"]["annotations"]
+        if core_v1::ServiceAccount::of(object)
+            .metadata()
+            .annotations()
             .get(MOUNTABLE_SECRETS)
             .is_none()
         {

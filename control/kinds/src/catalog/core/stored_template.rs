@@ -1,6 +1,7 @@
 //! PodTemplate: a pod template on its own, for controllers outside of this program.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use crate::catalog::core::pod_template;
@@ -28,17 +29,24 @@ impl Strategy for PodTemplate {
     fn prepare_for_create(&self, _object: &mut Value, _ctx: &Context) {}
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        !same(&new["template"], &old["template"])
+        !same(
+            core_v1::PodTemplate::of(new).template().json(),
+            core_v1::PodTemplate::of(old).template().json(),
+        )
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        pod_template::validate(&object["template"], "template", &mut errors);
+        pod_template::validate(
+            core_v1::PodTemplate::of(object).template(),
+            "template",
+            &mut errors,
+        );
         errors
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        pod_template::warnings(&object["template"], "template")
+        pod_template::warnings(core_v1::PodTemplate::of(object).template(), "template")
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -46,12 +54,12 @@ impl Strategy for PodTemplate {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
-        let template = &object["template"];
+        let template = core_v1::PodTemplate::of(object).template();
         vec![
             name_cell(object),
             pod_template::containers_cell(template),
             pod_template::images_cell(template),
-            labels_text(template.pointer("/metadata/labels")).into(),
+            labels_text(Some(template.metadata().labels().json())).into(),
         ]
     }
 }

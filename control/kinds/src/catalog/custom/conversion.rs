@@ -2,6 +2,7 @@
 //! and the checks of its answers. The API server sends them.
 
 use kontiki_encodings::invalid::Invalid;
+use kontiki_schema::typed::meta_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{items, meta, set_meta, text};
@@ -177,7 +178,7 @@ fn with_metadata(mut new: Value, old: &Value) -> Result<Value, Invalid> {
             changed.get(field).filter(|value| !value.is_null()).cloned(),
         );
     }
-    let errors = metadata::validate_texts(&new["metadata"]);
+    let errors = metadata::validate_texts(meta_v1::ObjectMeta::of(&new["metadata"]));
     let error = errors
         .first()
         .map(|error| Invalid::at(&error.field, &error.message));

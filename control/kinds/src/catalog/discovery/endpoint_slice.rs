@@ -5,10 +5,11 @@ use std::net::IpAddr;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, discovery_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::first_few;
-use crate::catalog::json_fields::{integer, items, remove, text};
+use crate::catalog::json_fields::{remove, text};
 use crate::catalog::{
     Column, Context, Strategy, addresses, age_cell, checks, json_fields, name_cell, published,
 };
@@ -41,19 +42,21 @@ impl Strategy for EndpointSlice {
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        new["metadata"]["labels"] != old["metadata"]["labels"]
+        discovery_v1::EndpointSlice::of(new).metadata().labels()
+            != discovery_v1::EndpointSlice::of(old).metadata().labels()
             || ["endpoints", "ports", "addressType"]
                 .into_iter()
                 .any(|field| !json_fields::same(&new[field], &old[field]))
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, address_type) = (Vec::new(), text(object, "/addressType"));
+        let slice = discovery_v1::EndpointSlice::of(object);
+        let (mut errors, address_type) = (Vec::new(), slice.address_type());
         match address_type {
             "" => errors.push(FieldError::required("addressType", "")),
             other => checks::one_of(other, &ADDRESS_TYPES, "addressType", &mut errors),
         }
-        let (ports, endpoints) = (items(object, "/ports"), items(object, "/endpoints"));
+        let (ports, endpoints) = (slice.ports(), slice.endpoints());
         if ports.len() > PORTS_MAX {
             errors.push(FieldError::too_many("ports", ports.len(), PORTS_MAX));
         } else {
@@ -68,7 +71,7 @@ impl Strategy for EndpointSlice {
             return errors;
         }
         // The agents lead only this Service to a node's own loopback addresses.
-        let is_api_server = text(object, "/metadata/namespace") == "default"
+        let is_api_server = slice.metadata().namespace() == "default"
             && text(object, "/metadata/labels/kubernetes.io~1service-name") == "kubernetes";
         let allowed = Allowed {
             address_type,
@@ -89,17 +92,21 @@ impl Strategy for EndpointSlice {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let slice = discovery_v1::EndpointSlice::of(object);
         let port = |port: &Value| {
-            integer(port, "/port").map_or_else(|| "*".to_owned(), |number| number.to_string())
+            discovery_v1::EndpointPort::of(port)
+                .port()
+                .map_or_else(|| "*".to_owned(), |number| number.to_string())
         };
-        let ports: Vec<String> = items(object, "/ports").iter().map(port).collect();
-        let all = items(object, "/endpoints")
+        let ports: Vec<String> = slice.ports().iter().map(|item| port(item.json())).collect();
+        let all = slice
+            .endpoints()
             .iter()
-            .flat_map(|endpoint| items(endpoint, "/addresses"));
-        let all: Vec<String> = all.filter_map(Value::as_str).map(str::to_owned).collect();
+            .flat_map(|endpoint| endpoint.addresses());
+        let all: Vec<String> = all.map(str::to_owned).collect();
         vec![
             name_cell(object),
-            text(object, "/addressType").into(),
+            slice.address_type().into(),
             cell(ports),
             cell(all),
             age_cell(object, now),
@@ -114,18 +121,23 @@ fn drop_topology(slice: &mut Value) {
     }
 }
 
-fn ports(ports: &[Value], errors: &mut Vec<FieldError>) {
+fn ports(ports: Items<'_, discovery_v1::EndpointPort<'_>>, errors: &mut Vec<FieldError>) {
     let mut seen = std::collections::HashSet::new();
     for (index, port) in ports.iter().enumerate() {
-        let (path, name) = (format!("ports[{index}]"), text(port, "/name"));
+        let (path, name) = (format!("ports[{index}]"), port.name().unwrap_or_default());
         if !name.is_empty() {
             checks::named(names::dns1123_label, name, format!("{path}.name"), errors);
         }
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }
-        checks::optional_one_of(port, "protocol", &["SCTP", "TCP", "UDP"], &path, errors);
-        if let Some(protocol) = port.get("appProtocol").and_then(Value::as_str) {
+        checks::optional_one_of(
+            port.protocol(),
+            &["SCTP", "TCP", "UDP"],
+            format_args!("{path}.protocol"),
+            errors,
+        );
+        if let Some(protocol) = port.app_protocol() {
             checks::named(
                 names::qualified_name_errors,
                 protocol,
@@ -143,8 +155,13 @@ struct Allowed<'a> {
     loopback: bool,
 }
 
-fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Vec<FieldError>) {
-    let addresses = checks::strings(endpoint, "/addresses");
+fn endpoint(
+    endpoint: discovery_v1::Endpoint<'_>,
+    allowed: &Allowed<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let addresses = endpoint.addresses().to_vec();
     if addresses.is_empty() {
         errors.push(FieldError::required(format!("{path}.addresses"), ""));
     } else if addresses.len() > ADDRESSES_MAX {
@@ -162,7 +179,7 @@ fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Ve
             ip_address(address, allowed, &list, index, errors);
         }
     }
-    if let Some(node) = endpoint.get("nodeName").and_then(Value::as_str) {
+    if let Some(node) = endpoint.node_name() {
         checks::named(
             names::dns1123_subdomain,
             node,
@@ -170,7 +187,7 @@ fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Ve
             errors,
         );
     }
-    if let Some(host) = endpoint.get("hostname").and_then(Value::as_str) {
+    if let Some(host) = endpoint.hostname() {
         checks::named(
             names::dns1123_label,
             host,
@@ -178,21 +195,20 @@ fn endpoint(endpoint: &Value, allowed: &Allowed<'_>, path: &str, errors: &mut Ve
             errors,
         );
     }
-    for (list, rule) in [
-        ("forZones", names::label_value as fn(&str) -> _),
-        ("forNodes", names::dns1123_subdomain),
+
+    let zones = Vec::from_iter(endpoint.hints().for_zones().iter().map(|zone| zone.name()));
+    let nodes = Vec::from_iter(endpoint.hints().for_nodes().iter().map(|node| node.name()));
+    for (list, hints, rule) in [
+        ("forZones", zones, names::label_value as fn(&str) -> _),
+        ("forNodes", nodes, names::dns1123_subdomain),
     ] {
-        let (path, hints) = (
-            format!("{path}.hints.{list}"),
-            items(endpoint, &format!("/hints/{list}")),
-        );
+        let path = format!("{path}.hints.{list}");
         if hints.len() > HINTS_MAX {
             errors.push(FieldError::too_many(path, hints.len(), HINTS_MAX));
             continue;
         }
         let mut seen = HashSet::new();
-        for (index, hint) in hints.iter().enumerate() {
-            let name = text(hint, "/name");
+        for (index, name) in hints.into_iter().enumerate() {
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(
                     format!("{path}[{index}].name"),

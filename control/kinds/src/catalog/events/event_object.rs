@@ -4,10 +4,11 @@
 use std::borrow::Cow;
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::events_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::core;
-use crate::catalog::json_fields::{integer, is_set, remove, set, set_default, text};
+use crate::catalog::json_fields::{is_set, remove, set, set_default};
 use crate::catalog::{Column, Strategy, checks};
 
 /// Names in this version and in `v1`, which is the stored one.
@@ -103,11 +104,12 @@ impl Strategy for EventObject {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = series(object);
-        if !is_set(object, "/eventTime") {
+        let event = events_v1::Event::of(object);
+        let mut errors = series(event);
+        if event.event_time().is_none() {
             errors.push(FieldError::required("eventTime", ""));
         }
-        let kind = text(object, "/type");
+        let kind = event.type_();
         if !matches!(kind, "Normal" | "Warning") {
             errors.push(FieldError::invalid(
                 "type",
@@ -131,14 +133,15 @@ impl Strategy for EventObject {
 
     /// Only the series may grow.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = if new["series"] == old["series"] {
+        let (new, old) = (events_v1::Event::of(new), events_v1::Event::of(old));
+        let mut errors = if new.series() == old.series() {
             Vec::new()
         } else {
             series(new)
         };
         for (here, field) in IMMUTABLE {
             errors.extend(
-                checks::immutable(new, old, &[here])
+                checks::immutable(new.json(), old.json(), &[here])
                     .into_iter()
                     .map(|mut error| {
                         error.field = field.to_owned();
@@ -172,17 +175,17 @@ impl Strategy for EventObject {
     }
 }
 
-fn series(event: &Value) -> Vec<FieldError> {
-    let (mut errors, series) = (Vec::new(), &event["series"]);
-    if series.is_object() {
-        if integer(series, "/count").unwrap_or(0) < 2 {
+fn series(event: events_v1::Event<'_>) -> Vec<FieldError> {
+    let (mut errors, series) = (Vec::new(), event.series());
+    if series.is_present() {
+        if series.count() < 2 {
             errors.push(FieldError::invalid(
                 "series.count",
                 &json!(""),
                 "should be at least 2",
             ));
         }
-        if !is_set(series, "/lastObservedTime") {
+        if series.last_observed_time().is_none() {
             errors.push(FieldError::required("series.lastObservedTime", ""));
         }
     }

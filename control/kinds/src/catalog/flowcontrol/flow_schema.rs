@@ -2,12 +2,11 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, flowcontrol_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::unsupported;
-use crate::catalog::json_fields::{
-    flag, integer, items, object_mut, or_none, set_default_zero, text,
-};
+use crate::catalog::json_fields::{object_mut, or_none, set_default_zero};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
@@ -45,8 +44,9 @@ impl Strategy for FlowSchema {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        let precedence = integer(spec, "/matchingPrecedence").unwrap_or(0);
+        let flow = flowcontrol_v1::FlowSchema::of(object);
+        let (mut errors, spec) = (Vec::new(), flow.spec());
+        let precedence = spec.matching_precedence();
         let mut invalid = |detail: &str| {
             errors.push(FieldError::invalid(
                 "spec.matchingPrecedence",
@@ -56,29 +56,29 @@ impl Strategy for FlowSchema {
         };
         match precedence {
             ..=0 => invalid("must be a positive value"),
-            1 if text(object, "/metadata/name") != "exempt" => {
+            1 if flow.metadata().name() != "exempt" => {
                 invalid("only the schema named 'exempt' may have matchingPrecedence 1");
             }
             1..=PRECEDENCE_MAX => {}
             _ => invalid(&format!("must not be greater than {PRECEDENCE_MAX}")),
         }
-        let (method, methods) = (&spec["distinguisherMethod"], ["ByNamespace", "ByUser"]);
-        if method.is_object() && !methods.contains(&text(method, "/type")) {
+        let (method, methods) = (spec.distinguisher_method(), ["ByNamespace", "ByUser"]);
+        if method.is_present() && !methods.contains(&method.type_()) {
             errors.push(unsupported(
                 "spec.distinguisherMethod.type",
-                method,
+                method.json(),
                 &methods,
             ));
         }
         let path = "spec.priorityLevelConfiguration.name";
-        match text(spec, "/priorityLevelConfiguration/name") {
+        match spec.priority_level_configuration().name() {
             "" => errors.push(FieldError::required(
                 path,
                 "must reference a priority level",
             )),
             name => checks::named(names::dns1123_subdomain, name, path, &mut errors),
         }
-        for (index, rule) in items(spec, "/rules").iter().enumerate() {
+        for (index, rule) in spec.rules().iter().enumerate() {
             self::rule(rule, &format!("spec.rules[{index}]"), &mut errors);
         }
         super::conditions(object, &mut errors);
@@ -90,25 +90,26 @@ impl Strategy for FlowSchema {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let mut conditions = items(object, "/status/conditions").iter();
-        let dangling = conditions.find(|condition| text(condition, "/type") == "Dangling");
+        let flow = flowcontrol_v1::FlowSchema::of(object);
+        let mut conditions = flow.status().conditions().iter();
+        let dangling = conditions.find(|condition| condition.type_() == "Dangling");
         vec![
             name_cell(object),
-            text(object, "/spec/priorityLevelConfiguration/name").into(),
-            integer(object, "/spec/matchingPrecedence")
-                .unwrap_or(0)
-                .into(),
-            or_none(text(object, "/spec/distinguisherMethod/type")).into(),
+            flow.spec().priority_level_configuration().name().into(),
+            flow.spec().matching_precedence().into(),
+            or_none(flow.spec().distinguisher_method().type_()).into(),
             age_cell(object, now),
-            dangling
-                .map_or("?", |condition| text(condition, "/status"))
-                .into(),
+            dangling.map_or("?", |condition| condition.status()).into(),
         ]
     }
 }
 
-fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let subjects = items(rule, "/subjects");
+fn rule(
+    rule: flowcontrol_v1::PolicyRulesWithSubjects<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let subjects = rule.subjects();
     if subjects.is_empty() {
         errors.push(FieldError::required(
             format!("{path}.subjects"),
@@ -118,19 +119,16 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, subject) in subjects.iter().enumerate() {
         self::subject(subject, &format!("{path}.subjects[{index}]"), errors);
     }
-    let (resource_rules, other_rules) = (
-        items(rule, "/resourceRules"),
-        items(rule, "/nonResourceRules"),
-    );
+    let (resource_rules, other_rules) = (rule.resource_rules(), rule.non_resource_rules());
     if resource_rules.is_empty() && other_rules.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(FieldError::required(path, detail));
     }
     for (index, rule) in resource_rules.iter().enumerate() {
         let path = format!("{path}.resourceRules[{index}]");
-        verbs(rule, &path, errors);
+        verbs(rule.verbs(), &path, errors);
         list(
-            rule,
+            rule.api_groups(),
             "apiGroups",
             "resource rules must supply at least one api group",
             "api groups",
@@ -138,18 +136,25 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors,
         );
         list(
-            rule,
+            rule.resources(),
             "resources",
             "resource rules must supply at least one resource",
             "resources",
             &path,
             errors,
         );
-        if !flag(rule, "/clusterScope") || !items(rule, "/namespaces").is_empty() {
+        if !rule.cluster_scope() || !rule.namespaces().is_empty() {
             let missing =
                 "resource rules that are not cluster scoped must supply at least one namespace";
-            list(rule, "namespaces", missing, "namespaces", &path, errors);
-            for (index, namespace) in checks::strings(rule, "/namespaces").into_iter().enumerate() {
+            list(
+                rule.namespaces(),
+                "namespaces",
+                missing,
+                "namespaces",
+                &path,
+                errors,
+            );
+            for (index, namespace) in rule.namespaces().iter().enumerate() {
                 if let Some(why) = names::dns1123_label(namespace).filter(|_| namespace != "*") {
                     let detail =
                         format!("each member of this list must be '*' or a DNS-1123 label; {why}");
@@ -164,20 +169,17 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     for (index, rule) in other_rules.iter().enumerate() {
         let path = format!("{path}.nonResourceRules[{index}]");
-        verbs(rule, &path, errors);
+        verbs(rule.verbs(), &path, errors);
         let missing = "nonResourceURLs must contain at least one value";
         list(
-            rule,
+            rule.non_resource_urls(),
             "nonResourceURLs",
             missing,
             "non-resource URLs",
             &path,
             errors,
         );
-        for (index, url) in checks::strings(rule, "/nonResourceURLs")
-            .into_iter()
-            .enumerate()
-        {
+        for (index, url) in rule.non_resource_urls().iter().enumerate() {
             let detail = match url {
                 "" => "must not be empty",
                 url if url != "*" && !url.starts_with('/') => "must start with slash",
@@ -192,40 +194,35 @@ fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn verbs(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn verbs(verbs: Items<'_, &str>, path: &str, errors: &mut Vec<FieldError>) {
     list(
-        rule,
+        verbs,
         "verbs",
         "verbs must contain at least one value",
         "verbs",
         path,
         errors,
     );
-    if checks::strings(rule, "/verbs")
+    if verbs
         .iter()
-        .any(|verb| *verb != "*" && !VERBS.contains(verb))
+        .any(|verb| verb != "*" && !VERBS.contains(&verb))
     {
-        errors.push(unsupported(
-            &format!("{path}.verbs"),
-            &rule["verbs"],
-            &VERBS,
-        ));
+        errors.push(unsupported(&format!("{path}.verbs"), verbs.json(), &VERBS));
     }
 }
 
 /// The list must not be empty, and `*` must be its only item.
 fn list(
-    rule: &Value,
+    values: Items<'_, &str>,
     field: &str,
     missing: &str,
     what: &str,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let values = checks::strings(rule, &format!("/{field}"));
     if values.is_empty() {
         errors.push(FieldError::required(format!("{path}.{field}"), missing));
-    } else if values.len() > 1 && values.contains(&"*") {
+    } else if values.len() > 1 && values.contains("*") {
         let detail = format!("if '*' is present, must not specify other {what}");
         errors.push(FieldError::invalid(
             format!("{path}.{field}"),
@@ -235,8 +232,8 @@ fn list(
     }
 }
 
-fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let kind = text(subject, "/kind");
+fn subject(subject: flowcontrol_v1::Subject<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let kind = subject.kind();
     if !SUBJECTS.iter().any(|(name, _)| *name == kind) {
         let kinds = SUBJECTS.map(|(name, _)| name);
         errors.push(FieldError::not_supported(
@@ -248,7 +245,7 @@ fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     for (name, field) in SUBJECTS {
         let path = format!("{path}.{field}");
-        match subject.get(field) {
+        match subject.json().get(field) {
             None if name == kind => {
                 let detail = format!("{field} is required when subject kind is '{name}'");
                 errors.push(FieldError::required(path, &detail));
@@ -258,7 +255,7 @@ fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::forbidden(path, &detail));
             }
             Some(details) => {
-                let account = text(details, "/name");
+                let account = flowcontrol_v1::ServiceAccountSubject::of(details).name();
                 if account.is_empty() {
                     errors.push(FieldError::required(format!("{path}.name"), ""));
                 } else if name == "ServiceAccount" && account != "*" {
@@ -269,7 +266,7 @@ fn subject(subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
                         errors,
                     );
                 }
-                let namespace = text(details, "/namespace");
+                let namespace = flowcontrol_v1::ServiceAccountSubject::of(details).namespace();
                 if name == "ServiceAccount" && namespace.is_empty() {
                     let detail = "must specify namespace for service account";
                     errors.push(FieldError::required(format!("{path}.namespace"), detail));

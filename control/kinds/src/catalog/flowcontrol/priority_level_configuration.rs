@@ -2,6 +2,7 @@
 //! the others wait.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::flowcontrol_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{integer, set_default, set_default_zero, text};
@@ -33,31 +34,32 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        let kind = text(spec, "/type");
-        if (text(object, "/metadata/name") == "exempt") != (kind == "Exempt") {
+        let level = flowcontrol_v1::PriorityLevelConfiguration::of(object);
+        let (mut errors, spec) = (Vec::new(), level.spec());
+        let kind = spec.type_();
+        if (level.metadata().name() == "exempt") != (kind == "Exempt") {
             let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
             errors.push(FieldError::invalid("spec.type", &json!(kind), detail));
         }
         union(
-            spec,
+            spec.json(),
             &["Exempt", "Limited"],
             &[("Exempt", "exempt"), ("Limited", "limited")],
             "spec",
             &mut errors,
         );
-        shares(&spec["exempt"], "spec.exempt", &mut errors);
-        if let Some(limited) = spec.get("limited") {
-            shares(limited, "spec.limited", &mut errors);
-            let (response, path) = (&limited["limitResponse"], "spec.limited.limitResponse");
+        shares(spec.exempt().json(), "spec.exempt", &mut errors);
+        if let Some(limited) = spec.limited().present() {
+            shares(limited.json(), "spec.limited", &mut errors);
+            let (response, path) = (limited.limit_response(), "spec.limited.limitResponse");
             union(
-                response,
+                response.json(),
                 &["Queue", "Reject"],
                 &[("Queue", "queuing")],
                 path,
                 &mut errors,
             );
-            if let Some(queuing) = response.get("queuing") {
+            if let Some(queuing) = response.queuing().present() {
                 self::queuing(queuing, &format!("{path}.queuing"), &mut errors);
             }
         }
@@ -70,16 +72,16 @@ impl Strategy for PriorityLevelConfiguration {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let number =
-            |pointer: &str| integer(object, pointer).map_or_else(|| "<none>".into(), Value::from);
-        let queuing = |field: &str| number(&format!("/spec/limited/limitResponse/queuing/{field}"));
+        let spec = flowcontrol_v1::PriorityLevelConfiguration::of(object).spec();
+        let queuing = spec.limited().limit_response().queuing().present();
+        let or_none = |number: Option<i64>| number.map_or_else(|| "<none>".into(), Value::from);
         vec![
             name_cell(object),
-            text(object, "/spec/type").into(),
-            number("/spec/limited/nominalConcurrencyShares"),
-            queuing("queues"),
-            queuing("handSize"),
-            queuing("queueLengthLimit"),
+            spec.type_().into(),
+            or_none(spec.limited().nominal_concurrency_shares()),
+            or_none(queuing.map(|queuing| queuing.queues())),
+            or_none(queuing.map(|queuing| queuing.hand_size())),
+            or_none(queuing.map(|queuing| queuing.queue_length_limit())),
             age_cell(object, now),
         ]
     }
@@ -146,27 +148,40 @@ fn union(
     }
 }
 
-fn queuing(queuing: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let number = |field: &str| integer(queuing, &format!("/{field}")).unwrap_or(0);
-    let (queues, hand_size) = (number("queues"), number("handSize"));
-    let mut invalid = |field: &str, detail: &str| {
+fn queuing(
+    queuing: flowcontrol_v1::QueuingConfiguration<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let (queues, hand_size) = (queuing.queues(), queuing.hand_size());
+    let mut invalid = |field: &str, number: i64, detail: &str| {
         errors.push(FieldError::invalid(
             format!("{path}.{field}"),
-            &json!(number(field)),
+            &json!(number),
             detail,
         ));
     };
-    for field in ["queueLengthLimit", "queues", "handSize"] {
-        if number(field) <= 0 {
-            invalid(field, "must be positive");
+
+    for (field, number) in [
+        ("queueLengthLimit", queuing.queue_length_limit()),
+        ("queues", queuing.queues()),
+        ("handSize", queuing.hand_size()),
+    ] {
+        if number <= 0 {
+            invalid(field, number, "must be positive");
         }
     }
     if queues > QUEUES_MAX {
-        invalid("queues", &format!("must not be greater than {QUEUES_MAX}"));
+        invalid(
+            "queues",
+            queues,
+            &format!("must not be greater than {QUEUES_MAX}"),
+        );
     }
     if hand_size > queues {
         invalid(
             "handSize",
+            hand_size,
             &format!("should not be greater than queues ({queues})"),
         );
     }

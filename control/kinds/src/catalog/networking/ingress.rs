@@ -9,9 +9,10 @@ pub(crate) use kontiki_rules::ingress::CLASS_ANNOTATION;
 use kontiki_rules::names;
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, networking_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{first_set, integer, items, or_none, text};
+use crate::catalog::json_fields::{first_set, or_none};
 use crate::catalog::{
     Claim, Column, Strategy, addresses, age_cell, checks, field_rules, name_cell, published,
 };
@@ -24,18 +25,12 @@ pub(crate) struct Ingress;
 
 impl Strategy for Ingress {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        let rules = items(spec, "/rules");
-        let default_backend = spec
-            .get("defaultBackend")
-            .filter(|backend| backend.is_object());
+        let (mut errors, spec) = (Vec::new(), networking_v1::Ingress::of(object).spec());
+        let rules = spec.rules();
+        let default_backend = spec.default_backend().present();
         if rules.is_empty() && default_backend.is_none() {
             let detail = "either `defaultBackend` or `rules` must be specified";
-            errors.push(FieldError::invalid(
-                "spec",
-                spec.get("rules").unwrap_or(&Value::Null),
-                detail,
-            ));
+            errors.push(FieldError::invalid("spec", rules.json(), detail));
         }
         if let Some(default) = default_backend {
             backend(default, "spec.defaultBackend", &mut errors);
@@ -43,10 +38,10 @@ impl Strategy for Ingress {
         for (index, item) in rules.iter().enumerate() {
             rule(item, &format!("spec.rules[{index}]"), &mut errors);
         }
-        for (index, item) in items(spec, "/tls").iter().enumerate() {
+        for (index, item) in spec.tls().iter().enumerate() {
             tls(item, &format!("spec.tls[{index}]"), &mut errors);
         }
-        if let Some(class) = spec.get("ingressClassName").and_then(Value::as_str) {
+        if let Some(class) = spec.ingress_class_name() {
             checks::named(
                 names::dns1123_subdomain,
                 class,
@@ -58,12 +53,9 @@ impl Strategy for Ingress {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let annotation = object["metadata"]["annotations"]
-            .get(CLASS_ANNOTATION)
-            .and_then(Value::as_str);
-        let class = object["spec"]
-            .get("ingressClassName")
-            .and_then(Value::as_str);
+        let ingress = networking_v1::Ingress::of(object);
+        let annotation = ingress.metadata().annotations().get(CLASS_ANNOTATION);
+        let class = ingress.spec().ingress_class_name();
         let mut errors = size(object);
         if let (Some(annotation), Some(class)) = (annotation, class)
             && annotation != class
@@ -89,12 +81,15 @@ impl Strategy for Ingress {
         _subresource: &str,
     ) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        for (index, point) in items(new, "/status/loadBalancer/ingress")
+        for (index, point) in networking_v1::Ingress::of(new)
+            .status()
+            .load_balancer()
+            .ingress()
             .iter()
             .enumerate()
         {
             let path = format!("status.loadBalancer.ingress[{index}]");
-            let (ip, host) = (text(point, "/ip"), text(point, "/hostname"));
+            let (ip, host) = (point.ip(), point.hostname());
             if let Some(why) = addresses::address_error(ip).filter(|_| !ip.is_empty()) {
                 errors.push(FieldError::invalid(format!("{path}.ip"), &json!(ip), why));
             }
@@ -112,10 +107,12 @@ impl Strategy for Ingress {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let (mut warnings, class) = (Vec::new(), object["spec"].get("ingressClassName"));
-        if object["metadata"]["annotations"]
-            .get(CLASS_ANNOTATION)
-            .is_some()
+        let ingress = networking_v1::Ingress::of(object);
+        let (mut warnings, class) = (Vec::new(), ingress.spec().ingress_class_name());
+        if ingress
+            .metadata()
+            .annotations()
+            .contains_key(CLASS_ANNOTATION)
             && class.is_none()
         {
             let replacement = "please use 'spec.ingressClassName' instead";
@@ -124,14 +121,15 @@ impl Strategy for Ingress {
             ));
         }
         // Other controllers may know such backends.
-        let has_resource = |backend: &Value| backend["resource"].is_object();
-        let paths = items(object, "/spec/rules")
+        let paths = ingress
+            .spec()
+            .rules()
             .iter()
-            .flat_map(|rule| items(rule, "/http/paths"));
-        if class.is_some_and(|class| *class == CLASS)
-            && (has_resource(&object["spec"]["defaultBackend"])
-                || paths.into_iter().any(|path| has_resource(&path["backend"])))
-        {
+            .flat_map(|rule| rule.http().paths());
+        let mut backends = paths
+            .map(|path| path.backend())
+            .chain([ingress.spec().default_backend()]);
+        if class == Some(CLASS) && backends.any(|backend| backend.resource().is_present()) {
             warnings.push(
                 "a backend with a resource has no effect yet: only Services get requests"
                     .to_owned(),
@@ -141,12 +139,13 @@ impl Strategy for Ingress {
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let of_rules = items(object, "/spec/rules")
+        let ingress = networking_v1::Ingress::of(object);
+        let of_rules = ingress.spec().rules().iter().map(|rule| rule.host());
+        let of_tls = ingress
+            .spec()
+            .tls()
             .iter()
-            .map(|rule| text(rule, "/host"));
-        let of_tls = items(object, "/spec/tls")
-            .iter()
-            .flat_map(|tls| checks::strings(tls, "/hosts"));
+            .flat_map(|tls| tls.hosts().to_vec());
         let hosts = BTreeSet::from_iter(of_rules.chain(of_tls).filter(|host| !host.is_empty()));
         hosts
             .into_iter()
@@ -159,23 +158,24 @@ impl Strategy for Ingress {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let points = items(object, "/status/loadBalancer/ingress").iter();
+        let ingress = networking_v1::Ingress::of(object);
+        let points = ingress.status().load_balancer().ingress().iter();
         let points: BTreeSet<&str> = points
-            .map(|point| first_set(text(point, "/ip"), text(point, "/hostname")))
+            .map(|point| first_set(point.ip(), point.hostname()))
             .collect();
         let points: Vec<&str> = points
             .into_iter()
             .filter(|point| !point.is_empty())
             .collect();
-        let ports = if items(object, "/spec/tls").is_empty() {
+        let ports = if ingress.spec().tls().is_empty() {
             "80"
         } else {
             "80, 443"
         };
         vec![
             name_cell(object),
-            or_none(text(object, "/spec/ingressClassName")).into(),
-            hosts(items(object, "/spec/rules")).into(),
+            or_none(ingress.spec().ingress_class_name().unwrap_or_default()).into(),
+            hosts(ingress.spec().rules()).into(),
             points.join(",").into(),
             ports.into(),
             age_cell(object, now),
@@ -185,23 +185,23 @@ impl Strategy for Ingress {
 
 fn size(ingress: &Value) -> Vec<FieldError> {
     Vec::from_iter(checks::at_most(
-        items(ingress, "/spec/tls").len(),
+        networking_v1::Ingress::of(ingress).spec().tls().len(),
         INGRESS_CERTIFICATES_MAX,
         "items",
         "spec.tls",
     ))
 }
 
-fn rule(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let host = text(rule, "/host");
+fn rule(rule: networking_v1::IngressRule<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let host = rule.host();
     if !host.is_empty() {
         not_an_address(host, &format!("{path}.host"), errors);
         host_name(host, format!("{path}.host"), errors);
     }
-    let Some(http) = rule.get("http").filter(|http| http.is_object()) else {
+    let Some(http) = rule.http().present() else {
         return;
     };
-    let paths = items(http, "/paths");
+    let paths = http.paths();
     if paths.is_empty() {
         errors.push(FieldError::required(format!("{path}.http.paths"), ""));
     }
@@ -238,15 +238,15 @@ fn not_an_address(host: &str, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn http_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(path_type) = item.get("pathType").and_then(Value::as_str) else {
+fn http_path(item: networking_v1::HTTPIngressPath<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let Some(path_type) = item.path_type() else {
         errors.push(FieldError::required(
             format!("{path}.pathType"),
             "pathType must be specified",
         ));
         return;
     };
-    let url = text(item, "/path");
+    let url = item.path();
     let mut invalid = |detail: &str| {
         errors.push(FieldError::invalid(
             format!("{path}.path"),
@@ -280,30 +280,26 @@ fn http_path(item: &Value, path: &str, errors: &mut Vec<FieldError>) {
             &PATH_TYPES,
         )),
     }
-    backend(&item["backend"], &format!("{path}.backend"), errors);
+    backend(item.backend(), &format!("{path}.backend"), errors);
 }
 
-fn backend(backend: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let part = |name: &str| backend.get(name).filter(|part| part.is_object());
+fn backend(backend: networking_v1::IngressBackend<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let mut invalid = |detail: &str| errors.push(FieldError::invalid(path, &json!(""), detail));
-    match (part("resource"), part("service")) {
+    match (backend.resource().present(), backend.service().present()) {
         (Some(_), Some(_)) => invalid("cannot set both resource and service backends"),
         (None, None) => invalid("resource or service backend is required"),
         (Some(resource), None) => {
             checks::typed_reference(resource, &format!("{path}.resource"), errors)
         }
         (None, Some(service)) => {
-            let name = text(service, "/name");
+            let name = service.name();
             checks::required_name(
                 names::dns1123_label,
                 name,
                 format!("{path}.service.name"),
                 errors,
             );
-            let (port, number) = (
-                text(service, "/port/name"),
-                integer(service, "/port/number").unwrap_or(0),
-            );
+            let (port, number) = (service.port().name(), service.port().number());
             match (port.is_empty(), number) {
                 (true, 0) => errors.push(FieldError::required(
                     path,
@@ -331,11 +327,11 @@ fn backend(backend: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn tls(tls: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for (index, host) in checks::strings(tls, "/hosts").into_iter().enumerate() {
+fn tls(tls: networking_v1::IngressTLS<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    for (index, host) in tls.hosts().iter().enumerate() {
         host_name(host, format!("{path}.hosts[{index}]"), errors);
     }
-    let secret = text(tls, "/secretName");
+    let secret = tls.secret_name();
     if !secret.is_empty() {
         checks::named(
             names::dns1123_subdomain,
@@ -346,10 +342,10 @@ fn tls(tls: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn hosts(rules: &[Value]) -> String {
+fn hosts(rules: Items<'_, networking_v1::IngressRule<'_>>) -> String {
     let all: Vec<&str> = rules
         .iter()
-        .map(|rule| text(rule, "/host"))
+        .map(|rule| rule.host())
         .filter(|host| !host.is_empty())
         .collect();
     if all.is_empty() {

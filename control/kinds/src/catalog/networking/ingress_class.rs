@@ -3,9 +3,10 @@
 pub use kontiki_rules::ingress::DEFAULT_ANNOTATION;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{core_v1, networking_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{set_default, text};
+use crate::catalog::json_fields::set_default;
 use crate::catalog::{Column, Strategy, age_cell, checks, published};
 
 const CONTROLLER_LENGTH_MAX: usize = 250;
@@ -21,8 +22,9 @@ impl Strategy for IngressClass {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let class = networking_v1::IngressClass::of(object);
         let mut errors = Vec::new();
-        let controller = text(object, "/spec/controller");
+        let controller = class.spec().controller();
         if controller.len() > CONTROLLER_LENGTH_MAX {
             errors.push(FieldError::too_long(
                 "spec.controller",
@@ -30,11 +32,9 @@ impl Strategy for IngressClass {
             ));
         }
         domain_prefixed_path(controller, "spec.controller", &mut errors);
-        if let Some(parameters) = object["spec"]
-            .get("parameters")
-            .filter(|parameters| parameters.is_object())
-        {
-            checks::typed_reference(parameters, "spec.parameters", &mut errors);
+        if let Some(parameters) = class.spec().parameters().present() {
+            let reference = core_v1::TypedLocalObjectReference::of(parameters.json());
+            checks::typed_reference(reference, "spec.parameters", &mut errors);
             scope(parameters, &mut errors);
         }
         errors
@@ -49,37 +49,37 @@ impl Strategy for IngressClass {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let is_default = object["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true";
+        let class = networking_v1::IngressClass::of(object);
+        let is_default = class.metadata().annotations().get(DEFAULT_ANNOTATION) == Some("true");
         let name = format!(
             "{}{}",
-            text(object, "/metadata/name"),
+            class.metadata().name(),
             if is_default { " (default)" } else { "" }
         );
-        let parameters = match object["spec"].get("parameters") {
+        let parameters = match class.spec().parameters().present() {
             Some(reference) => {
-                let group = reference.get("apiGroup").and_then(Value::as_str);
+                let group = reference.api_group();
                 let group = group.map(|group| format!(".{group}")).unwrap_or_default();
-                format!(
-                    "{}{group}/{}",
-                    text(reference, "/kind"),
-                    text(reference, "/name")
-                )
+                format!("{}{group}/{}", reference.kind(), reference.name())
             }
             None => "<none>".to_owned(),
         };
         vec![
             name.into(),
-            text(object, "/spec/controller").into(),
+            class.spec().controller().into(),
             parameters.into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn scope(parameters: &Value, errors: &mut Vec<FieldError>) {
-    let namespace = parameters.get("namespace").and_then(Value::as_str);
+fn scope(
+    parameters: networking_v1::IngressClassParametersReference<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    let namespace = parameters.namespace();
     let path = "spec.parameters.namespace";
-    match (text(parameters, "/scope"), namespace) {
+    match (parameters.scope().unwrap_or_default(), namespace) {
         ("Namespace", None) => {
             errors.push(FieldError::required(
                 path,

@@ -2,9 +2,9 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::networking_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::text;
 use crate::catalog::{Column, Strategy, addresses, checks, name_cell, published};
 
 #[derive(Debug)]
@@ -21,36 +21,37 @@ impl Strategy for IpAddress {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        let Some(parent) = object["spec"]
-            .get("parentRef")
-            .filter(|parent| parent.is_object())
+        let Some(parent) = networking_v1::IPAddress::of(object)
+            .spec()
+            .parent_ref()
+            .present()
         else {
             return vec![FieldError::required("spec.parentRef", "")];
         };
-        let field = |name: &str| text(parent, &format!("/{name}"));
-        if !field("group").is_empty() {
+
+        if !parent.group().is_empty() {
             checks::named(
                 names::dns1123_subdomain,
-                field("group"),
+                parent.group(),
                 "spec.parentRef.group",
                 &mut errors,
             );
         }
         checks::required_name(
             names::path_segment,
-            field("resource"),
+            parent.resource(),
             "spec.parentRef.resource",
             &mut errors,
         );
         checks::required_name(
             names::path_segment,
-            field("name"),
+            parent.name(),
             "spec.parentRef.name",
             &mut errors,
         );
         checks::named(
             names::path_segment,
-            field("namespace"),
+            parent.namespace(),
             "spec.parentRef.namespace",
             &mut errors,
         );
@@ -66,23 +67,27 @@ impl Strategy for IpAddress {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
-        let parent = match object["spec"].get("parentRef") {
+        let parent = match networking_v1::IPAddress::of(object)
+            .spec()
+            .parent_ref()
+            .present()
+        {
             None => "<none>".to_owned(),
             Some(parent) => {
-                let (group, resource) = (text(parent, "/group"), text(parent, "/resource"));
+                let (group, resource) = (parent.group(), parent.resource());
                 let group = if group.is_empty() {
                     String::new()
                 } else {
                     format!(".{group}")
                 };
-                let namespace = match text(parent, "/namespace") {
+                let namespace = match parent.namespace() {
                     "" => String::new(),
                     namespace => format!("/{namespace}"),
                 };
                 format!(
                     "{}{namespace}/{}",
                     format!("{resource}{group}").to_lowercase(),
-                    text(parent, "/name")
+                    parent.name()
                 )
             }
         };

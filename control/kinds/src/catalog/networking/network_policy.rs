@@ -3,10 +3,11 @@
 use kontiki_rules::names;
 use kontiki_rules::network::limits::{POLICY_ENTRIES_MAX, POLICY_RULES_MAX};
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, networking_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::addresses::Block;
-use crate::catalog::json_fields::{is_set, items, items_mut, object_mut, set_default, text};
+use crate::catalog::json_fields::{items_mut, object_mut, set_default};
 use crate::catalog::{
     Column, Strategy, age_cell, checks, field_rules, label_selector, name_cell, published,
 };
@@ -30,8 +31,14 @@ impl Strategy for NetworkPolicy {
                 }
             }
         }
-        if !is_set(spec, "/policyTypes") {
-            let types = if is_set(spec, "/egress") {
+        if networking_v1::NetworkPolicySpec::of(spec)
+            .policy_types()
+            .is_empty()
+        {
+            let types = if !networking_v1::NetworkPolicySpec::of(spec)
+                .egress()
+                .is_empty()
+            {
                 &TYPES[..]
             } else {
                 &TYPES[..1]
@@ -41,23 +48,23 @@ impl Strategy for NetworkPolicy {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let (mut errors, spec) = (Vec::new(), networking_v1::NetworkPolicy::of(object).spec());
         errors.extend(label_selector::errors(
-            &spec["podSelector"],
+            spec.pod_selector().json(),
             "spec.podSelector",
         ));
-        for (direction, peers) in [("ingress", "from"), ("egress", "to")] {
-            for (index, rule) in items(spec, &format!("/{direction}")).iter().enumerate() {
-                let path = format!("spec.{direction}[{index}]");
-                for (index, item) in items(rule, "/ports").iter().enumerate() {
-                    port(item, &format!("{path}.ports[{index}]"), &mut errors);
-                }
-                for (index, item) in items(rule, &format!("/{peers}")).iter().enumerate() {
-                    peer(item, &format!("{path}.{peers}[{index}]"), &mut errors);
-                }
-            }
+        for (index, rule) in spec.ingress().iter().enumerate() {
+            let path = format!("spec.ingress[{index}]");
+            ports(rule.ports(), &path, &mut errors);
+            peers(rule.from(), &format!("{path}.from"), &mut errors);
         }
-        let types = checks::strings(spec, "/policyTypes");
+        for (index, rule) in spec.egress().iter().enumerate() {
+            let path = format!("spec.egress[{index}]");
+            ports(rule.ports(), &path, &mut errors);
+            peers(rule.to(), &format!("{path}.to"), &mut errors);
+        }
+
+        let types = spec.policy_types().to_vec();
         if types.len() > TYPES.len() {
             let detail = "may not specify more than two policyTypes";
             errors.push(FieldError::invalid(
@@ -93,25 +100,39 @@ impl Strategy for NetworkPolicy {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            label_selector::shown(&object["spec"]["podSelector"]).into(),
+            label_selector::shown(
+                networking_v1::NetworkPolicy::of(object)
+                    .spec()
+                    .pod_selector()
+                    .json(),
+            )
+            .into(),
             age_cell(object, now),
         ]
     }
 }
 
 fn size(policy: &Value) -> Vec<FieldError> {
-    let rules = || {
-        items(policy, "/spec/ingress")
-            .iter()
-            .chain(items(policy, "/spec/egress"))
-    };
-    let peers = rules().flat_map(|rule| items(rule, "/from").iter().chain(items(rule, "/to")));
-    let entries = peers.map(|peer| 1 + items(peer, "/ipBlock/except").len());
+    let policy = networking_v1::NetworkPolicy::of(policy);
+    let ingress = policy
+        .spec()
+        .ingress()
+        .iter()
+        .map(|rule| (rule.from(), rule.ports()));
+    let egress = policy
+        .spec()
+        .egress()
+        .iter()
+        .map(|rule| (rule.to(), rule.ports()));
+    let rules = ingress.chain(egress);
+
+    let peers = rules.clone().flat_map(|(peers, _)| peers);
+    let entries = peers.map(|peer| 1 + peer.ip_block().except().len());
     let entries = entries
-        .chain(rules().map(|rule| items(rule, "/ports").len()))
+        .chain(rules.clone().map(|(_, ports)| ports.len()))
         .sum();
     let errors = [
-        checks::at_most(rules().count(), POLICY_RULES_MAX, "rules", "spec"),
+        checks::at_most(rules.count(), POLICY_RULES_MAX, "rules", "spec"),
         checks::at_most(
             entries,
             POLICY_ENTRIES_MAX,
@@ -122,9 +143,34 @@ fn size(policy: &Value) -> Vec<FieldError> {
     errors.into_iter().flatten().collect()
 }
 
-fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    checks::optional_one_of(port, "protocol", &PROTOCOLS, path, errors);
-    let end = port.get("endPort").and_then(Value::as_i64);
+fn ports(
+    ports: Items<'_, networking_v1::NetworkPolicyPort<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for (index, item) in ports.iter().enumerate() {
+        port(item, &format!("{path}.ports[{index}]"), errors);
+    }
+}
+
+fn peers(
+    peers: Items<'_, networking_v1::NetworkPolicyPeer<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for (index, item) in peers.iter().enumerate() {
+        peer(item, &format!("{path}[{index}]"), errors);
+    }
+}
+
+fn port(port: networking_v1::NetworkPolicyPort<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    checks::optional_one_of(
+        port.protocol(),
+        &PROTOCOLS,
+        format_args!("{path}.protocol"),
+        errors,
+    );
+    let end = port.end_port();
     let mut invalid_end = |end: i64, detail: &str| {
         errors.push(FieldError::invalid(
             format!("{path}.endPort"),
@@ -132,8 +178,8 @@ fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
             detail,
         ));
     };
-    match (port.get("port"), end) {
-        (Some(Value::Number(number)), end) => {
+    match (port.port(), end) {
+        (Value::Number(number), end) => {
             let number = number.as_i64().unwrap_or(0);
             if let Some(end) = end.filter(|end| *end < number) {
                 invalid_end(end, "must be greater than or equal to `port`");
@@ -143,7 +189,7 @@ fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 end.and_then(|end| field_rules::port_error(&format!("{path}.endPort"), end)),
             );
         }
-        (Some(Value::String(name)), end) => {
+        (Value::String(name), end) => {
             if let Some(end) = end {
                 invalid_end(end, "may not be specified when `port` is non-numeric");
             }
@@ -159,16 +205,21 @@ fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn peer(peer: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let part = |name: &str| peer.get(name).filter(|part| part.is_object());
+fn peer(peer: networking_v1::NetworkPolicyPeer<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let mut selectors = 0;
-    for name in ["podSelector", "namespaceSelector"] {
-        if let Some(selector) = part(name) {
+    for (name, selector) in [
+        ("podSelector", peer.pod_selector()),
+        ("namespaceSelector", peer.namespace_selector()),
+    ] {
+        if selector.is_present() {
             selectors += 1;
-            errors.extend(label_selector::errors(selector, &format!("{path}.{name}")));
+            errors.extend(label_selector::errors(
+                selector.json(),
+                &format!("{path}.{name}"),
+            ));
         }
     }
-    match part("ipBlock") {
+    match peer.ip_block().present() {
         Some(block) => {
             ip_block(block, &format!("{path}.ipBlock"), errors);
             if selectors > 0 {
@@ -183,8 +234,8 @@ fn peer(peer: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn ip_block(block: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let cidr = text(block, "/cidr");
+fn ip_block(block: networking_v1::IPBlock<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let cidr = block.cidr();
     if cidr.is_empty() {
         errors.push(FieldError::required(format!("{path}.cidr"), ""));
         return;
@@ -195,7 +246,7 @@ fn ip_block(block: &Value, path: &str, errors: &mut Vec<FieldError>) {
             .err()
             .map(|why| FieldError::invalid(format!("{path}.cidr"), &json!(cidr), why)),
     );
-    for (index, except) in checks::strings(block, "/except").into_iter().enumerate() {
+    for (index, except) in block.except().iter().enumerate() {
         let why = match (whole, Block::parse(except)) {
             (_, Err(why)) => why,
             (Ok(whole), Ok(except)) if !whole.strictly_contains(except) => {

@@ -3,12 +3,11 @@
 use std::net::IpAddr;
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::networking_v1;
 use serde_json::Value;
 
 use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{
-    Column, Context, Strategy, addresses, age_cell, checks, name_cell, published,
-};
+use crate::catalog::{Column, Context, Strategy, addresses, age_cell, name_cell, published};
 
 const PATH: &str = "spec.cidrs";
 
@@ -25,7 +24,8 @@ impl Strategy for ServiceCidr {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, blocks) = (Vec::new(), checks::strings(object, "/spec/cidrs"));
+        let service_cidr = networking_v1::ServiceCIDR::of(object);
+        let (mut errors, blocks) = (Vec::new(), service_cidr.spec().cidrs().to_vec());
         match blocks.len() {
             0 => errors.push(FieldError::required(PATH, "at least one CIDR required")),
             1 | 2 => {
@@ -35,7 +35,7 @@ impl Strategy for ServiceCidr {
             }
             _ => errors.push(FieldError::invalid(
                 PATH,
-                &object["spec"],
+                service_cidr.spec().json(),
                 "may only hold up to 2 values",
             )),
         }
@@ -49,22 +49,27 @@ impl Strategy for ServiceCidr {
             && is_v4(first) == is_v4(second)
         {
             let detail = "may specify no more than one IP for each IP family, i.e 192.168.0.0/24 and 2001:db8::/64";
-            errors.push(FieldError::invalid(PATH, &object["spec"]["cidrs"], detail));
+            errors.push(FieldError::invalid(
+                PATH,
+                service_cidr.spec().cidrs().json(),
+                detail,
+            ));
         }
         errors
     }
 
     /// A second block may be added, but none can change.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new_blocks, old_blocks) = (
-            checks::strings(new, "/spec/cidrs"),
-            checks::strings(old, "/spec/cidrs"),
+        let (new, old) = (
+            networking_v1::ServiceCIDR::of(new),
+            networking_v1::ServiceCIDR::of(old),
         );
+        let (new_blocks, old_blocks) = (new.spec().cidrs().to_vec(), old.spec().cidrs().to_vec());
         if new_blocks.len() < old_blocks.len() || (old_blocks.is_empty() && !new_blocks.is_empty())
         {
             return vec![FieldError::invalid(
                 PATH,
-                &new["spec"]["cidrs"],
+                new.spec().cidrs().json(),
                 "field is immutable",
             )];
         }
@@ -83,7 +88,7 @@ impl Strategy for ServiceCidr {
             })
             .collect();
         if changes.is_empty() {
-            self.validate_create(new)
+            self.validate_create(new.json())
         } else {
             changes
         }
@@ -96,7 +101,12 @@ impl Strategy for ServiceCidr {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            checks::strings(object, "/spec/cidrs").join(",").into(),
+            networking_v1::ServiceCIDR::of(object)
+                .spec()
+                .cidrs()
+                .to_vec()
+                .join(",")
+                .into(),
             age_cell(object, now),
         ]
     }

@@ -5,10 +5,10 @@ use std::collections::HashSet;
 use kontiki_rules::names;
 use kontiki_rules::quantity;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::node_v1;
 use serde_json::Value;
 
 use crate::catalog::core::pod;
-use crate::catalog::json_fields::{entries, items, text};
 use crate::catalog::{Column, Strategy, age_cell, checks, field_rules, name_cell, published};
 
 #[derive(Debug)]
@@ -32,14 +32,15 @@ impl Strategy for RuntimeClass {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let class = node_v1::RuntimeClass::of(object);
         let mut errors = Vec::new();
         checks::required_name(
             names::dns1123_label,
-            text(object, "/handler"),
+            class.handler(),
             "handler",
             &mut errors,
         );
-        for (name, amount) in entries(object, "/overhead/podFixed") {
+        for (name, amount) in class.overhead().pod_fixed().iter() {
             field_rules::resource_amount(
                 name,
                 amount,
@@ -48,18 +49,18 @@ impl Strategy for RuntimeClass {
             );
         }
         field_rules::labels(
-            object["scheduling"].get("nodeSelector"),
+            class.scheduling().node_selector(),
             "scheduling.nodeSelector",
             &mut errors,
         );
-        let tolerations = items(object, "/scheduling/tolerations");
+        let tolerations = class.scheduling().tolerations();
         pod::validate::tolerations(tolerations, "scheduling.tolerations", &mut errors);
         let mut seen = HashSet::new();
         for (index, toleration) in tolerations.iter().enumerate() {
-            if !seen.insert(toleration) {
+            if !seen.insert(toleration.json()) {
                 errors.push(FieldError::duplicate(
                     format!("scheduling.tolerations[{index}]"),
-                    toleration,
+                    toleration.json(),
                 ));
             }
         }
@@ -77,7 +78,7 @@ impl Strategy for RuntimeClass {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            text(object, "/handler").into(),
+            node_v1::RuntimeClass::of(object).handler().into(),
             age_cell(object, now),
         ]
     }

@@ -1,10 +1,10 @@
 //! Evictions: deletions of pods that respect PodDisruptionBudgets.
 
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, core_v1, meta_v1, policy_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::Context;
-use crate::catalog::json_fields::{integer, meta, text};
 use crate::catalog::selector::LabelSelector;
 
 /// Pending evictions of one budget; further ones are refused until the controller has confirmed
@@ -27,14 +27,17 @@ pub enum Eviction<'a> {
 /// # Errors
 /// 500 if several budgets cover the pod.
 pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, ApiError> {
-    let is_terminating = !pod["metadata"]["deletionTimestamp"].is_null();
-    match text(pod, "/status/phase") {
+    let pod = core_v1::Pod::of(pod);
+    let is_terminating = pod.metadata().deletion_timestamp().is_some();
+    match pod.status().phase() {
         _ if is_terminating => return Ok(Eviction::Free),
         "Succeeded" | "Failed" => return Ok(Eviction::Free),
         "Pending" => return Ok(Eviction::IfUnchanged { budget: None }),
         _ => {}
     }
-    let mut covering = budgets.iter().filter(|budget| covers(budget, pod));
+    let mut covering = budgets
+        .iter()
+        .filter(|budget| covers(policy_v1::PodDisruptionBudget::of(budget), pod));
     let Some(budget) = covering.next() else {
         return Ok(Eviction::Free);
     };
@@ -42,12 +45,13 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(ApiError::new(500, "", why));
     }
-    let (current, desired) = (
-        integer(budget, "/status/currentHealthy"),
-        integer(budget, "/status/desiredHealthy"),
-    );
-    let is_unprotected = text(budget, "/spec/unhealthyPodEvictionPolicy") == "AlwaysAllow"
-        || (current >= desired && desired.unwrap_or(0) > 0);
+    let status = policy_v1::PodDisruptionBudget::of(budget).status();
+    let (current, desired) = (status.current_healthy(), status.desired_healthy());
+    let is_unprotected = policy_v1::PodDisruptionBudget::of(budget)
+        .spec()
+        .unhealthy_pod_eviction_policy()
+        == Some("AlwaysAllow")
+        || (current >= desired && desired > 0);
     match !is_ready(pod) && is_unprotected {
         true => Ok(Eviction::IfUnchanged {
             budget: Some(budget),
@@ -56,20 +60,20 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
     }
 }
 
-fn covers(budget: &Value, pod: &Value) -> bool {
-    let selector = &budget["spec"]["selector"];
-    meta(budget, "namespace") == meta(pod, "namespace")
-        && !selector.is_null()
-        && LabelSelector::of_object(selector)
-            .is_some_and(|selector| selector.matches(|key| pod["metadata"]["labels"][key].as_str()))
+fn covers(budget: policy_v1::PodDisruptionBudget<'_>, pod: core_v1::Pod<'_>) -> bool {
+    let selector = budget.spec().selector();
+    budget.metadata().namespace() == pod.metadata().namespace()
+        && selector.is_present()
+        && LabelSelector::of_object(selector.json())
+            .is_some_and(|selector| selector.matches(|key| pod.metadata().labels().get(key)))
 }
 
-fn is_ready(pod: &Value) -> bool {
-    let conditions = pod["status"]["conditions"].as_array();
-    conditions
-        .into_iter()
-        .flatten()
-        .any(|condition| condition["type"] == "Ready" && condition["status"] == "True")
+fn is_ready(pod: core_v1::Pod<'_>) -> bool {
+    let conditions = pod.status().conditions().json().as_array();
+    conditions.into_iter().flatten().any(|condition| {
+        meta_v1::Condition::of(condition).type_() == "Ready"
+            && meta_v1::Condition::of(condition).status() == "True"
+    })
 }
 
 /// The budget after the eviction of a pod.
@@ -77,10 +81,11 @@ fn is_ready(pod: &Value) -> bool {
 /// # Errors
 /// 429 if the budget is exhausted, 403 if it is in a bad state.
 pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError> {
-    let name = meta(budget, "name");
-    let status = &budget["status"];
-    let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    if number("observedGeneration") < budget["metadata"]["generation"].as_i64().unwrap_or(0) {
+    let budget = policy_v1::PodDisruptionBudget::of(budget);
+    let name = budget.metadata().name();
+    let status = budget.status();
+
+    if status.observed_generation() < budget.metadata().generation() {
         return Err(try_again(name));
     }
     let refused = |why: &str, detail: &str| {
@@ -92,29 +97,26 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
             ),
         )
     };
-    if number("disruptionsAllowed") < 0 {
+    if status.disruptions_allowed() < 0 {
         let why = "pdb disruptions allowed is negative";
         return Err(refused(why, why));
     }
-    if status["disruptedPods"]
-        .as_object()
-        .is_some_and(|pods| pods.len() > DISRUPTED_PODS_MAX)
-    {
+    if status.disrupted_pods().len() > DISRUPTED_PODS_MAX {
         let why = "DisruptedPods map too big - too many evictions not confirmed by PDB controller";
         return Err(refused(
             why,
             "too many pending evictions not confirmed by PDB controller",
         ));
     }
-    if number("disruptionsAllowed") == 0 {
+    if status.disruptions_allowed() == 0 {
         return Err(caused(violated(0), &explanation(budget)));
     }
-    let mut budget = budget.clone();
-    let allowed = number("disruptionsAllowed") - 1;
+    let mut budget = budget.json().clone();
+    let allowed = status.disruptions_allowed() - 1;
     budget["status"]["disruptionsAllowed"] = allowed.into();
     budget["status"]["disruptedPods"][pod] = ctx.now.clone().into();
     if allowed == 0 {
-        let generation = budget["metadata"]["generation"].clone();
+        let generation = typed::metadata(&budget).generation();
         budget["status"]["conditions"] = json!([{
             "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
             "observedGeneration": generation, "lastTransitionTime": ctx.now,
@@ -123,19 +125,18 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     Ok(budget)
 }
 
-fn explanation(budget: &Value) -> String {
-    let (name, status) = (meta(budget, "name"), &budget["status"]);
-    let conditions = status["conditions"].as_array();
-    let condition = conditions
-        .into_iter()
-        .flatten()
-        .find(|condition| condition["type"] == "DisruptionAllowed");
-    let (reason, message) = match condition.filter(|condition| condition["status"] == "False") {
-        Some(condition) => (text(condition, "/reason"), text(condition, "/message")),
+fn explanation(budget: policy_v1::PodDisruptionBudget<'_>) -> String {
+    let (name, status) = (budget.metadata().name(), budget.status());
+    let condition = status
+        .conditions()
+        .iter()
+        .find(|condition| condition.type_() == "DisruptionAllowed");
+    let (reason, message) = match condition.filter(|condition| condition.status() == "False") {
+        Some(condition) => (condition.reason(), condition.message()),
         None => ("", ""),
     };
-    let number = |field: &str| status[field].as_i64().unwrap_or(0);
-    let (current, desired) = (number("currentHealthy"), number("desiredHealthy"));
+
+    let (current, desired) = (status.current_healthy(), status.desired_healthy());
     let refusal = format!("The disruption budget {name} does not allow evicting pods currently");
     match (reason, message) {
         ("SyncFailed", message) if !message.is_empty() => {

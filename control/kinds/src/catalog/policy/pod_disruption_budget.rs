@@ -2,10 +2,10 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::policy_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::field_rules::not_negative_at;
-use crate::catalog::json_fields::integer;
+use crate::catalog::field_rules::none_negative;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, checks, int_or_percent, label_selector, name_cell};
 
@@ -45,22 +45,30 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
-        if spec.get("minAvailable").is_some() && spec.get("maxUnavailable").is_some() {
+        let (mut errors, spec) = (
+            Vec::new(),
+            policy_v1::PodDisruptionBudget::of(object).spec(),
+        );
+        if !spec.min_available().is_null() && !spec.max_unavailable().is_null() {
             let detail = "minAvailable and maxUnavailable cannot be both set";
-            errors.push(FieldError::invalid("spec", spec, detail));
+            errors.push(FieldError::invalid("spec", spec.json(), detail));
         }
-        for field in ["minAvailable", "maxUnavailable"] {
-            int_or_percent::validate(&spec[field], &format!("spec.{field}"), &mut errors);
-            int_or_percent::at_most_all(&spec[field], &format!("spec.{field}"), &mut errors);
+        for (field, value) in [
+            ("minAvailable", spec.min_available()),
+            ("maxUnavailable", spec.max_unavailable()),
+        ] {
+            int_or_percent::validate(value, &format!("spec.{field}"), &mut errors);
+            int_or_percent::at_most_all(value, &format!("spec.{field}"), &mut errors);
         }
-        errors.extend(label_selector::errors(&spec["selector"], "spec.selector"));
+        errors.extend(label_selector::errors(
+            spec.selector().json(),
+            "spec.selector",
+        ));
         let policies = ["AlwaysAllow", "IfHealthyBudget"];
         checks::optional_one_of(
-            spec,
-            "unhealthyPodEvictionPolicy",
+            spec.unhealthy_pod_eviction_policy(),
             &policies,
-            "spec",
+            "spec.unhealthyPodEvictionPolicy",
             &mut errors,
         );
         errors
@@ -72,10 +80,16 @@ impl Strategy for PodDisruptionBudget {
         _old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
+        let status = policy_v1::PodDisruptionBudget::of(new).status();
+        let counters = [
+            ("disruptionsAllowed", status.disruptions_allowed()),
+            ("currentHealthy", status.current_healthy()),
+            ("desiredHealthy", status.desired_healthy()),
+            ("expectedPods", status.expected_pods()),
+        ];
+
         let mut errors = Vec::new();
-        for field in COUNTERS {
-            not_negative_at(&new["status"], "status", field, &mut errors);
-        }
+        none_negative(counters, "status", &mut errors);
         errors
     }
 
@@ -93,13 +107,12 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let budget = policy_v1::PodDisruptionBudget::of(object);
         vec![
             name_cell(object),
-            int_or_percent::shown(&object["spec"]["minAvailable"], "N/A").into(),
-            int_or_percent::shown(&object["spec"]["maxUnavailable"], "N/A").into(),
-            integer(object, "/status/disruptionsAllowed")
-                .unwrap_or(0)
-                .into(),
+            int_or_percent::shown(budget.spec().min_available(), "N/A").into(),
+            int_or_percent::shown(budget.spec().max_unavailable(), "N/A").into(),
+            budget.status().disruptions_allowed().into(),
             age_cell(object, now),
         ]
     }

@@ -2,9 +2,9 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::rbac_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{is_set, items};
 use crate::catalog::{CREATED_AT_COLUMNS, Column, Strategy, created_at_cells, label_selector};
 
 #[derive(Debug)]
@@ -26,13 +26,14 @@ impl Strategy for Role {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let role = rbac_v1::ClusterRole::of(object);
         let mut errors = Vec::new();
-        for (index, rule) in items(object, "/rules").iter().enumerate() {
+        for (index, rule) in role.rules().iter().enumerate() {
             self.rule(rule, &format!("rules[{index}]"), &mut errors);
         }
-        if object.get("aggregationRule").is_some_and(Value::is_object) && self.is_cluster_role {
+        if role.aggregation_rule().is_present() && self.is_cluster_role {
             let path = "aggregationRule.clusterRoleSelectors";
-            let selectors = items(object, "/aggregationRule/clusterRoleSelectors");
+            let selectors = role.aggregation_rule().cluster_role_selectors();
             if selectors.is_empty() {
                 let detail =
                     "at least one clusterRoleSelector required if aggregationRule is non-nil";
@@ -40,7 +41,7 @@ impl Strategy for Role {
             }
             for (index, selector) in selectors.iter().enumerate() {
                 errors.extend(label_selector::errors(
-                    selector,
+                    selector.json(),
                     &format!("{path}[{index}]"),
                 ));
             }
@@ -58,34 +59,34 @@ impl Strategy for Role {
 }
 
 impl Role {
-    fn rule(&self, rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
-        if !is_set(rule, "/verbs") {
+    fn rule(&self, rule: rbac_v1::PolicyRule<'_>, path: &str, errors: &mut Vec<FieldError>) {
+        if rule.verbs().is_empty() {
             errors.push(FieldError::required(format!("{path}.verbs"), ""));
         }
-        if is_set(rule, "/nonResourceURLs") {
+        if !rule.non_resource_urls().is_empty() {
             let mut invalid = |detail: &str| {
                 errors.push(FieldError::invalid(
                     format!("{path}.nonResourceURLs"),
-                    &rule["nonResourceURLs"],
+                    rule.non_resource_urls().json(),
                     detail,
                 ));
             };
             if !self.is_cluster_role {
                 invalid("namespaced rules cannot apply to non-resource URLs");
             }
-            if ["/apiGroups", "/resources", "/resourceNames"]
-                .into_iter()
-                .any(|field| is_set(rule, field))
+            if [rule.api_groups(), rule.resources(), rule.resource_names()]
+                .iter()
+                .any(|list| !list.is_empty())
             {
                 invalid("rules cannot apply to both regular resources and non-resource URLs");
             }
             return;
         }
-        if !is_set(rule, "/apiGroups") {
+        if rule.api_groups().is_empty() {
             let detail = "resource rules must supply at least one api group";
             errors.push(FieldError::required(format!("{path}.apiGroups"), detail));
         }
-        if !is_set(rule, "/resources") {
+        if rule.resources().is_empty() {
             let detail = "resource rules must supply at least one resource";
             errors.push(FieldError::required(format!("{path}.resources"), detail));
         }

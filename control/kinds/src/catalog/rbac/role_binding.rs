@@ -2,10 +2,11 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::rbac_v1;
 use serde_json::Value;
 
 use super::GROUP;
-use crate::catalog::json_fields::{items, items_mut, object_mut, set_default_zero, text};
+use crate::catalog::json_fields::{items_mut, object_mut, set_default_zero};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 #[derive(Debug)]
@@ -19,7 +20,7 @@ impl Strategy for RoleBinding {
             set_default_zero(role, "apiGroup", GROUP);
         }
         for subject in items_mut(object, "subjects") {
-            if matches!(text(subject, "/kind"), "User" | "Group") {
+            if matches!(rbac_v1::Subject::of(subject).kind(), "User" | "Group") {
                 set_default_zero(subject, "apiGroup", GROUP);
             }
         }
@@ -38,6 +39,7 @@ impl Strategy for RoleBinding {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let binding = rbac_v1::RoleBinding::of(object);
         let mut errors = Vec::new();
         let kinds: &[&str] = if self.is_cluster_role_binding {
             &["ClusterRole"]
@@ -45,24 +47,24 @@ impl Strategy for RoleBinding {
             &["Role", "ClusterRole"]
         };
         checks::one_of(
-            text(object, "/roleRef/apiGroup"),
+            binding.role_ref().api_group(),
             &[GROUP],
             "roleRef.apiGroup",
             &mut errors,
         );
         checks::one_of(
-            text(object, "/roleRef/kind"),
+            binding.role_ref().kind(),
             kinds,
             "roleRef.kind",
             &mut errors,
         );
         checks::required_name(
             names::path_segment,
-            text(object, "/roleRef/name"),
+            binding.role_ref().name(),
             "roleRef.name",
             &mut errors,
         );
-        for (index, subject) in items(object, "/subjects").iter().enumerate() {
+        for (index, subject) in binding.subjects().iter().enumerate() {
             self.subject(subject, &format!("subjects[{index}]"), &mut errors);
         }
         errors
@@ -81,20 +83,22 @@ impl Strategy for RoleBinding {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let binding = rbac_v1::RoleBinding::of(object);
         let role = format!(
             "{}/{}",
-            text(object, "/roleRef/kind"),
-            text(object, "/roleRef/name")
+            binding.role_ref().kind(),
+            binding.role_ref().name()
         );
-        let names = |kind: &str, name: fn(&Value) -> String| {
-            let subjects = items(object, "/subjects")
+        let names = |kind: &str, name: fn(rbac_v1::Subject<'_>) -> String| {
+            let subjects = binding
+                .subjects()
                 .iter()
-                .filter(|subject| text(subject, "/kind") == kind);
+                .filter(|subject| subject.kind() == kind);
             Value::from(subjects.map(name).collect::<Vec<_>>().join(", "))
         };
-        let plain = |subject: &Value| text(subject, "/name").to_owned();
+        let plain = |subject: rbac_v1::Subject<'_>| subject.name().to_owned();
         let account =
-            |subject: &Value| format!("{}/{}", text(subject, "/namespace"), text(subject, "/name"));
+            |subject: rbac_v1::Subject<'_>| format!("{}/{}", subject.namespace(), subject.name());
         vec![
             name_cell(object),
             role.into(),
@@ -107,12 +111,12 @@ impl Strategy for RoleBinding {
 }
 
 impl RoleBinding {
-    fn subject(&self, subject: &Value, path: &str, errors: &mut Vec<FieldError>) {
-        let (name, group) = (text(subject, "/name"), text(subject, "/apiGroup"));
+    fn subject(&self, subject: rbac_v1::Subject<'_>, path: &str, errors: &mut Vec<FieldError>) {
+        let (name, group) = (subject.name(), subject.api_group());
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         }
-        match text(subject, "/kind") {
+        match subject.kind() {
             "ServiceAccount" => {
                 if !name.is_empty() {
                     checks::named(
@@ -123,7 +127,7 @@ impl RoleBinding {
                     );
                 }
                 checks::one_of(group, &[""], format!("{path}.apiGroup"), errors);
-                if self.is_cluster_role_binding && text(subject, "/namespace").is_empty() {
+                if self.is_cluster_role_binding && subject.namespace().is_empty() {
                     errors.push(FieldError::required(format!("{path}.namespace"), ""));
                 }
             }

@@ -2,10 +2,10 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::resource_v1;
 use serde_json::{Value, json};
 
 use super::resource_claim::{driver_config, selectors};
-use crate::catalog::json_fields::items;
 use crate::catalog::{Strategy, checks};
 
 #[derive(Debug)]
@@ -13,16 +13,17 @@ pub(crate) struct DeviceClass;
 
 impl Strategy for DeviceClass {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let class = resource_v1::DeviceClass::of(object);
         let mut errors = Vec::new();
-        selectors(
-            items(object, "/spec/selectors"),
-            "spec.selectors",
-            &mut errors,
-        );
-        for (index, config) in items(object, "/spec/config").iter().enumerate() {
-            driver_config(config, &format!("spec.config[{index}]"), &mut errors);
+        selectors(class.spec().selectors(), "spec.selectors", &mut errors);
+        for (index, config) in class.spec().config().iter().enumerate() {
+            driver_config(
+                config.opaque(),
+                &format!("spec.config[{index}]"),
+                &mut errors,
+            );
         }
-        if let Some(name) = object["spec"]["extendedResourceName"].as_str() {
+        if let Some(name) = class.spec().extended_resource_name() {
             let path = "spec.extendedResourceName";
             if !name.contains('/') {
                 let detail = "a name must be a domain-prefixed path, such as 'example.com/my-prop'";

@@ -2,9 +2,10 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::resource_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{drop_status, keep_field, set, set_default, text};
+use crate::catalog::json_fields::{drop_status, keep_field, set, set_default};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
 
@@ -24,8 +25,11 @@ impl Strategy for DeviceTaintRule {
     /// A new effect is a new taint.
     fn prepare_for_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         keep_field(new, old, "status");
-        let (before, after) = (&old["spec"]["taint"], &new["spec"]["taint"]);
-        if before["effect"] != after["effect"] && before["timeAdded"] == after["timeAdded"] {
+        let (before, after) = (
+            resource_v1::DeviceTaintRule::of(old).spec().taint(),
+            resource_v1::DeviceTaintRule::of(new).spec().taint(),
+        );
+        if before.effect() != after.effect() && before.time_added() == after.time_added() {
             set(new, "/spec/taint", "timeAdded", ctx.now.as_str());
         }
     }
@@ -39,18 +43,17 @@ impl Strategy for DeviceTaintRule {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, taint) = (Vec::new(), &object["spec"]["taint"]);
-        let selector = &object["spec"]["deviceSelector"];
-        for (field, rule) in [
-            (
-                "driver",
-                names::dns1123_subdomain as fn(&str) -> Option<String>,
-            ),
-            ("pool", names::dns1123_subdomain),
-            ("device", names::dns1123_label),
+        let device_taint_rule = resource_v1::DeviceTaintRule::of(object);
+        let (mut errors, taint) = (Vec::new(), device_taint_rule.spec().taint());
+        let selector = device_taint_rule.spec().device_selector();
+        let subdomain: fn(&str) -> Option<String> = names::dns1123_subdomain;
+        for (field, name, rule) in [
+            ("driver", selector.driver(), subdomain),
+            ("pool", selector.pool(), subdomain),
+            ("device", selector.device(), names::dns1123_label),
         ] {
             let path = format!("spec.deviceSelector.{field}");
-            match selector[field].as_str() {
+            match name {
                 Some("") if field != "device" => errors.push(FieldError::required(path, "")),
                 Some(name) => checks::named(rule, name, path, &mut errors),
                 None => {}
@@ -58,17 +61,17 @@ impl Strategy for DeviceTaintRule {
         }
         checks::named(
             names::qualified_name_errors,
-            text(taint, "/key"),
+            taint.key(),
             "spec.taint.key",
             &mut errors,
         );
         checks::named(
             names::label_value,
-            text(taint, "/value"),
+            taint.value(),
             "spec.taint.value",
             &mut errors,
         );
-        match text(taint, "/effect") {
+        match taint.effect() {
             "" => errors.push(FieldError::required("spec.taint.effect", "")),
             effect => checks::one_of(effect, &EFFECTS, "spec.taint.effect", &mut errors),
         }
@@ -80,16 +83,16 @@ impl Strategy for DeviceTaintRule {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let taint = &object["spec"]["taint"];
-        let since = match text(taint, "/timeAdded") {
+        let taint = resource_v1::DeviceTaintRule::of(object).spec().taint();
+        let since = match taint.time_added().unwrap_or_default() {
             "" => String::new(),
             time => age::since(time, now),
         };
         vec![
             name_cell(object),
-            text(taint, "/key").into(),
-            text(taint, "/value").into(),
-            text(taint, "/effect").into(),
+            taint.key().into(),
+            taint.value().into(),
+            taint.effect().into(),
             since.into(),
             age_cell(object, now),
         ]

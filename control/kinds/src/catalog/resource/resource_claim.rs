@@ -5,10 +5,11 @@ use std::collections::HashSet;
 use kontiki_rules::names;
 use kontiki_schema::cel::Type;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, resource_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::expressions::{self, Scope};
-use crate::catalog::json_fields::{integer, is_set, items, items_mut, set_default_zero, text};
+use crate::catalog::json_fields::{items_mut, set_default_zero, text};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, DEFAULT_COLUMNS, Strategy};
 use crate::catalog::{age_cell, checks, field_rules, name_cell, published};
@@ -53,10 +54,8 @@ impl Strategy for ResourceClaim {
             object.pointer(&pointer).unwrap_or(&Value::Null),
             pointer[1..].replace('/', "."),
         );
-        let (requests, path) = (
-            items(devices, "/requests"),
-            format!("{devices_path}.requests"),
-        );
+        let devices = resource_v1::DeviceClaim::of(devices);
+        let (requests, path) = (devices.requests(), format!("{devices_path}.requests"));
         if requests.len() > REQUESTS_MAX {
             errors.push(FieldError::too_many(
                 path.as_str(),
@@ -67,12 +66,15 @@ impl Strategy for ResourceClaim {
         let mut seen = HashSet::new();
         for (index, request) in requests.iter().enumerate() {
             self::request(request, &format!("{path}[{index}]"), &mut errors);
-            let name = text(request, "/name");
+            let name = request.name();
             if !seen.insert(name) {
-                errors.push(FieldError::duplicate(format!("{path}[{index}]"), request));
+                errors.push(FieldError::duplicate(
+                    format!("{path}[{index}]"),
+                    request.json(),
+                ));
             }
         }
-        for (index, constraint) in items(devices, "/constraints").iter().enumerate() {
+        for (index, constraint) in devices.constraints().iter().enumerate() {
             self::constraint(
                 constraint,
                 requests,
@@ -80,14 +82,17 @@ impl Strategy for ResourceClaim {
                 &mut errors,
             );
         }
-        for (index, config) in items(devices, "/config").iter().enumerate() {
+        for (index, config) in devices.config().iter().enumerate() {
             let path = format!("{devices_path}.config[{index}]");
-            request_names(config, requests, &path, &mut errors);
-            driver_config(config, &path, &mut errors);
+            request_names(config.requests(), requests, &path, &mut errors);
+            driver_config(config.opaque(), &path, &mut errors);
         }
         if self.is_template {
             let (labels, path) = (
-                object.pointer("/spec/metadata/labels"),
+                resource_v1::ResourceClaimTemplate::of(object)
+                    .spec()
+                    .metadata()
+                    .labels(),
                 "spec.metadata.labels",
             );
             field_rules::labels(labels, path, &mut errors);
@@ -116,7 +121,7 @@ impl Strategy for ResourceClaim {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         let mut cells = vec![name_cell(object), age_cell(object, now)];
         if !self.is_template {
-            cells.insert(1, state(object).into());
+            cells.insert(1, state(resource_v1::ResourceClaim::of(object)).into());
         }
         cells
     }
@@ -139,37 +144,38 @@ fn default_count(request: &mut Value) {
     }
 }
 
-fn request(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn request(request: resource_v1::DeviceRequest<'_>, path: &str, errors: &mut Vec<FieldError>) {
     checks::named(
         names::dns1123_label,
-        text(request, "/name"),
+        request.name(),
         format!("{path}.name"),
         errors,
     );
-    let alternatives = items(request, "/firstAvailable");
+    let alternatives = request.first_available();
     let detail = "exactly one of `exactly` or `firstAvailable` is required";
-    match (
-        request.get("exactly").filter(|exactly| exactly.is_object()),
-        alternatives.is_empty(),
-    ) {
+    match (request.exactly().present(), alternatives.is_empty()) {
         (None, true) => errors.push(FieldError::required(path, detail)),
         (Some(_), false) => {
             let detail = format!("{detail}, but multiple fields are set");
             errors.push(FieldError::invalid(path, &Value::Null, &detail));
         }
-        (Some(exactly), true) => devices(exactly, &format!("{path}.exactly"), errors),
+        (Some(exactly), true) => devices(
+            resource_v1::DeviceSubRequest::of(exactly.json()),
+            &format!("{path}.exactly"),
+            errors,
+        ),
         (None, false) => {
             let mut seen = HashSet::new();
             for (index, alternative) in alternatives.iter().enumerate() {
                 let path = format!("{path}.firstAvailable[{index}]");
                 checks::named(
                     names::dns1123_label,
-                    text(alternative, "/name"),
+                    alternative.name(),
                     format!("{path}.name"),
                     errors,
                 );
-                if !seen.insert(text(alternative, "/name")) {
-                    errors.push(FieldError::duplicate(path.as_str(), alternative));
+                if !seen.insert(alternative.name()) {
+                    errors.push(FieldError::duplicate(path.as_str(), alternative.json()));
                 }
                 devices(alternative, &path, errors);
             }
@@ -178,11 +184,21 @@ fn request(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Devices that must have an attribute in common, or must differ in it.
-fn constraint(constraint: &Value, requests: &[Value], path: &str, errors: &mut Vec<FieldError>) {
-    request_names(constraint, requests, path, errors);
-    let given: Vec<&str> = ["matchAttribute", "distinctAttribute"]
+fn constraint(
+    constraint: resource_v1::DeviceConstraint<'_>,
+    requests: Items<'_, resource_v1::DeviceRequest<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    request_names(constraint.requests(), requests, path, errors);
+
+    let fields = [
+        ("matchAttribute", constraint.match_attribute()),
+        ("distinctAttribute", constraint.distinct_attribute()),
+    ];
+    let given: Vec<(&str, &str)> = fields
         .into_iter()
-        .filter(|field| constraint[*field].is_string())
+        .filter_map(|(field, value)| Some((field, value?)))
         .collect();
     if given.is_empty() {
         errors.push(FieldError::required(
@@ -190,11 +206,8 @@ fn constraint(constraint: &Value, requests: &[Value], path: &str, errors: &mut V
             "exactly one of `matchAttribute` or `distinctAttribute` is required",
         ));
     }
-    for field in given {
-        let (value, path) = (
-            text(constraint, &format!("/{field}")),
-            format!("{path}.{field}"),
-        );
+    for (field, value) in given {
+        let path = format!("{path}.{field}");
         let (domain, name) = value.split_once('/').unwrap_or(("", value));
         checks::named(names::c_identifier, name, path.as_str(), errors);
         if domain.is_empty() {
@@ -207,8 +220,13 @@ fn constraint(constraint: &Value, requests: &[Value], path: &str, errors: &mut V
 }
 
 /// Validates which requests something applies to: `a`, or the alternative `a/b`.
-fn request_names(object: &Value, requests: &[Value], path: &str, errors: &mut Vec<FieldError>) {
-    for (index, full_name) in checks::strings(object, "/requests").into_iter().enumerate() {
+fn request_names(
+    full_names: Items<'_, &str>,
+    requests: Items<'_, resource_v1::DeviceRequest<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for (index, full_name) in full_names.iter().enumerate() {
         let path = format!("{path}.requests[{index}]");
         let (name, alternative) = full_name
             .split_once('/')
@@ -216,14 +234,13 @@ fn request_names(object: &Value, requests: &[Value], path: &str, errors: &mut Ve
         for part in [Some(name), alternative].into_iter().flatten() {
             checks::named(names::dns1123_label, part, path.as_str(), errors);
         }
-        let request = requests
-            .iter()
-            .find(|request| text(request, "/name") == name);
+        let request = requests.iter().find(|request| request.name() == name);
         let is_known = request.is_some_and(|request| match alternative {
             None => !name.is_empty(),
-            Some(name) => items(request, "/firstAvailable")
+            Some(name) => request
+                .first_available()
                 .iter()
-                .any(|other| text(other, "/name") == name),
+                .any(|other| other.name() == name),
         });
         if !is_known {
             let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
@@ -233,19 +250,23 @@ fn request_names(object: &Value, requests: &[Value], path: &str, errors: &mut Ve
 }
 
 /// Validates what a driver is told.
-pub(super) fn driver_config(config: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let (opaque, path) = (&config["opaque"], format!("{path}.opaque"));
-    if !opaque.is_object() {
+pub(super) fn driver_config(
+    opaque: resource_v1::OpaqueDeviceConfiguration<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let path = format!("{path}.opaque");
+    if !opaque.is_present() {
         errors.push(FieldError::required(path, ""));
         return;
     }
     checks::required_name(
         names::mixed_case_subdomain,
-        text(opaque, "/driver"),
+        opaque.driver(),
         format!("{path}.driver"),
         errors,
     );
-    match &opaque["parameters"] {
+    match opaque.parameters() {
         Value::Null => errors.push(FieldError::required(format!("{path}.parameters"), "")),
         Value::Object(_) => {}
         other => errors.push(FieldError::invalid(
@@ -256,21 +277,17 @@ pub(super) fn driver_config(config: &Value, path: &str, errors: &mut Vec<FieldEr
     }
 }
 
-fn devices(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let class = text(request, "/deviceClassName");
+fn devices(request: resource_v1::DeviceSubRequest<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let class = request.device_class_name();
     checks::required_name(
         names::dns1123_subdomain,
         class,
         format!("{path}.deviceClassName"),
         errors,
     );
-    selectors(
-        items(request, "/selectors"),
-        &format!("{path}.selectors"),
-        errors,
-    );
-    let count = integer(request, "/count").unwrap_or(0);
-    let detail = match text(request, "/allocationMode") {
+    selectors(request.selectors(), &format!("{path}.selectors"), errors);
+    let count = request.count();
+    let detail = match request.allocation_mode() {
         "All" if count != 0 => "must not be specified when allocationMode is 'All'",
         "ExactCount" if count <= 0 => "must be greater than zero",
         "All" | "ExactCount" => return,
@@ -292,20 +309,21 @@ fn devices(request: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// CEL expressions that select devices.
-pub(super) fn selectors(selectors: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn selectors(
+    selectors: Items<'_, resource_v1::DeviceSelector<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     if selectors.len() > SELECTORS_MAX {
         errors.push(FieldError::too_many(path, selectors.len(), SELECTORS_MAX));
     }
     for (index, selector) in selectors.iter().enumerate() {
         let path = format!("{path}[{index}].cel");
-        if !selector.get("cel").is_some_and(Value::is_object) {
+        if !selector.cel().is_present() {
             errors.push(FieldError::required(path, ""));
             continue;
         }
-        let (expression, path) = (
-            text(selector, "/cel/expression"),
-            format!("{path}.expression"),
-        );
+        let (expression, path) = (selector.cel().expression(), format!("{path}.expression"));
         if expression.len() > EXPRESSION_SIZE_MAX {
             errors.push(FieldError::too_long(path, EXPRESSION_SIZE_MAX));
         } else {
@@ -314,11 +332,11 @@ pub(super) fn selectors(selectors: &[Value], path: &str, errors: &mut Vec<FieldE
     }
 }
 
-fn state(claim: &Value) -> &'static str {
-    let is_deleted = is_set(claim, "/metadata/deletionTimestamp");
+fn state(claim: resource_v1::ResourceClaim<'_>) -> &'static str {
+    let is_deleted = claim.metadata().deletion_timestamp().is_some();
     match (
-        is_set(claim, "/status/allocation"),
-        is_set(claim, "/status/reservedFor"),
+        claim.status().allocation().is_set(),
+        !claim.status().reserved_for().is_empty(),
         is_deleted,
     ) {
         (false, _, false) => "pending",

@@ -6,11 +6,10 @@ use std::collections::HashSet;
 use kontiki_rules::names;
 use kontiki_schema::cel::is_semver;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::resource_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{
-    entries, flag, integer, is_set, items, items_mut, set_default, text,
-};
+use crate::catalog::json_fields::{items_mut, set_default};
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
 const DEVICES_MAX: usize = 128;
@@ -31,14 +30,14 @@ impl Strategy for ResourceSlice {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let (mut errors, spec) = (Vec::new(), resource_v1::ResourceSlice::of(object).spec());
         checks::required_name(
             names::dns1123_subdomain,
-            text(spec, "/driver"),
+            spec.driver(),
             "spec.driver",
             &mut errors,
         );
-        if let Some(node) = spec["nodeName"].as_str() {
+        if let Some(node) = spec.node_name() {
             match node {
                 "" => {
                     let detail = "must be either unset or set to a non-empty string";
@@ -47,12 +46,12 @@ impl Strategy for ResourceSlice {
                 node => checks::named(names::dns1123_subdomain, node, "spec.nodeName", &mut errors),
             }
         }
-        pool(&spec["pool"], &mut errors);
+        pool(spec.pool(), &mut errors);
         let places = [
-            is_set(spec, "/nodeName"),
-            spec.get("nodeSelector").is_some(),
-            flag(spec, "/allNodes"),
-            flag(spec, "/perDeviceNodeSelection"),
+            !spec.node_name().unwrap_or_default().is_empty(),
+            spec.node_selector().is_present(),
+            spec.all_nodes().unwrap_or(false),
+            spec.per_device_node_selection().unwrap_or(false),
         ];
         let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
         match places.into_iter().filter(|is_set| *is_set).count() {
@@ -64,7 +63,7 @@ impl Strategy for ResourceSlice {
                 &format!("{detail}, but multiple fields are set"),
             )),
         }
-        let devices = items(spec, "/devices");
+        let devices = spec.devices();
         if devices.len() > DEVICES_MAX {
             errors.push(FieldError::too_many(
                 "spec.devices",
@@ -74,7 +73,7 @@ impl Strategy for ResourceSlice {
         }
         let mut seen = HashSet::new();
         for (index, device) in devices.iter().enumerate() {
-            let (path, name) = (format!("spec.devices[{index}].name"), text(device, "/name"));
+            let (path, name) = (format!("spec.devices[{index}].name"), device.name());
             checks::named(names::dns1123_label, name, path.as_str(), &mut errors);
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(
@@ -82,11 +81,8 @@ impl Strategy for ResourceSlice {
                     &json!(name),
                 ));
             }
-            for (attribute, value) in entries(device, "/attributes") {
-                if let Some(version) = value["version"]
-                    .as_str()
-                    .filter(|version| !is_semver(version))
-                {
+            for (attribute, value) in device.attributes().iter() {
+                if let Some(version) = value.version().filter(|version| !is_semver(version)) {
                     let path = format!("spec.devices[{index}].attributes[{attribute}].version");
                     let detail = "must be a string compatible with semver.org spec 2.0.0";
                     errors.push(FieldError::invalid(path, &json!(version), detail));
@@ -109,35 +105,34 @@ impl Strategy for ResourceSlice {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let slice = resource_v1::ResourceSlice::of(object);
         vec![
             name_cell(object),
-            text(object, "/spec/nodeName").into(),
-            text(object, "/spec/driver").into(),
-            text(object, "/spec/pool/name").into(),
+            slice.spec().node_name().unwrap_or_default().into(),
+            slice.spec().driver().into(),
+            slice.spec().pool().name().into(),
             age_cell(object, now),
         ]
     }
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
+        let slice = resource_v1::ResourceSlice::of(object);
         vec![
             (
                 "spec.nodeName".into(),
-                text(object, "/spec/nodeName").to_owned(),
+                slice.spec().node_name().unwrap_or_default().to_owned(),
             ),
-            (
-                "spec.driver".into(),
-                text(object, "/spec/driver").to_owned(),
-            ),
+            ("spec.driver".into(), slice.spec().driver().to_owned()),
             (
                 "spec.pool.name".into(),
-                text(object, "/spec/pool/name").to_owned(),
+                slice.spec().pool().name().to_owned(),
             ),
         ]
     }
 }
 
-fn pool(pool: &Value, errors: &mut Vec<FieldError>) {
-    match text(pool, "/name") {
+fn pool(pool: resource_v1::ResourcePool<'_>, errors: &mut Vec<FieldError>) {
+    match pool.name() {
         "" => errors.push(FieldError::required("spec.pool.name", "")),
         name => {
             for part in name.split('/') {
@@ -145,10 +140,7 @@ fn pool(pool: &Value, errors: &mut Vec<FieldError>) {
             }
         }
     }
-    let (count, generation) = (
-        integer(pool, "/resourceSliceCount").unwrap_or(0),
-        integer(pool, "/generation").unwrap_or(0),
-    );
+    let (count, generation) = (pool.resource_slice_count(), pool.generation());
     if count <= 0 {
         errors.push(FieldError::invalid(
             "spec.pool.resourceSliceCount",

@@ -1,9 +1,10 @@
 //! PriorityClass: which pods are scheduled first, and may evict others.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::scheduling_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{flag, integer, set_default, text};
+use crate::catalog::json_fields::set_default;
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 /// The classes that every cluster has, and that only the system creates.
@@ -25,13 +26,11 @@ impl Strategy for PriorityClass {
     }
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        let class = scheduling_v1::PriorityClass::of(object);
         let (mut errors, path) = (Vec::new(), "preemptionPolicy");
-        let (name, value) = (
-            text(object, "/metadata/name"),
-            integer(object, "/value").unwrap_or(0),
-        );
+        let (name, value) = (class.metadata().name(), class.value());
         if name.starts_with("system-") {
-            if let Some(error) = system_class_error(name, value, flag(object, "/globalDefault")) {
+            if let Some(error) = system_class_error(name, value, class.global_default()) {
                 let detail =
                     "priority class names with 'system-' prefix are reserved for system use only";
                 errors.push(FieldError::forbidden(
@@ -43,7 +42,7 @@ impl Strategy for PriorityClass {
             let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
             errors.push(FieldError::forbidden("value", &detail));
         }
-        match text(object, "/preemptionPolicy") {
+        match class.preemption_policy().unwrap_or_default() {
             "" => errors.push(FieldError::required(path, "")),
             policy => checks::one_of(policy, &PREEMPTION_POLICIES, path, &mut errors),
         }
@@ -52,7 +51,9 @@ impl Strategy for PriorityClass {
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        if new.get("value") != old.get("value") {
+        if scheduling_v1::PriorityClass::of(new).value()
+            != scheduling_v1::PriorityClass::of(old).value()
+        {
             errors.push(FieldError::forbidden(
                 "value",
                 "may not be changed in an update.",
@@ -67,12 +68,13 @@ impl Strategy for PriorityClass {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let class = scheduling_v1::PriorityClass::of(object);
         vec![
             name_cell(object),
-            integer(object, "/value").unwrap_or(0).into(),
-            flag(object, "/globalDefault").into(),
+            class.value().into(),
+            class.global_default().into(),
             age_cell(object, now),
-            text(object, "/preemptionPolicy").into(),
+            class.preemption_policy().unwrap_or_default().into(),
         ]
     }
 }

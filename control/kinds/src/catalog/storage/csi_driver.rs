@@ -1,12 +1,11 @@
 //! CSIDriver: what a storage driver can do and expects of Kubernetes.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, storage_v1};
 use serde_json::{Value, json};
 
 use super::duplicates;
-use crate::catalog::json_fields::{
-    flag, integer, is_set, items, object_mut, or_none, set_default, text,
-};
+use crate::catalog::json_fields::{object_mut, or_none, set_default};
 use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const TOKEN_LIFETIME_MIN_S: i64 = 600;
@@ -31,7 +30,10 @@ impl Strategy for CsiDriver {
         ] {
             set_default(spec, field, false);
         }
-        if !is_set(spec, "/volumeLifecycleModes") {
+        if storage_v1::CSIDriverSpec::of(spec)
+            .volume_lifecycle_modes()
+            .is_empty()
+        {
             spec["volumeLifecycleModes"] = json!(["Persistent"]);
         }
     }
@@ -45,11 +47,16 @@ impl Strategy for CsiDriver {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), &object["spec"]);
+        let (mut errors, spec) = (Vec::new(), storage_v1::CSIDriver::of(object).spec());
         let policies = ["File", "None", "ReadWriteOnceWithFSType"];
-        checks::optional_one_of(spec, "fsGroupPolicy", &policies, "spec", &mut errors);
-        token_requests(items(spec, "/tokenRequests"), &mut errors);
-        for mode in checks::strings(spec, "/volumeLifecycleModes") {
+        checks::optional_one_of(
+            spec.fs_group_policy(),
+            &policies,
+            "spec.fsGroupPolicy",
+            &mut errors,
+        );
+        token_requests(spec.token_requests(), &mut errors);
+        for mode in spec.volume_lifecycle_modes() {
             checks::one_of(
                 mode,
                 &["Persistent", "Ephemeral"],
@@ -57,8 +64,9 @@ impl Strategy for CsiDriver {
                 &mut errors,
             );
         }
-        if let Some(period) =
-            integer(spec, "/nodeAllocatableUpdatePeriodSeconds").filter(|period| *period < 10)
+        if let Some(period) = spec
+            .node_allocatable_update_period_seconds()
+            .filter(|period| *period < 10)
         {
             let detail = "must be greater than or equal to 10 seconds";
             errors.push(FieldError::invalid(
@@ -67,13 +75,13 @@ impl Strategy for CsiDriver {
                 detail,
             ));
         }
-        if let Some(in_secrets) = spec.get("serviceAccountTokenInSecrets")
-            && !is_set(spec, "/tokenRequests")
+        if let Some(in_secrets) = spec.service_account_token_in_secrets()
+            && spec.token_requests().is_empty()
         {
             let detail = "serviceAccountTokenInSecrets is set but no tokenRequests are specified";
             errors.push(FieldError::invalid(
                 "spec.serviceAccountTokenInSecrets",
-                in_secrets,
+                &json!(in_secrets),
                 detail,
             ));
         }
@@ -97,8 +105,9 @@ impl Strategy for CsiDriver {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let logs_tokens = is_set(object, "/spec/tokenRequests")
-            && object["spec"]["serviceAccountTokenInSecrets"].is_null();
+        let driver = storage_v1::CSIDriver::of(object);
+        let logs_tokens = !driver.spec().token_requests().is_empty()
+            && driver.spec().service_account_token_in_secrets().is_none();
         let warning = "spec.serviceAccountTokenInSecrets is unset; if supported by this CSI driver, set to true to \
                        prevent possible logging of tokens in volume attributes";
         logs_tokens
@@ -108,7 +117,9 @@ impl Strategy for CsiDriver {
     }
 
     fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
-        if new["spec"]["tokenRequests"] == old["spec"]["tokenRequests"] {
+        if storage_v1::CSIDriver::of(new).spec().token_requests()
+            == storage_v1::CSIDriver::of(old).spec().token_requests()
+        {
             Vec::new()
         } else {
             self.warnings(new)
@@ -120,34 +131,32 @@ impl Strategy for CsiDriver {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
-        let spec = &object["spec"];
-        let audiences: Vec<&str> = items(spec, "/tokenRequests")
+        let spec = storage_v1::CSIDriver::of(object).spec();
+        let audiences: Vec<&str> = spec
+            .token_requests()
             .iter()
-            .map(|token| text(token, "/audience"))
+            .map(|token| token.audience())
             .collect();
-        let tokens = if spec.get("tokenRequests").is_some() {
+        let tokens = if spec.token_requests().is_present() {
             audiences.join(",")
         } else {
             "<unset>".to_owned()
         };
         vec![
             name_cell(object),
-            (spec.get("attachRequired") != Some(&Value::Bool(false))).into(),
-            flag(spec, "/podInfoOnMount").into(),
-            flag(spec, "/storageCapacity").into(),
+            spec.attach_required().unwrap_or(true).into(),
+            spec.pod_info_on_mount().unwrap_or(false).into(),
+            spec.storage_capacity().unwrap_or(false).into(),
             tokens.into(),
-            flag(spec, "/requiresRepublish").into(),
-            or_none(&checks::strings(spec, "/volumeLifecycleModes").join(",")).into(),
+            spec.requires_republish().unwrap_or(false).into(),
+            or_none(&spec.volume_lifecycle_modes().to_vec().join(",")).into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn token_requests(tokens: &[Value], errors: &mut Vec<FieldError>) {
-    let audiences: Vec<&str> = tokens
-        .iter()
-        .map(|token| text(token, "/audience"))
-        .collect();
+fn token_requests(tokens: Items<'_, storage_v1::TokenRequest<'_>>, errors: &mut Vec<FieldError>) {
+    let audiences: Vec<&str> = tokens.iter().map(|token| token.audience()).collect();
     for (index, audience) in duplicates(&audiences) {
         errors.push(FieldError::duplicate(
             format!("spec.tokenRequests[{index}].audience"),
@@ -155,7 +164,7 @@ fn token_requests(tokens: &[Value], errors: &mut Vec<FieldError>) {
         ));
     }
     for (index, token) in tokens.iter().enumerate() {
-        let Some(lifetime_s) = integer(token, "/expirationSeconds") else {
+        let Some(lifetime_s) = token.expiration_seconds() else {
             continue;
         };
         let detail = if lifetime_s < TOKEN_LIFETIME_MIN_S {

@@ -4,10 +4,11 @@ use std::collections::HashMap;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::storage_v1;
 use serde_json::{Value, json};
 
 use super::duplicates;
-use crate::catalog::json_fields::{integer, items, remove, text};
+use crate::catalog::json_fields::remove;
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
@@ -31,11 +32,11 @@ impl Strategy for CsiNode {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
-        let drivers = items(object, "/spec/drivers");
+        let drivers = storage_v1::CSINode::of(object).spec().drivers();
         for (index, item) in drivers.iter().enumerate() {
             driver(item, &format!("spec.drivers[{index}]"), &mut errors);
         }
-        let all: Vec<&str> = drivers.iter().map(|driver| text(driver, "/name")).collect();
+        let all: Vec<&str> = drivers.iter().map(|driver| driver.name()).collect();
         for (index, name) in duplicates(&all) {
             errors.push(FieldError::duplicate(
                 format!("spec.drivers[{index}].name"),
@@ -47,26 +48,24 @@ impl Strategy for CsiNode {
 
     /// Of a registered driver, only the number of volumes may change.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let fixed = |driver: &Value| {
-            let mut driver = driver.clone();
-            remove(&mut driver, "allocatable");
-            driver
+        let fixed = |driver: storage_v1::CSINodeDriver<'_>| {
+            let mut fixed = driver.json().clone();
+            remove(&mut fixed, "allocatable");
+            (driver.name().to_owned(), fixed)
         };
-        let before: HashMap<_, _> = items(old, "/spec/drivers")
-            .iter()
-            .map(|driver| (&driver["name"], fixed(driver)))
-            .collect();
-        let is_changed = |after: &Value| {
-            before
-                .get(&after["name"])
-                .is_some_and(|before| before != after)
+        let drivers = |node| {
+            storage_v1::CSINode::of(node)
+                .spec()
+                .drivers()
+                .iter()
+                .map(fixed)
         };
-        let changed = items(new, "/spec/drivers")
-            .iter()
-            .map(fixed)
-            .filter(is_changed);
+
+        let before: HashMap<String, Value> = drivers(old).collect();
+        let changed = drivers(new)
+            .filter(|(name, after)| before.get(name).is_some_and(|before| before != after));
         changed
-            .map(|after| FieldError::invalid("spec.drivers", &after, "field is immutable"))
+            .map(|(_, after)| FieldError::invalid("spec.drivers", &after, "field is immutable"))
             .collect()
     }
 
@@ -77,15 +76,19 @@ impl Strategy for CsiNode {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            items(object, "/spec/drivers").len().into(),
+            storage_v1::CSINode::of(object)
+                .spec()
+                .drivers()
+                .len()
+                .into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn driver(driver: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    super::driver_name(text(driver, "/name"), &format!("{path}.name"), errors);
-    match text(driver, "/nodeID") {
+fn driver(driver: storage_v1::CSINodeDriver<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    super::driver_name(driver.name(), &format!("{path}.name"), errors);
+    match driver.node_id() {
         "" => errors.push(FieldError::required(format!("{path}.nodeID"), "")),
         id if id.len() > NODE_ID_LENGTH_MAX => {
             let detail = format!("must be {NODE_ID_LENGTH_MAX} characters or less");
@@ -97,7 +100,7 @@ fn driver(driver: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         _ => {}
     }
-    if let Some(count) = integer(driver, "/allocatable/count").filter(|count| *count < 0) {
+    if let Some(count) = driver.allocatable().count().filter(|count| *count < 0) {
         let detail = "must be greater than or equal to 0";
         errors.push(FieldError::invalid(
             format!("{path}.allocatable.count"),
@@ -105,7 +108,7 @@ fn driver(driver: &Value, path: &str, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
-    let keys = checks::strings(driver, "/topologyKeys");
+    let keys = driver.topology_keys().to_vec();
     for key in &keys {
         if key.is_empty() {
             errors.push(FieldError::required(path, ""));

@@ -3,9 +3,9 @@
 use kontiki_rules::names;
 use kontiki_rules::quantity;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::storage_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::text;
 use crate::catalog::{
     CREATED_AT_COLUMNS, Column, Strategy, checks, created_at_cells, field_rules, label_selector,
 };
@@ -33,14 +33,15 @@ impl Strategy for CsiStorageCapacity {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let csi_storage_capacity = storage_v1::CSIStorageCapacity::of(object);
         let mut errors = Vec::new();
         errors.extend(label_selector::errors(
-            &object["nodeTopology"],
+            csi_storage_capacity.node_topology().json(),
             "nodeTopology",
         ));
         checks::named(
             names::dns1123_subdomain,
-            text(object, "/storageClassName"),
+            csi_storage_capacity.storage_class_name(),
             "storageClassName",
             &mut errors,
         );

@@ -4,10 +4,11 @@ use std::collections::HashSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, core_v1, storage_v1};
 use serde_json::Value;
 
 use super::duplicates;
-use crate::catalog::json_fields::{flag, items, set_default, text};
+use crate::catalog::json_fields::set_default;
 use crate::catalog::{Column, Strategy, age_cell, checks, published};
 
 /// Makes a class the default one.
@@ -16,8 +17,9 @@ const OLD_DEFAULT_ANNOTATION: &str = "storageclass.beta.kubernetes.io/is-default
 
 #[must_use]
 pub fn is_default(class: &Value) -> bool {
-    let annotations = &class["metadata"]["annotations"];
-    annotations[DEFAULT_ANNOTATION] == "true" || annotations[OLD_DEFAULT_ANNOTATION] == "true"
+    let annotations = storage_v1::StorageClass::of(class).metadata().annotations();
+    annotations.get(DEFAULT_ANNOTATION) == Some("true")
+        || annotations.get(OLD_DEFAULT_ANNOTATION) == Some("true")
 }
 
 #[derive(Debug)]
@@ -34,12 +36,13 @@ impl Strategy for StorageClass {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let class = storage_v1::StorageClass::of(object);
         let mut errors = Vec::new();
-        super::provisioner(text(object, "/provisioner"), "provisioner", &mut errors);
+        super::provisioner(class.provisioner(), "provisioner", &mut errors);
         super::parameters(object, &mut errors);
-        if object["reclaimPolicy"] != "" {
+        if class.reclaim_policy() != Some("") {
             checks::one_of(
-                text(object, "/reclaimPolicy"),
+                class.reclaim_policy().unwrap_or_default(),
                 &["Delete", "Retain"],
                 "reclaimPolicy",
                 &mut errors,
@@ -47,12 +50,12 @@ impl Strategy for StorageClass {
         }
         let modes = ["Immediate", "WaitForFirstConsumer"];
         checks::one_of(
-            text(object, "/volumeBindingMode"),
+            class.volume_binding_mode().unwrap_or_default(),
             &modes,
             "volumeBindingMode",
             &mut errors,
         );
-        topologies(items(object, "/allowedTopologies"), &mut errors);
+        topologies(class.allowed_topologies(), &mut errors);
         errors
     }
 
@@ -74,34 +77,35 @@ impl Strategy for StorageClass {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let class = storage_v1::StorageClass::of(object);
         let name = format!(
             "{}{}",
-            text(object, "/metadata/name"),
+            class.metadata().name(),
             if is_default(object) { " (default)" } else { "" }
         );
         vec![
             name.into(),
-            text(object, "/provisioner").into(),
-            text(object, "/reclaimPolicy").into(),
-            text(object, "/volumeBindingMode").into(),
-            flag(object, "/allowVolumeExpansion").into(),
+            class.provisioner().into(),
+            class.reclaim_policy().unwrap_or_default().into(),
+            class.volume_binding_mode().unwrap_or_default().into(),
+            class.allow_volume_expansion().unwrap_or(false).into(),
             age_cell(object, now),
         ]
     }
 }
 
-fn topologies(terms: &[Value], errors: &mut Vec<FieldError>) {
+fn topologies(terms: Items<'_, core_v1::TopologySelectorTerm<'_>>, errors: &mut Vec<FieldError>) {
     // Upstream refuses an empty term as a duplicate, even the first.
     let mut seen = HashSet::from([&[][..]]);
     for (index, term) in terms.iter().enumerate() {
         let path = format!("allowedTopologies[{index}].matchLabelExpressions");
-        let requirements = items(term, "/matchLabelExpressions");
+        let requirements = term.match_label_expressions();
         let keys: Vec<&str> = requirements
             .iter()
-            .map(|requirement| text(requirement, "/key"))
+            .map(|requirement| requirement.key())
             .collect();
         for (index, requirement) in requirements.iter().enumerate() {
-            let values = checks::strings(requirement, "/values");
+            let values = requirement.values().to_vec();
             if values.is_empty() {
                 errors.push(FieldError::required(format!("{path}[{index}].values"), ""));
             }
@@ -124,7 +128,7 @@ fn topologies(terms: &[Value], errors: &mut Vec<FieldError>) {
                 &key.into(),
             ));
         }
-        if !seen.insert(requirements) {
+        if !seen.insert(requirements.as_slice()) {
             errors.push(FieldError::duplicate(path, &"".into()));
         }
     }

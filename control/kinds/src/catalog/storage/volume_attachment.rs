@@ -2,9 +2,9 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::storage_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{flag, integer, text};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
@@ -27,10 +27,11 @@ impl Strategy for VolumeAttachment {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, source) = (Vec::new(), &object["spec"]["source"]);
-        let volume = source.get("persistentVolumeName").and_then(Value::as_str);
+        let attachment = storage_v1::VolumeAttachment::of(object);
+        let (mut errors, source) = (Vec::new(), attachment.spec().source());
+        let volume = source.persistent_volume_name();
         let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
-        match (source.get("inlineVolumeSpec"), volume) {
+        match (source.inline_volume_spec().present(), volume) {
             (None, None) => errors.push(FieldError::required("spec.source", detail)),
             (Some(_), Some(_)) => errors.push(FieldError::forbidden("spec.source", detail)),
             (None, Some(name)) => {
@@ -47,22 +48,23 @@ impl Strategy for VolumeAttachment {
         }
         checks::named(
             names::dns1123_subdomain,
-            text(object, "/spec/nodeName"),
+            attachment.spec().node_name(),
             "spec.nodeName",
             &mut errors,
         );
-        super::driver_name(text(object, "/spec/attacher"), "spec.attacher", &mut errors);
-        for failure in ["attachError", "detachError"] {
-            let path = format!("status.{failure}");
-            if text(object, &format!("/status/{failure}/message")).len() > ERROR_LENGTH_MAX {
+        super::driver_name(attachment.spec().attacher(), "spec.attacher", &mut errors);
+        for (field, failure) in [
+            ("attachError", attachment.status().attach_error()),
+            ("detachError", attachment.status().detach_error()),
+        ] {
+            let path = format!("status.{field}");
+            if failure.message().len() > ERROR_LENGTH_MAX {
                 errors.push(FieldError::too_long(
                     format!("{path}.message"),
                     ERROR_LENGTH_MAX,
                 ));
             }
-            if let Some(code) =
-                integer(object, &format!("/status/{failure}/errorCode")).filter(|code| *code < 0)
-            {
+            if let Some(code) = failure.error_code().filter(|code| *code < 0) {
                 let detail = "must be between 0 and 2147483647, inclusive";
                 errors.push(FieldError::invalid(
                     format!("{path}.errorCode"),
@@ -83,12 +85,18 @@ impl Strategy for VolumeAttachment {
     }
 
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
+        let attachment = storage_v1::VolumeAttachment::of(object);
         vec![
             name_cell(object),
-            text(object, "/spec/attacher").into(),
-            text(object, "/spec/source/persistentVolumeName").into(),
-            text(object, "/spec/nodeName").into(),
-            flag(object, "/status/attached").into(),
+            attachment.spec().attacher().into(),
+            attachment
+                .spec()
+                .source()
+                .persistent_volume_name()
+                .unwrap_or_default()
+                .into(),
+            attachment.spec().node_name().into(),
+            attachment.status().attached().into(),
             age_cell(object, now),
         ]
     }

@@ -2,9 +2,9 @@
 //! throughput.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::storage_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{is_set, text};
 use crate::catalog::{Column, Strategy, age_cell, name_cell, published};
 
 #[derive(Debug)]
@@ -16,10 +16,11 @@ impl Strategy for VolumeAttributesClass {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let class = storage_v1::VolumeAttributesClass::of(object);
         let mut errors = Vec::new();
-        super::provisioner(text(object, "/driverName"), "driverName", &mut errors);
+        super::provisioner(class.driver_name(), "driverName", &mut errors);
         super::parameters(object, &mut errors);
-        if !is_set(object, "/parameters") {
+        if class.parameters().is_empty() {
             errors.push(FieldError::required(
                 "parameters",
                 "must contain at least one key/value pair",
@@ -46,7 +47,9 @@ impl Strategy for VolumeAttributesClass {
     fn cells(&self, object: &Value, now: &str) -> Vec<Value> {
         vec![
             name_cell(object),
-            text(object, "/driverName").into(),
+            storage_v1::VolumeAttributesClass::of(object)
+                .driver_name()
+                .into(),
             age_cell(object, now),
         ]
     }

@@ -3,9 +3,9 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::{FieldError, qualified_resource};
+use kontiki_schema::typed::storagemigration_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{items, text};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
 
@@ -26,10 +26,11 @@ impl Strategy for StorageVersionMigration {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        let migration = storagemigration_v1::StorageVersionMigration::of(object);
         let mut errors = Vec::new();
         let (resource, group) = (
-            text(object, "/spec/resource/resource"),
-            text(object, "/spec/resource/group"),
+            migration.spec().resource().resource(),
+            migration.spec().resource().group(),
         );
         if resource.is_empty() {
             errors.push(FieldError::required(
@@ -64,15 +65,18 @@ impl Strategy for StorageVersionMigration {
     }
 
     fn cells(&self, object: &Value, _now: &str) -> Vec<Value> {
+        let migration = storagemigration_v1::StorageVersionMigration::of(object);
         let resource = qualified_resource(
-            text(object, "/spec/resource/group"),
-            text(object, "/spec/resource/resource"),
+            migration.spec().resource().group(),
+            migration.spec().resource().resource(),
         );
-        let conditions = items(object, "/status/conditions")
+        let conditions = migration
+            .status()
+            .conditions()
             .iter()
-            .filter(|c| text(c, "/status") == "True");
+            .filter(|c| c.status() == "True");
         let state = conditions
-            .map(|condition| text(condition, "/type"))
+            .map(|condition| condition.type_())
             .next_back()
             .unwrap_or("Unknown");
         vec![name_cell(object), resource.into(), state.into()]

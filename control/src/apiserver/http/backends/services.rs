@@ -9,10 +9,11 @@
 
 use std::net::IpAddr;
 
-use kontiki_kinds::catalog::json_fields::{integer, items, meta, text};
+use kontiki_kinds::catalog::json_fields::{integer, items, text};
 use kontiki_kinds::catalog::kind;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
 
@@ -93,12 +94,15 @@ impl Backends {
         }
         random(
             &self.endpoints(service, &port.to_string()).await?,
-            meta(service, "name"),
+            typed::metadata(service).name(),
         )
     }
 
     async fn endpoints(&self, service: &Value, port: &str) -> Result<Vec<(Server, u16)>, ApiError> {
-        let (namespace, name) = (meta(service, "namespace"), meta(service, "name"));
+        let (namespace, name) = (
+            typed::metadata(service).namespace(),
+            typed::metadata(service).name(),
+        );
         let port_name = match port.parse::<i64>() {
             Err(_) => port,
             Ok(number) => {
@@ -139,7 +143,7 @@ fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
     let server = |endpoint: &Value| {
         let target = &endpoint["targetRef"];
         if target["kind"] == "Pod"
-            && ["", meta(slice, "namespace")].contains(&text(target, "/namespace"))
+            && ["", typed::metadata(slice).namespace()].contains(&text(target, "/namespace"))
         {
             return Some(Server::Pod(text(target, "/name").to_owned()));
         }

@@ -7,6 +7,7 @@ use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::kind;
 use kontiki_rules::ingress::{Access, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::Gate;
@@ -58,7 +59,7 @@ impl Gate {
             .map(|entry| entry.object())
             .collect();
         let classes = OwnClasses::new(classes.iter().map(|class| Class {
-            name: text(class, "/metadata/name"),
+            name: typed::metadata(class).name(),
             controller: text(class, "/spec/controller"),
             is_default: class["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true",
         }));

@@ -6,9 +6,10 @@ use std::sync::Arc;
 
 use kontiki_auth::authorization::node::{BoundPods as _, Referent};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
-use kontiki_kinds::catalog::json_fields::{items, meta, text};
+use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::Gate;
@@ -74,13 +75,15 @@ impl Gate {
         let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
             Some(name) => name.to_owned(),
             None if volume["ephemeral"].is_object() => {
-                format!("{}-{}", meta(pod, "name"), text(volume, "/name"))
+                format!("{}-{}", typed::metadata(pod).name(), text(volume, "/name"))
             }
             None => return driver(volume),
         };
-        let claim = self
-            .api
-            .cached("persistentvolumeclaims", meta(pod, "namespace"), &claim)?;
+        let claim = self.api.cached(
+            "persistentvolumeclaims",
+            typed::metadata(pod).namespace(),
+            &claim,
+        )?;
         driver(
             &self
                 .api

@@ -2,11 +2,12 @@
 
 use axum::body::Body;
 use http::StatusCode;
-use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_kinds::verbs::check_patched_uid;
 use kontiki_kinds::verbs::list::{Query, flag};
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed;
 use kontiki_schema::{Gvk, apply, strict, structural};
 use serde_json::Value;
 
@@ -61,7 +62,7 @@ impl Resources {
 
 /// A configuration with a UID is only about that one object.
 fn refuse_uid(key: ObjectKey<'_>, applied: &Value) -> Result<(), ApiError> {
-    let (uid, kind) = (meta(applied, "uid"), key.kind);
+    let (uid, kind) = (typed::metadata(applied).uid(), key.kind);
     if uid.is_empty() {
         return Ok(());
     }
@@ -122,7 +123,10 @@ pub(crate) fn configuration(
         _ => None,
     });
     if let Some(field) = unknown {
-        let (namespace, name) = (meta(&applied, "namespace"), meta(&applied, "name"));
+        let (namespace, name) = (
+            typed::metadata(&applied).namespace(),
+            typed::metadata(&applied).name(),
+        );
         let what = format!("{namespace}/{name}; {api_version}, Kind={}", gvk.kind);
         let why = format!(
             "failed to create typed patch object ({what}): .{field}: field not declared in schema"
@@ -132,7 +136,7 @@ pub(crate) fn configuration(
     call.warnings
         .extend(validation.enforce(gvk, strict::texts(&errors))?);
 
-    match meta(&applied, "name") {
+    match typed::metadata(&applied).name() {
         "" => set_meta(&mut applied, "name", Some(key.name.into())),
         name if name != key.name => {
             let why = format!(

@@ -8,6 +8,7 @@ use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
 use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -19,7 +20,7 @@ use crate::limits;
 impl Resources {
     pub(crate) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut eviction = body::plain(&call.headers, &body::read(call, body).await?)?;
-        if meta(&eviction, "name") != key.name {
+        if typed::metadata(&eviction).name() != key.name {
             return Err(ApiError::bad_request(
                 "name in URL does not match name in Eviction object",
             ));
@@ -46,10 +47,10 @@ impl Resources {
                 Eviction::IfUnchanged { .. } => {
                     attempt
                         .resource_version
-                        .get_or_insert_with(|| meta(&pod, "resourceVersion").to_owned());
+                        .get_or_insert_with(|| typed::metadata(&pod).resource_version().to_owned());
                 }
                 Eviction::Budgeted(budget) => {
-                    self.spend(call, meta(budget, "name"), key, options.dry_run)
+                    self.spend(call, typed::metadata(budget).name(), key, options.dry_run)
                         .await?
                 }
             }
@@ -58,7 +59,7 @@ impl Resources {
                 && options
                     .uid
                     .as_deref()
-                    .is_none_or(|uid| uid == meta(&pod, "uid"));
+                    .is_none_or(|uid| uid == typed::metadata(&pod).uid());
             match self.delete_evicted(&write, key, attempt).await {
                 // The pod may have become healthy, so that its budget counts now.
                 Err(error) if error.code == 409 && may_retry => {}
@@ -117,7 +118,7 @@ impl Resources {
             };
             let pod = self.api.modify(key, Target::Status, &status, edit).await?;
             if let Some(version) = &mut options.resource_version {
-                meta(&pod, "resourceVersion").clone_into(version);
+                typed::metadata(&pod).resource_version().clone_into(version);
             }
         }
         self.api.delete(key, &options, write).await.map(drop)

@@ -4,9 +4,9 @@ use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};
 use http_body_util::BodyExt;
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::verbs::list::{Query, number};
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::Resources;
@@ -102,7 +102,7 @@ fn check_options(query: &impl Query, pod: &str) -> Result<(), ApiError> {
 
 /// The requested container, or the default one.
 pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError> {
-    let name = meta(pod, "name");
+    let name = typed::metadata(pod).name();
     let names = |list: &str| -> Vec<String> {
         let containers = pod["spec"][list].as_array().map_or(&[][..], Vec::as_slice);
         containers

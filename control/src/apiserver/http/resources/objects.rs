@@ -6,12 +6,12 @@ use axum::body::Body;
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
 use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -229,7 +229,7 @@ impl Resources {
         call.warnings.extend(warnings);
 
         // Also if there is no object of either name.
-        let name = meta(&object, "name");
+        let name = typed::metadata(&object).name();
         if !name.is_empty() && name != key.name {
             let why = format!(
                 "the name of the object ({name}) does not match the name on the URL ({})",

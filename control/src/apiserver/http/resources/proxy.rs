@@ -16,8 +16,8 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kontiki_http_client::{Io, send_once};
 use kontiki_kinds::admission::Operation;
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use kontiki_tls::unverified;
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
@@ -208,8 +208,8 @@ fn pod_backend(pod: &Value, port: u16, is_https: bool) -> Result<Backend, ApiErr
             .as_str()
             .unwrap_or_default()
             .to_owned(),
-        namespace: meta(pod, "namespace").to_owned(),
-        name: meta(pod, "name").to_owned(),
+        namespace: typed::metadata(pod).namespace().to_owned(),
+        name: typed::metadata(pod).name().to_owned(),
         port,
         is_https,
     })

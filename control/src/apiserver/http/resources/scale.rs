@@ -3,12 +3,13 @@
 use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::admission::Operation;
-use kontiki_kinds::catalog::json_fields::{meta, set_meta};
+use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Kind, Target};
 use kontiki_kinds::verbs::check_type_of;
 use kontiki_kinds::verbs::list::flag;
 use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::objects::write_options;
@@ -79,7 +80,9 @@ impl Resources {
                 )?,
             };
             check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
-            if !["", meta(&object, "resourceVersion")].contains(&meta(&wanted, "resourceVersion")) {
+            if !["", typed::metadata(&object).resource_version()]
+                .contains(&typed::metadata(&wanted).resource_version())
+            {
                 break;
             }
             let options = self
@@ -124,7 +127,7 @@ fn merge(
     force: bool,
 ) -> Result<Value, ApiError> {
     let (api_version, now) = (kind.api_version(), clock::context(&options.user).now);
-    let mut configuration = json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": meta(object, "name")}});
+    let mut configuration = json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": typed::metadata(object).name()}});
     if !applied["spec"]["replicas"].is_null() {
         configuration["spec"] = json!({});
         kind.strategy.apply_scale(&mut configuration, applied)?;

@@ -6,9 +6,9 @@ use kontiki_auth::admission::node_restriction;
 use kontiki_auth::authentication::token_request;
 use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::core::{namespace, pod};
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -122,7 +122,7 @@ impl Resources {
         body: Body,
     ) -> HandlerResult {
         let mut binding = body::created(call, core_kind("bindings"), body).await?;
-        let name = &name.unwrap_or(meta(&binding, "name")).to_owned();
+        let name = &name.unwrap_or(typed::metadata(&binding).name()).to_owned();
         let key = ObjectKey {
             kind: core_kind("pods"),
             namespace,
@@ -154,11 +154,11 @@ impl Resources {
         });
         let node = node
             .as_ref()
-            .map(|node| (meta(node, "name"), meta(node, "uid")));
+            .map(|node| (typed::metadata(node).name(), typed::metadata(node).uid()));
         let subject = token_request::Subject {
             namespace,
             name: key.name,
-            uid: meta(&account, "uid"),
+            uid: typed::metadata(&account).uid(),
             node,
         };
         let audiences = bound
@@ -167,7 +167,7 @@ impl Resources {
             .unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;
-        let bound = bound.map(|object| meta(&object, "uid").to_owned());
+        let bound = bound.map(|object| typed::metadata(&object).uid().to_owned());
         let signing_key = &self.signing_key;
         let answer = token_request::respond(
             signing_key,

@@ -10,7 +10,11 @@ fn what_the_api_stores_is_cached_without_parsing_and_with_the_same_result() {
             example["status"] = json!({"succeeded": 1});
         }
         let object = kontiki_extremes::create(kind, &example, &[]).unwrap();
-        let key = format!("/{}/{}", meta(&object, "namespace"), meta(&object, "name"));
+        let key = format!(
+            "/{}/{}",
+            typed::metadata(&object).namespace(),
+            typed::metadata(&object).name()
+        );
         let stored = Stored {
             key: key.into(),
             value: encode(kind, &object),

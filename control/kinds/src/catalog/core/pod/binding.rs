@@ -1,6 +1,7 @@
 //! The `binding` subresource, through which a scheduler assigns a pod to a node.
 
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::{Context, json_fields};
@@ -9,8 +10,10 @@ use crate::catalog::{Context, json_fields};
 /// sets the condition PodScheduled. The caller must write the result only if the stored pod is
 /// still the same, and otherwise call this again.
 pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiError> {
-    let name = json_fields::text(pod, "/metadata/name");
-    let node = json_fields::text(binding, "/target/name");
+    let pod = core_v1::Pod::of(pod);
+    let binding = core_v1::Binding::of(binding);
+    let name = pod.metadata().name();
+    let node = binding.target().name();
     let errors = target_errors(binding);
     if !errors.is_empty() {
         // Upstream returns them as they are, not as a Status.
@@ -26,39 +29,42 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
         return Err(ApiError::new(500, "", message));
     }
     let conflict = |why: &str| Err(ApiError::conflict("", "pods/binding", name, why));
-    let wanted_uid = json_fields::text(binding, "/metadata/uid");
-    let uid = json_fields::text(pod, "/metadata/uid");
+    let wanted_uid = binding.metadata().uid();
+    let uid = pod.metadata().uid();
     if !wanted_uid.is_empty() && wanted_uid != uid {
         return conflict(&format!(
             "Precondition failed: UID in precondition: {wanted_uid}, UID in object meta: {uid}"
         ));
     }
-    if json_fields::is_set(pod, "/metadata/deletionTimestamp") {
+    if pod.metadata().deletion_timestamp().is_some() {
         return conflict(&format!(
             "pod {name} is being deleted, cannot be assigned to a host"
         ));
     }
-    let assigned = json_fields::text(pod, "/spec/nodeName");
+    let assigned = pod.spec().node_name();
     if !assigned.is_empty() {
         return conflict(&format!(
             "pod {name} is already assigned to node {assigned:?}"
         ));
     }
-    if json_fields::is_set(pod, "/spec/schedulingGates") {
+    if !pod.spec().scheduling_gates().is_empty() {
         return conflict(&format!("pod {name} has non-empty .spec.schedulingGates"));
     }
-    let mut bound = pod.clone();
+    let mut bound = pod.json().clone();
     json_fields::set(&mut bound, "/spec", "nodeName", node);
-    for field in ["annotations", "labels"] {
-        merge(&mut bound["metadata"], field, &binding["metadata"][field]);
+    for (field, added) in [
+        ("annotations", binding.metadata().annotations()),
+        ("labels", binding.metadata().labels()),
+    ] {
+        merge(&mut bound["metadata"], field, added.json());
     }
     set_scheduled(&mut bound, &ctx.now);
     Ok(bound)
 }
 
-fn target_errors(binding: &Value) -> Vec<FieldError> {
+fn target_errors(binding: core_v1::Binding<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let kind = json_fields::text(binding, "/target/kind");
+    let kind = binding.target().kind();
     if !kind.is_empty() && kind != "Node" {
         errors.push(FieldError::not_supported(
             "target.kind",
@@ -66,7 +72,7 @@ fn target_errors(binding: &Value) -> Vec<FieldError> {
             &["Node", "<empty>"],
         ));
     }
-    if json_fields::text(binding, "/target/name").is_empty() {
+    if binding.target().name().is_empty() {
         errors.push(FieldError::required("target.name", ""));
     }
     errors
@@ -88,7 +94,7 @@ fn set_scheduled(pod: &mut Value, now: &str) {
     };
     json_fields::set_default(status, "conditions", Value::Array(Vec::new()));
     if let Some(conditions) = status["conditions"].as_array_mut() {
-        conditions.retain(|c| c["type"] != "PodScheduled");
+        conditions.retain(|other| core_v1::PodCondition::of(other).type_() != "PodScheduled");
         conditions.push(condition);
     }
 }

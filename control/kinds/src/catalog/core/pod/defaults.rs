@@ -1,10 +1,10 @@
 //! Defaults of pod specs.
 
 use kontiki_rules::quantity;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::core::persistent_volume_claim as claim;
-use crate::catalog::json_fields;
 use crate::catalog::json_fields::{at_mut, items_mut, object_mut, set_default, set_default_zero};
 
 /// Defaults of every pod spec, including those in templates.
@@ -31,17 +31,18 @@ pub(crate) fn pod_spec(spec: &mut Value) {
 /// Defaults that only apply to pods, not to templates.
 pub(crate) fn pod_only(spec: &mut Value) {
     set_default(spec, "enableServiceLinks", true);
-    if json_fields::integer(spec, "/terminationGracePeriodSeconds")
+    if core_v1::PodSpec::of(spec)
+        .termination_grace_period_seconds()
         .is_some_and(|seconds| seconds < 0)
     {
         spec["terminationGracePeriodSeconds"] = 1.into();
     }
-    let host_network = json_fields::flag(spec, "/hostNetwork");
+    let host_network = core_v1::PodSpec::of(spec).host_network();
     for list in ["initContainers", "containers"] {
         for item in items_mut(spec, list) {
             requests_from_limits(item);
             for port in items_mut(item, "ports").filter(|_| host_network) {
-                let same = port.get("containerPort").cloned().unwrap_or(Value::Null);
+                let same = core_v1::ContainerPort::of(port).container_port();
                 set_default_zero(port, "hostPort", same);
             }
         }
@@ -50,8 +51,8 @@ pub(crate) fn pod_only(spec: &mut Value) {
 
 /// `serviceAccount` is the deprecated alias of `serviceAccountName`, which takes precedence.
 fn service_account(spec: &mut Value) {
-    let name = match json_fields::text(spec, "/serviceAccountName") {
-        "" => json_fields::text(spec, "/serviceAccount").to_owned(),
+    let name = match core_v1::PodSpec::of(spec).service_account_name() {
+        "" => core_v1::PodSpec::of(spec).service_account().to_owned(),
         name => name.to_owned(),
     };
     if !name.is_empty() {
@@ -61,7 +62,7 @@ fn service_account(spec: &mut Value) {
 }
 
 fn container(container: &mut Value) {
-    let policy = if is_latest(json_fields::text(container, "/image")) {
+    let policy = if is_latest(core_v1::Container::of(container).image()) {
         "Always"
     } else {
         "IfNotPresent"
@@ -157,7 +158,7 @@ fn claims_and_images(volume: &mut Value) {
             .for_each(claim::default_spec);
     }
     if let Some(image) = volume.get_mut("image").filter(|image| image.is_object()) {
-        let policy = if is_latest(json_fields::text(image, "/reference")) {
+        let policy = if is_latest(core_v1::ImageVolumeSource::of(image).reference()) {
             "Always"
         } else {
             "IfNotPresent"
@@ -176,7 +177,13 @@ fn downward_items(source: &mut Value) {
 
 /// A missing request defaults to the limit.
 fn requests_from_limits(container: &mut Value) {
-    let Some(limits) = container["resources"]["limits"].as_object().cloned() else {
+    let Some(limits) = core_v1::Container::of(container)
+        .resources()
+        .limits()
+        .json()
+        .as_object()
+        .cloned()
+    else {
         return;
     };
     if limits.is_empty() {

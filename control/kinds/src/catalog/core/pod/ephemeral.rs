@@ -4,29 +4,30 @@
 use std::collections::HashMap;
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
 use super::is_mirror;
-use crate::catalog::json_fields::{items, same, text};
+use crate::catalog::json_fields::same;
 
 const FIELD: &str = "spec.ephemeralContainers";
 
 /// They can be added, but not changed or removed.
-pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
-    if is_mirror(old) {
+pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<FieldError> {
+    if is_mirror(old.json()) {
         return vec![FieldError::forbidden(
             "[]",
             "static pods do not support ephemeral containers",
         )];
     }
-    let list = |pod| items(pod, "/spec/ephemeralContainers");
-    let by_name: HashMap<&str, &Value> = list(new)
-        .iter()
+    let containers = new.spec().ephemeral_containers().iter();
+    let by_name: HashMap<&str, &Value> = containers
         .rev()
-        .map(|after| (text(after, "/name"), after))
+        .map(|after| (after.name(), after.json()))
         .collect();
-    let check = |before: &Value| {
-        let why = match by_name.get(text(before, "/name")) {
+    let check = |before: core_v1::EphemeralContainer<'_>| {
+        let (name, before) = (before.name(), before.json());
+        let why = match by_name.get(name) {
             Some(after) if same(after, before) => return None,
             Some(after) => format!(
                 "changed\n{}",
@@ -34,13 +35,14 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
             ),
             None => "removed\n".to_owned(),
         };
-        let detail = format!(
-            "existing ephemeral containers {:?} may not be {why}",
-            text(before, "/name")
-        );
+        let detail = format!("existing ephemeral containers {name:?} may not be {why}");
         Some(FieldError::forbidden(FIELD, &detail))
     };
-    list(old).iter().filter_map(check).collect()
+    old.spec()
+        .ephemeral_containers()
+        .iter()
+        .filter_map(check)
+        .collect()
 }
 
 #[cfg(test)]

@@ -1,14 +1,15 @@
 //! `matchLabelKeys` and `mismatchLabelKeys`: rules about other pods that refer to labels of the new
 //! pod itself.
 
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{items, items_mut, object_mut, text};
+use crate::catalog::json_fields::{items_mut, object_mut};
 
 /// Adds what the keys mean to the label selectors, so that schedulers need not know them. The
 /// labels of a pod may change later; its rules do not.
 pub(crate) fn resolve(pod: &mut Value) {
-    let labels = pod.pointer("/metadata/labels").cloned().unwrap_or_default();
+    let labels = typed::metadata(pod).labels().json().clone();
     if let Some(spec) = object_mut(pod, "spec") {
         for kind in ["podAffinity", "podAntiAffinity"] {
             let Some(affinity) = spec
@@ -35,8 +36,12 @@ pub(crate) fn resolve(pod: &mut Value) {
 /// A rule without a selector stays one, because it matches no pod.
 fn add(rule: &mut Value, labels: &Value) {
     let mut requirements = Vec::new();
-    for (field, operator) in [("/matchLabelKeys", "In"), ("/mismatchLabelKeys", "NotIn")] {
-        for key in items(rule, field).iter().map(|key| text(key, "")) {
+    let term = core_v1::PodAffinityTerm::of(rule);
+    for (keys, operator) in [
+        (term.match_label_keys(), "In"),
+        (term.mismatch_label_keys(), "NotIn"),
+    ] {
+        for key in keys {
             if let Some(value) = labels.get(key) {
                 requirements.push(json!({"key": key, "operator": operator, "values": [value]}));
             }

@@ -1,9 +1,10 @@
 //! Warnings about files of a volume that have the same path, or that lie below another file.
 
 use kontiki_schema::status::truncated;
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{first_set, is_set, items, text};
+use crate::catalog::json_fields::{first_set, items, text};
 use crate::limits;
 
 /// Warnings show this much of a name or a path.
@@ -12,9 +13,9 @@ const SHOWN_SIZE_MAX: usize = 256;
 /// A path, and where its content comes from if the volume has several sources.
 type File<'a> = (&'a str, String);
 
-pub(super) fn warn(spec: &Value, warnings: &mut Vec<String>) {
-    for volume in items(spec, "/volumes") {
-        let name = quoted(text(volume, "/name"));
+pub(super) fn warn(spec: core_v1::PodSpec<'_>, warnings: &mut Vec<String>) {
+    for volume in spec.volumes() {
+        let name = quoted(volume.name());
         let mut check = |what: String, files: Vec<File<'_>>| {
             let room = limits::WARNINGS_MAX.saturating_sub(warnings.len());
             warnings.extend(
@@ -23,25 +24,25 @@ pub(super) fn warn(spec: &Value, warnings: &mut Vec<String>) {
                     .map(|pair| format!("volume {name} ({what}): overlapping paths: {pair}")),
             );
         };
-        for (field, what) in [
+        for (source, what) in [
             (
-                "configMap",
-                format!("ConfigMap {}", quoted(text(volume, "/configMap/name"))),
+                volume.config_map().json(),
+                format!("ConfigMap {}", quoted(volume.config_map().name())),
             ),
             (
-                "secret",
-                format!("Secret {}", quoted(text(volume, "/secret/secretName"))),
+                volume.secret().json(),
+                format!("Secret {}", quoted(volume.secret().secret_name())),
             ),
-            ("downwardAPI", "DownwardAPI".to_owned()),
+            (volume.downward_api().json(), "DownwardAPI".to_owned()),
         ] {
-            check(what, listed(&volume[field], "").collect());
+            check(what, listed(source, "").collect());
         }
-        let sources = items(volume, "/projected/sources");
+        let sources = volume.projected().sources();
         check(
             "Projected".to_owned(),
             sources.iter().flat_map(projected).collect(),
         );
-        if sources.iter().any(|source| !is_set(source, "")) {
+        if sources.iter().any(|source| !source.is_set()) {
             warnings.push(format!("volume {name} (Projected) has no sources provided"));
         }
     }
@@ -53,39 +54,38 @@ fn listed<'a>(source: &'a Value, origin: &str) -> impl Iterator<Item = File<'a>>
         .map(move |item| (text(item, "/path"), origin.to_owned()))
 }
 
-fn projected(source: &Value) -> Vec<File<'_>> {
+fn projected(source: core_v1::VolumeProjection<'_>) -> Vec<File<'_>> {
     let mut files = Vec::new();
     files.extend(listed(
-        &source["configMap"],
-        &format!("ConfigMap {}", quoted(text(source, "/configMap/name"))),
+        source.config_map().json(),
+        &format!("ConfigMap {}", quoted(source.config_map().name())),
     ));
     files.extend(listed(
-        &source["secret"],
-        &format!("Secret {}", quoted(text(source, "/secret/name"))),
+        source.secret().json(),
+        &format!("Secret {}", quoted(source.secret().name())),
     ));
-    files.extend(listed(&source["downwardAPI"], "DownwardAPI"));
-    let bundle = first_set(
-        text(source, "/clusterTrustBundle/name"),
-        text(source, "/clusterTrustBundle/signerName"),
+    files.extend(listed(source.downward_api().json(), "DownwardAPI"));
+
+    let (bundle, certificate) = (source.cluster_trust_bundle(), source.pod_certificate());
+    let bundle_name = first_set(
+        bundle.name().unwrap_or_default(),
+        bundle.signer_name().unwrap_or_default(),
     );
-    for (pointer, origin) in [
-        ("/serviceAccountToken/path", "ServiceAccountToken"),
+    for (path, origin) in [
+        (source.service_account_token().path(), "ServiceAccountToken"),
         (
-            "/clusterTrustBundle/path",
-            &format!("ClusterTrustBundle {}", quoted(bundle)),
+            bundle.path(),
+            &format!("ClusterTrustBundle {}", quoted(bundle_name)),
         ),
+        (certificate.certificate_chain_path(), "PodCertificate chain"),
+        (certificate.key_path(), "PodCertificate key"),
         (
-            "/podCertificate/certificateChainPath",
-            "PodCertificate chain",
-        ),
-        ("/podCertificate/keyPath", "PodCertificate key"),
-        (
-            "/podCertificate/credentialBundlePath",
+            certificate.credential_bundle_path(),
             "PodCertificate credential bundle",
         ),
     ] {
-        if is_set(source, pointer) {
-            files.push((text(source, pointer), origin.to_owned()));
+        if !path.is_empty() {
+            files.push((path, origin.to_owned()));
         }
     }
     files
@@ -123,6 +123,7 @@ fn quoted(text: &str) -> String {
 #[cfg(test)]
 mod tests {
     use expect_test::expect;
+    use kontiki_schema::typed::core_v1;
 
     use crate::catalog::testing::object;
 
@@ -135,7 +136,7 @@ mod tests {
                 {configMap: {name: c, items: [{path: t/u}]}}, {serviceAccountToken: {path: t}}, {}]}}]}",
         );
         let mut warnings = Vec::new();
-        super::warn(&spec, &mut warnings);
+        super::warn(core_v1::PodSpec::of(&spec), &mut warnings);
         expect![[r#"
             volume "a" (Secret "s"): overlapping paths: "x/y" with "x"
             volume "b" (Projected): overlapping paths: "t" (ServiceAccountToken) with "t/u" (ConfigMap "c")

@@ -3,22 +3,26 @@
 //! They are derived from the containers, so they are set after admission has completed those, and
 //! again at a resize.
 
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{items, object_mut, set_default};
-use crate::catalog::pod_resources::{Amounts, amounts, of_containers};
+use crate::catalog::json_fields::{object_mut, set_default};
+use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_containers};
 
 /// A missing request is that of the containers, or else the limit. A missing limit is that of the
 /// containers, if all have one, and at least the request.
 pub(super) fn complete(spec: &mut Value) {
-    let own = |list: &str| amounts(&spec["resources"][list]);
-    let (mut requests, mut limits) = (own("requests"), own("limits"));
+    let given = core_v1::PodSpec::of(spec);
+    let (mut requests, mut limits) = (
+        amounts(given.resources().requests()),
+        amounts(given.resources().limits()),
+    );
     if requests.is_empty() && limits.is_empty() {
         return;
     }
     let (requested, limited) = (
-        of_containers(spec, "requests"),
-        of_containers(spec, "limits"),
+        of_containers(given, Requirement::Requests),
+        of_containers(given, Requirement::Limits),
     );
     for name in ["cpu", "memory"] {
         let Some(request) = requests
@@ -30,11 +34,9 @@ pub(super) fn complete(spec: &mut Value) {
             continue;
         };
         requests.insert(name.to_owned(), request);
-        let mut containers = items(spec, "/initContainers")
-            .iter()
-            .chain(items(spec, "/containers"));
+        let mut containers = given.init_containers().iter().chain(given.containers());
         let are_all_limited =
-            containers.all(|container| !container["resources"]["limits"][name].is_null());
+            containers.all(|container| !container.resources().limits().at(name).is_null());
         if let Some(sum) = limited.get(name).filter(|_| are_all_limited) {
             limits
                 .entry(name.to_owned())

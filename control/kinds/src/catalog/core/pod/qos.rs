@@ -2,28 +2,26 @@
 
 use kontiki_rules::quantity::Quantity;
 use kontiki_rules::resources::{Demand, QosClass};
-use serde_json::Value;
-
-use crate::catalog::json_fields;
+use kontiki_schema::typed::core_v1;
 
 #[must_use]
-pub(crate) fn class(spec: &Value) -> &'static str {
-    let containers = ["/containers", "/initContainers"]
-        .into_iter()
-        .flat_map(|list| json_fields::items(spec, list));
-    QosClass::of(demand(spec), containers.map(demand)).name()
+pub(crate) fn class(spec: core_v1::PodSpec<'_>) -> &'static str {
+    let containers = spec.containers().iter().chain(spec.init_containers());
+    QosClass::of(
+        demand(spec.resources()),
+        containers.map(|container| demand(container.resources())),
+    )
+    .name()
 }
 
-fn demand(owner: &Value) -> Demand<i128> {
-    let amount = |list: &str, name: &str| {
-        Some(
-            Quantity::from_json(&owner["resources"][list][name])
-                .ok()?
-                .nanos,
+fn demand(resources: core_v1::ResourceRequirements<'_>) -> Demand<i128> {
+    let amount = |value| Some(Quantity::from_json(value).ok()?.nanos).filter(|nanos| *nanos > 0);
+    ["cpu", "memory"].map(|name| {
+        (
+            amount(resources.requests().at(name)),
+            amount(resources.limits().at(name)),
         )
-        .filter(|nanos| *nanos > 0)
-    };
-    ["cpu", "memory"].map(|name| (amount("requests", name), amount("limits", name)))
+    })
 }
 
 #[cfg(test)]
@@ -53,7 +51,11 @@ mod tests {
             ),
         ];
         for (spec, expected) in table {
-            assert_eq!(class(&object(spec)), expected, "{spec}");
+            assert_eq!(
+                class(core_v1::PodSpec::of(&object(spec))),
+                expected,
+                "{spec}"
+            );
         }
     }
 }

@@ -2,25 +2,26 @@
 //! containers.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Entries, core_v1};
 use serde_json::{Value, json};
 
 use super::{is_mirror, own_resources, qos};
-use crate::catalog::json_fields::{entries, first_set, items, items_mut, keep_field, same, text};
+use crate::catalog::json_fields::{first_set, items, items_mut, keep_field, same};
 
 const LISTS: [&str; 2] = ["containers", "initContainers"];
 const RESIZABLE: [&str; 2] = ["cpu", "memory"];
 
 /// Takes from `sent` what a resize may change. Lists with other containers are taken as they are,
 /// for [`validate_change`] to reject.
-pub(super) fn replace(spec: &mut Value, sent: &Value) {
+pub(super) fn replace(spec: &mut Value, sent: core_v1::PodSpec<'_>) {
     // Older clients do not know the field.
-    if !sent["resources"].is_null() {
-        keep_field(spec, sent, "resources");
+    if sent.resources().is_present() {
+        keep_field(spec, sent.json(), "resources");
     }
     for list in LISTS {
-        let sent_list = items(sent, &format!("/{list}"));
-        if names(spec, list) != names(sent, list) {
-            keep_field(spec, sent, list);
+        let sent_list = items(sent.json(), &format!("/{list}"));
+        if names(spec, list) != names(sent.json(), list) {
+            keep_field(spec, sent.json(), list);
             continue;
         }
         for (container, sent) in items_mut(spec, list).zip(sent_list) {
@@ -34,23 +35,23 @@ pub(super) fn replace(spec: &mut Value, sent: &Value) {
 fn names<'a>(spec: &'a Value, list: &str) -> Vec<&'a str> {
     items(spec, &format!("/{list}"))
         .iter()
-        .map(|container| text(container, "/name"))
+        .map(|container| core_v1::Container::of(container).name())
         .collect()
 }
 
-pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
-    if is_mirror(old) {
+pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<FieldError> {
+    if is_mirror(old.json()) {
         return vec![FieldError::forbidden("[]", "static pods cannot be resized")];
     }
-    if text(old, "/spec/os/name") == "windows" {
+    if old.spec().os().name() == "windows" {
         return vec![FieldError::forbidden(
             "[]",
             "windows pods cannot be resized",
         )];
     }
     let mut errors = Vec::new();
-    let class = first_set(text(old, "/status/qosClass"), qos::class(&old["spec"]));
-    if class != qos::class(&new["spec"]) {
+    let class = first_set(old.status().qos_class(), qos::class(old.spec()));
+    if class != qos::class(new.spec()) {
         errors.push(FieldError::invalid(
             "spec",
             &json!(class),
@@ -64,29 +65,35 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
         ));
     }
     errors.extend(removed(
-        &new["spec"],
-        &old["spec"],
+        new.spec().resources(),
+        old.spec().resources(),
         "spec",
         "pod-level resource",
     ));
-    if !same(&fixed_amounts(&new["spec"]), &fixed_amounts(&old["spec"])) {
+    if !same(&fixed_amounts(new.spec()), &fixed_amounts(old.spec())) {
         errors.push(FieldError::forbidden(
             "spec",
             "only cpu and memory resources are mutable at pod-level",
         ));
     }
-    let order = order(&new["spec"], &old["spec"]);
+    let order = order(new.spec().json(), old.spec().json());
     if !order.is_empty() {
         errors.extend(order);
         return errors;
     }
-    for list in LISTS {
-        let pointer = format!("/spec/{list}");
-        for (index, (new, old)) in items(new, &pointer)
-            .iter()
-            .zip(items(old, &pointer))
-            .enumerate()
-        {
+    for (list, new, old) in [
+        (
+            "containers",
+            new.spec().containers(),
+            old.spec().containers(),
+        ),
+        (
+            "initContainers",
+            new.spec().init_containers(),
+            old.spec().init_containers(),
+        ),
+    ] {
+        for (index, (new, old)) in new.iter().zip(old).enumerate() {
             container(
                 new,
                 old,
@@ -100,13 +107,13 @@ pub(super) fn validate_change(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// An agent that can resize a container, or a whole pod, reports its present resources.
-fn is_supported(new: &Value, old: &Value) -> bool {
-    let mut statuses = items(old, "/status/containerStatuses").iter();
-    let Some(running) = statuses.find(|status| status["state"]["running"].is_object()) else {
+fn is_supported(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> bool {
+    let mut statuses = old.status().container_statuses().iter();
+    let Some(running) = statuses.find(|status| status.state().running().is_present()) else {
         return true;
     };
-    let is_pod_resized = !same(&new["spec"]["resources"], &old["spec"]["resources"]);
-    running["resources"].is_object() && (!is_pod_resized || old["status"]["resources"].is_object())
+    let is_pod_resized = !same(new.spec().resources().json(), old.spec().resources().json());
+    running.resources().is_present() && (!is_pod_resized || old.status().resources().is_present())
 }
 
 /// Containers cannot be added, removed, renamed or reordered.
@@ -131,40 +138,47 @@ fn order(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// `new` and `old` are containers, or specs of pods.
-fn removed(new: &Value, old: &Value, path: &str, what: &str) -> Vec<FieldError> {
-    let lacks_one = |kind: &&str| {
-        entries(&old["resources"][kind], "").any(|(name, _)| new["resources"][kind][name].is_null())
-    };
-    let error = |kind| {
-        FieldError::forbidden(
-            format!("{path}.resources.{kind}"),
-            &format!("{what} {kind} cannot be removed"),
-        )
-    };
-    ["requests", "limits"]
+fn removed(
+    new: core_v1::ResourceRequirements<'_>,
+    old: core_v1::ResourceRequirements<'_>,
+    path: &str,
+    what: &str,
+) -> Vec<FieldError> {
+    let lists = [
+        ("requests", new.requests(), old.requests()),
+        ("limits", new.limits(), old.limits()),
+    ];
+    let shrunk = lists
         .into_iter()
-        .filter(lacks_one)
-        .map(error)
+        .filter(|(_, new, old)| old.keys().any(|name| new.at(name).is_null()));
+    shrunk
+        .map(|(list, ..)| {
+            FieldError::forbidden(
+                format!("{path}.resources.{list}"),
+                &format!("{what} {list} cannot be removed"),
+            )
+        })
         .collect()
 }
 
 /// The pod's own amounts that no resize may change.
-fn fixed_amounts(spec: &Value) -> Value {
-    let others = |kind: &str| {
-        let amounts = entries(&spec["resources"][kind], "")
-            .filter(|(name, _)| !RESIZABLE.contains(&name.as_str()));
-        Value::Object(
-            amounts
-                .map(|(name, amount)| (name.clone(), amount.clone()))
-                .collect(),
-        )
+fn fixed_amounts(spec: core_v1::PodSpec<'_>) -> Value {
+    let others = |amounts: Entries<'_, &Value>| {
+        let others = amounts.iter().filter(|(name, _)| !RESIZABLE.contains(name));
+        Value::from_iter(others.map(|(name, amount)| (name, amount.clone())))
     };
-    json!({"requests": others("requests"), "limits": others("limits")})
+    json!({"requests": others(spec.resources().requests()), "limits": others(spec.resources().limits())})
 }
 
-fn container(new: &Value, old: &Value, list: &str, path: &str, errors: &mut Vec<FieldError>) {
-    errors.extend(removed(new, old, path, "resource"));
-    if !same(&fixed(new), &fixed(old)) {
+fn container(
+    new: core_v1::Container<'_>,
+    old: core_v1::Container<'_>,
+    list: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    errors.extend(removed(new.resources(), old.resources(), path, "resource"));
+    if !same(&fixed(new.json()), &fixed(old.json())) {
         errors.push(if list == "containers" {
             FieldError::forbidden("spec", "only cpu and memory resources are mutable")
         } else {
@@ -174,11 +188,12 @@ fn container(new: &Value, old: &Value, list: &str, path: &str, errors: &mut Vec<
             )
         });
     }
-    let is_init = list == "initContainers" && text(new, "/restartPolicy") != "Always";
-    let restarts = items(new, "/resizePolicy")
+    let is_init = list == "initContainers" && new.restart_policy() != Some("Always");
+    let restarts = new
+        .resize_policy()
         .iter()
-        .any(|policy| policy["restartPolicy"] == "RestartContainer");
-    if is_init && restarts && !same(new, old) {
+        .any(|policy| policy.restart_policy() == "RestartContainer");
+    if is_init && restarts && !same(new.json(), old.json()) {
         let detail = "non-sidecar init containers with a resize policy of RestartContainer cannot be resized";
         errors.push(FieldError::forbidden(path, detail));
     }

@@ -5,9 +5,10 @@
 
 use std::collections::HashSet;
 
+use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
-use crate::catalog::json_fields::{first_set, flag, integer, is_set, items, or_none, text};
+use crate::catalog::json_fields::{first_set, or_none};
 use crate::catalog::{AGE_COLUMN, Column, NAME_COLUMN, age, age_cell, name_cell};
 
 pub(crate) static COLUMNS: [Column; 9] = [
@@ -51,12 +52,14 @@ pub(crate) struct Summary {
     last_restart: String,
 }
 
-pub(crate) fn cells(pod: &Value, now: &str) -> Vec<Value> {
+pub(crate) fn cells(pod: core_v1::Pod<'_>, now: &str) -> Vec<Value> {
     let summary = summarise(pod);
-    let total = items(pod, "/spec/containers").len()
-        + items(pod, "/spec/initContainers")
+    let total = pod.spec().containers().len()
+        + pod
+            .spec()
+            .init_containers()
             .iter()
-            .filter(|c| restarts(c))
+            .filter(|c| restarts(*c))
             .count();
     let mut restart_text = summary.restarts.to_string();
     if summary.restarts != 0 && !summary.last_restart.is_empty() {
@@ -65,40 +68,44 @@ pub(crate) fn cells(pod: &Value, now: &str) -> Vec<Value> {
             age::since(&summary.last_restart, now)
         );
     }
-    let ip = items(pod, "/status/podIPs")
+    let ip = pod
+        .status()
+        .pod_ips()
         .first()
-        .map_or(text(pod, "/status/podIP"), |ip| text(ip, "/ip"));
+        .map_or(pod.status().pod_ip(), |ip| ip.ip());
     vec![
-        name_cell(pod),
+        name_cell(pod.json()),
         format!("{}/{total}", summary.ready).into(),
         summary.reason.into(),
         restart_text.into(),
-        age_cell(pod, now),
+        age_cell(pod.json(), now),
         or_none(ip).into(),
-        or_none(text(pod, "/spec/nodeName")).into(),
-        or_none(text(pod, "/status/nominatedNodeName")).into(),
+        or_none(pod.spec().node_name()).into(),
+        or_none(pod.status().nominated_node_name()).into(),
         readiness_gates(pod).into(),
     ]
 }
 
-fn summarise(pod: &Value) -> Summary {
-    let phase = text(pod, "/status/phase");
+fn summarise(pod: core_v1::Pod<'_>) -> Summary {
+    let phase = pod.status().phase();
     let mut summary = Summary {
-        reason: first_set(text(pod, "/status/reason"), phase).to_owned(),
+        reason: first_set(pod.status().reason(), phase).to_owned(),
         ready: 0,
         restarts: 0,
         last_restart: String::new(),
     };
-    let gated = |c: &Value| c["type"] == "PodScheduled" && c["reason"] == "SchedulingGated";
-    if items(pod, "/status/conditions").iter().any(gated) {
+    let gated = |condition: core_v1::PodCondition<'_>| {
+        condition.type_() == "PodScheduled" && condition.reason() == "SchedulingGated"
+    };
+    if pod.status().conditions().iter().any(gated) {
         summary.reason = "SchedulingGated".to_owned();
     }
     let initialising = add_init_containers(&mut summary, pod);
     if !initialising || condition_is_true(pod, "Initialized") {
         add_containers(&mut summary, pod);
     }
-    if is_set(pod, "/metadata/deletionTimestamp") {
-        if text(pod, "/status/reason") == "NodeLost" {
+    if pod.metadata().deletion_timestamp().is_some() {
+        if pod.status().reason() == "NodeLost" {
             summary.reason = "Unknown".to_owned();
         } else if !matches!(phase, "Succeeded" | "Failed") {
             summary.reason = "Terminating".to_owned();
@@ -107,36 +114,32 @@ fn summarise(pod: &Value) -> Summary {
     summary
 }
 
-fn sidecar_names(pod: &Value) -> HashSet<&Value> {
-    items(pod, "/spec/initContainers")
+fn sidecar_names(pod: core_v1::Pod<'_>) -> HashSet<&str> {
+    pod.spec()
+        .init_containers()
         .iter()
-        .filter(|spec| restarts(spec))
-        .map(|spec| &spec["name"])
+        .filter(|spec| restarts(*spec))
+        .map(|spec| spec.name())
         .collect()
 }
 
 /// Evaluates the init containers up to the first unfinished one. Returns whether there is one.
-fn add_init_containers(summary: &mut Summary, pod: &Value) -> bool {
-    let specs = items(pod, "/spec/initContainers");
+fn add_init_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) -> bool {
+    let specs = pod.spec().init_containers();
     let sidecars = sidecar_names(pod);
-    for (index, status) in items(pod, "/status/initContainerStatuses")
-        .iter()
-        .enumerate()
-    {
+    for (index, status) in pod.status().init_container_statuses().iter().enumerate() {
         count_restarts(summary, status);
-        let sidecar = sidecars.contains(&status["name"]);
-        let terminated = &status["state"]["terminated"];
-        let waiting = text(status, "/state/waiting/reason");
-        if integer(terminated, "/exitCode") == Some(0)
-            || (terminated.is_object() && terminated.get("exitCode").is_none())
-        {
+        let sidecar = sidecars.contains(status.name());
+        let terminated = status.state().terminated();
+        let waiting = status.state().waiting().reason();
+        if terminated.is_present() && terminated.exit_code() == 0 {
             continue;
         }
-        if sidecar && flag(status, "/started") {
-            summary.ready += usize::from(flag(status, "/ready"));
+        if sidecar && status.started().unwrap_or(false) {
+            summary.ready += usize::from(status.ready());
             continue;
         }
-        summary.reason = if terminated.is_object() {
+        summary.reason = if terminated.is_present() {
             format!("Init:{}", terminated_reason(terminated))
         } else if !waiting.is_empty() && waiting != "PodInitializing" {
             format!("Init:{waiting}")
@@ -150,25 +153,25 @@ fn add_init_containers(summary: &mut Summary, pod: &Value) -> bool {
 
 /// After initialisation, init containers no longer count as restarts unless they are sidecars, and
 /// the first container determines the status.
-fn add_containers(summary: &mut Summary, pod: &Value) {
+fn add_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) {
     summary.restarts = 0;
     summary.last_restart.clear();
     let sidecars = sidecar_names(pod);
-    for status in items(pod, "/status/initContainerStatuses") {
-        if sidecars.contains(&status["name"]) {
+    for status in pod.status().init_container_statuses() {
+        if sidecars.contains(status.name()) {
             count_restarts(summary, status);
         }
     }
     let mut any_running = false;
-    for status in items(pod, "/status/containerStatuses").iter().rev() {
+    for status in pod.status().container_statuses().iter().rev() {
         count_restarts(summary, status);
-        let waiting = text(status, "/state/waiting/reason");
-        let terminated = &status["state"]["terminated"];
+        let waiting = status.state().waiting().reason();
+        let terminated = status.state().terminated();
         if !waiting.is_empty() {
             waiting.clone_into(&mut summary.reason);
-        } else if terminated.is_object() {
+        } else if terminated.is_present() {
             summary.reason = terminated_reason(terminated);
-        } else if flag(status, "/ready") && status["state"]["running"].is_object() {
+        } else if status.ready() && status.state().running().is_present() {
             any_running = true;
             summary.ready += 1;
         }
@@ -179,44 +182,46 @@ fn add_containers(summary: &mut Summary, pod: &Value) {
     }
 }
 
-fn terminated_reason(terminated: &Value) -> String {
-    match (
-        text(terminated, "/reason"),
-        integer(terminated, "/signal").unwrap_or(0),
-    ) {
-        ("", 0) => format!("ExitCode:{}", integer(terminated, "/exitCode").unwrap_or(0)),
+fn terminated_reason(terminated: core_v1::ContainerStateTerminated<'_>) -> String {
+    match (terminated.reason(), terminated.signal()) {
+        ("", 0) => format!("ExitCode:{}", terminated.exit_code()),
         ("", signal) => format!("Signal:{signal}"),
         (reason, _) => reason.to_owned(),
     }
 }
 
-fn count_restarts(summary: &mut Summary, status: &Value) {
-    summary.restarts += integer(status, "/restartCount").unwrap_or(0);
-    let ended = text(status, "/lastState/terminated/finishedAt");
+fn count_restarts(summary: &mut Summary, status: core_v1::ContainerStatus<'_>) {
+    summary.restarts += status.restart_count();
+    let ended = status
+        .last_state()
+        .terminated()
+        .finished_at()
+        .unwrap_or_default();
     if age::parse_us(ended) > age::parse_us(&summary.last_restart) {
         ended.clone_into(&mut summary.last_restart);
     }
 }
 
 /// Whether an init container is a sidecar.
-fn restarts(container: &Value) -> bool {
-    container["restartPolicy"] == "Always"
+fn restarts(container: core_v1::Container<'_>) -> bool {
+    container.restart_policy() == Some("Always")
 }
 
-fn condition_is_true(pod: &Value, name: &str) -> bool {
-    items(pod, "/status/conditions")
+fn condition_is_true(pod: core_v1::Pod<'_>, name: &str) -> bool {
+    pod.status()
+        .conditions()
         .iter()
-        .any(|c| c["type"] == name && c["status"] == "True")
+        .any(|c| c.type_() == name && c.status() == "True")
 }
 
-fn readiness_gates(pod: &Value) -> String {
-    let gates = items(pod, "/spec/readinessGates");
+fn readiness_gates(pod: core_v1::Pod<'_>) -> String {
+    let gates = pod.spec().readiness_gates();
     if gates.is_empty() {
         return "<none>".to_owned();
     }
     let open = gates
         .iter()
-        .filter(|gate| condition_is_true(pod, text(gate, "/conditionType")))
+        .filter(|gate| condition_is_true(pod, gate.condition_type()))
         .count();
     format!("{open}/{}", gates.len())
 }

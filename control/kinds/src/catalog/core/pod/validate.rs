@@ -5,6 +5,7 @@ use std::net::IpAddr;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels};
@@ -35,18 +36,15 @@ const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.co
 
 /// Validates a new pod.
 #[must_use]
-pub(crate) fn pod(pod: &Value) -> Vec<FieldError> {
+pub(crate) fn pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let spec = &pod["spec"];
+    let spec = pod.spec();
     volumes::claim_names(pod, &mut errors);
     pod_spec(spec, "spec", &mut errors);
-    if !json_fields::is_set(spec, "/serviceAccountName") {
-        for (volume, index) in json_fields::items(spec, "/volumes").iter().zip(0..) {
-            for (source, part) in json_fields::items(volume, "/projected/sources")
-                .iter()
-                .zip(0..)
-            {
-                if source["serviceAccountToken"].is_object() {
+    if spec.service_account_name().is_empty() {
+        for (volume, index) in spec.volumes().iter().zip(0..) {
+            for (source, part) in volume.projected().sources().iter().zip(0..) {
+                if source.service_account_token().is_present() {
                     let path = format!(
                         "spec.volumes[{index}].projected.sources[{part}].serviceAccountToken"
                     );
@@ -60,56 +58,43 @@ pub(crate) fn pod(pod: &Value) -> Vec<FieldError> {
 }
 
 /// Validates the pod spec at `path`, such as `spec.template.spec`.
-pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let volume_names = volumes::volumes(
-        json_fields::items(spec, "/volumes"),
-        &format!("{path}.volumes"),
-        errors,
-    );
+pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let volume_names = volumes::volumes(spec.volumes(), &format!("{path}.volumes"), errors);
     containers::containers(spec, path, &volume_names, errors);
     enumerated(
-        spec,
-        path,
-        "restartPolicy",
+        spec.restart_policy(),
         &["Always", "OnFailure", "Never"],
+        format_args!("{path}.restartPolicy"),
         errors,
     );
     enumerated(
-        spec,
-        path,
-        "dnsPolicy",
+        spec.dns_policy(),
         &["ClusterFirstWithHostNet", "ClusterFirst", "Default", "None"],
+        format_args!("{path}.dnsPolicy"),
         errors,
     );
     labels(
-        spec.get("nodeSelector"),
+        spec.node_selector(),
         &format!("{path}.nodeSelector"),
         errors,
     );
-    for (field, rule) in [
-        (
-            "serviceAccountName",
-            names::dns1123_subdomain as fn(&str) -> Option<String>,
-        ),
-        ("nodeName", names::dns1123_subdomain),
-        ("priorityClassName", names::dns1123_subdomain),
-        ("hostname", names::dns1123_label),
-        ("subdomain", names::dns1123_label),
+    let subdomain: fn(&str) -> Option<String> = names::dns1123_subdomain;
+    for (field, name, rule) in [
+        ("serviceAccountName", spec.service_account_name(), subdomain),
+        ("nodeName", spec.node_name(), subdomain),
+        ("priorityClassName", spec.priority_class_name(), subdomain),
+        ("hostname", spec.hostname(), names::dns1123_label),
+        ("subdomain", spec.subdomain(), names::dns1123_label),
     ] {
-        let value = &spec[field];
-        if let Some(message) = value
-            .as_str()
-            .filter(|text| !text.is_empty())
-            .and_then(rule)
-        {
+        if let Some(message) = Some(name).filter(|name| !name.is_empty()).and_then(rule) {
             errors.push(FieldError::invalid(
                 format!("{path}.{field}"),
-                value,
+                &json!(name),
                 &message,
             ));
         }
     }
-    if let Some(seconds) = json_fields::integer(spec, "/activeDeadlineSeconds")
+    if let Some(seconds) = spec.active_deadline_seconds()
         && !(1..=i64::from(i32::MAX)).contains(&seconds)
     {
         let detail = "must be between 1 and 2147483647, inclusive";
@@ -120,7 +105,7 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
     security::pod(spec, &format!("{path}.securityContext"), errors);
-    if spec["shareProcessNamespace"] == true && spec["hostPID"] == true {
+    if spec.share_process_namespace() == Some(true) && spec.host_pid() {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
         errors.push(FieldError::invalid(
             format!("{path}.shareProcessNamespace"),
@@ -129,40 +114,29 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
     dns::resolution(spec, path, errors);
-    for (index, gate) in json_fields::items(spec, "/readinessGates")
-        .iter()
-        .enumerate()
-    {
+    for (index, gate) in spec.readiness_gates().iter().enumerate() {
         let path = format!("{path}.readinessGates[{index}].conditionType");
         checks::named(
             names::qualified_name_errors,
-            json_fields::text(gate, "/conditionType"),
+            gate.condition_type(),
             path,
             errors,
         );
     }
-    placement::tolerations(
-        json_fields::items(spec, "/tolerations"),
-        &format!("{path}.tolerations"),
-        errors,
-    );
-    placement::affinity(&spec["affinity"], &format!("{path}.affinity"), errors);
-    for field in ["podAffinity", "podAntiAffinity"] {
-        neighbours::pod_affinity(
-            &spec["affinity"][field],
-            &format!("{path}.affinity.{field}"),
-            errors,
-        );
+    placement::tolerations(spec.tolerations(), &format!("{path}.tolerations"), errors);
+    placement::affinity(spec.affinity(), &format!("{path}.affinity"), errors);
+    for (field, affinity) in spec.affinity().to_pods() {
+        neighbours::pod_affinity(affinity, &format!("{path}.affinity.{field}"), errors);
     }
-    let spread = json_fields::items(spec, "/topologySpreadConstraints");
+    let spread = spec.topology_spread_constraints();
     neighbours::spreading(spread, &format!("{path}.topologySpreadConstraints"), errors);
     resources::of_pod(spec, path, errors);
     resources::claims(
-        json_fields::items(spec, "/resourceClaims"),
+        spec.resource_claims(),
         &format!("{path}.resourceClaims"),
         errors,
     );
-    if let Some(class) = spec["runtimeClassName"].as_str() {
+    if let Some(class) = spec.runtime_class_name() {
         checks::named(
             names::dns1123_subdomain,
             class,
@@ -170,32 +144,39 @@ pub(crate) fn pod_spec(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors,
         );
     }
-    if spec["preemptionPolicy"].is_string() {
-        enumerated(spec, path, "preemptionPolicy", &PREEMPTION_POLICIES, errors);
+    if let Some(policy) = spec.preemption_policy() {
+        enumerated(
+            policy,
+            &PREEMPTION_POLICIES,
+            format_args!("{path}.preemptionPolicy"),
+            errors,
+        );
     }
     operating_system::pod(spec, path, errors);
 }
 
 /// Validates what only has to hold for new pods.
 #[must_use]
-pub(crate) fn pod_create(pod: &Value) -> Vec<FieldError> {
-    let mut errors = new_pod_spec(&pod["spec"], "spec");
-    if json_fields::is_set(pod, "/spec/ephemeralContainers") {
+pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
+    let mut errors = new_pod_spec(pod.spec(), "spec");
+    if !pod.spec().ephemeral_containers().is_empty() {
         errors.push(FieldError::forbidden(
             "spec.ephemeralContainers",
             "cannot be set on create",
         ));
     }
-    let init = json_fields::items(pod, "/spec/initContainers")
-        .iter()
-        .enumerate();
-    for (container, spec) in init.filter(|(_, spec)| spec["restartPolicy"] != "Always") {
-        for (index, policy) in json_fields::items(spec, "/resizePolicy").iter().enumerate() {
-            if policy["restartPolicy"] == "RestartContainer" {
+    let init = pod.spec().init_containers().iter().enumerate();
+    for (container, spec) in init.filter(|(_, spec)| spec.restart_policy() != Some("Always")) {
+        for (index, policy) in spec.resize_policy().iter().enumerate() {
+            if policy.restart_policy() == "RestartContainer" {
                 let path =
                     format!("spec.initContainers[{container}].resizePolicy[{index}].restartPolicy");
                 let detail = "must not be set to 'RestartContainer' for non-sidecar initContainers";
-                errors.push(FieldError::invalid(path, &policy["restartPolicy"], detail));
+                errors.push(FieldError::invalid(
+                    path,
+                    &json!(policy.restart_policy()),
+                    detail,
+                ));
             }
         }
     }
@@ -204,10 +185,10 @@ pub(crate) fn pod_create(pod: &Value) -> Vec<FieldError> {
 
 /// Validates the status of a pod.
 #[must_use]
-pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
+pub(crate) fn pod_status(status: core_v1::PodStatus<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    for (index, condition) in json_fields::items(status, "/conditions").iter().enumerate() {
-        let kind = json_fields::text(condition, "/type");
+    for (index, condition) in status.conditions().iter().enumerate() {
+        let kind = condition.type_();
         checks::named(
             names::qualified_name_errors,
             kind,
@@ -215,14 +196,8 @@ pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
             &mut errors,
         );
     }
-    let (first, all) = (
-        json_fields::text(status, "/podIP"),
-        json_fields::items(status, "/podIPs"),
-    );
-    let mut addresses: Vec<&str> = all
-        .iter()
-        .map(|address| json_fields::text(address, "/ip"))
-        .collect();
+    let (first, all) = (status.pod_ip(), status.pod_ips());
+    let mut addresses: Vec<&str> = all.iter().map(|address| address.ip()).collect();
     // Clients that do not know the list only change the first address.
     if !first.is_empty() && addresses.first() != Some(&first) {
         addresses = vec![first];
@@ -246,7 +221,7 @@ pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
         let detail = "may specify no more than one IP for each IP family";
         errors.push(FieldError::invalid(
             "status.podIPs",
-            &status["podIPs"],
+            status.pod_ips().json(),
             detail,
         ));
     }
@@ -255,13 +230,18 @@ pub(crate) fn pod_status(status: &Value) -> Vec<FieldError> {
 
 /// Validates an update of a pod.
 #[must_use]
-pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
+pub(crate) fn pod_update(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (new_spec, old_spec) = (&new["spec"], &old["spec"]);
-    for list in ["containers", "initContainers"] {
-        if json_fields::items(new_spec, &format!("/{list}")).len()
-            != json_fields::items(old_spec, &format!("/{list}")).len()
-        {
+    let (new_spec, old_spec) = (new.spec(), old.spec());
+    for (list, new, old) in [
+        ("containers", new_spec.containers(), old_spec.containers()),
+        (
+            "initContainers",
+            new_spec.init_containers(),
+            old_spec.init_containers(),
+        ),
+    ] {
+        if new.len() != old.len() {
             let detail = "pod updates may not add or remove containers";
             errors.push(FieldError::forbidden(format!("spec.{list}"), detail));
         }
@@ -270,19 +250,19 @@ pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
         return errors;
     }
     deadline_change(new_spec, old_spec, &mut errors);
-    if !errors.is_empty() && json_fields::is_set(new_spec, "/activeDeadlineSeconds") {
+    if !errors.is_empty() && new_spec.active_deadline_seconds().is_some() {
         return errors;
     }
     toleration_change(new_spec, old_spec, &mut errors);
     gate_change(new_spec, old_spec, &mut errors);
-    if kontiki_schema::json::equal(new_spec, old_spec) {
+    if kontiki_schema::json::equal(new_spec.json(), old_spec.json()) {
         return errors;
     }
     let mut allowed = with_allowed_changes(new_spec, old_spec);
-    if json_fields::is_set(old_spec, "/schedulingGates") {
+    if !old_spec.scheduling_gates().is_empty() {
         gated::narrow(&mut allowed, new_spec, &mut errors);
     }
-    let diff = difference(&allowed, new_spec, "");
+    let diff = difference(&allowed, new_spec.json(), "");
     if !diff.is_empty() {
         errors.push(FieldError::forbidden(
             "spec",
@@ -293,36 +273,38 @@ pub(crate) fn pod_update(new: &Value, old: &Value) -> Vec<FieldError> {
 }
 
 /// The old spec, with all permitted changes applied.
-fn with_allowed_changes(new: &Value, old: &Value) -> Value {
-    let mut allowed = old.clone();
-    for list in ["containers", "initContainers"] {
-        let images = json_fields::items(new, &format!("/{list}"))
-            .iter()
-            .map(|container| container.get("image"));
-        for (container, image) in json_fields::items_mut(&mut allowed, list).zip(images) {
-            if let Some(image) = image {
-                container["image"] = image.clone();
+fn with_allowed_changes(new: core_v1::PodSpec<'_>, old: core_v1::PodSpec<'_>) -> Value {
+    let mut allowed = old.json().clone();
+    for (list, changed) in [
+        ("containers", new.containers()),
+        ("initContainers", new.init_containers()),
+    ] {
+        for (container, changed) in json_fields::items_mut(&mut allowed, list).zip(changed) {
+            if !changed.image().is_empty() {
+                container["image"] = changed.image().into();
             }
         }
     }
+
     let mut free = vec!["activeDeadlineSeconds", "tolerations", "schedulingGates"];
-    if json_fields::integer(old, "/terminationGracePeriodSeconds") < Some(0)
-        && json_fields::integer(new, "/terminationGracePeriodSeconds") == Some(1)
+    if old.termination_grace_period_seconds() < Some(0)
+        && new.termination_grace_period_seconds() == Some(1)
     {
         free.push("terminationGracePeriodSeconds");
     }
     for field in free {
-        crate::catalog::json_fields::keep_field(&mut allowed, new, field);
+        crate::catalog::json_fields::keep_field(&mut allowed, new.json(), field);
     }
     allowed
 }
 
-fn deadline_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+fn deadline_change(
+    new: core_v1::PodSpec<'_>,
+    old: core_v1::PodSpec<'_>,
+    errors: &mut Vec<FieldError>,
+) {
     let field = "spec.activeDeadlineSeconds";
-    match (
-        json_fields::integer(old, "/activeDeadlineSeconds"),
-        json_fields::integer(new, "/activeDeadlineSeconds"),
-    ) {
+    match (old.active_deadline_seconds(), new.active_deadline_seconds()) {
         (Some(_), None) => {
             let detail = "must not update from a positive integer to nil value";
             errors.push(FieldError::invalid(field, &Value::Null, detail));
@@ -338,33 +320,36 @@ fn deadline_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn toleration_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
+fn toleration_change(
+    new: core_v1::PodSpec<'_>,
+    old: core_v1::PodSpec<'_>,
+    errors: &mut Vec<FieldError>,
+) {
     let without_time = |toleration: &Value| {
         let mut toleration = toleration.clone();
         json_fields::remove(&mut toleration, "tolerationSeconds");
         toleration
     };
-    let kept: HashSet<Value> = json_fields::items(new, "/tolerations")
+    let kept: HashSet<Value> = new
+        .tolerations()
         .iter()
-        .map(without_time)
+        .map(|item| without_time(item.json()))
         .collect();
-    if json_fields::items(old, "/tolerations")
+    if old
+        .tolerations()
         .iter()
-        .any(|toleration| !kept.contains(&without_time(toleration)))
+        .any(|toleration| !kept.contains(&without_time(toleration.json())))
     {
         let detail = "existing toleration can not be modified except its tolerationSeconds";
         errors.push(FieldError::forbidden("spec.tolerations", detail));
     }
 }
 
-fn gate_change(new: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let before: HashSet<&Value> = json_fields::items(old, "/schedulingGates").iter().collect();
-    for (index, gate) in json_fields::items(new, "/schedulingGates")
-        .iter()
-        .enumerate()
-    {
-        if !before.contains(gate) {
-            let name = json_fields::text(gate, "/name");
+fn gate_change(new: core_v1::PodSpec<'_>, old: core_v1::PodSpec<'_>, errors: &mut Vec<FieldError>) {
+    let before: HashSet<&Value> = old.scheduling_gates().as_slice().iter().collect();
+    for (index, gate) in new.scheduling_gates().iter().enumerate() {
+        if !before.contains(gate.json()) {
+            let name = gate.name();
             let detail =
                 format!("only deletion is allowed, but found new scheduling gate '{name}'");
             errors.push(FieldError::forbidden(

@@ -1,36 +1,34 @@
 //! What authors of pods should know: parts of a pod spec that are allowed, but have no effect or a
 //! surprising one.
 
+use kontiki_schema::typed::{Items, core_v1, meta_v1};
 use std::collections::{HashMap, HashSet};
 
-use serde_json::Value;
-
 use super::{overlaps, unserved};
-use crate::catalog::json_fields::{integer, items, text};
 use crate::limits;
 
 /// Returns the warnings about the pod spec at `path`, in upstream's words.
 #[must_use]
-pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
+pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     selectors(spec, path, &mut warnings);
     overlaps::warn(spec, &mut warnings);
-    let aliases = items(spec, "/hostAliases");
+    let aliases = spec.host_aliases();
     let mut seen = HashSet::new();
     for (index, alias) in aliases.iter().enumerate() {
-        if !seen.insert(text(alias, "/ip")) {
+        if !seen.insert(alias.ip()) {
             warnings.push(format!(
                 "{path}.hostAliases[{index}].ip: duplicate ip {:?}",
-                text(alias, "/ip")
+                alias.ip()
             ));
         }
     }
-    let secrets = items(spec, "/imagePullSecrets");
+    let secrets = spec.image_pull_secrets();
     let mut seen = HashSet::new();
     for (index, secret) in secrets.iter().enumerate() {
         let (field, name) = (
             format!("{path}.imagePullSecrets[{index}].name"),
-            text(secret, "/name"),
+            secret.name(),
         );
         if name.is_empty() {
             warnings.push(format!("{field}: invalid empty name \"\""));
@@ -39,15 +37,21 @@ pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
         }
     }
     let mut ports = HashMap::new();
-    for list in ["initContainers", "containers"] {
-        for (index, container) in items(spec, &format!("/{list}")).iter().enumerate() {
+    for (list, containers) in [
+        ("initContainers", spec.init_containers()),
+        ("containers", spec.containers()),
+    ] {
+        for (index, container) in containers.iter().enumerate() {
             let path = format!("{path}.{list}[{index}]");
-            variables(items(container, "/env"), &path, &mut warnings);
-            self::ports(items(container, "/ports"), &path, &mut ports, &mut warnings);
+            variables(container.env(), &path, &mut warnings);
+            self::ports(container.ports(), &path, &mut ports, &mut warnings);
         }
     }
-    unserved::warn(spec, path, &mut warnings);
-    if integer(spec, "/terminationGracePeriodSeconds").is_some_and(|seconds| seconds < 0) {
+    unserved::warn(spec.json(), path, &mut warnings);
+    if spec
+        .termination_grace_period_seconds()
+        .is_some_and(|seconds| seconds < 0)
+    {
         let why = "must be >= 0; negative values are invalid and will be treated as 1";
         warnings.push(format!("{path}.terminationGracePeriodSeconds: {why}"));
     }
@@ -55,32 +59,36 @@ pub(crate) fn pod_spec(spec: &Value, path: &str) -> Vec<String> {
 }
 
 /// Rules without a selector are about no pod.
-fn selectors(spec: &Value, path: &str, warnings: &mut Vec<String>) {
-    let mut check = |rule: &Value, path: String| {
-        if rule["labelSelector"].is_null() {
+fn selectors(spec: core_v1::PodSpec<'_>, path: &str, warnings: &mut Vec<String>) {
+    let mut check = |selector: meta_v1::LabelSelector<'_>, path: String| {
+        if !selector.is_present() {
             warnings.push(format!(
                 "{path}.labelSelector: a null labelSelector results in matching no pod"
             ));
         }
     };
-    for (index, rule) in items(spec, "/topologySpreadConstraints").iter().enumerate() {
-        check(rule, format!("{path}.topologySpreadConstraints[{index}]"));
+
+    for (index, rule) in spec.topology_spread_constraints().iter().enumerate() {
+        check(
+            rule.label_selector(),
+            format!("{path}.topologySpreadConstraints[{index}]"),
+        );
     }
-    for kind in ["podAffinity", "podAntiAffinity"] {
+    for (kind, affinity) in spec.affinity().to_pods() {
         let field = "requiredDuringSchedulingIgnoredDuringExecution";
-        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}"))
-            .iter()
-            .enumerate()
-        {
-            check(rule, format!("{path}.affinity.{kind}.{field}[{index}]"));
-        }
-        let field = "preferredDuringSchedulingIgnoredDuringExecution";
-        for (index, rule) in items(&spec["affinity"][kind], &format!("/{field}"))
-            .iter()
-            .enumerate()
-        {
+        let required = affinity.required_during_scheduling_ignored_during_execution();
+        for (index, rule) in required.iter().enumerate() {
             check(
-                &rule["podAffinityTerm"],
+                rule.label_selector(),
+                format!("{path}.affinity.{kind}.{field}[{index}]"),
+            );
+        }
+
+        let field = "preferredDuringSchedulingIgnoredDuringExecution";
+        let preferred = affinity.preferred_during_scheduling_ignored_during_execution();
+        for (index, rule) in preferred.iter().enumerate() {
+            check(
+                rule.pod_affinity_term().label_selector(),
                 format!("{path}.affinity.{kind}.{field}[{index}].podAffinityTerm"),
             );
         }
@@ -88,11 +96,11 @@ fn selectors(spec: &Value, path: &str, warnings: &mut Vec<String>) {
 }
 
 /// A variable may extend an earlier one of the same name, but not just replace it.
-fn variables(variables: &[Value], path: &str, warnings: &mut Vec<String>) {
+fn variables(variables: Items<'_, core_v1::EnvVar<'_>>, path: &str, warnings: &mut Vec<String>) {
     let mut seen = HashSet::new();
     for (index, variable) in variables.iter().enumerate() {
-        let name = text(variable, "/name");
-        let extends = text(variable, "/value").contains(&format!("$({name})"));
+        let name = variable.name();
+        let extends = variable.value().contains(&format!("$({name})"));
         let is_new = seen.insert(name);
         if !extends && !is_new {
             let why = format!(
@@ -105,9 +113,9 @@ fn variables(variables: &[Value], path: &str, warnings: &mut Vec<String>) {
 
 /// `known` has the ports of the containers before, by number and protocol, with their paths.
 fn ports<'a>(
-    ports: &'a [Value],
+    ports: Items<'a, core_v1::ContainerPort<'a>>,
     path: &str,
-    known: &mut HashMap<(i64, &'a str), Vec<(&'a Value, String)>>,
+    known: &mut HashMap<(i64, &'a str), Vec<(core_v1::ContainerPort<'a>, String)>>,
     warnings: &mut Vec<String>,
 ) {
     for (index, port) in ports.iter().enumerate() {
@@ -116,16 +124,13 @@ fn ports<'a>(
             return;
         }
         let path = format!("{path}.ports[{index}]");
-        let number = integer(port, "/containerPort").unwrap_or(0);
-        let others = known.entry((number, text(port, "/protocol"))).or_default();
+        let number = port.container_port();
+        let others = known.entry((number, port.protocol())).or_default();
         for (other, other_path) in others.iter() {
-            let host = |port: &Value| {
-                (
-                    integer(port, "/hostPort").unwrap_or(0),
-                    text(port, "/hostIP").to_owned(),
-                )
-            };
-            let (mine, theirs) = (host(port), host(other));
+            let (mine, theirs) = (
+                (port.host_port(), port.host_ip()),
+                (other.host_port(), other.host_ip()),
+            );
             let what = if mine == theirs {
                 "duplicate"
             } else if mine.0 == 0 || theirs.0 == 0 {

@@ -9,32 +9,36 @@ use std::net::IpAddr;
 
 use kontiki_rules::network::Network;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{is_external, is_only_a_name, needs_cluster_ip, needs_node_port};
-use crate::catalog::json_fields::{self, integer, is_set, items, text};
-use crate::catalog::{Claim, Context, Ranges, Taken, checks};
+use crate::catalog::json_fields::{self, integer};
+use crate::catalog::{Claim, Context, Ranges, Taken};
 
-pub(super) fn claims(service: &Value) -> Vec<Claim> {
+pub(super) fn claims(service: core_v1::Service<'_>) -> Vec<Claim> {
     let mut claims = Vec::from_iter(cluster_ips_of(service).into_iter().map(Claim::ClusterIp));
-    claims.extend(node_ports_of(&service["spec"]).map(Claim::NodePort));
+    claims.extend(node_ports_of(service.spec()).map(Claim::NodePort));
     claims.extend(external_ips(service).map(Claim::ExternalAddress));
-    if service["spec"]["type"] == "LoadBalancer" || is_set(service, "/spec/externalIPs") {
-        let ports = items(service, "/spec/ports")
-            .iter()
-            .filter_map(|port| integer(port, "/port"));
+    if service.spec().type_() == "LoadBalancer" || !service.spec().external_ips().is_empty() {
+        let ports = service.spec().ports().iter().map(|port| port.port());
         claims.extend(ports.map(Claim::ExternalPort));
     }
     claims
 }
 
 /// The `externalIPs`, and the addresses of the load balancer.
-pub(crate) fn external_ips(service: &Value) -> impl Iterator<Item = IpAddr> {
-    let balanced = items(service, "/status/loadBalancer/ingress")
+pub(crate) fn external_ips(service: core_v1::Service<'_>) -> impl Iterator<Item = IpAddr> {
+    let balanced = service
+        .status()
+        .load_balancer()
+        .ingress()
         .iter()
-        .map(|point| text(point, "/ip"));
-    checks::strings(service, "/spec/externalIPs")
-        .into_iter()
+        .map(|point| point.ip());
+    service
+        .spec()
+        .external_ips()
+        .iter()
         .chain(balanced)
         .filter_map(|text| text.parse().ok())
 }
@@ -47,24 +51,28 @@ pub(super) fn allocate(
     ranges: &Ranges,
     ctx: &Context,
 ) -> Result<(), ApiError> {
-    let mut errors = Vec::new();
-    if is_only_a_name(&service["spec"]) {
-        errors.extend(single_stack_error(&service["spec"]));
-        if text(service, "/spec/ipFamilyPolicy").ends_with("DualStack") {
-            let is_v6_first = service["spec"]["ipFamilies"][0] == "IPv6";
+    let (mut errors, spec) = (Vec::new(), core_v1::Service::of(service).spec());
+    if is_only_a_name(spec) {
+        errors.extend(single_stack_error(spec));
+        if spec
+            .ip_family_policy()
+            .unwrap_or_default()
+            .ends_with("DualStack")
+        {
+            let is_v6_first = spec.ip_families().first() == Some("IPv6");
             service["spec"]["ipFamilies"] = json!(if is_v6_first {
                 ["IPv6", "IPv4"]
             } else {
                 ["IPv4", "IPv6"]
             });
         }
-    } else if needs_cluster_ip(&service["spec"]) {
-        match networks(&service["spec"], ranges) {
+    } else if needs_cluster_ip(spec) {
+        match networks(spec, ranges) {
             Ok(networks) => cluster_ips(service, taken, &networks, ctx, &mut errors)?,
             Err(refusals) => errors = refusals,
         }
     }
-    if needs_node_port(&service["spec"]) {
+    if needs_node_port(core_v1::Service::of(service).spec()) {
         node_ports(service, taken, ranges, ctx, &mut errors)?;
     }
     if errors.is_empty() {
@@ -73,15 +81,19 @@ pub(super) fn allocate(
     Err(ApiError::invalid(
         "",
         "Service",
-        text(service, "/metadata/name"),
+        core_v1::Service::of(service).metadata().name(),
         &errors,
     ))
 }
 
 /// Shows the address of the network for each cluster IP that was not `requested`, as upstream does:
 /// a dry run reserves nothing.
-pub(super) fn hide_cluster_ips(service: &mut Value, requested: &Value, ranges: &Ranges) {
-    let mut addresses = cluster_ips_of(service);
+pub(super) fn hide_cluster_ips(
+    service: &mut Value,
+    requested: core_v1::Service<'_>,
+    ranges: &Ranges,
+) {
+    let mut addresses = cluster_ips_of(core_v1::Service::of(service));
     for address in addresses.iter_mut().skip(cluster_ips_of(requested).len()) {
         if let Some(network) = ranges
             .services
@@ -97,16 +109,14 @@ pub(super) fn hide_cluster_ips(service: &mut Value, requested: &Value, ranges: &
     }
 }
 
-fn single_stack_error(spec: &Value) -> Option<FieldError> {
-    let policy =
-        Some(text(spec, "/ipFamilyPolicy")).filter(|policy| !policy.ends_with("DualStack"))?;
+fn single_stack_error(spec: core_v1::ServiceSpec<'_>) -> Option<FieldError> {
+    let policy = Some(spec.ip_family_policy().unwrap_or_default())
+        .filter(|policy| !policy.ends_with("DualStack"))?;
     let lists = [
-        ("/clusterIPs", "cluster IPs"),
-        ("/ipFamilies", "IP families"),
+        (spec.cluster_ips(), "cluster IPs"),
+        (spec.ip_families(), "IP families"),
     ];
-    let (_, what) = lists
-        .into_iter()
-        .find(|(list, _)| items(spec, list).len() > 1)?;
+    let (_, what) = lists.into_iter().find(|(list, _)| list.len() > 1)?;
     let detail = format!(
         "must be 'RequireDualStack' or 'PreferDualStack' when multiple {what} are specified"
     );
@@ -118,9 +128,12 @@ fn single_stack_error(spec: &Value) -> Option<FieldError> {
 }
 
 /// The networks in which the Service has an address, the primary one first.
-fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldError>> {
+fn networks(
+    spec: core_v1::ServiceSpec<'_>,
+    ranges: &Ranges,
+) -> Result<Vec<Network>, Vec<FieldError>> {
     let (mut networks, mut errors) = (Vec::new(), Vec::from_iter(single_stack_error(spec)));
-    let policy = text(spec, "/ipFamilyPolicy");
+    let policy = spec.ip_family_policy().unwrap_or_default();
     let is_dual = policy.ends_with("DualStack");
     if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
         let detail = "this cluster is not configured for dual-stack services";
@@ -130,7 +143,7 @@ fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldErro
             detail,
         ));
     }
-    for (index, family) in items(spec, "/ipFamilies").iter().enumerate() {
+    for (index, family) in spec.ip_families().iter().enumerate() {
         match ranges
             .services
             .iter()
@@ -139,7 +152,7 @@ fn networks(spec: &Value, ranges: &Ranges) -> Result<Vec<Network>, Vec<FieldErro
             Some(network) => networks.push(network),
             None => errors.push(FieldError::invalid(
                 format!("spec.ipFamilies[{index}]"),
-                family,
+                &json!(family),
                 "not configured on this cluster",
             )),
         }
@@ -171,11 +184,11 @@ fn cluster_ips(
             Value::from_iter(networks.iter().map(|network| network.family().name())),
         );
     }
-    if text(service, "/spec/clusterIP") == "None" {
+    if core_v1::Service::of(service).spec().cluster_ip() == "None" {
         return Ok(());
     }
     let is_used = |address: &IpAddr| taken.contains(&Claim::ClusterIp(*address));
-    let mut addresses = cluster_ips_of(service);
+    let mut addresses = cluster_ips_of(core_v1::Service::of(service));
     for (index, wanted) in addresses.iter().enumerate() {
         let network = networks[index % networks.len()];
         let reason = if !network
@@ -207,7 +220,7 @@ fn cluster_ips(
             .map(|offset| network.nth(offset.into()))
             .find(|address| !is_used(address));
         addresses.push(free.ok_or_else(|| {
-            let name = text(service, "/metadata/name");
+            let name = core_v1::Service::of(service).metadata().name();
             ApiError::internal(format!(
                 "failed to allocate a serviceIP for Service {name:?}: range is full"
             ))
@@ -218,11 +231,9 @@ fn cluster_ips(
     Ok(())
 }
 
-fn cluster_ips_of(service: &Value) -> Vec<IpAddr> {
-    let secondary = checks::strings(service, "/spec/clusterIPs")
-        .into_iter()
-        .skip(1);
-    [text(service, "/spec/clusterIP")]
+fn cluster_ips_of(service: core_v1::Service<'_>) -> Vec<IpAddr> {
+    let secondary = service.spec().cluster_ips().iter().skip(1);
+    [service.spec().cluster_ip()]
         .into_iter()
         .chain(secondary)
         .filter_map(|text| text.parse().ok())
@@ -240,21 +251,23 @@ fn node_ports(
         i64::from(*ranges.node_ports.start()),
         i64::from(*ranges.node_ports.end()),
     );
-    let ports = items(service, "/spec/ports").iter().enumerate();
-    let ports = ports.map(|(index, port)| {
-        (
-            format!("spec.ports[{index}].nodePort"),
-            integer(port, "/nodePort"),
-        )
-    });
+    let ports = core_v1::Service::of(service)
+        .spec()
+        .ports()
+        .iter()
+        .enumerate();
+    let ports =
+        ports.map(|(index, port)| (format!("spec.ports[{index}].nodePort"), port.node_port()));
     let health_check = (
         "spec.healthCheckNodePort".to_owned(),
-        integer(service, "/spec/healthCheckNodePort"),
+        core_v1::Service::of(service)
+            .spec()
+            .health_check_node_port(),
     );
-    for (path, number) in ports.chain([health_check]) {
-        let Some(number) = number.filter(|number| *number != 0) else {
-            continue;
-        };
+    for (path, number) in ports
+        .chain([health_check])
+        .filter(|(_, number)| *number != 0)
+    {
         let detail = if !(first..=last).contains(&number) {
             format!(
                 "provided port is not in the valid range. The range of valid ports is {first}-{last}"
@@ -266,7 +279,7 @@ fn node_ports(
         };
         errors.push(FieldError::invalid(path, &json!(number), &detail));
     }
-    let own: HashSet<i64> = node_ports_of(&service["spec"]).collect();
+    let own: HashSet<i64> = node_ports_of(core_v1::Service::of(service).spec()).collect();
     // External ports may be ports of the nodes' addresses as well.
     let is_used = |port| {
         own.contains(&port)
@@ -285,46 +298,53 @@ fn node_ports(
         Ok(())
     };
     let spec = &mut service["spec"];
-    if has_health_port(spec) {
+    if has_health_port(core_v1::ServiceSpec::of(spec)) {
         fill(spec, "healthCheckNodePort")?;
     }
-    if spec["type"] == "LoadBalancer" && spec["allocateLoadBalancerNodePorts"] == false {
+    if core_v1::ServiceSpec::of(spec).type_() == "LoadBalancer"
+        && core_v1::ServiceSpec::of(spec).allocate_load_balancer_node_ports() == Some(false)
+    {
         return Ok(());
     }
     // A port has the same node port for all its protocols, unless another port has taken that.
-    let key = |port: &Value, field: &str| port[field].as_i64().filter(|number| *number != 0);
+
     let (mut by_port, mut assigned) = (HashMap::new(), HashSet::new());
-    for port in items(spec, "/ports") {
-        if let Some(number) = key(port, "nodePort") {
-            by_port.entry(key(port, "port")).or_insert(number);
-            assigned.insert((port["protocol"].clone(), number));
-        }
-    }
-    for port in json_fields::items_mut(spec, "ports").filter(|port| key(port, "nodePort").is_none())
+    for port in core_v1::ServiceSpec::of(spec)
+        .ports()
+        .iter()
+        .filter(|port| port.node_port() != 0)
     {
-        match by_port.get(&key(port, "port")) {
-            Some(&number) if assigned.insert((port["protocol"].clone(), number)) => {
-                port["nodePort"] = number.into()
+        by_port.entry(port.port()).or_insert(port.node_port());
+        assigned.insert((port.protocol().to_owned(), port.node_port()));
+    }
+
+    for port in json_fields::items_mut(spec, "ports") {
+        let given = core_v1::ServicePort::of(port);
+        let (number, protocol) = (given.port(), given.protocol().to_owned());
+        if given.node_port() != 0 {
+            continue;
+        }
+        match by_port.get(&number) {
+            Some(&shared) if assigned.insert((protocol, shared)) => {
+                port["nodePort"] = shared.into()
             }
             _ => fill(port, "nodePort")?,
         }
         by_port
-            .entry(key(port, "port"))
-            .or_insert(key(port, "nodePort").unwrap_or(0));
+            .entry(number)
+            .or_insert(core_v1::ServicePort::of(port).node_port());
     }
     Ok(())
 }
 
-fn has_health_port(spec: &Value) -> bool {
-    spec["type"] == "LoadBalancer" && spec["externalTrafficPolicy"] == "Local"
+fn has_health_port(spec: core_v1::ServiceSpec<'_>) -> bool {
+    spec.type_() == "LoadBalancer" && spec.external_traffic_policy() == "Local"
 }
 
-fn node_ports_of(spec: &Value) -> impl Iterator<Item = i64> {
-    let ports = items(spec, "/ports")
-        .iter()
-        .filter_map(|port| integer(port, "/nodePort"));
+fn node_ports_of(spec: core_v1::ServiceSpec<'_>) -> impl Iterator<Item = i64> {
+    let ports = spec.ports().iter().map(|port| port.node_port());
     ports
-        .chain(integer(spec, "/healthCheckNodePort"))
+        .chain([spec.health_check_node_port()])
         .filter(|number| *number != 0)
 }
 
@@ -344,38 +364,42 @@ fn seed(uid: &str) -> u64 {
 
 /// Derives `clusterIPs` from `clusterIP`, or the other way round.
 pub(super) fn pair_cluster_ips(spec: &mut Value) {
-    let address = text(spec, "/clusterIP").to_owned();
-    if !address.is_empty() && items(spec, "/clusterIPs").is_empty() {
-        spec["clusterIPs"] = json!([address]);
-    } else if address.is_empty()
-        && let Some(first) = items(spec, "/clusterIPs").first().cloned()
-    {
-        spec["clusterIP"] = first;
+    let given = core_v1::ServiceSpec::of(spec);
+    match (given.cluster_ip(), given.cluster_ips().first()) {
+        ("", Some(first)) => spec["clusterIP"] = first.into(),
+        (address, None) if !address.is_empty() => spec["clusterIPs"] = json!([address]),
+        _ => {}
     }
 }
 
 /// On update, keeps allocated values that the client omitted, and drops those that the new type
 /// cannot have.
-pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
+pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     pair_cluster_ips(new);
-    if needs_cluster_ip(new) && needs_cluster_ip(old) {
+    if needs_cluster_ip(core_v1::ServiceSpec::of(new)) && needs_cluster_ip(old) {
         for field in ["clusterIP", "clusterIPs", "ipFamilyPolicy", "ipFamilies"] {
             if new.get(field).is_none_or(|given| given == "") {
-                json_fields::keep_field(new, old, field);
+                json_fields::keep_field(new, old.json(), field);
             }
         }
     }
-    if new["ipFamilyPolicy"] == "SingleStack" && old["ipFamilyPolicy"] != "SingleStack" {
+    if core_v1::ServiceSpec::of(new).ip_family_policy() == Some("SingleStack")
+        && old.ip_family_policy() != Some("SingleStack")
+    {
         for field in ["clusterIPs", "ipFamilies"] {
             new.get_mut(field)
                 .and_then(Value::as_array_mut)
                 .into_iter()
                 .for_each(|list| list.truncate(1));
         }
-    } else if new["clusterIP"] == old["clusterIP"] && items(new, "/clusterIPs").len() == 1 {
-        json_fields::keep_field(new, old, "clusterIPs");
+    } else if core_v1::ServiceSpec::of(new).cluster_ip() == old.cluster_ip()
+        && core_v1::ServiceSpec::of(new).cluster_ips().len() == 1
+    {
+        json_fields::keep_field(new, old.json(), "clusterIPs");
     }
-    if !needs_cluster_ip(new) && new.get("clusterIP") == old.get("clusterIP") {
+    if !needs_cluster_ip(core_v1::ServiceSpec::of(new))
+        && core_v1::ServiceSpec::of(new).cluster_ip() == old.cluster_ip()
+    {
         for field in [
             "clusterIP",
             "clusterIPs",
@@ -386,34 +410,43 @@ pub(super) fn keep_allocated(new: &mut Value, old: &Value) {
             json_fields::remove(new, field);
         }
     }
-    let (new_needs, old_needs) = (needs_node_port(new), needs_node_port(old));
+    let (new_needs, old_needs) = (
+        needs_node_port(core_v1::ServiceSpec::of(new)),
+        needs_node_port(old),
+    );
     if is_external(old)
-        && !is_external(new)
-        && new.get("externalTrafficPolicy") == old.get("externalTrafficPolicy")
+        && !is_external(core_v1::ServiceSpec::of(new))
+        && core_v1::ServiceSpec::of(new).external_traffic_policy() == old.external_traffic_policy()
     {
         json_fields::remove(new, "externalTrafficPolicy");
     }
     let (is_balanced, was_balanced) = (
-        text(new, "/type") == "LoadBalancer",
-        text(old, "/type") == "LoadBalancer",
+        core_v1::ServiceSpec::of(new).type_() == "LoadBalancer",
+        old.type_() == "LoadBalancer",
     );
-    if let Some(port) = integer(old, "/healthCheckNodePort").filter(|_| has_health_port(new)) {
+    if let Some(port) = integer(old.json(), "/healthCheckNodePort")
+        .filter(|_| has_health_port(core_v1::ServiceSpec::of(new)))
+    {
         json_fields::set_default_zero(new, "healthCheckNodePort", port);
     }
     for (field, is_needed) in [
         ("allocateLoadBalancerNodePorts", is_balanced),
         ("loadBalancerClass", is_balanced),
-        ("healthCheckNodePort", has_health_port(new)),
+        (
+            "healthCheckNodePort",
+            has_health_port(core_v1::ServiceSpec::of(new)),
+        ),
     ] {
-        if was_balanced && !is_needed && new.get(field) == old.get(field) {
+        if was_balanced && !is_needed && new.get(field) == old.json().get(field) {
             json_fields::remove(new, field);
         }
     }
     let identity = |port: &Value| [port["port"].clone(), port["protocol"].clone()];
-    let old_ports: HashMap<_, _> = items(old, "/ports")
+    let old_ports: HashMap<_, _> = old
+        .ports()
         .iter()
         .rev()
-        .map(|port| (identity(port), port))
+        .map(|port| (identity(port.json()), port.json()))
         .collect();
     for port in json_fields::items_mut(new, "ports") {
         let before = old_ports

@@ -6,22 +6,22 @@ use std::net::IpAddr;
 use kontiki_rules::names;
 use kontiki_rules::network::limits::{SERVICE_FRONTENDS_MAX, SERVICE_SOURCES_MAX};
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{is_external, needs_cluster_ip, needs_node_port};
 use crate::catalog::core::node::{CIDR_RULE, is_cidr};
 use crate::catalog::field_rules::{IP_RULE, enumerated, labels, port_error};
-use crate::catalog::json_fields::{integer, is_set, items, text};
-use crate::catalog::{addresses, checks, json_fields};
+use crate::catalog::{addresses, checks};
 
 const AFFINITY_S_MAX: i64 = 86_400;
 
-pub(super) fn service(service: &Value) -> Vec<FieldError> {
+pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let spec = &service["spec"];
-    let kind = text(spec, "/type");
-    let headless = text(spec, "/clusterIP") == "None";
-    if items(spec, "/ports").is_empty() && !headless && kind != "ExternalName" {
+    let spec = service.spec();
+    let kind = spec.type_();
+    let headless = spec.cluster_ip() == "None";
+    if spec.ports().is_empty() && !headless && kind != "ExternalName" {
         errors.push(FieldError::required("spec.ports", ""));
     }
     if headless && needs_node_port(spec) {
@@ -36,19 +36,17 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
         external_name(spec, &mut errors);
     }
     ports(spec, &mut errors);
-    labels(spec.get("selector"), "spec.selector", &mut errors);
+    labels(spec.selector(), "spec.selector", &mut errors);
     enumerated(
-        spec,
-        "spec",
-        "sessionAffinity",
+        spec.session_affinity(),
         &["ClientIP", "None"],
+        "spec.sessionAffinity",
         &mut errors,
     );
     enumerated(
-        spec,
-        "spec",
-        "type",
+        spec.type_(),
         &["ClusterIP", "ExternalName", "LoadBalancer", "NodePort"],
+        "spec.type",
         &mut errors,
     );
     cluster_ips(spec, &mut errors);
@@ -57,45 +55,45 @@ pub(super) fn service(service: &Value) -> Vec<FieldError> {
     affinity(spec, &mut errors);
     let distributions = ["PreferClose", "PreferSameZone", "PreferSameNode"];
     checks::optional_one_of(
-        spec,
-        "trafficDistribution",
+        spec.traffic_distribution(),
         &distributions,
-        "spec",
+        "spec.trafficDistribution",
         &mut errors,
     );
-    for (index, address) in items(spec, "/externalIPs").iter().enumerate() {
-        if address
-            .as_str()
-            .is_none_or(|text| text.parse::<IpAddr>().is_err())
-        {
+    for (index, address) in spec.external_ips().iter().enumerate() {
+        if address.parse::<IpAddr>().is_err() {
             errors.push(FieldError::invalid(
                 format!("spec.externalIPs[{index}]"),
-                address,
+                &json!(address),
                 IP_RULE,
             ));
         }
     }
-    for (field, allowed) in [
-        ("externalTrafficPolicy", is_external(spec)),
-        ("internalTrafficPolicy", true),
-    ] {
-        let value = &spec[field];
-        if allowed {
-            checks::optional_one_of(spec, field, &["Cluster", "Local"], "spec", &mut errors);
-        } else if is_set(value, "") {
+
+    let (policies, path) = (["Cluster", "Local"], "spec.externalTrafficPolicy");
+    match spec.external_traffic_policy() {
+        "" => {}
+        policy if is_external(spec) => checks::one_of(policy, &policies, path, &mut errors),
+        policy => {
             let detail = "may only be set for externally-accessible services";
-            errors.push(FieldError::invalid(format!("spec.{field}"), value, detail));
+            errors.push(FieldError::invalid(path, &json!(policy), detail));
         }
     }
+    checks::optional_one_of(
+        spec.internal_traffic_policy(),
+        &policies,
+        "spec.internalTrafficPolicy",
+        &mut errors,
+    );
     errors
 }
 
 /// The rules that a stored Service may break.
 pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
-    let count = |list| items(&service["spec"], list).len();
+    let spec = core_v1::Service::of(service).spec();
     let (frontends, sources) = (
-        1 + count("/externalIPs"),
-        count("/loadBalancerSourceRanges"),
+        1 + spec.external_ips().len(),
+        spec.load_balancer_source_ranges().len(),
     );
     let sizes = [
         (
@@ -110,13 +108,10 @@ pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
         ),
     ];
     let excess = |(factor, max, what)| {
-        checks::at_most(count("/ports").max(1) * factor, max, what, "spec.ports")
+        checks::at_most(spec.ports().len().max(1) * factor, max, what, "spec.ports")
     };
     let mut errors: Vec<FieldError> = sizes.into_iter().filter_map(excess).collect();
-    for (index, text) in checks::strings(service, "/spec/externalIPs")
-        .into_iter()
-        .enumerate()
-    {
+    for (index, text) in spec.external_ips().iter().enumerate() {
         if let Some(why) = text.parse().ok().and_then(addresses::endpoint_error) {
             errors.push(FieldError::invalid(
                 format!("spec.externalIPs[{index}]"),
@@ -129,8 +124,8 @@ pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
 }
 
 /// Allocation checks which of them the cluster has.
-fn families(spec: &Value, errors: &mut Vec<FieldError>) {
-    let families = checks::strings(spec, "/ipFamilies");
+fn families(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
+    let families = spec.ip_families().to_vec();
     let mut seen = HashSet::new();
     for (index, family) in families.iter().enumerate() {
         let path = format!("spec.ipFamilies[{index}]");
@@ -141,16 +136,21 @@ fn families(spec: &Value, errors: &mut Vec<FieldError>) {
         }
     }
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
-    checks::optional_one_of(spec, "ipFamilyPolicy", &policies, "spec", errors);
+    checks::optional_one_of(
+        spec.ip_family_policy(),
+        &policies,
+        "spec.ipFamilyPolicy",
+        errors,
+    );
 }
 
 /// Validates what only load balancers have.
-fn load_balancer(spec: &Value, errors: &mut Vec<FieldError>) {
+fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
     let (is_balanced, detail) = (
-        text(spec, "/type") == "LoadBalancer",
+        spec.type_() == "LoadBalancer",
         "may only be used when `type` is 'LoadBalancer'",
     );
-    let ranges = checks::strings(spec, "/loadBalancerSourceRanges");
+    let ranges = spec.load_balancer_source_ranges().to_vec();
     if !is_balanced && !ranges.is_empty() {
         errors.push(FieldError::forbidden(
             "spec.LoadBalancerSourceRanges",
@@ -163,29 +163,35 @@ fn load_balancer(spec: &Value, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::invalid(path, &json!(range), CIDR_RULE));
         }
     }
-    for field in ["loadBalancerClass", "allocateLoadBalancerNodePorts"] {
-        if !is_balanced && !spec[field].is_null() {
+    for (field, is_given) in [
+        ("loadBalancerClass", spec.load_balancer_class().is_some()),
+        (
+            "allocateLoadBalancerNodePorts",
+            spec.allocate_load_balancer_node_ports().is_some(),
+        ),
+    ] {
+        if !is_balanced && is_given {
             errors.push(FieldError::forbidden(format!("spec.{field}"), detail));
         }
     }
     let (port, is_local) = (
-        &spec["healthCheckNodePort"],
-        spec["externalTrafficPolicy"] == "Local",
+        spec.health_check_node_port(),
+        spec.external_traffic_policy() == "Local",
     );
-    if port.as_i64().is_some_and(|port| port != 0) && !(is_balanced && is_local) {
+    if port != 0 && !(is_balanced && is_local) {
         let detail =
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
         errors.push(FieldError::invalid(
             "spec.healthCheckNodePort",
-            port,
+            &json!(port),
             detail,
         ));
     }
 }
 
-fn affinity(spec: &Value, errors: &mut Vec<FieldError>) {
-    if let Some(seconds) = integer(spec, "/sessionAffinityConfig/clientIP/timeoutSeconds")
-        && spec["sessionAffinity"] == "ClientIP"
+fn affinity(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
+    if let Some(seconds) = spec.session_affinity_config().client_ip().timeout_seconds()
+        && spec.session_affinity() == "ClientIP"
         && !(1..=AFFINITY_S_MAX).contains(&seconds)
     {
         let detail = format!("must be greater than 0 and less than {AFFINITY_S_MAX}");
@@ -198,9 +204,9 @@ fn affinity(spec: &Value, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates a change of the status.
-pub(super) fn service_status(service: &Value) -> Vec<FieldError> {
-    let points = items(service, "/status/loadBalancer/ingress");
-    if !points.is_empty() && text(service, "/spec/type") != "LoadBalancer" {
+pub(super) fn service_status(service: core_v1::Service<'_>) -> Vec<FieldError> {
+    let points = service.status().load_balancer().ingress();
+    if !points.is_empty() && service.spec().type_() != "LoadBalancer" {
         let detail = "may only be used when `spec.type` is 'LoadBalancer'";
         return vec![FieldError::forbidden("status.loadBalancer.ingress", detail)];
     }
@@ -208,8 +214,8 @@ pub(super) fn service_status(service: &Value) -> Vec<FieldError> {
     for (index, point) in points.iter().enumerate() {
         let (path, address, name) = (
             format!("status.loadBalancer.ingress[{index}]"),
-            text(point, "/ip"),
-            text(point, "/hostname"),
+            point.ip(),
+            point.hostname(),
         );
         if !address.is_empty() && address.parse::<IpAddr>().is_err() {
             errors.push(FieldError::invalid(
@@ -230,15 +236,15 @@ pub(super) fn service_status(service: &Value) -> Vec<FieldError> {
     errors
 }
 
-pub(super) fn warnings(service: &Value) -> Vec<String> {
-    let (spec, mut warnings) = (&service["spec"], Vec::new());
-    if is_set(spec, "/externalIPs") {
+pub(super) fn warnings(service: core_v1::Service<'_>) -> Vec<String> {
+    let (spec, mut warnings) = (service.spec(), Vec::new());
+    if !spec.external_ips().is_empty() {
         warnings.push(
             "spec.externalIPs is deprecated and may no longer be implemented in some clusters"
                 .to_owned(),
         );
     }
-    if spec["trafficDistribution"] == "PreferClose" {
+    if spec.traffic_distribution() == Some("PreferClose") {
         warnings.push(
             r#"spec.trafficDistribution: "PreferClose" is deprecated; use "PreferSameZone""#
                 .to_owned(),
@@ -247,15 +253,15 @@ pub(super) fn warnings(service: &Value) -> Vec<String> {
     warnings
 }
 
-fn external_name(spec: &Value, errors: &mut Vec<FieldError>) {
-    if json_fields::is_set(spec, "/clusterIPs") || json_fields::is_set(spec, "/clusterIP") {
+fn external_name(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
+    if !spec.cluster_ips().is_empty() || !spec.cluster_ip().is_empty() {
         errors.push(FieldError::forbidden(
             "spec.clusterIPs",
             "may not be set for ExternalName services",
         ));
     }
     // The trailing dot of a fully qualified name is allowed.
-    let name = text(spec, "/externalName").trim_end_matches('.');
+    let name = spec.external_name().trim_end_matches('.');
     if name.is_empty() {
         errors.push(FieldError::required("spec.externalName", ""));
     } else if let Some(message) = names::dns1123_subdomain(name) {
@@ -267,13 +273,13 @@ fn external_name(spec: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
-    let ports = items(spec, "/ports");
+fn ports(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
+    let ports = spec.ports();
     let (mut seen_names, mut seen_ports, mut seen_node_ports) =
         (HashSet::new(), HashSet::new(), HashSet::new());
     for (index, port) in ports.iter().enumerate() {
         let path = format!("spec.ports[{index}]");
-        let name = text(port, "/name");
+        let name = port.name();
         if name.is_empty() && ports.len() > 1 {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if !name.is_empty() {
@@ -287,10 +293,15 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
         }
-        let number = integer(port, "/port").unwrap_or(0);
+        let number = port.port();
         errors.extend(port_error(&format!("{path}.port"), number));
-        enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
-        if let Some(protocol) = port["appProtocol"].as_str() {
+        enumerated(
+            port.protocol(),
+            &["SCTP", "TCP", "UDP"],
+            format_args!("{path}.protocol"),
+            errors,
+        );
+        if let Some(protocol) = port.app_protocol() {
             checks::named(
                 names::qualified_name_errors,
                 protocol,
@@ -299,18 +310,18 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
             );
         }
         target_port(port, &path, errors);
-        if !seen_ports.insert((text(port, "/protocol"), number)) {
-            let key = json!({"port": number, "protocol": text(port, "/protocol")});
+        if !seen_ports.insert((port.protocol(), number)) {
+            let key = json!({"port": number, "protocol": port.protocol()});
             errors.push(FieldError::duplicate(path.clone(), &key));
         }
-        let node_port = integer(port, "/nodePort").unwrap_or(0);
+        let node_port = port.node_port();
         if node_port == 0 {
             continue;
         }
         if !needs_node_port(spec) {
-            let detail = format!("may not be used when `type` is '{}'", text(spec, "/type"));
+            let detail = format!("may not be used when `type` is '{}'", spec.type_());
             errors.push(FieldError::forbidden(format!("{path}.nodePort"), &detail));
-        } else if !seen_node_ports.insert((text(port, "/protocol"), node_port)) {
+        } else if !seen_node_ports.insert((port.protocol(), node_port)) {
             errors.push(FieldError::duplicate(
                 format!("{path}.nodePort"),
                 &json!(node_port),
@@ -319,24 +330,21 @@ fn ports(spec: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn target_port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn target_port(port: core_v1::ServicePort<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let path = format!("{path}.targetPort");
-    match &port["targetPort"] {
+    match port.target_port() {
         Value::String(name) => checks::named(names::port_name_errors, name, path, errors),
         number => errors.extend(port_error(&path, number.as_i64().unwrap_or(0))),
     }
 }
 
-fn cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
-    let first = items(spec, "/clusterIPs")
-        .first()
-        .and_then(Value::as_str)
-        .unwrap_or_default();
-    let address = text(spec, "/clusterIP");
+fn cluster_ips(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
+    let first = spec.cluster_ips().first().unwrap_or_default();
+    let address = spec.cluster_ip();
     if first != address {
         errors.push(FieldError::invalid(
             "spec.clusterIPs",
-            &spec["clusterIPs"],
+            spec.cluster_ips().json(),
             "first value must match `clusterIP`",
         ));
     }
@@ -350,7 +358,7 @@ fn cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
             IP_RULE,
         ));
     }
-    match checks::strings(spec, "/clusterIPs")[..] {
+    match spec.cluster_ips().to_vec()[..] {
         [] | [_] => {}
         [_, second] if second.parse::<IpAddr>().is_ok() => {}
         [_, second] => errors.push(FieldError::invalid(
@@ -360,16 +368,19 @@ fn cluster_ips(spec: &Value, errors: &mut Vec<FieldError>) {
         )),
         _ => errors.push(FieldError::invalid(
             "spec.clusterIPs",
-            &spec["clusterIPs"],
+            spec.cluster_ips().json(),
             "may only hold up to 2 values",
         )),
     }
 }
 
 /// The cluster IP is immutable while the type needs one.
-pub(super) fn service_update(new: &Value, old: &Value) -> Vec<FieldError> {
-    let (new, old) = (&new["spec"], &old["spec"]);
-    let (new_ip, old_ip) = (text(new, "/clusterIP"), text(old, "/clusterIP"));
+pub(super) fn service_update(
+    new: core_v1::Service<'_>,
+    old: core_v1::Service<'_>,
+) -> Vec<FieldError> {
+    let (new, old) = (new.spec(), old.spec());
+    let (new_ip, old_ip) = (new.cluster_ip(), old.cluster_ip());
     if needs_cluster_ip(new) && needs_cluster_ip(old) && !old_ip.is_empty() && new_ip != old_ip {
         return vec![FieldError::invalid(
             "spec.clusterIPs[0]",
@@ -377,15 +388,16 @@ pub(super) fn service_update(new: &Value, old: &Value) -> Vec<FieldError> {
             "may not change once set",
         )];
     }
-    if items(new, "/clusterIPs")
+    if new
+        .cluster_ips()
         .iter()
-        .zip(items(old, "/clusterIPs"))
+        .zip(old.cluster_ips())
         .skip(1)
         .any(|(new, old)| new != old)
     {
         return vec![FieldError::invalid(
             "spec.clusterIPs[1]",
-            &new["clusterIPs"],
+            new.cluster_ips().json(),
             "may not change once set",
         )];
     }

@@ -1,17 +1,15 @@
 //! Validation of the projections `clusterTrustBundle` and `podCertificate`.
 
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::core_v1;
+use serde_json::json;
 
 use super::volumes::relative_path;
 use crate::catalog::certificates::pod_certificate_request::LIFETIME_S;
 use crate::catalog::certificates::signer_name;
 use crate::catalog::field_rules::required;
-use crate::catalog::json_fields::{integer, text};
 use crate::catalog::label_selector;
 
-/// The fields of `podCertificate` that name a file.
-pub(super) const FILES: [&str; 3] = ["credentialBundlePath", "keyPath", "certificateChainPath"];
 const KEY_TYPES: [&str; 6] = [
     "RSA3072",
     "RSA4096",
@@ -21,47 +19,51 @@ const KEY_TYPES: [&str; 6] = [
     "ED25519",
 ];
 
-pub(super) fn trust_bundle(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let selector = &source["labelSelector"];
-    match (source["name"].as_str(), source["signerName"].as_str()) {
+pub(super) fn trust_bundle(
+    source: core_v1::ClusterTrustBundleProjection<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let selector = source.label_selector();
+    match (source.name(), source.signer_name()) {
         (Some(_), Some(_)) => errors.push(FieldError::invalid(
             path,
-            source,
+            source.json(),
             "only one of name and signerName may be used",
         )),
         (Some(""), None) => errors.push(FieldError::required(
             format!("{path}.name"),
             "must be a valid object name",
         )),
-        (Some(_), None) if selector.is_object() => {
+        (Some(_), None) if selector.is_present() => {
             let detail = "labelSelector must be unset if name is specified";
             errors.push(FieldError::invalid(
                 format!("{path}.labelSelector"),
-                selector,
+                selector.json(),
                 detail,
             ));
         }
         (Some(_), None) => {}
         (None, Some(signer)) => {
             signer_name(signer, &format!("{path}.signerName"), errors);
-            label_selector::validate(selector, &format!("{path}.labelSelector"), errors);
+            label_selector::validate(selector.json(), &format!("{path}.labelSelector"), errors);
         }
         (None, None) => errors.push(FieldError::required(
             path,
             "either name or signerName must be specified",
         )),
     }
-    required(source, "path", path, errors);
-    relative_path(source, "path", path, errors);
+    required(source.path(), format_args!("{path}.path"), errors);
+    relative_path(source.path(), format_args!("{path}.path"), errors);
 }
 
-pub(super) fn pod_certificate(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    signer_name(
-        text(source, "/signerName"),
-        &format!("{path}.signerName"),
-        errors,
-    );
-    let key_type = text(source, "/keyType");
+pub(super) fn pod_certificate(
+    source: core_v1::PodCertificateProjection<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    signer_name(source.signer_name(), &format!("{path}.signerName"), errors);
+    let key_type = source.key_type();
     if !KEY_TYPES.contains(&key_type) {
         errors.push(FieldError::not_supported(
             format!("{path}.keyType"),
@@ -69,8 +71,9 @@ pub(super) fn pod_certificate(source: &Value, path: &str, errors: &mut Vec<Field
             &KEY_TYPES,
         ));
     }
-    if let Some(lifetime_s) =
-        integer(source, "/maxExpirationSeconds").filter(|seconds| !LIFETIME_S.contains(seconds))
+    if let Some(lifetime_s) = source
+        .max_expiration_seconds()
+        .filter(|seconds| !LIFETIME_S.contains(seconds))
     {
         let (min, max) = LIFETIME_S.into_inner();
         let bound = if lifetime_s < min {
@@ -85,17 +88,24 @@ pub(super) fn pod_certificate(source: &Value, path: &str, errors: &mut Vec<Field
             &detail,
         ));
     }
-    FILES
-        .iter()
-        .for_each(|file| relative_path(source, file, path, errors));
-    if FILES
-        .iter()
-        .all(|file| source[file].as_str().is_none_or(str::is_empty))
-    {
+
+    for (field, file) in files(source) {
+        relative_path(file, format_args!("{path}.{field}"), errors);
+    }
+    if files(source).iter().all(|(_, file)| file.is_empty()) {
         let detail =
             "specify at least one of credentialBundlePath, keyPath, and certificateChainPath";
         errors.push(FieldError::required(path, detail));
     }
+}
+
+/// The paths of the files that it asks for, with their fields.
+pub(super) fn files(source: core_v1::PodCertificateProjection<'_>) -> [(&'static str, &str); 3] {
+    [
+        ("credentialBundlePath", source.credential_bundle_path()),
+        ("keyPath", source.key_path()),
+        ("certificateChainPath", source.certificate_chain_path()),
+    ]
 }
 
 #[cfg(test)]
@@ -113,7 +123,11 @@ mod tests {
             "{path: /a}",
             "{path: a, name: b, labelSelector: {}}",
         ] {
-            trust_bundle(&object(source), "bundle", &mut errors);
+            trust_bundle(
+                core_v1::ClusterTrustBundleProjection::of(&object(source)),
+                "bundle",
+                &mut errors,
+            );
         }
         for rest in [
             "keyPath: k",
@@ -121,7 +135,9 @@ mod tests {
             "maxExpirationSeconds: 7862401",
         ] {
             pod_certificate(
-                &object(&format!("{{signerName: a.b/c, keyType: ED25519, {rest}}}")),
+                core_v1::PodCertificateProjection::of(&object(&format!(
+                    "{{signerName: a.b/c, keyType: ED25519, {rest}}}"
+                ))),
                 "own",
                 &mut errors,
             );

@@ -4,22 +4,23 @@ use std::collections::HashSet;
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, core_v1};
+use serde_json::json;
 
 use super::{environment, probes, resources, security, volumes};
+use crate::catalog::checks;
 use crate::catalog::field_rules::{enumerated, port_error, required};
-use crate::catalog::{checks, json_fields};
 use crate::limits;
 
 /// Validates all containers of the pod spec at `path`.
 pub(super) fn containers(
-    spec: &Value,
+    spec: core_v1::PodSpec<'_>,
     path: &str,
     volume_names: &HashSet<&str>,
     errors: &mut Vec<FieldError>,
 ) {
-    let init = json_fields::items(spec, "/initContainers");
-    let main = json_fields::items(spec, "/containers");
+    let init = spec.init_containers();
+    let main = spec.containers();
     let mut seen = HashSet::new();
     if main.is_empty() {
         errors.push(FieldError::required(format!("{path}.containers"), ""));
@@ -31,7 +32,7 @@ pub(super) fn containers(
             probes::hooks(spec, item, &path, errors);
             security::proc_mount(spec, item, &path, errors);
             resources::resize_policies(spec, item, &path, errors);
-            let name = json_fields::text(item, "/name");
+            let name = item.name();
             if !name.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
@@ -42,20 +43,17 @@ pub(super) fn containers(
         }
     }
     let targets = seen.clone();
-    for (index, item) in json_fields::items(spec, "/ephemeralContainers")
-        .iter()
-        .enumerate()
-    {
+    for (index, item) in spec.ephemeral_containers().iter().enumerate() {
         let path = format!("{path}.ephemeralContainers[{index}]");
-        container(item, &path, volume_names, errors);
-        let target = json_fields::text(item, "/targetContainerName");
+        container(item.common(), &path, volume_names, errors);
+        let target = item.target_container_name();
         if !target.is_empty() && !targets.contains(target) {
             errors.push(FieldError::not_found(
                 format!("{path}.targetContainerName"),
                 &json!(target),
             ));
         }
-        let name = json_fields::text(item, "/name");
+        let name = item.name();
         if !name.is_empty() && !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }
@@ -65,31 +63,40 @@ pub(super) fn containers(
 }
 
 /// The pod must not depend on an ephemeral container.
-fn ephemeral_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn ephemeral_rules(
+    container: core_v1::EphemeralContainer<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let detail = "cannot be set for an Ephemeral Container";
     let fields = [
-        "ports",
-        "resources",
-        "resizePolicy",
-        "restartPolicy",
-        "restartPolicyRules",
-        "livenessProbe",
-        "readinessProbe",
-        "startupProbe",
-        "lifecycle",
+        ("ports", !container.ports().is_empty()),
+        ("resources", container.resources().is_set()),
+        ("resizePolicy", !container.resize_policy().is_empty()),
+        (
+            "restartPolicy",
+            container
+                .restart_policy()
+                .is_some_and(|policy| !policy.is_empty()),
+        ),
+        (
+            "restartPolicyRules",
+            !container.restart_policy_rules().is_empty(),
+        ),
+        ("livenessProbe", container.liveness_probe().is_set()),
+        ("readinessProbe", container.readiness_probe().is_set()),
+        ("startupProbe", container.startup_probe().is_set()),
+        ("lifecycle", container.lifecycle().is_set()),
     ];
-    for field in fields
-        .into_iter()
-        .filter(|field| json_fields::is_set(container, &format!("/{field}")))
-    {
+    for (field, _) in fields.into_iter().filter(|(_, is_set)| *is_set) {
         errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
     }
-    for (index, mount) in json_fields::items(container, "/volumeMounts")
-        .iter()
-        .enumerate()
-    {
-        for field in ["subPath", "subPathExpr"] {
-            if !json_fields::text(mount, &format!("/{field}")).is_empty() {
+    for (index, mount) in container.volume_mounts().iter().enumerate() {
+        for (field, sub_path) in [
+            ("subPath", mount.sub_path()),
+            ("subPathExpr", mount.sub_path_expr()),
+        ] {
+            if !sub_path.is_empty() {
                 errors.push(FieldError::forbidden(
                     format!("{path}.volumeMounts[{index}].{field}"),
                     detail,
@@ -100,12 +107,12 @@ fn ephemeral_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) 
 }
 
 fn container(
-    container: &Value,
+    container: core_v1::Container<'_>,
     path: &str,
     volume_names: &HashSet<&str>,
     errors: &mut Vec<FieldError>,
 ) {
-    let name = json_fields::text(container, "/name");
+    let name = container.name();
     if name.is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     } else if let Some(message) = names::dns1123_label(name) {
@@ -115,7 +122,7 @@ fn container(
             &message,
         ));
     }
-    let image = json_fields::text(container, "/image");
+    let image = container.image();
     if image.trim().is_empty() {
         errors.push(FieldError::required(format!("{path}.image"), ""));
     } else if image.trim() != image {
@@ -127,65 +134,50 @@ fn container(
         ));
     }
     enumerated(
-        container,
-        path,
-        "terminationMessagePolicy",
+        container.termination_message_policy(),
         &["File", "FallbackToLogsOnError"],
+        format_args!("{path}.terminationMessagePolicy"),
         errors,
     );
     enumerated(
-        container,
-        path,
-        "imagePullPolicy",
+        container.image_pull_policy(),
         &["Always", "IfNotPresent", "Never"],
+        format_args!("{path}.imagePullPolicy"),
         errors,
     );
-    ports(
-        json_fields::items(container, "/ports"),
-        &format!("{path}.ports"),
-        errors,
-    );
-    environment::variables(
-        json_fields::items(container, "/env"),
-        &format!("{path}.env"),
-        errors,
-    );
-    environment::sources(
-        json_fields::items(container, "/envFrom"),
-        &format!("{path}.envFrom"),
-        errors,
-    );
+    ports(container.ports(), &format!("{path}.ports"), errors);
+    environment::variables(container.env(), &format!("{path}.env"), errors);
+    environment::sources(container.env_from(), &format!("{path}.envFrom"), errors);
     mounts(
         container,
         &format!("{path}.volumeMounts"),
         volume_names,
         errors,
     );
-    resources::requirements(
-        &container["resources"],
-        &format!("{path}.resources"),
-        errors,
-    );
+    resources::requirements(container.resources(), &format!("{path}.resources"), errors);
     security::container(
-        &container["securityContext"],
+        container.security_context(),
         &format!("{path}.securityContext"),
         errors,
     );
-    for probe in ["livenessProbe", "readinessProbe", "startupProbe"] {
-        probes::probe(&container[probe], probe, &format!("{path}.{probe}"), errors);
+    for (field, probe) in [
+        ("livenessProbe", container.liveness_probe()),
+        ("readinessProbe", container.readiness_probe()),
+        ("startupProbe", container.startup_probe()),
+    ] {
+        probes::probe(probe, field, &format!("{path}.{field}"), errors);
     }
 }
 
-fn restart_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn restart_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec<FieldError>) {
     checks::optional_one_of(
-        container,
-        "restartPolicy",
+        container.restart_policy(),
         &["Always", "Never", "OnFailure"],
-        path,
+        format_args!("{path}.restartPolicy"),
         errors,
     );
-    let rules = json_fields::items(container, "/restartPolicyRules");
-    if !rules.is_empty() && container["restartPolicy"].is_null() {
+    let rules = container.restart_policy_rules();
+    if !rules.is_empty() && container.restart_policy().is_none() {
         let detail = "must specify restartPolicy when restart rules are used";
         errors.push(FieldError::required(
             format!("{path}.restartPolicy"),
@@ -202,13 +194,13 @@ fn restart_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.restartPolicyRules[{index}]");
         checks::one_of(
-            json_fields::text(rule, "/action"),
+            rule.action(),
             &["Restart", "RestartAllContainers"],
             format!("{path}.action"),
             errors,
         );
         checks::one_of(
-            json_fields::text(rule, "/exitCodes/operator"),
+            rule.exit_codes().operator(),
             &["In", "NotIn"],
             format!("{path}.exitCodes.operator"),
             errors,
@@ -217,28 +209,28 @@ fn restart_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Only sidecars run long enough for probes and hooks.
-fn init_rules(container: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if container["restartPolicy"] == "Always" {
+fn init_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    if container.restart_policy() == Some("Always") {
         return;
     }
     let detail = "may not be set for init containers without restartPolicy=Always";
-    for field in [
-        "lifecycle",
-        "livenessProbe",
-        "readinessProbe",
-        "startupProbe",
+    for (field, is_set) in [
+        ("lifecycle", container.lifecycle().is_set()),
+        ("livenessProbe", container.liveness_probe().is_set()),
+        ("readinessProbe", container.readiness_probe().is_set()),
+        ("startupProbe", container.startup_probe().is_set()),
     ] {
-        if json_fields::is_set(container, &format!("/{field}")) {
+        if is_set {
             errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
         }
     }
 }
 
-fn ports(ports: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+fn ports(ports: Items<'_, core_v1::ContainerPort<'_>>, path: &str, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let name = json_fields::text(port, "/name");
+        let name = port.name();
         if !name.is_empty() {
             if names::port_name(name).is_some() {
                 checks::named(
@@ -251,27 +243,32 @@ fn ports(ports: &[Value], path: &str, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
         }
-        match json_fields::integer(port, "/containerPort").unwrap_or(0) {
+        match port.container_port() {
             0 => errors.push(FieldError::required(format!("{path}.containerPort"), "")),
             number => errors.extend(port_error(&format!("{path}.containerPort"), number)),
         }
-        let host_port = json_fields::integer(port, "/hostPort").unwrap_or(0);
+        let host_port = port.host_port();
         if host_port != 0 {
             errors.extend(port_error(&format!("{path}.hostPort"), host_port));
         }
-        enumerated(port, &path, "protocol", &["SCTP", "TCP", "UDP"], errors);
+        enumerated(
+            port.protocol(),
+            &["SCTP", "TCP", "UDP"],
+            format_args!("{path}.protocol"),
+            errors,
+        );
     }
 }
 
 /// Host ports must be unique in a pod; on the host's network, every container port is a host port.
-fn host_ports(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let host_network = json_fields::flag(spec, "/hostNetwork");
+fn host_ports(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let host_network = spec.host_network();
     let mut seen = HashSet::new();
-    for (container_index, container) in json_fields::items(spec, "/containers").iter().enumerate() {
-        for (index, port) in json_fields::items(container, "/ports").iter().enumerate() {
+    for (container_index, container) in spec.containers().iter().enumerate() {
+        for (index, port) in container.ports().iter().enumerate() {
             let path = format!("{path}.containers[{container_index}].ports[{index}]");
-            let host_port = json_fields::integer(port, "/hostPort").unwrap_or(0);
-            let container_port = json_fields::integer(port, "/containerPort").unwrap_or(0);
+            let host_port = port.host_port();
+            let container_port = port.container_port();
             // Templates leave it to the pod's defaults.
             if host_network && host_port != 0 && host_port != container_port {
                 let detail = "must match `containerPort` when `hostNetwork` is true";
@@ -281,10 +278,7 @@ fn host_ports(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
                     detail,
                 ));
             }
-            let (protocol, ip) = (
-                json_fields::text(port, "/protocol"),
-                json_fields::text(port, "/hostIP"),
-            );
+            let (protocol, ip) = (port.protocol(), port.host_ip());
             let taken = format!("{protocol}/{ip}/{host_port}");
             if host_port != 0 && !seen.insert(taken.clone()) {
                 errors.push(FieldError::duplicate(
@@ -297,24 +291,21 @@ fn host_ports(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 fn mounts(
-    container: &Value,
+    container: core_v1::Container<'_>,
     path: &str,
     volume_names: &HashSet<&str>,
     errors: &mut Vec<FieldError>,
 ) {
     let mut seen = HashSet::new();
-    for (index, mount) in json_fields::items(container, "/volumeMounts")
-        .iter()
-        .enumerate()
-    {
+    for (index, mount) in container.volume_mounts().iter().enumerate() {
         let path = format!("{path}[{index}]");
-        required(mount, "name", &path, errors);
-        let name = json_fields::text(mount, "/name");
+        required(mount.name(), format_args!("{path}.name"), errors);
+        let name = mount.name();
         if !volume_names.contains(name) {
             errors.push(FieldError::not_found(format!("{path}.name"), &json!(name)));
         }
-        required(mount, "mountPath", &path, errors);
-        let mount_path = json_fields::text(mount, "/mountPath");
+        required(mount.mount_path(), format_args!("{path}.mountPath"), errors);
+        let mount_path = mount.mount_path();
         if !mount_path.is_empty() && !seen.insert(mount_path) {
             errors.push(FieldError::invalid(
                 format!("{path}.mountPath"),
@@ -322,32 +313,39 @@ fn mounts(
                 "must be unique",
             ));
         }
-        volumes::relative_path(mount, "subPath", &path, errors);
-        if json_fields::is_set(mount, "/subPath") && json_fields::is_set(mount, "/subPathExpr") {
+        volumes::relative_path(mount.sub_path(), format_args!("{path}.subPath"), errors);
+        if !mount.sub_path().is_empty() && !mount.sub_path_expr().is_empty() {
             let detail = "subPathExpr and subPath are mutually exclusive";
             errors.push(FieldError::invalid(
                 format!("{path}.subPathExpr"),
-                &mount["subPathExpr"],
+                &json!(mount.sub_path_expr()),
                 detail,
             ));
         }
-        volumes::relative_path(mount, "subPathExpr", &path, errors);
+        volumes::relative_path(
+            mount.sub_path_expr(),
+            format_args!("{path}.subPathExpr"),
+            errors,
+        );
         submounts(container, mount, &path, errors);
     }
 }
 
 /// Validates what happens to the mounts below a volume.
-fn submounts(container: &Value, mount: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn submounts(
+    container: core_v1::Container<'_>,
+    mount: core_v1::VolumeMount<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     checks::optional_one_of(
-        mount,
-        "mountPropagation",
+        mount.mount_propagation(),
         &["Bidirectional", "HostToContainer", "None"],
-        path,
+        format_args!("{path}.mountPropagation"),
         errors,
     );
-    let propagation = mount["mountPropagation"].as_str().unwrap_or("None");
-    if propagation == "Bidirectional"
-        && !json_fields::flag(container, "/securityContext/privileged")
+    let propagation = mount.mount_propagation().unwrap_or("None");
+    if propagation == "Bidirectional" && !container.security_context().privileged().unwrap_or(false)
     {
         let detail = "Bidirectional mount propagation is available only to privileged containers";
         errors.push(FieldError::forbidden(
@@ -356,20 +354,19 @@ fn submounts(container: &Value, mount: &Value, path: &str, errors: &mut Vec<Fiel
         ));
     }
     checks::optional_one_of(
-        mount,
-        "recursiveReadOnly",
+        mount.recursive_read_only(),
         &["Disabled", "Enabled", "IfPossible"],
-        path,
+        format_args!("{path}.recursiveReadOnly"),
         errors,
     );
     if !matches!(
-        json_fields::text(mount, "/recursiveReadOnly"),
+        mount.recursive_read_only().unwrap_or_default(),
         "Enabled" | "IfPossible"
     ) {
         return;
     }
     let path = format!("{path}.recursiveReadOnly");
-    if !json_fields::flag(mount, "/readOnly") {
+    if !mount.read_only() {
         errors.push(FieldError::forbidden(
             &path,
             "may only be specified when readOnly is true",

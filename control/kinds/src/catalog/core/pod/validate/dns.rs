@@ -2,10 +2,10 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::core_v1;
+use serde_json::json;
 
 use crate::catalog::field_rules::IP_RULE;
-use crate::catalog::json_fields::{is_set, items, text};
 use crate::catalog::{addresses, checks};
 
 const NAMESERVERS_MAX: usize = 3;
@@ -13,12 +13,12 @@ const SEARCHES_MAX: usize = 32;
 const SEARCHES_SIZE_MAX: usize = 2048;
 
 /// Validates the fields of the pod spec at `path`.
-pub(super) fn resolution(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn resolution(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
     config(spec, &format!("{path}.dnsConfig"), errors);
-    for (index, alias) in items(spec, "/hostAliases").iter().enumerate() {
+    for (index, alias) in spec.host_aliases().iter().enumerate() {
         let path = format!("{path}.hostAliases[{index}]");
-        address(text(alias, "/ip"), format!("{path}.ip"), errors);
-        for (index, name) in checks::strings(alias, "/hostnames").into_iter().enumerate() {
+        address(alias.ip(), format!("{path}.ip"), errors);
+        for (index, name) in alias.hostnames().iter().enumerate() {
             checks::named(
                 names::dns1123_subdomain,
                 name,
@@ -29,17 +29,17 @@ pub(super) fn resolution(spec: &Value, path: &str, errors: &mut Vec<FieldError>)
     }
 }
 
-fn config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let (servers, searches) = (
-        checks::strings(spec, "/dnsConfig/nameservers"),
-        checks::strings(spec, "/dnsConfig/searches"),
+        spec.dns_config().nameservers().to_vec(),
+        spec.dns_config().searches().to_vec(),
     );
-    if text(spec, "/dnsPolicy") == "None" && !spec["dnsConfig"].is_object() {
+    if spec.dns_policy() == "None" && !spec.dns_config().is_present() {
         errors.push(FieldError::required(
             path,
             "must provide `dnsConfig` when `dnsPolicy` is None",
         ));
-    } else if text(spec, "/dnsPolicy") == "None" && servers.is_empty() {
+    } else if spec.dns_policy() == "None" && servers.is_empty() {
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(format!("{path}.nameservers"), detail));
     }
@@ -85,8 +85,8 @@ fn config(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors,
         );
     }
-    for (index, option) in items(spec, "/dnsConfig/options").iter().enumerate() {
-        if !is_set(option, "/name") {
+    for (index, option) in spec.dns_config().options().iter().enumerate() {
+        if option.name().is_empty() {
             errors.push(FieldError::required(
                 format!("{path}.options[{index}]"),
                 "must not be empty",

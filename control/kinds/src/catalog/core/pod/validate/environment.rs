@@ -2,7 +2,8 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, core_v1};
+use serde_json::json;
 
 use crate::catalog::field_rules::required;
 use crate::catalog::{checks, json_fields};
@@ -46,10 +47,14 @@ const RESOURCES: [&str; 6] = [
 ];
 
 /// Validates `env`.
-pub(super) fn variables(variables: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn variables(
+    variables: Items<'_, core_v1::EnvVar<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     for (index, variable) in variables.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let name = json_fields::text(variable, "/name");
+        let name = variable.name();
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if let Some(message) = names::env_name(name) {
@@ -59,33 +64,46 @@ pub(super) fn variables(variables: &[Value], path: &str, errors: &mut Vec<FieldE
                 &message,
             ));
         }
-        if variable["valueFrom"].is_object() {
+        if variable.value_from().is_present() {
             value_from(variable, &format!("{path}.valueFrom"), errors);
         }
     }
 }
 
-fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let source = &variable["valueFrom"];
-    let mut count = 0;
-    for (kind, check) in [
-        (
-            "fieldRef",
-            variable_field as fn(&Value, &str, &mut Vec<FieldError>),
-        ),
-        ("resourceFieldRef", resource_ref),
-        ("configMapKeyRef", key_ref),
-        ("secretKeyRef", key_ref),
-        ("fileKeyRef", file_ref),
-    ] {
-        if source[kind].is_object() {
-            count += 1;
-            check(&source[kind], &format!("{path}.{kind}"), errors);
-        }
+fn value_from(variable: core_v1::EnvVar<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let source = variable.value_from();
+    if let Some(field) = source.field_ref().present() {
+        field_ref(field, &VARIABLE_FIELDS, &format!("{path}.fieldRef"), errors);
     }
+    if let Some(resource) = source.resource_field_ref().present() {
+        resource_ref(resource, &format!("{path}.resourceFieldRef"), errors);
+    }
+    if let Some(map) = source.config_map_key_ref().present() {
+        key_ref(
+            map.name(),
+            map.key(),
+            &format!("{path}.configMapKeyRef"),
+            errors,
+        );
+    }
+    if let Some(secret) = source.secret_key_ref().present() {
+        key_ref(
+            secret.name(),
+            secret.key(),
+            &format!("{path}.secretKeyRef"),
+            errors,
+        );
+    }
+    if let Some(file) = source.file_key_ref().present() {
+        file_ref(file, &format!("{path}.fileKeyRef"), errors);
+    }
+
+    let count = json_fields::entries(source.json(), "")
+        .filter(|(_, given)| given.is_object())
+        .count();
     let message = if count == 0 {
         "must specify one of: `fieldRef`, `resourceFieldRef`, `configMapKeyRef`, `secretKeyRef` or `fileKeyRef`"
-    } else if json_fields::is_set(variable, "/value") {
+    } else if !variable.value().is_empty() {
         "may not be specified when `value` is not empty"
     } else if count > 1 {
         "may not have more than one field specified at a time"
@@ -95,26 +113,30 @@ fn value_from(variable: &Value, path: &str, errors: &mut Vec<FieldError>) {
     errors.push(FieldError::invalid(path, &json!(""), message));
 }
 
-fn file_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for field in ["key", "volumeName", "path"] {
-        required(source, field, path, errors);
+fn file_ref(source: core_v1::FileKeySelector<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    for (field, value) in [
+        ("key", source.key()),
+        ("volumeName", source.volume_name()),
+        ("path", source.path()),
+    ] {
+        required(value, format_args!("{path}.{field}"), errors);
     }
-    super::volumes::relative_path(source, "path", path, errors);
-}
-
-fn variable_field(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    field_ref(source, &VARIABLE_FIELDS, path, errors);
+    super::volumes::relative_path(source.path(), format_args!("{path}.path"), errors);
 }
 
 /// Validates a reference to one of the `supported` fields of the pod.
 pub(super) fn field_ref(
-    source: &Value,
+    source: core_v1::ObjectFieldSelector<'_>,
     supported: &[&str],
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    required(source, "fieldPath", path, errors);
-    let field_path = json_fields::text(source, "/fieldPath");
+    required(
+        source.field_path(),
+        format_args!("{path}.fieldPath"),
+        errors,
+    );
+    let field_path = source.field_path();
     let subscripted = ["metadata.labels['", "metadata.annotations['"]
         .iter()
         .any(|start| {
@@ -137,9 +159,13 @@ pub(super) fn field_ref(
     );
 }
 
-pub(super) fn resource_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    required(source, "resource", path, errors);
-    let resource = json_fields::text(source, "/resource");
+pub(super) fn resource_ref(
+    source: core_v1::ResourceFieldSelector<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    required(source.resource(), format_args!("{path}.resource"), errors);
+    let resource = source.resource();
     let known = RESOURCES.contains(&resource) || resource.contains(".hugepages-");
     if !resource.is_empty() && !known {
         errors.push(FieldError::not_supported(
@@ -150,14 +176,14 @@ pub(super) fn resource_ref(source: &Value, path: &str, errors: &mut Vec<FieldErr
     }
 }
 
-fn key_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn key_ref(name: &str, key: &str, path: &str, errors: &mut Vec<FieldError>) {
     checks::named(
         names::dns1123_subdomain,
-        json_fields::text(source, "/name"),
+        name,
         format!("{path}.name"),
         errors,
     );
-    let key = json_fields::text(source, "/key");
+
     if key.is_empty() {
         errors.push(FieldError::required(format!("{path}.key"), ""));
     } else if let Some(message) = names::config_key(key) {
@@ -170,10 +196,14 @@ fn key_ref(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates `envFrom`.
-pub(super) fn sources(sources: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn sources(
+    sources: Items<'_, core_v1::EnvFromSource<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     for (index, source) in sources.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let prefix = json_fields::text(source, "/prefix");
+        let prefix = source.prefix();
         if let Some(message) = Some(prefix)
             .filter(|p| !p.is_empty())
             .and_then(names::env_name)
@@ -184,12 +214,16 @@ pub(super) fn sources(sources: &[Value], path: &str, errors: &mut Vec<FieldError
                 &message,
             ));
         }
-        let given: Vec<&str> = ["configMapRef", "secretRef"]
-            .into_iter()
-            .filter(|kind| source[*kind].is_object())
-            .collect();
-        for kind in &given {
-            let name = json_fields::text(&source[*kind], "/name");
+        let config_map = source
+            .config_map_ref()
+            .present()
+            .map(|map| ("configMapRef", map.name()));
+        let secret = source
+            .secret_ref()
+            .present()
+            .map(|secret| ("secretRef", secret.name()));
+        let given = Vec::from_iter(config_map.into_iter().chain(secret));
+        for (kind, name) in &given {
             checks::required_name(
                 names::dns1123_subdomain,
                 name,

@@ -2,53 +2,78 @@
 //! pods this way.
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::{Items, core_v1};
 use serde_json::Value;
 
-use crate::catalog::json_fields::{entries, is_set, items, keep_field, object_mut};
+use crate::catalog::json_fields::{keep_field, object_mut};
 
 const TERMS: &str =
-    "/affinity/nodeAffinity/requiredDuringSchedulingIgnoredDuringExecution/nodeSelectorTerms";
+    "spec.affinity.nodeAffinity.requiredDuringSchedulingIgnoredDuringExecution.nodeSelectorTerms";
 
 /// Validates the change of `nodeSelector` and node affinity, and copies both to `allowed`, the old
 /// spec.
-pub(super) fn narrow(allowed: &mut Value, new: &Value, errors: &mut Vec<FieldError>) {
-    if entries(allowed, "/nodeSelector")
-        .any(|(key, value)| new["nodeSelector"].get(key) != Some(value))
+pub(super) fn narrow(allowed: &mut Value, new: core_v1::PodSpec<'_>, errors: &mut Vec<FieldError>) {
+    let old = core_v1::PodSpec::of(allowed);
+    if old
+        .node_selector()
+        .iter()
+        .any(|(key, value)| new.node_selector().get(key) != Some(value))
     {
         let detail = "only additions to spec.nodeSelector are allowed (no mutations or deletions)";
         errors.push(FieldError::invalid(
             "spec.nodeSelector",
-            &new["nodeSelector"],
+            new.node_selector().json(),
             detail,
         ));
     }
-    terms(items(new, TERMS), items(allowed, TERMS), errors);
-    keep_field(allowed, new, "nodeSelector");
+    terms(required_terms(new), required_terms(old), errors);
+
+    keep_field(allowed, new.json(), "nodeSelector");
     if let Some(affinity) = object_mut(allowed, "affinity") {
-        keep_field(affinity, &new["affinity"], "nodeAffinity");
+        keep_field(affinity, new.affinity().json(), "nodeAffinity");
     }
 }
 
 /// A node must match one term, and all requirements of that term. So terms may only get more
 /// requirements.
-fn terms(new: &[Value], old: &[Value], errors: &mut Vec<FieldError>) {
-    let path = format!("spec{}", TERMS.replace('/', "."));
+fn terms(
+    new: Items<'_, core_v1::NodeSelectorTerm<'_>>,
+    old: Items<'_, core_v1::NodeSelectorTerm<'_>>,
+    errors: &mut Vec<FieldError>,
+) {
     if !old.is_empty() && new.len() != old.len() {
         let detail = "no additions/deletions to non-empty NodeSelectorTerms list are allowed";
-        return errors.push(FieldError::invalid(path, &new.into(), detail));
+        return errors.push(FieldError::invalid(TERMS, &new.as_slice().into(), detail));
     }
-    let lists = ["/matchExpressions", "/matchFields"];
-    // An empty term matches no node.
-    let is_empty = |term: &Value| !lists.iter().any(|list| is_set(term, list));
+
+    let is_empty = |term: core_v1::NodeSelectorTerm<'_>| {
+        term.match_expressions().is_empty() && term.match_fields().is_empty()
+    };
     for (index, (new, old)) in new.iter().zip(old).enumerate() {
+        let lists = [
+            (new.match_expressions(), old.match_expressions()),
+            (new.match_fields(), old.match_fields()),
+        ];
         let is_extended = lists
             .iter()
-            .all(|list| items(new, list).starts_with(items(old, list)));
+            .all(|(new, old)| new.as_slice().starts_with(old.as_slice()));
+        // An empty term matches no node.
         if !is_extended || is_empty(new) != is_empty(old) {
             let detail = "only additions are allowed (no mutations or deletions)";
-            errors.push(FieldError::invalid(format!("{path}[{index}]"), new, detail));
+            errors.push(FieldError::invalid(
+                format!("{TERMS}[{index}]"),
+                new.json(),
+                detail,
+            ));
         }
     }
+}
+
+fn required_terms<'a>(spec: core_v1::PodSpec<'a>) -> Items<'a, core_v1::NodeSelectorTerm<'a>> {
+    spec.affinity()
+        .node_affinity()
+        .required_during_scheduling_ignored_during_execution()
+        .node_selector_terms()
 }
 
 #[cfg(test)]

@@ -4,21 +4,33 @@ use std::collections::{HashMap, HashSet};
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, core_v1};
+use serde_json::json;
 
-use crate::catalog::json_fields::{entries, integer, items, text};
 use crate::catalog::label_selector;
 
 /// Validates `podAffinity` or `podAntiAffinity`, which is at `path`.
-pub(super) fn pod_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn pod_affinity(
+    affinity: core_v1::PodAffinity<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let field = "requiredDuringSchedulingIgnoredDuringExecution";
-    for (index, item) in items(affinity, &format!("/{field}")).iter().enumerate() {
+    for (index, item) in affinity
+        .required_during_scheduling_ignored_during_execution()
+        .iter()
+        .enumerate()
+    {
         term(item, &format!("{path}.{field}[{index}]"), errors);
     }
     let field = "preferredDuringSchedulingIgnoredDuringExecution";
-    for (index, item) in items(affinity, &format!("/{field}")).iter().enumerate() {
+    for (index, item) in affinity
+        .preferred_during_scheduling_ignored_during_execution()
+        .iter()
+        .enumerate()
+    {
         let path = format!("{path}.{field}[{index}]");
-        let weight = integer(item, "/weight").unwrap_or(0);
+        let weight = item.weight();
         if !(1..=100).contains(&weight) {
             errors.push(FieldError::invalid(
                 format!("{path}.weight"),
@@ -27,21 +39,24 @@ pub(super) fn pod_affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldE
             ));
         }
         term(
-            &item["podAffinityTerm"],
+            item.pod_affinity_term(),
             &format!("{path}.podAffinityTerm"),
             errors,
         );
     }
 }
 
-fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for selector in ["labelSelector", "namespaceSelector"] {
+fn term(term: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    for (field, selector) in [
+        ("labelSelector", term.label_selector()),
+        ("namespaceSelector", term.namespace_selector()),
+    ] {
         errors.extend(label_selector::errors(
-            &term[selector],
-            &format!("{path}.{selector}"),
+            selector.json(),
+            &format!("{path}.{field}"),
         ));
     }
-    for namespace in items(term, "/namespaces").iter().filter_map(Value::as_str) {
+    for namespace in term.namespaces().iter() {
         if let Some(message) = names::dns1123_label(namespace) {
             errors.push(FieldError::invalid(
                 format!("{path}.namespace"),
@@ -51,7 +66,7 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
     }
     label_keys(term, path, errors);
-    let (key, path) = (text(term, "/topologyKey"), format!("{path}.topologyKey"));
+    let (key, path) = (term.topology_key(), format!("{path}.topologyKey"));
     if key.is_empty() {
         errors.push(FieldError::required(path.as_str(), "can not be empty"));
     }
@@ -61,26 +76,24 @@ fn term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates topology spread constraints.
-pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn spreading(
+    constraints: Items<'_, core_v1::TopologySpreadConstraint<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let pairs = constraints
         .iter()
-        .map(|each| (text(each, "/topologyKey"), text(each, "/whenUnsatisfiable")));
+        .map(|each| (each.topology_key(), each.when_unsatisfiable()));
     let last: HashMap<(&str, &str), usize> = pairs.zip(0..).collect();
     for (index, constraint) in constraints.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let (key, action) = (
-            text(constraint, "/topologyKey"),
-            text(constraint, "/whenUnsatisfiable"),
-        );
+        let (key, action) = (constraint.topology_key(), constraint.when_unsatisfiable());
         let positive = |field: &str, number: i64| {
             let detail = "must be greater than zero";
             (number <= 0)
                 .then(|| FieldError::invalid(format!("{path}.{field}"), &number.into(), detail))
         };
-        errors.extend(positive(
-            "maxSkew",
-            integer(constraint, "/maxSkew").unwrap_or(0),
-        ));
+        errors.extend(positive("maxSkew", constraint.max_skew()));
         if key.is_empty() {
             errors.push(FieldError::required(
                 format!("{path}.topologyKey"),
@@ -102,7 +115,7 @@ pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<Fiel
                 &pair,
             ));
         }
-        if let Some(least) = integer(constraint, "/minDomains") {
+        if let Some(least) = constraint.min_domains() {
             errors.extend(positive("minDomains", least));
             if action != "DoNotSchedule" {
                 let detail = format!(
@@ -115,8 +128,11 @@ pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<Fiel
                 ));
             }
         }
-        for field in ["nodeAffinityPolicy", "nodeTaintsPolicy"] {
-            let (policy, policies) = (text(constraint, &format!("/{field}")), ["Honor", "Ignore"]);
+        for (field, policy) in [
+            ("nodeAffinityPolicy", constraint.node_affinity_policy()),
+            ("nodeTaintsPolicy", constraint.node_taints_policy()),
+        ] {
+            let (policy, policies) = (policy.unwrap_or_default(), ["Honor", "Ignore"]);
             if !policy.is_empty() && !policies.contains(&policy) {
                 errors.push(FieldError::not_supported(
                     format!("{path}.{field}"),
@@ -125,9 +141,14 @@ pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<Fiel
                 ));
             }
         }
-        label_keys(constraint, &path, errors);
+        // It has a term's selector and keys.
+        label_keys(
+            core_v1::PodAffinityTerm::of(constraint.json()),
+            &path,
+            errors,
+        );
         errors.extend(label_selector::errors(
-            &constraint["labelSelector"],
+            constraint.label_selector().json(),
             &format!("{path}.labelSelector"),
         ));
     }
@@ -136,11 +157,14 @@ pub(super) fn spreading(constraints: &[Value], path: &str, errors: &mut Vec<Fiel
 /// Keys of labels whose values are taken from the new pod. Its creation has added them to the
 /// selector's expressions, so a key may be there once, but not in the client's own requirements as
 /// well.
-fn label_keys(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let selector = &rule["labelSelector"];
-    for field in ["matchLabelKeys", "mismatchLabelKeys"] {
-        let (keys, path) = (items(rule, &format!("/{field}")), format!("{path}.{field}"));
-        if !keys.is_empty() && !selector.is_object() {
+fn label_keys(rule: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let selector = rule.label_selector();
+    for (field, keys) in [
+        ("matchLabelKeys", rule.match_label_keys()),
+        ("mismatchLabelKeys", rule.mismatch_label_keys()),
+    ] {
+        let path = format!("{path}.{field}");
+        if !keys.is_empty() && !selector.is_present() {
             errors.push(FieldError::forbidden(
                 path,
                 "must not be specified when labelSelector is not set",
@@ -148,26 +172,24 @@ fn label_keys(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
             continue;
         }
         for (index, key) in keys.iter().enumerate() {
-            for message in names::qualified_name_errors(text(key, "")) {
+            for message in names::qualified_name_errors(key) {
                 errors.push(FieldError::invalid(
                     format!("{path}[{index}]"),
-                    key,
+                    &json!(key),
                     &message,
                 ));
             }
         }
     }
-    let keys = items(rule, "/matchLabelKeys");
+    let keys = rule.match_label_keys();
     let positions: HashMap<&str, usize> = keys
         .iter()
         .enumerate()
-        .map(|(index, key)| (text(key, ""), index))
+        .map(|(index, key)| (key, index))
         .collect();
-    let mut selected: HashSet<&str> = entries(selector, "/matchLabels")
-        .map(|(key, _)| key.as_str())
-        .collect();
-    for requirement in items(selector, "/matchExpressions") {
-        let key = text(requirement, "/key");
+    let mut selected: HashSet<&str> = selector.match_labels().keys().collect();
+    for requirement in selector.match_expressions() {
+        let key = requirement.key();
         let is_new = selected.insert(key);
         if let Some(index) = positions.get(key).filter(|_| !is_new) {
             let detail = "exists in both matchLabelKeys and labelSelector";
@@ -178,19 +200,16 @@ fn label_keys(rule: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    let mismatched: HashSet<&str> = items(rule, "/mismatchLabelKeys")
-        .iter()
-        .map(|key| text(key, ""))
-        .collect();
+    let mismatched: HashSet<&str> = rule.mismatch_label_keys().iter().collect();
     for (index, key) in keys
         .iter()
         .enumerate()
-        .filter(|(_, key)| mismatched.contains(text(key, "")))
+        .filter(|(_, key)| mismatched.contains(key))
     {
         let detail = "exists in both matchLabelKeys and mismatchLabelKeys";
         errors.push(FieldError::invalid(
             format!("{path}.matchLabelKeys[{index}]"),
-            key,
+            &json!(key),
             detail,
         ));
     }

@@ -10,37 +10,35 @@ use kontiki_rules::names;
 use kontiki_rules::network::limits::HELD_PORTS_MAX;
 use kontiki_rules::text::is_plain;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::core_v1;
+use serde_json::json;
 
 use crate::catalog::checks;
-use crate::catalog::json_fields::{flag, integer, items, text};
 
 /// The kernel's limit.
 const HOSTNAME_SIZE_MAX: usize = 64;
 
 /// Validates the pod spec at `path`.
-pub(crate) fn new_pod_spec(spec: &Value, path: &str) -> Vec<FieldError> {
+pub(crate) fn new_pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     hostname_override(spec, &format!("{path}.hostnameOverride"), &mut errors);
-    for (index, option) in items(spec, "/dnsConfig/options").iter().enumerate() {
-        for field in ["name", "value"]
-            .into_iter()
-            .filter(|field| !is_plain(option[field].as_str().unwrap_or_default()))
-        {
+    for (index, option) in spec.dns_config().options().iter().enumerate() {
+        let fields = [
+            ("name", option.name()),
+            ("value", option.value().unwrap_or_default()),
+        ];
+        for (field, text) in fields.into_iter().filter(|(_, text)| !is_plain(text)) {
             let path = format!("{path}.dnsConfig.options[{index}].{field}");
             errors.push(FieldError::invalid(
                 path,
-                &option[field],
+                &json!(text),
                 "must not contain control characters",
             ));
         }
     }
     let mut seen = HashSet::new();
-    for (index, gate) in items(spec, "/schedulingGates").iter().enumerate() {
-        let (name, path) = (
-            text(gate, "/name"),
-            format!("{path}.schedulingGates[{index}]"),
-        );
+    for (index, gate) in spec.scheduling_gates().iter().enumerate() {
+        let (name, path) = (gate.name(), format!("{path}.schedulingGates[{index}]"));
         checks::named(
             names::qualified_name_errors,
             name,
@@ -52,14 +50,10 @@ pub(crate) fn new_pod_spec(spec: &Value, path: &str) -> Vec<FieldError> {
         }
     }
     // On the host network, the pod's programs open the ports themselves.
-    if !flag(spec, "/hostNetwork") {
-        let containers = items(spec, "/initContainers")
-            .iter()
-            .chain(items(spec, "/containers"));
-        let ports = containers.flat_map(|container| items(container, "/ports"));
-        let count = ports
-            .filter(|port| integer(port, "/hostPort") > Some(0))
-            .count();
+    if !spec.host_network() {
+        let containers = spec.init_containers().iter().chain(spec.containers());
+        let ports = containers.flat_map(|container| container.ports());
+        let count = ports.filter(|port| port.host_port() > 0).count();
         errors.extend(checks::at_most(
             count,
             HELD_PORTS_MAX,
@@ -70,15 +64,19 @@ pub(crate) fn new_pod_spec(spec: &Value, path: &str) -> Vec<FieldError> {
     errors
 }
 
-fn hostname_override(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let name = text(spec, "/hostnameOverride");
+fn hostname_override(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let name = spec.hostname_override().unwrap_or_default();
     if name.is_empty() {
         return;
     }
-    for other in ["setHostnameAsFQDN", "hostNetwork"]
-        .into_iter()
-        .filter(|other| spec[other] == true)
-    {
+    let others = [
+        (
+            "setHostnameAsFQDN",
+            spec.set_hostname_as_fqdn() == Some(true),
+        ),
+        ("hostNetwork", spec.host_network()),
+    ];
+    for (other, _) in others.into_iter().filter(|(_, is_true)| *is_true) {
         errors.push(FieldError::forbidden(
             path,
             &format!("may not be specified when {other} is true"),

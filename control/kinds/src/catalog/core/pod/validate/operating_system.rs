@@ -2,10 +2,11 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::checks;
-use crate::catalog::json_fields::{flag, items, text};
+use crate::catalog::json_fields::items;
 
 /// What Windows lacks, of the security context of a pod.
 const LINUX_POD_FIELDS: [&str; 11] = [
@@ -37,22 +38,25 @@ const LINUX_CONTAINER_FIELDS: [&str; 10] = [
 const LINUX_SPEC_FIELDS: [&str; 4] = ["hostUsers", "hostPID", "hostIPC", "shareProcessNamespace"];
 
 /// Validates the pod spec at `path`.
-pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let own = (&spec["securityContext"], format!("{path}.securityContext"));
-    let containers = container_contexts(spec, path);
+pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let own = (
+        spec.security_context().json(),
+        format!("{path}.securityContext"),
+    );
+    let containers = container_contexts(spec.json(), path);
     let all = || [&own].into_iter().chain(&containers);
     for (context, path) in all() {
         windows_options(
-            &context["windowsOptions"],
+            core_v1::SecurityContext::of(context).windows_options(),
             &format!("{path}.windowsOptions"),
             errors,
         );
     }
     host_processes(spec, &containers, path, errors);
-    if !spec["os"].is_object() {
+    if !spec.os().is_present() {
         return;
     }
-    match text(spec, "/os/name") {
+    match spec.os().name() {
         "" => errors.push(FieldError::required(format!("{path}.os.name"), "")),
         "linux" => {
             for (context, path) in all() {
@@ -68,7 +72,7 @@ pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "windows" => {
             let detail = "cannot be set for a windows pod";
             forbid(own.0, &LINUX_POD_FIELDS, &own.1, detail, errors);
-            forbid(spec, &LINUX_SPEC_FIELDS, path, detail, errors);
+            forbid(spec.json(), &LINUX_SPEC_FIELDS, path, detail, errors);
             for (context, path) in &containers {
                 forbid(context, &LINUX_CONTAINER_FIELDS, path, detail, errors);
             }
@@ -87,7 +91,7 @@ fn container_contexts<'a>(spec: &'a Value, path: &str) -> Vec<(&'a Value, String
     for list in ["initContainers", "containers", "ephemeralContainers"] {
         for (index, container) in items(&spec[list], "").iter().enumerate() {
             contexts.push((
-                &container["securityContext"],
+                core_v1::Container::of(container).security_context().json(),
                 format!("{path}.{list}[{index}].securityContext"),
             ));
         }
@@ -100,8 +104,12 @@ fn forbid(object: &Value, fields: &[&str], path: &str, detail: &str, errors: &mu
     errors.extend(given.map(|field| FieldError::forbidden(format!("{path}.{field}"), detail)));
 }
 
-fn windows_options(options: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if let Some(name) = options["gmsaCredentialSpecName"].as_str() {
+fn windows_options(
+    options: core_v1::WindowsSecurityContextOptions<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    if let Some(name) = options.gmsa_credential_spec_name() {
         checks::named(
             names::dns1123_subdomain,
             name,
@@ -109,10 +117,11 @@ fn windows_options(options: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors,
         );
     }
-    for field in ["gmsaCredentialSpec", "runAsUserName"]
-        .into_iter()
-        .filter(|field| options[*field] == "")
-    {
+    let fields = [
+        ("gmsaCredentialSpec", options.gmsa_credential_spec()),
+        ("runAsUserName", options.run_as_user_name()),
+    ];
+    for (field, _) in fields.into_iter().filter(|(_, text)| *text == Some("")) {
         let detail = format!("{field} cannot be an empty string");
         errors.push(FieldError::invalid(
             format!("{path}.{field}"),
@@ -124,13 +133,17 @@ fn windows_options(options: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// A pod runs on its Windows host entirely, or not at all.
 fn host_processes(
-    spec: &Value,
+    spec: core_v1::PodSpec<'_>,
     containers: &[(&Value, String)],
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let setting = |context: &Value| context["windowsOptions"]["hostProcess"].as_bool();
-    let inherited = setting(&spec["securityContext"]);
+    let setting = |context: &Value| {
+        core_v1::SecurityContext::of(context)
+            .windows_options()
+            .host_process()
+    };
+    let inherited = setting(spec.security_context().json());
     let mut count = 0;
     for (context, path) in containers {
         if let (Some(own), Some(inherited)) = (setting(context), inherited)
@@ -151,7 +164,7 @@ fn host_processes(
         let detail = "If pod contains any hostProcess containers then all containers must be HostProcess containers";
         errors.push(FieldError::invalid(path, &json!(""), detail));
     }
-    if count > 0 && !flag(spec, "/hostNetwork") {
+    if count > 0 && !spec.host_network() {
         let detail = "hostNetwork must be true if pod contains any hostProcess containers";
         errors.push(FieldError::invalid(
             format!("{path}.hostNetwork"),

@@ -2,29 +2,28 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, core_v1};
+use serde_json::json;
 
-use crate::catalog::json_fields::items;
-use crate::catalog::{checks, json_fields};
+use crate::catalog::checks;
 
 const EFFECTS: [&str; 3] = ["NoSchedule", "PreferNoSchedule", "NoExecute"];
 
 /// Validates the tolerations at `path`.
-pub(crate) fn tolerations(tolerations: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn tolerations(
+    tolerations: Items<'_, core_v1::Toleration<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     for (index, item) in tolerations.iter().enumerate() {
         toleration(item, &format!("{path}[{index}]"), errors);
     }
 }
 
-fn toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let text = |key: &str| {
-        toleration
-            .get(key)
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-    };
-    let (key, operator, value, effect) =
-        (text("key"), text("operator"), text("value"), text("effect"));
+fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let (key, operator) = (toleration.key(), toleration.operator());
+    let (value, effect) = (toleration.value(), toleration.effect());
+
     if let Some(message) = Some(key)
         .filter(|key| !key.is_empty())
         .and_then(names::qualified_name)
@@ -43,11 +42,7 @@ fn toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
-    if toleration
-        .get("tolerationSeconds")
-        .is_some_and(Value::is_number)
-        && effect != "NoExecute"
-    {
+    if toleration.toleration_seconds().is_some() && effect != "NoExecute" {
         let detail = "effect must be 'NoExecute' when `tolerationSeconds` is set";
         errors.push(FieldError::invalid(
             format!("{path}.effect"),
@@ -89,19 +84,23 @@ fn toleration(toleration: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-pub(super) fn affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn affinity(affinity: core_v1::Affinity<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let field = "requiredDuringSchedulingIgnoredDuringExecution";
-    let required = &affinity["nodeAffinity"][field];
-    if required.is_object() {
+    let required = affinity
+        .node_affinity()
+        .required_during_scheduling_ignored_during_execution();
+    if required.is_present() {
         node_selector(required, &format!("{path}.nodeAffinity.{field}"), errors);
     }
     let field = "preferredDuringSchedulingIgnoredDuringExecution";
-    for (index, term) in json_fields::items(&affinity["nodeAffinity"], &format!("/{field}"))
+    for (index, term) in affinity
+        .node_affinity()
+        .preferred_during_scheduling_ignored_during_execution()
         .iter()
         .enumerate()
     {
         let path = format!("{path}.nodeAffinity.{field}[{index}]");
-        let weight = json_fields::integer(term, "/weight").unwrap_or(0);
+        let weight = term.weight();
         if !(1..=100).contains(&weight) {
             errors.push(FieldError::invalid(
                 format!("{path}.weight"),
@@ -109,14 +108,18 @@ pub(super) fn affinity(affinity: &Value, path: &str, errors: &mut Vec<FieldError
                 "must be in the range 1-100",
             ));
         }
-        node_term(&term["preference"], &format!("{path}.preference"), errors);
+        node_term(term.preference(), &format!("{path}.preference"), errors);
     }
 }
 
 /// Validates the NodeSelector at `path`.
-pub(crate) fn node_selector(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
+pub(crate) fn node_selector(
+    selector: core_v1::NodeSelector<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let path = format!("{path}.nodeSelectorTerms");
-    let terms = json_fields::items(selector, "/nodeSelectorTerms");
+    let terms = selector.node_selector_terms();
     if terms.is_empty() {
         errors.push(FieldError::required(
             path.as_str(),
@@ -127,12 +130,9 @@ pub(crate) fn node_selector(selector: &Value, path: &str, errors: &mut Vec<Field
         let path = format!("{path}[{index}]");
         node_term(term, &path, errors);
         // Preferences may name impossible values.
-        for (index, requirement) in items(term, "/matchExpressions").iter().enumerate() {
+        for (index, requirement) in term.match_expressions().iter().enumerate() {
             let path = format!("{path}.matchExpressions[{index}].values");
-            for (index, value) in checks::strings(requirement, "/values")
-                .into_iter()
-                .enumerate()
-            {
+            for (index, value) in requirement.values().iter().enumerate() {
                 checks::named(
                     names::label_value,
                     value,
@@ -144,13 +144,10 @@ pub(crate) fn node_selector(selector: &Value, path: &str, errors: &mut Vec<Field
     }
 }
 
-fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for (index, requirement) in json_fields::items(term, "/matchExpressions")
-        .iter()
-        .enumerate()
-    {
+fn node_term(term: core_v1::NodeSelectorTerm<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    for (index, requirement) in term.match_expressions().iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
-        let key = json_fields::text(requirement, "/key");
+        let key = requirement.key();
         for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(
                 format!("{path}.key"),
@@ -160,9 +157,9 @@ fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         node_operator(requirement, &path, errors);
     }
-    for (index, requirement) in json_fields::items(term, "/matchFields").iter().enumerate() {
+    for (index, requirement) in term.match_fields().iter().enumerate() {
         let path = format!("{path}.matchFields[{index}]");
-        let key = json_fields::text(requirement, "/key");
+        let key = requirement.key();
         if key != "metadata.name" {
             errors.push(FieldError::invalid(
                 format!("{path}.key"),
@@ -170,7 +167,7 @@ fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 "not a valid field selector key",
             ));
         }
-        let operator = json_fields::text(requirement, "/operator");
+        let operator = requirement.operator();
         if !matches!(operator, "In" | "NotIn") {
             let detail = "not a valid selector operator";
             errors.push(FieldError::invalid(
@@ -178,15 +175,12 @@ fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 &json!(operator),
                 detail,
             ));
-        } else if json_fields::items(requirement, "/values").len() != 1 {
+        } else if requirement.values().len() != 1 {
             let detail =
                 "must be only one value when `operator` is 'In' or 'NotIn' for node field selector";
             errors.push(FieldError::required(format!("{path}.values"), detail));
         }
-        for (index, name) in checks::strings(requirement, "/values")
-            .into_iter()
-            .enumerate()
-        {
+        for (index, name) in requirement.values().iter().enumerate() {
             checks::named(
                 names::dns1123_subdomain,
                 name,
@@ -197,10 +191,14 @@ fn node_term(term: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn node_operator(requirement: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let count = json_fields::items(requirement, "/values").len();
+fn node_operator(
+    requirement: core_v1::NodeSelectorRequirement<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let count = requirement.values().len();
     let values = format!("{path}.values");
-    match (json_fields::text(requirement, "/operator"), count) {
+    match (requirement.operator(), count) {
         ("In" | "NotIn", 0) => {
             errors.push(FieldError::required(
                 values,

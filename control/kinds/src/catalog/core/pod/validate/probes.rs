@@ -2,14 +2,20 @@
 
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use crate::catalog::field_rules::{enumerated, port_error, required};
-use crate::catalog::{checks, json_fields};
+use crate::catalog::checks;
+use crate::catalog::field_rules::{enumerated, none_negative, port_error, required};
 
 /// Validates a probe, if there is one.
-pub(super) fn probe(probe: &Value, kind: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if !probe.is_object() {
+pub(super) fn probe(
+    probe: core_v1::Probe<'_>,
+    kind: &str,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    if !probe.is_present() {
         return;
     }
     handler(
@@ -18,28 +24,17 @@ pub(super) fn probe(probe: &Value, kind: &str, path: &str, errors: &mut Vec<Fiel
         path,
         errors,
     );
-    for field in [
-        "initialDelaySeconds",
-        "timeoutSeconds",
-        "periodSeconds",
-        "successThreshold",
-        "failureThreshold",
-    ] {
-        if let Some(number) = probe.get(field).and_then(Value::as_i64)
-            && number < 0
-        {
-            let detail = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(
-                format!("{path}.{field}"),
-                &json!(number),
-                detail,
-            ));
-        }
-    }
-    if kind != "readinessProbe"
-        && let Some(number) = json_fields::integer(probe, "/successThreshold")
-        && number != 1
-    {
+    let numbers = [
+        ("initialDelaySeconds", probe.initial_delay_seconds()),
+        ("timeoutSeconds", probe.timeout_seconds()),
+        ("periodSeconds", probe.period_seconds()),
+        ("successThreshold", probe.success_threshold()),
+        ("failureThreshold", probe.failure_threshold()),
+    ];
+    none_negative(numbers, path, errors);
+
+    let number = probe.success_threshold();
+    if kind != "readinessProbe" && number != 1 {
         errors.push(FieldError::invalid(
             format!("{path}.successThreshold"),
             &json!(number),
@@ -49,24 +44,30 @@ pub(super) fn probe(probe: &Value, kind: &str, path: &str, errors: &mut Vec<Fiel
 }
 
 /// Validates the lifecycle hooks of a container in the pod `spec`.
-pub(super) fn hooks(spec: &Value, container: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let grace_period_s = json_fields::integer(spec, "/terminationGracePeriodSeconds");
-    for name in ["postStart", "preStop"] {
-        let (hook, path) = (
-            &container["lifecycle"][name],
-            format!("{path}.lifecycle.{name}"),
-        );
-        if hook.is_object() {
+pub(super) fn hooks(
+    spec: core_v1::PodSpec<'_>,
+    container: core_v1::Container<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let grace_period_s = spec.termination_grace_period_seconds();
+    for (name, hook) in [
+        ("postStart", container.lifecycle().post_start()),
+        ("preStop", container.lifecycle().pre_stop()),
+    ] {
+        let path = format!("{path}.lifecycle.{name}");
+        if hook.is_present() {
             handler(
-                hook,
+                core_v1::Probe::of(hook.json()),
                 &["exec", "httpGet", "tcpSocket", "sleep"],
                 &path,
                 errors,
             );
         }
-        if let (Some(seconds), Some(most)) =
-            (json_fields::integer(hook, "/sleep/seconds"), grace_period_s)
-            && !(0..=most).contains(&seconds)
+        if let (Some(seconds), Some(most)) = (
+            hook.sleep().present().map(|sleep| sleep.seconds()),
+            grace_period_s,
+        ) && !(0..=most).contains(&seconds)
         {
             let detail = format!(
                 "must be non-negative and less than terminationGracePeriodSeconds ({most})"
@@ -81,13 +82,13 @@ pub(super) fn hooks(spec: &Value, container: &Value, path: &str, errors: &mut Ve
 }
 
 /// There must be exactly one handler.
-fn handler(object: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldError>) {
+fn handler(object: core_v1::Probe<'_>, kinds: &[&str], path: &str, errors: &mut Vec<FieldError>) {
     let given = kinds
         .iter()
-        .filter(|kind| object.get(**kind).is_some_and(Value::is_object));
+        .filter(|kind| object.json().get(**kind).is_some_and(Value::is_object));
     let mut count = 0;
     for kind in given {
-        let (action, path) = (&object[*kind], format!("{path}.{kind}"));
+        let path = format!("{path}.{kind}");
         count += 1;
         if count > 1 {
             errors.push(FieldError::forbidden(
@@ -97,15 +98,22 @@ fn handler(object: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldErr
             continue;
         }
         match *kind {
-            "exec" if json_fields::items(action, "/command").is_empty() => {
+            "exec" if object.exec().command().is_empty() => {
                 errors.push(FieldError::required(format!("{path}.command"), ""));
             }
             "httpGet" => {
-                required(action, "path", &path, errors);
-                enumerated(action, &path, "scheme", &["HTTP", "HTTPS"], errors);
-                port(action, &path, errors);
+                let action = object.http_get();
+                required(action.path(), format_args!("{path}.path"), errors);
+                enumerated(
+                    action.scheme(),
+                    &["HTTP", "HTTPS"],
+                    format_args!("{path}.scheme"),
+                    errors,
+                );
+                port(action.port(), &path, errors);
             }
-            "tcpSocket" | "grpc" => port(action, &path, errors),
+            "tcpSocket" => port(object.tcp_socket().port(), &path, errors),
+            "grpc" => port(&object.grpc().port().into(), &path, errors),
             _ => {}
         }
     }
@@ -115,9 +123,9 @@ fn handler(object: &Value, kinds: &[&str], path: &str, errors: &mut Vec<FieldErr
 }
 
 /// The port is a number or the name of a container port.
-fn port(action: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn port(port: &Value, path: &str, errors: &mut Vec<FieldError>) {
     let path = format!("{path}.port");
-    match &action["port"] {
+    match port {
         Value::String(name) => checks::named(names::port_name_errors, name, path, errors),
         number => errors.extend(port_error(&path, number.as_i64().unwrap_or(0))),
     }

@@ -5,25 +5,30 @@ use std::collections::HashSet;
 use kontiki_rules::names;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, core_v1};
+use serde_json::json;
 
 use crate::catalog::core::resource_names;
-use crate::catalog::json_fields;
-use crate::catalog::pod_resources::{amounts, of_containers};
+use crate::catalog::pod_resources::{Requirement, amounts, of_containers};
 
 /// Validates the `resources` of a container.
-pub(super) fn requirements(resources: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for list in ["limits", "requests"] {
-        for (name, value) in json_fields::entries(resources, &format!("/{list}")) {
+pub(super) fn requirements(
+    resources: core_v1::ResourceRequirements<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for (list, amounts) in [
+        ("limits", resources.limits()),
+        ("requests", resources.requests()),
+    ] {
+        for (name, value) in amounts.iter() {
             let path = format!("{path}.{list}[{name}]");
             resource_names::container(name, &path, errors);
             resource_names::amount(name, value, &path, errors);
         }
     }
-    for (name, value) in json_fields::entries(resources, "/requests") {
-        let limit = resources
-            .pointer("/limits")
-            .and_then(|limits| limits.get(name));
+    for (name, value) in resources.requests().iter() {
+        let limit = resources.limits().get(name);
         // Devices cannot be shared.
         let is_native = !name.contains('/') || name.contains("kubernetes.io/");
         if limit.is_none() && (!is_native || name.starts_with("hugepages-")) {
@@ -47,22 +52,19 @@ pub(super) fn requirements(resources: &Value, path: &str, errors: &mut Vec<Field
 }
 
 /// Validates the `resources` of the pod spec at `path`, which must cover those of its containers.
-pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(resources) = spec.get("resources") else {
+pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let Some(resources) = spec.resources().present() else {
         return;
     };
     let path = format!("{path}.resources");
     requirements(resources, &path, errors);
-    if json_fields::is_set(resources, "/claims") {
+    if !resources.claims().is_empty() {
         errors.push(FieldError::forbidden(
             format!("{path}.claims"),
             "claims may not be set for Resources at pod-level",
         ));
     }
-    let (requests, limits) = (
-        amounts(&resources["requests"]),
-        amounts(&resources["limits"]),
-    );
+    let (requests, limits) = (amounts(resources.requests()), amounts(resources.limits()));
     for (list, declared) in [("limits", &limits), ("requests", &requests)] {
         for name in declared
             .keys()
@@ -75,7 +77,7 @@ pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    for (name, needed) in of_containers(spec, "requests") {
+    for (name, needed) in of_containers(spec, Requirement::Requests) {
         if let Some(request) = requests
             .get(&name)
             .filter(|request| request.nanos < needed.nanos)
@@ -90,9 +92,12 @@ pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
     }
-    for list in ["initContainers", "containers"] {
-        for (index, container) in json_fields::items(&spec[list], "").iter().enumerate() {
-            for (name, own) in amounts(&container["resources"]["limits"]) {
+    for (list, containers) in [
+        ("initContainers", spec.init_containers()),
+        ("containers", spec.containers()),
+    ] {
+        for (index, container) in containers.iter().enumerate() {
+            for (name, own) in amounts(container.resources().limits()) {
                 if let Some(limit) = limits.get(&name).filter(|limit| limit.nanos < own.nanos) {
                     let detail = format!("must be less than or equal to pod limits of {limit}");
                     errors.push(FieldError::invalid(
@@ -108,28 +113,25 @@ pub(super) fn of_pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// Validates what a resize of a container does.
 pub(super) fn resize_policies(
-    spec: &Value,
-    container: &Value,
+    spec: core_v1::PodSpec<'_>,
+    container: core_v1::Container<'_>,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
     let (path, never_restarts) = (
         format!("{path}.resizePolicy"),
-        spec["restartPolicy"] == "Never",
+        spec.restart_policy() == "Never",
     );
     let mut seen = HashSet::new();
-    for (index, policy) in json_fields::items(container, "/resizePolicy")
-        .iter()
-        .enumerate()
-    {
-        let resource = json_fields::text(policy, "/resourceName");
+    for (index, policy) in container.resize_policy().iter().enumerate() {
+        let resource = policy.resource_name();
         if !seen.insert(resource) {
             errors.push(FieldError::duplicate(
                 format!("{path}[{index}]"),
                 &json!(resource),
             ));
         }
-        let restart = json_fields::text(policy, "/restartPolicy");
+        let restart = policy.restart_policy();
         for (value, known) in [
             (resource, ["cpu", "memory"]),
             (restart, ["NotRequired", "RestartContainer"]),
@@ -148,13 +150,14 @@ pub(super) fn resize_policies(
 }
 
 /// Validates which ResourceClaims the pod uses.
-pub(super) fn claims(claims: &[Value], path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn claims(
+    claims: Items<'_, core_v1::PodResourceClaim<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let mut seen = HashSet::new();
     for (index, claim) in claims.iter().enumerate() {
-        let (name, path) = (
-            json_fields::text(claim, "/name"),
-            format!("{path}[{index}]"),
-        );
+        let (name, path) = (claim.name(), format!("{path}[{index}]"));
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if !seen.insert(name) {
@@ -166,12 +169,14 @@ pub(super) fn claims(claims: &[Value], path: &str, errors: &mut Vec<FieldError>)
                 &message,
             ));
         }
-        let sources = ["resourceClaimName", "resourceClaimTemplateName"];
-        let detail = match sources
-            .iter()
-            .filter(|field| claim[**field].is_string())
-            .count()
-        {
+        let sources = [
+            ("resourceClaimName", claim.resource_claim_name()),
+            (
+                "resourceClaimTemplateName",
+                claim.resource_claim_template_name(),
+            ),
+        ];
+        let detail = match sources.iter().filter(|(_, name)| name.is_some()).count() {
             0 => "must specify one of: `resourceClaimName`, `resourceClaimTemplateName`",
             1 => "",
             _ => {
@@ -179,13 +184,13 @@ pub(super) fn claims(claims: &[Value], path: &str, errors: &mut Vec<FieldError>)
             }
         };
         if !detail.is_empty() {
-            errors.push(FieldError::invalid(path.as_str(), claim, detail));
+            errors.push(FieldError::invalid(path.as_str(), claim.json(), detail));
         }
-        for field in sources {
-            if let Some(message) = claim[field].as_str().and_then(names::dns1123_subdomain) {
+        for (field, name) in sources {
+            if let Some(message) = name.and_then(names::dns1123_subdomain) {
                 errors.push(FieldError::invalid(
                     format!("{path}.{field}"),
-                    &claim[field],
+                    &json!(name),
                     &message,
                 ));
             }

@@ -3,41 +3,55 @@
 use std::collections::HashSet;
 
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use crate::catalog::checks;
 use crate::catalog::field_rules::required;
-use crate::catalog::{checks, json_fields};
 
 const SYSCTL_NAME_MAX: usize = 253;
 
 /// Validates the security context of a pod, which is at `path`.
-pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let context = &spec["securityContext"];
+pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let context = spec.security_context();
     ids(
-        context,
+        context.json(),
         &["runAsUser", "runAsGroup", "fsGroup"],
         path,
         errors,
     );
-    for (index, group) in json_fields::items(context, "/supplementalGroups")
-        .iter()
-        .enumerate()
-    {
-        errors.extend(id(group, format!("{path}.supplementalGroups[{index}]")));
+    for (index, group) in context.supplemental_groups().iter().enumerate() {
+        errors.extend(id(
+            &json!(group),
+            format!("{path}.supplementalGroups[{index}]"),
+        ));
     }
-    for (field, policies) in [
-        ("fsGroupChangePolicy", ["Always", "OnRootMismatch"]),
-        ("supplementalGroupsPolicy", ["Merge", "Strict"]),
+    for (field, policy, policies) in [
+        (
+            "fsGroupChangePolicy",
+            context.fs_group_change_policy(),
+            ["Always", "OnRootMismatch"],
+        ),
+        (
+            "supplementalGroupsPolicy",
+            context.supplemental_groups_policy(),
+            ["Merge", "Strict"],
+        ),
     ] {
-        checks::optional_one_of(context, field, &policies, path, errors);
+        checks::optional_one_of(policy, &policies, format_args!("{path}.{field}"), errors);
     }
-    profiles(context, path, errors);
+    profiles(
+        context.seccomp_profile(),
+        context.app_armor_profile(),
+        path,
+        errors,
+    );
     shared_with_node(spec, path.trim_end_matches(".securityContext"), errors);
     let mut seen = HashSet::new();
-    for (index, sysctl) in json_fields::items(context, "/sysctls").iter().enumerate() {
+    for (index, sysctl) in context.sysctls().iter().enumerate() {
         let path = format!("{path}.sysctls[{index}]");
-        required(sysctl, "name", &path, errors);
-        let name = json_fields::text(sysctl, "/name");
+        required(sysctl.name(), format_args!("{path}.name"), errors);
+        let name = sysctl.name();
         if name.is_empty() {
             continue;
         }
@@ -65,25 +79,36 @@ pub(super) fn pod(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates the security context of a container.
-pub(super) fn container(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    ids(context, &["runAsUser", "runAsGroup"], path, errors);
-    profiles(context, path, errors);
-    if context["allowPrivilegeEscalation"] == false {
+pub(super) fn container(
+    context: core_v1::SecurityContext<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    ids(context.json(), &["runAsUser", "runAsGroup"], path, errors);
+    profiles(
+        context.seccomp_profile(),
+        context.app_armor_profile(),
+        path,
+        errors,
+    );
+    if context.allow_privilege_escalation() == Some(false) {
         let detail = "cannot set `allowPrivilegeEscalation` to false and ";
-        if json_fields::flag(context, "/privileged") {
+        if context.privileged().unwrap_or(false) {
             errors.push(FieldError::invalid(
                 path,
-                context,
+                context.json(),
                 &format!("{detail}`privileged` to true"),
             ));
         }
-        if json_fields::items(context, "/capabilities/add")
+        if context
+            .capabilities()
+            .add()
             .iter()
             .any(|name| name == "CAP_SYS_ADMIN")
         {
             errors.push(FieldError::invalid(
                 path,
-                context,
+                context.json(),
                 &format!("{detail}`capabilities.Add` CAP_SYS_ADMIN"),
             ));
         }
@@ -93,23 +118,23 @@ pub(super) fn container(context: &Value, path: &str, errors: &mut Vec<FieldError
 /// Without the masks on `/proc`, root in a container can set the program that the kernel runs on
 /// the node after a crash. Root in a user namespace cannot.
 pub(super) fn proc_mount(
-    spec: &Value,
-    container: &Value,
+    spec: core_v1::PodSpec<'_>,
+    container: core_v1::Container<'_>,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
     const KINDS: [&str; 2] = ["Default", "Unmasked"];
     let (field, value) = (
         format!("{path}.securityContext.procMount"),
-        &container["securityContext"]["procMount"],
+        container.security_context().proc_mount(),
     );
-    match value.as_str() {
+    match value {
         None | Some("Default") => {}
-        Some("Unmasked") if spec["hostUsers"] == false => {}
+        Some("Unmasked") if spec.host_users() == Some(false) => {}
         Some("Unmasked") => {
             errors.push(FieldError::invalid(
                 field,
-                value,
+                &json!(value),
                 "`hostUsers` must be false to use `Unmasked`",
             ));
         }
@@ -134,19 +159,31 @@ fn id(id: &Value, path: String) -> Option<FieldError> {
 }
 
 /// Validates the seccomp and AppArmor profiles of a security context.
-fn profiles(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for (field, word) in [
-        ("seccompProfile", "seccomp"),
-        ("appArmorProfile", "AppArmor"),
-    ] {
-        let (profile, path) = (&context[field], format!("{path}.{field}"));
-        if !profile.is_object() {
-            continue;
-        }
-        let (kind, has_file) = (
-            json_fields::text(profile, "/type"),
-            profile["localhostProfile"].is_string(),
-        );
+fn profiles(
+    seccomp: core_v1::SeccompProfile<'_>,
+    app_armor: core_v1::AppArmorProfile<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let seccomp = seccomp.present().map(|given| {
+        (
+            "seccompProfile",
+            "seccomp",
+            given.type_(),
+            given.localhost_profile(),
+        )
+    });
+    let app_armor = app_armor.present().map(|given| {
+        (
+            "appArmorProfile",
+            "AppArmor",
+            given.type_(),
+            given.localhost_profile(),
+        )
+    });
+
+    for (field, word, kind, file) in seccomp.into_iter().chain(app_armor) {
+        let (path, has_file) = (format!("{path}.{field}"), file.is_some());
         match kind {
             "" => errors.push(FieldError::required(
                 format!("{path}.type"),
@@ -167,23 +204,22 @@ fn profiles(context: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         } else if kind != "Localhost" && has_file {
             let detail = format!("can only be set when {word} type is Localhost");
-            errors.push(FieldError::invalid(
-                path,
-                &profile["localhostProfile"],
-                &detail,
-            ));
+            errors.push(FieldError::invalid(path, &json!(file), &detail));
         }
     }
 }
 
 /// A pod with its own users must not share the node's other linux namespaces, which belong to the
 /// node's users.
-fn shared_with_node(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let shared = ["hostNetwork", "hostPID", "hostIPC"]
-        .into_iter()
-        .filter(|field| spec[*field] == true);
-    if spec["hostUsers"] == false {
-        errors.extend(shared.map(|field| {
+fn shared_with_node(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let fields = [
+        ("hostNetwork", spec.host_network()),
+        ("hostPID", spec.host_pid()),
+        ("hostIPC", spec.host_ipc()),
+    ];
+    let shared = fields.into_iter().filter(|(_, is_shared)| *is_shared);
+    if spec.host_users() == Some(false) {
+        errors.extend(shared.map(|(field, _)| {
             FieldError::forbidden(format!("{path}.{field}"), "when `hostUsers` is false")
         }));
     }
@@ -191,14 +227,14 @@ fn shared_with_node(spec: &Value, path: &str, errors: &mut Vec<FieldError>) {
 
 /// A sysctl of a linux namespace that the pod shares with the node would change the node. Returns
 /// the field that shares it.
-fn shared_namespace(spec: &Value, name: &str) -> Option<&'static str> {
+fn shared_namespace(spec: core_v1::PodSpec<'_>, name: &str) -> Option<&'static str> {
     let name = name.replace('/', ".");
     let is_in = |prefixes: &[&str]| prefixes.iter().any(|prefix| name.starts_with(prefix));
-    if is_in(&["net."]) && json_fields::flag(spec, "/hostNetwork") {
+    if is_in(&["net."]) && spec.host_network() {
         return Some("hostNetwork");
     }
     let is_ipc = is_in(&["kernel.shm", "kernel.msg", "kernel.sem", "fs.mqueue."]);
-    (is_ipc && json_fields::flag(spec, "/hostIPC")).then_some("hostIPC")
+    (is_ipc && spec.host_ipc()).then_some("hostIPC")
 }
 
 fn is_sysctl_name(name: &str) -> bool {

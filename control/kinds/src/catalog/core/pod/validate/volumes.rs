@@ -1,10 +1,12 @@
 //! Validation of volumes.
 
 use std::collections::HashSet;
+use std::fmt::Display;
 
 use kontiki_rules::names;
 use kontiki_schema::status::{FieldError, truncated};
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, core_v1};
+use serde_json::json;
 
 use super::{certificates, environment};
 use crate::catalog::core::persistent_volume_claim as claim;
@@ -25,17 +27,13 @@ const HOST_PATH_TYPES: [&str; 8] = [
 
 /// Validates the volumes and returns the names of the valid ones.
 pub(super) fn volumes<'a>(
-    volumes: &'a [Value],
+    volumes: Items<'a, core_v1::Volume<'a>>,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) -> HashSet<&'a str> {
     let mut valid = HashSet::new();
     for (index, volume) in volumes.iter().enumerate() {
-        let (path, name, earlier) = (
-            format!("{path}[{index}]"),
-            json_fields::text(volume, "/name"),
-            errors.len(),
-        );
+        let (path, name, earlier) = (format!("{path}[{index}]"), volume.name(), errors.len());
         source(volume, &path, errors);
         checks::required_name(names::dns1123_label, name, format!("{path}.name"), errors);
         if valid.contains(name) {
@@ -49,11 +47,11 @@ pub(super) fn volumes<'a>(
 }
 
 /// The claim of an ephemeral volume is named after pod and volume.
-pub(super) fn claim_names(pod: &Value, errors: &mut Vec<FieldError>) {
-    let owner = json_fields::text(pod, "/metadata/name");
-    for (index, volume) in json_fields::items(pod, "/spec/volumes").iter().enumerate() {
-        let name = json_fields::text(volume, "/name");
-        if owner.is_empty() || name.is_empty() || !volume["ephemeral"].is_object() {
+pub(super) fn claim_names(pod: core_v1::Pod<'_>, errors: &mut Vec<FieldError>) {
+    let owner = pod.metadata().name();
+    for (index, volume) in pod.spec().volumes().iter().enumerate() {
+        let name = volume.name();
+        if owner.is_empty() || name.is_empty() || !volume.ephemeral().is_present() {
             continue;
         }
         let claim = format!("{}-{name}", truncated(owner, CLAIM_NAME_SIZE_MAX));
@@ -68,13 +66,14 @@ pub(super) fn claim_names(pod: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn source(volume: core_v1::Volume<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let sources = volume
+        .json()
         .as_object()
         .into_iter()
         .flatten()
         .filter(|(key, value)| *key != "name" && !value.is_null());
-    for (extra, (kind, source)) in sources.enumerate() {
+    for (extra, (kind, _)) in sources.enumerate() {
         let path = format!("{path}.{kind}");
         if extra > 0 {
             errors.push(FieldError::forbidden(
@@ -83,34 +82,62 @@ fn source(volume: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
             continue;
         }
-        volume_source(kind, source, &path, errors);
+        volume_source(kind, volume, &path, errors);
     }
 }
 
-/// Validates the source of a volume, which is at `path`.
-pub(crate) fn volume_source(kind: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>) {
+/// Validates the source of this kind, which is at `path`.
+pub(crate) fn volume_source(
+    kind: &str,
+    volume: core_v1::Volume<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     match kind {
-        "hostPath" => host_path(source, path, errors),
+        "hostPath" => host_path(volume.host_path(), path, errors),
         "secret" => {
-            required(source, "secretName", path, errors);
-            mode(source, "defaultMode", path, errors);
-            items(source, path, errors);
+            let secret = volume.secret();
+            required(
+                secret.secret_name(),
+                format_args!("{path}.secretName"),
+                errors,
+            );
+            mode(
+                secret.default_mode(),
+                format_args!("{path}.defaultMode"),
+                errors,
+            );
+            items(secret.items(), path, errors);
         }
         "configMap" => {
-            required(source, "name", path, errors);
-            mode(source, "defaultMode", path, errors);
-            items(source, path, errors);
+            let map = volume.config_map();
+            required(map.name(), format_args!("{path}.name"), errors);
+            mode(
+                map.default_mode(),
+                format_args!("{path}.defaultMode"),
+                errors,
+            );
+            items(map.items(), path, errors);
         }
         "downwardAPI" => {
-            mode(source, "defaultMode", path, errors);
-            pod_fields(source, path, errors);
+            let fields = volume.downward_api();
+            mode(
+                fields.default_mode(),
+                format_args!("{path}.defaultMode"),
+                errors,
+            );
+            pod_fields(fields.items(), path, errors);
         }
-        "projected" => projected(source, path, errors),
-        "persistentVolumeClaim" => required(source, "claimName", path, errors),
+        "projected" => projected(volume.projected(), path, errors),
+        "persistentVolumeClaim" => required(
+            volume.persistent_volume_claim().claim_name(),
+            format_args!("{path}.claimName"),
+            errors,
+        ),
         "nfs" => {
-            required(source, "server", path, errors);
-            required(source, "path", path, errors);
-            let exported = json_fields::text(source, "/path");
+            let exported = volume.nfs().path();
+            required(volume.nfs().server(), format_args!("{path}.server"), errors);
+            required(exported, format_args!("{path}.path"), errors);
             if !exported.starts_with('/') {
                 let detail = "must be an absolute path";
                 errors.push(FieldError::invalid(
@@ -120,31 +147,26 @@ pub(crate) fn volume_source(kind: &str, source: &Value, path: &str, errors: &mut
                 ));
             }
         }
-        "csi" => required(source, "driver", path, errors),
-        "ephemeral" => match &source["volumeClaimTemplate"] {
-            template if template.is_object() => {
-                claim::spec(
-                    &template["spec"],
-                    &format!("{path}.volumeClaimTemplate.spec"),
-                    errors,
-                );
-            }
-            _ => errors.push(FieldError::required(
+        "csi" => required(volume.csi().driver(), format_args!("{path}.driver"), errors),
+        "ephemeral" => match volume.ephemeral().volume_claim_template().present() {
+            Some(template) => claim::spec(
+                template.spec(),
+                &format!("{path}.volumeClaimTemplate.spec"),
+                errors,
+            ),
+            None => errors.push(FieldError::required(
                 format!("{path}.volumeClaimTemplate"),
                 "",
             )),
         },
-        "image" => image(source, path, errors),
+        "image" => image(volume.image(), path, errors),
         _ => {}
     }
 }
 
-fn image(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    required(source, "reference", path, errors);
-    let (policy, policies) = (
-        json_fields::text(source, "/pullPolicy"),
-        ["Always", "IfNotPresent", "Never"],
-    );
+fn image(source: core_v1::ImageVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    required(source.reference(), format_args!("{path}.reference"), errors);
+    let (policy, policies) = (source.pull_policy(), ["Always", "IfNotPresent", "Never"]);
     if !policies.contains(&policy) {
         errors.push(FieldError::not_supported(
             format!("{path}.pullPolicy"),
@@ -154,9 +176,9 @@ fn image(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn host_path(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    required(source, "path", path, errors);
-    let host_path = json_fields::text(source, "/path");
+fn host_path(source: core_v1::HostPathVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    required(source.path(), format_args!("{path}.path"), errors);
+    let host_path = source.path();
     if host_path.split('/').any(|part| part == "..") {
         errors.push(FieldError::invalid(
             format!("{path}.path"),
@@ -164,7 +186,7 @@ fn host_path(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             "must not contain '..'",
         ));
     }
-    let kind = json_fields::text(source, "/type");
+    let kind = source.type_().unwrap_or_default();
     if !HOST_PATH_TYPES.contains(&kind) {
         errors.push(FieldError::not_supported(
             format!("{path}.type"),
@@ -174,23 +196,27 @@ fn host_path(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    mode(source, "defaultMode", path, errors);
+fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    mode(
+        source.default_mode(),
+        format_args!("{path}.defaultMode"),
+        errors,
+    );
     let mut files = HashSet::new();
-    for (index, source) in json_fields::items(source, "/sources").iter().enumerate() {
-        let twice = ["secret", "configMap", "downwardAPI"]
+    for (index, source) in source.sources().iter().enumerate() {
+        let keys = source
+            .secret()
+            .items()
             .iter()
-            .flat_map(|kind| json_fields::items(&source[*kind], "/items"))
+            .chain(source.config_map().items());
+        let twice = keys
+            .map(|key| key.path())
+            .chain(source.downward_api().items().iter().map(|file| file.path()))
             .chain([
-                &source["serviceAccountToken"],
-                &source["clusterTrustBundle"],
+                source.service_account_token().path(),
+                source.cluster_trust_bundle().path(),
             ])
-            .map(|file| json_fields::text(file, "/path"))
-            .chain(
-                certificates::FILES
-                    .iter()
-                    .filter_map(|file| source["podCertificate"][file].as_str()),
-            )
+            .chain(certificates::files(source.pod_certificate()).map(|(_, file)| file))
             .filter(|file| !file.is_empty() && !files.insert(*file));
         for file in twice {
             errors.push(FieldError::invalid(
@@ -200,42 +226,44 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             ));
         }
         let path = format!("{path}.sources[{index}]");
-        if json_fields::entries(source, "").count() > 1 {
+        if json_fields::entries(source.json(), "").count() > 1 {
             errors.push(FieldError::forbidden(
                 &path,
                 "may not specify more than 1 volume type per source",
             ));
         }
         pod_fields(
-            &source["downwardAPI"],
+            source.downward_api().items(),
             &format!("{path}.downwardAPI"),
             errors,
         );
-        for kind in ["secret", "configMap"] {
-            if source[kind].is_object() {
-                required(&source[kind], "name", &format!("{path}.{kind}"), errors);
-                items(&source[kind], &format!("{path}.{kind}"), errors);
-            }
+        if let Some(secret) = source.secret().present() {
+            required(secret.name(), format_args!("{path}.secret.name"), errors);
+            items(secret.items(), &format!("{path}.secret"), errors);
         }
-        if source["clusterTrustBundle"].is_object() {
+        if let Some(map) = source.config_map().present() {
+            required(map.name(), format_args!("{path}.configMap.name"), errors);
+            items(map.items(), &format!("{path}.configMap"), errors);
+        }
+        if source.cluster_trust_bundle().is_present() {
             certificates::trust_bundle(
-                &source["clusterTrustBundle"],
+                source.cluster_trust_bundle(),
                 &format!("{path}.clusterTrustBundle"),
                 errors,
             );
         }
-        if source["podCertificate"].is_object() {
+        if source.pod_certificate().is_present() {
             certificates::pod_certificate(
-                &source["podCertificate"],
+                source.pod_certificate(),
                 &format!("{path}.podCertificate"),
                 errors,
             );
         }
-        if source["serviceAccountToken"].is_object() {
-            let token = &source["serviceAccountToken"];
+        if source.service_account_token().is_present() {
+            let token = source.service_account_token();
             let path = format!("{path}.serviceAccountToken");
-            file_path(token, &path, errors);
-            let seconds = json_fields::integer(token, "/expirationSeconds").unwrap_or(3600);
+            file_path(token.path(), &path, errors);
+            let seconds = token.expiration_seconds().unwrap_or(3600);
             if seconds < 600 {
                 let detail = "may not specify a duration less than 10 minutes";
                 errors.push(FieldError::invalid(
@@ -249,12 +277,16 @@ fn projected(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// Validates files with fields of the pod. Upstream's messages leave out which file it is.
-fn pod_fields(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for file in json_fields::items(source, "/items") {
-        file_path(file, path, errors);
+fn pod_fields(
+    files: Items<'_, core_v1::DownwardAPIVolumeFile<'_>>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    for file in files {
+        file_path(file.path(), path, errors);
         match (
-            file["fieldRef"].is_object(),
-            file["resourceFieldRef"].is_object(),
+            file.field_ref().is_present(),
+            file.resource_field_ref().is_present(),
         ) {
             (true, true) => {
                 let detail = "fieldRef and resourceFieldRef can not be specified simultaneously";
@@ -262,14 +294,18 @@ fn pod_fields(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
             }
             (true, false) => {
                 let path = format!("{path}.fieldRef");
-                environment::field_ref(&file["fieldRef"], &environment::FILE_FIELDS, &path, errors);
+                environment::field_ref(file.field_ref(), &environment::FILE_FIELDS, &path, errors);
             }
             (false, true) => {
                 let (resource, path) = (
-                    &file["resourceFieldRef"],
+                    file.resource_field_ref(),
                     format!("{path}.resourceFieldRef"),
                 );
-                required(resource, "containerName", &path, errors);
+                required(
+                    resource.container_name(),
+                    format_args!("{path}.containerName"),
+                    errors,
+                );
                 environment::resource_ref(resource, &path, errors);
             }
             (false, false) => {
@@ -279,65 +315,55 @@ fn pod_fields(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 ));
             }
         }
-        mode(file, "mode", path, errors);
+        mode(file.mode(), format_args!("{path}.mode"), errors);
     }
 }
 
 /// Validates which keys are mounted as which files.
-fn items(source: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    for (index, item) in json_fields::items(source, "/items").iter().enumerate() {
+fn items(items: Items<'_, core_v1::KeyToPath<'_>>, path: &str, errors: &mut Vec<FieldError>) {
+    for (index, item) in items.iter().enumerate() {
         let path = format!("{path}.items[{index}]");
-        required(item, "key", &path, errors);
-        file_path(item, &path, errors);
-        mode(item, "mode", &path, errors);
+        required(item.key(), format_args!("{path}.key"), errors);
+        file_path(item.path(), &path, errors);
+        mode(item.mode(), format_args!("{path}.mode"), errors);
     }
 }
 
 /// Names that start with `..` are reserved for the atomic update of a volume's files.
-fn file_path(file: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    required(file, "path", path, errors);
-    relative_path(file, "path", path, errors);
-    let text = json_fields::text(file, "/path");
-    if text.starts_with("..") && !text.starts_with("../") {
+fn file_path(file: &str, path: &str, errors: &mut Vec<FieldError>) {
+    required(file, format_args!("{path}.path"), errors);
+    relative_path(file, format_args!("{path}.path"), errors);
+    if file.starts_with("..") && !file.starts_with("../") {
         errors.push(FieldError::invalid(
             format!("{path}.path"),
-            &json!(text),
+            &json!(file),
             "must not start with '..'",
         ));
     }
 }
 
 /// Paths inside a volume must be relative and must not contain `..`.
-pub(super) fn relative_path(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    let Some(text) = object.get(field).and_then(Value::as_str) else {
-        return;
-    };
+pub(super) fn relative_path(text: &str, path: impl Display, errors: &mut Vec<FieldError>) {
     if text.starts_with('/') {
         errors.push(FieldError::invalid(
-            format!("{path}.{field}"),
+            path.to_string(),
             &json!(text),
             "must be a relative path",
         ));
     }
     if text.split('/').any(|part| part == "..") {
         errors.push(FieldError::invalid(
-            format!("{path}.{field}"),
+            path.to_string(),
             &json!(text),
             "must not contain '..'",
         ));
     }
 }
 
-fn mode(object: &Value, field: &str, path: &str, errors: &mut Vec<FieldError>) {
-    if let Some(mode) = object.get(field).and_then(Value::as_i64)
-        && !(0..=0o777).contains(&mode)
-    {
+fn mode(mode: Option<i64>, path: impl Display, errors: &mut Vec<FieldError>) {
+    if let Some(mode) = mode.filter(|mode| !(0..=0o777).contains(mode)) {
         let detail = "must be a number between 0 and 0777 (octal), both inclusive";
-        errors.push(FieldError::invalid(
-            format!("{path}.{field}"),
-            &json!(mode),
-            detail,
-        ));
+        errors.push(FieldError::invalid(path.to_string(), &json!(mode), detail));
     }
 }
 

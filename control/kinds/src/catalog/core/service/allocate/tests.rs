@@ -1,6 +1,8 @@
 use expect_test::expect;
 
 use super::*;
+use crate::catalog::checks;
+use crate::catalog::json_fields::{items, text};
 use crate::catalog::kind;
 use crate::catalog::testing::{context, object, yaml};
 
@@ -126,10 +128,10 @@ fn an_update_keeps_allocated_values() {
         "{type: NodePort, clusterIP: 10.96.0.9, clusterIPs: [10.96.0.9], ports: [{port: 1, protocol: TCP, nodePort: 30001}]}",
     );
     let mut new = object("{type: NodePort, ports: [{port: 1, protocol: TCP}]}");
-    keep_allocated(&mut new, &old);
+    keep_allocated(&mut new, core_v1::ServiceSpec::of(&old));
     assert_eq!(new, old);
     let mut new = object("{type: ClusterIP, ports: [{port: 1, protocol: TCP, nodePort: 30001}]}");
-    keep_allocated(&mut new, &old);
+    keep_allocated(&mut new, core_v1::ServiceSpec::of(&old));
     expect![[r#"
         type: ClusterIP
         ports:
@@ -149,7 +151,7 @@ fn a_service_that_is_no_longer_balanced_loses_what_only_load_balancers_have() {
     );
     let mut new = old.clone();
     new["type"] = "NodePort".into();
-    keep_allocated(&mut new, &old);
+    keep_allocated(&mut new, core_v1::ServiceSpec::of(&old));
     assert_eq!(
         new,
         object("{type: NodePort, externalTrafficPolicy: Local}")
