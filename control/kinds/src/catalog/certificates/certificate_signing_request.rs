@@ -126,7 +126,7 @@ impl Strategy for CertificateSigningRequest {
         if let Err(why) = subject(spec.json()) {
             errors.push(FieldError::invalid(
                 "spec.request",
-                &json!(spec.request()),
+                &spec.json()["request"],
                 &why,
             ));
         }

@@ -280,9 +280,7 @@ fn with_allowed_changes(new: core_v1::PodSpec<'_>, old: core_v1::PodSpec<'_>) ->
         ("initContainers", new.init_containers()),
     ] {
         for (container, changed) in json_fields::items_mut(&mut allowed, list).zip(changed) {
-            if !changed.image().is_empty() {
-                container["image"] = changed.image().into();
-            }
+            json_fields::keep_field(container, changed.json(), "image");
         }
     }
 
