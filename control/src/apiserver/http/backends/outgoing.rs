@@ -122,6 +122,20 @@ fn parse(url: &str) -> Result<Uri, String> {
     url.parse().map_err(|error| format!("url: {error}"))
 }
 
+/// Without empty and dot segments, as client-go sends a path. Go's servers would answer with a
+/// redirect, and envtest begins the path of each webhook with two slashes.
+fn normalized(path: &str) -> String {
+    let mut segments = Vec::new();
+    for segment in path.split('/') {
+        match segment {
+            "" | "." => {}
+            ".." => drop(segments.pop()),
+            _ => segments.push(segment),
+        }
+    }
+    format!("/{}", segments.join("/"))
+}
+
 fn trust(authority: Vec<u8>) -> Trust {
     Trust {
         authority,
@@ -290,7 +304,7 @@ impl Backends {
         timeout: Duration,
     ) -> Result<Value, String> {
         let destination = Destination::new(config)?;
-        let url = destination.url(&destination.path);
+        let url = destination.url(&normalized(&destination.path));
         let url = format!("{url}?timeout={}s", timeout.as_secs());
 
         let body = body.to_string();
@@ -380,5 +394,17 @@ impl Webhooks for WebhookClient {
     async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
         let backends = self.0.upgrade().ok_or("the server is shutting down")?;
         backends.post_review(config, body, timeout).await
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_webhooks_path_is_normalized() {
+        assert_eq!(normalized(""), "/");
+        assert_eq!(normalized("//validate"), "/validate");
+        assert_eq!(normalized("/a/./b/../../../c/"), "/c");
     }
 }
