@@ -3,7 +3,8 @@
 //! Its 343 C++ files include mostly the same headers, so compiling many in one go takes a fraction
 //! of the time that `librocksdb-sys` needs. `.cargo/config.toml` tells that crate to leave the
 //! library to this script, which, unlike the configuration, knows the profile. Without that file,
-//! as in `cargo install --git`, this script does nothing.
+//! as in `cargo install --git`, that crate compiles RocksDB for the oldest processors, and this
+//! script replaces only its CRC32C.
 
 #![allow(clippy::disallowed_methods, reason = "a build script only does I/O")]
 
@@ -80,17 +81,40 @@ fn main() -> io::Result<()> {
     println!("cargo::rerun-if-env-changed=ROCKSDB_COMPILE");
     let compiles_itself =
         env::var("ROCKSDB_COMPILE").is_ok_and(|on| on == "1" || on.eq_ignore_ascii_case("true"));
-    if compiles_itself || !env::var("ROCKSDB_LIB_DIR").is_ok_and(|dir| dir == LEFT_TO_THIS_SCRIPT) {
-        return Ok(());
-    }
     let sources = PathBuf::from(from_cargo("DEP_ROCKSDB_CARGO_MANIFEST_DIR"));
     // RocksDB's own Makefile builds releases at -O2.
     let level = if from_cargo("OPT_LEVEL") == "0" { 0 } else { 2 };
-    let home = home(&sources, level);
+
+    let library_dir = env::var("ROCKSDB_LIB_DIR")
+        .ok()
+        .filter(|_| !compiles_itself);
+    match library_dir.as_deref() {
+        Some(LEFT_TO_THIS_SCRIPT) => link_library(&sources, level)?,
+        Some(_) => {}
+        None => link_checksums(&sources, level),
+    }
+    Ok(())
+}
+
+/// The linker meets these objects first, and then has no use for those of `librocksdb-sys`.
+fn link_checksums(sources: &Path, level: u32) {
+    let out = from_cargo("OUT_DIR");
+    let files =
+        ["crc32c.cc", "crc32c_arm64.cc"].map(|file| sources.join("rocksdb/util").join(file));
+    compiler(sources, level, Path::new(&out))
+        .files(files)
+        .compile("rocksdb_crc32c");
+
+    println!("cargo::rustc-link-search=native={out}");
+    println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=rocksdb_crc32c");
+}
+
+fn link_library(sources: &Path, level: u32) -> io::Result<()> {
+    let home = home(sources, level);
     let library = home.join(LIBRARY);
     if !library.is_file() {
         let scratch = Path::new(&from_cargo("OUT_DIR")).join("scratch");
-        compile(&sources, level, &scratch)?;
+        compile(sources, level, &scratch)?;
         publish(&scratch.join(LIBRARY), &library)?;
         fs::remove_dir_all(scratch)?;
     }
