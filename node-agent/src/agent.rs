@@ -48,6 +48,7 @@ use crate::network::services::host_ports::PodPorts;
 use crate::network::services::kernel::ServiceRules;
 use crate::network::services::router::Router;
 use crate::network::services::routes::NodeView;
+use crate::network::siblings::Siblings;
 use crate::network::{ingress, policies, routes};
 use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
@@ -424,6 +425,7 @@ impl Agent {
             self.service_rules(ranges),
             recorder.clone(),
             &config.run_dir,
+            Siblings(config.address_for_pods),
         );
         let route = |ranges| {
             routes::driver::follow(client(), config, node, ranges, outcome, damage.clone())

@@ -6,6 +6,7 @@ pub mod directory;
 pub mod files;
 pub(crate) mod grpc;
 pub(crate) mod grpc_server;
+pub mod id_map;
 mod log_links;
 pub(crate) mod machine;
 pub mod removal;

@@ -13,3 +13,4 @@ pub mod policies;
 mod problems;
 pub mod routes;
 pub mod services;
+pub(crate) mod siblings;

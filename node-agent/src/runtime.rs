@@ -35,9 +35,10 @@ pub use client::{
 };
 pub use container::{User, UserError, lookup_user};
 pub use error::{RuntimeError, Stage, StartError};
-pub use network::{Cni, Netlink, announce, hold_address};
+pub use network::{Cni, Netlink, Partition, announce, hold_address};
 pub use shim::shim_main;
 pub(crate) use sys::is_clock_synchronised;
 pub use sys::{
     freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread,
+    unshare_process,
 };

@@ -29,7 +29,11 @@ pub fn reserve() -> io::Result<u16> {
     Err(io::ErrorKind::AddrInUse.into())
 }
 
-fn claim(port: u16) -> io::Result<()> {
+/// Reserves a given port in the same way.
+///
+/// # Errors
+/// If it is in use or reserved, or needs root.
+pub fn claim(port: u16) -> io::Result<()> {
     let name = SocketAddr::from_abstract_name(format!("kontiki-port-{port}"))?;
     let claim = UnixDatagram::bind_addr(&name)?;
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;

@@ -18,7 +18,7 @@ use tar::{Builder, EntryType, Header};
 
 use super::ImageConfig;
 use super::digest::{self, HashingReader};
-use super::layer::metadata::{OPAQUE_XATTR, PAX_XATTR_PREFIX, is_allowed};
+use super::layer::metadata::{PAX_XATTR_PREFIX, is_allowed, opaque_xattr};
 use super::oci::arch;
 use super::reference::Reference;
 use super::store::ImageStore;
@@ -214,7 +214,7 @@ impl Packer<'_> {
                 .append_data(&mut header, name, File::open(path)?);
         }
         self.archive.append_data(&mut header, name, io::empty())?;
-        if rustix::fs::lgetxattr(path, OPAQUE_XATTR, &mut [0_u8]).is_ok() {
+        if rustix::fs::lgetxattr(path, opaque_xattr(), &mut [0_u8]).is_ok() {
             self.archive.append_data(
                 &mut file_header(0),
                 name.join(".wh..wh..opq"),
@@ -261,7 +261,7 @@ mod tests {
         };
         let create = "mkdir d; echo x > d/f; chown 7:8 d/f; chmod 4750 d/f; ln d/f hard; ln -s /etc soft; mkfifo pipe";
         shell(original.path(), &format!("{create}; mknod -m 0 gone c 0 0"));
-        let attributes = [("d", OPAQUE_XATTR), ("d/f", "user.note")];
+        let attributes = [("d", opaque_xattr()), ("d/f", "user.note")];
         for (path, name) in attributes {
             rustix::fs::setxattr(
                 original.path().join(path),

@@ -22,7 +22,7 @@ use super::layer::reader::{Entry, Reader};
 use super::limits::DOCUMENT_BYTES_MAX;
 use super::oci::{Descriptor, Index, Manifest, arch, parse_config};
 use super::reference::Reference;
-use super::store::{ImageStore, Record};
+use super::store::{ImageStore, Record, Staging};
 use super::{Access, Image, ImageConfig, Origin};
 
 #[derive(Debug, thiserror::Error)]
@@ -58,7 +58,18 @@ pub fn import(
         path: path.to_owned(),
         source,
     })?;
-    let importer = Importer { store, path, name };
+    let read = |source| ImportError::Read {
+        path: path.to_owned(),
+        source,
+    };
+    let spooled = spool(store, path).map_err(read)?;
+    let file = spooled.as_ref().map_or(path, |(_, copy)| copy);
+    let importer = Importer {
+        store,
+        path,
+        file,
+        name,
+    };
     if path.is_dir() {
         return importer.layout(path);
     }
@@ -75,6 +86,19 @@ pub fn import(
     }
 }
 
+/// Copies what a pipe delivers, because an archive is read twice.
+fn spool(store: &ImageStore, path: &Path) -> io::Result<Option<(Staging, PathBuf)>> {
+    let found = fs::metadata(path)?;
+    if found.is_file() || found.is_dir() {
+        return Ok(None);
+    }
+
+    let staging = store.stage()?;
+    let copy = staging.path().join("archive");
+    io::copy(&mut File::open(path)?, &mut File::create(&copy)?)?;
+    Ok(Some((staging, copy)))
+}
+
 enum Format {
     Layout,
     Docker,
@@ -83,7 +107,10 @@ enum Format {
 
 struct Importer<'a> {
     store: &'a ImageStore,
+    /// As the user gave it.
     path: &'a Path,
+    /// What is read: the same, or its copy.
+    file: &'a Path,
     name: Option<Reference>,
 }
 
@@ -154,7 +181,7 @@ impl Importer<'_> {
         mut visit: impl FnMut(&Entry, &mut dyn Read) -> io::Result<ControlFlow<()>>,
     ) -> Result<(), ImportError> {
         let mut walk = || -> io::Result<()> {
-            let file = BufReader::with_capacity(1 << 20, File::open(self.path)?);
+            let file = BufReader::with_capacity(1 << 20, File::open(self.file)?);
             let mut archive = Reader::new(decompressed(file, Budget::default())?);
             while let Some(entry) = archive.next_entry()? {
                 if visit(&entry, &mut archive)?.is_break() {
@@ -187,7 +214,7 @@ impl Importer<'_> {
             .name
             .clone()
             .ok_or_else(|| self.content("a root filesystem needs a name"))?;
-        let file = File::open(self.path).map_err(|source| self.read(source))?;
+        let file = File::open(self.file).map_err(|source| self.read(source))?;
         let layer = self
             .store
             .add_layer(file, None)

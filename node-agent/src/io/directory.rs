@@ -17,6 +17,8 @@ use std::path::{Component, Path};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags, Uid};
 use rustix::io::Errno;
 
+use super::id_map::usable;
+
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
     .union(OFlags::CLOEXEC);
@@ -172,7 +174,11 @@ impl Directory {
         )?);
         file.write_all(bytes)?;
         // Before `fchmod`, because `fchown` clears the set-user-id and set-group-id bits.
-        rustix::fs::fchown(&file, owner.map(Uid::from_raw), group.map(Gid::from_raw))?;
+        rustix::fs::fchown(
+            &file,
+            owner.map(usable).map(Uid::from_raw),
+            group.map(usable).map(Gid::from_raw),
+        )?;
         Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
     }
 
@@ -204,7 +210,7 @@ impl Directory {
         Ok(rustix::fs::fchown(
             &self.fd,
             None,
-            group.map(Gid::from_raw),
+            group.map(usable).map(Gid::from_raw),
         )?)
     }
 
@@ -219,7 +225,7 @@ impl Directory {
             &entry,
             "",
             None,
-            Some(Gid::from_raw(group)),
+            Some(Gid::from_raw(usable(group))),
             AtFlags::EMPTY_PATH,
         )?;
         let added = match FileType::from_raw_mode(mode) {

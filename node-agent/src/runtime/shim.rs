@@ -252,7 +252,7 @@ impl Shim {
                 running.stop(Duration::from_millis(grace_ms), driver)
             }),
             Call::Kill { container } => {
-                self.on_running(&container, |running, driver| driver.kill(&running.cgroup))
+                self.on_running(&container, |running, driver| running.kill(driver))
             }
             Call::RemoveContainer { container } => done(self.remove(&container)),
             Call::Acknowledge { container } => {
@@ -576,9 +576,8 @@ impl Shim {
 
     fn kill_all(&mut self) {
         for running in self.running.values() {
-            if let Err(error) = self.driver.kill(&running.cgroup) {
+            if let Err(error) = running.kill(self.driver.as_ref()) {
                 warn(format_args!("cannot kill {}: {error}", running.key.name));
-                let _ = running.signal(libc::SIGKILL);
             }
         }
     }
@@ -591,7 +590,7 @@ impl Shim {
             .filter(|running| running.kill_at.is_some_and(|at| at <= now))
         {
             running.kill_at = None;
-            let _ = self.driver.kill(&running.cgroup);
+            let _ = running.kill(self.driver.as_ref());
         }
         for exec in self
             .execs

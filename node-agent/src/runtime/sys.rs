@@ -23,7 +23,7 @@ pub(super) use filter::{BpfInstruction, attach_device_program, load_device_progr
 pub(super) use mount::{MountAttributes, map_users_of_mount, set_mount_attributes};
 pub use mount::{freeze_filesystem, thaw_filesystem};
 pub(super) use namespace::{unshare, unshare_cgroup};
-pub use namespace::{unshare_mounts_of_thread, unshare_network_of_thread};
+pub use namespace::{unshare_mounts_of_thread, unshare_network_of_thread, unshare_process};
 pub(super) use packet::bind_packet_socket;
 pub(super) use process::{
     Child, SingleThreaded, StringVector, clone_sibling, clone3, close_all_but, execve, fork,

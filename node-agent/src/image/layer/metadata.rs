@@ -9,8 +9,8 @@ use rustix::fs::{AtFlags, Gid, Mode, Timespec, Timestamps, Uid, XattrFlags};
 use tar::EntryType;
 
 use super::reader::Entry;
+use crate::io::id_map;
 
-pub(crate) const OPAQUE_XATTR: &str = "trusted.overlay.opaque";
 pub(crate) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 
 /// Sets the owner first, because `chown` clears set-user-id bits and capabilities. As in
@@ -39,7 +39,8 @@ pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::
 /// Rejects 4294967295, which `chown` takes as "unchanged": the file would stay root's.
 fn id(value: i64) -> io::Result<u32> {
     let id = u32::try_from(value).ok().filter(|id| *id != u32::MAX);
-    id.ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
+    id.map(id_map::usable)
+        .ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
 }
 
 pub(super) fn set_time(
@@ -60,10 +61,20 @@ pub(super) fn set_time(
     )?)
 }
 
+/// The attribute that hides a directory's lower layers. In a user namespace, overlays are mounted
+/// with `userxattr`.
+pub(crate) fn opaque_xattr() -> &'static str {
+    if id_map::is_rootless() {
+        "user.overlay.opaque"
+    } else {
+        "trusted.overlay.opaque"
+    }
+}
+
 pub(crate) fn set_opaque(parent: &impl AsFd, name: &OsStr) -> io::Result<()> {
     Ok(rustix::fs::lsetxattr(
         through_proc(parent, name),
-        OPAQUE_XATTR,
+        opaque_xattr(),
         b"y",
         XattrFlags::empty(),
     )?)

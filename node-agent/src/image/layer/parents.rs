@@ -15,7 +15,7 @@ use std::io::{self, Seek as _};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
-use super::metadata::OPAQUE_XATTR;
+use super::metadata::opaque_xattr;
 use crate::image::export::attributes;
 use crate::image::store::ImageStore;
 
@@ -181,7 +181,7 @@ fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
             version.source.access.gid = parent.source.access.group_passed_on();
         }
         versions.push(version);
-        is_below_opaque |= rustix::fs::lgetxattr(full, OPAQUE_XATTR, &mut [0_u8]).is_ok();
+        is_below_opaque |= rustix::fs::lgetxattr(full, opaque_xattr(), &mut [0_u8]).is_ok();
     }
     let mut below = None;
     for version in versions.iter_mut().rev() {

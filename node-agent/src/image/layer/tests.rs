@@ -1,4 +1,4 @@
-use super::metadata::OPAQUE_XATTR;
+use super::metadata::opaque_xattr;
 use super::*;
 use std::os::unix::fs::{FileTypeExt, MetadataExt, PermissionsExt};
 
@@ -191,7 +191,7 @@ fn xattrs(path: &Path) -> Vec<u8> {
 
 fn is_opaque(path: &Path) -> bool {
     let mut value = [0; 4];
-    rustix::fs::getxattr(path, OPAQUE_XATTR, &mut value).is_ok_and(|read| value[..read] == *b"y")
+    rustix::fs::getxattr(path, opaque_xattr(), &mut value).is_ok_and(|read| value[..read] == *b"y")
 }
 
 #[test]

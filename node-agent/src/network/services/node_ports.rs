@@ -17,11 +17,12 @@ use rustix::process::{Resource, getrlimit};
 use super::routes::{Owner, Route};
 use super::{Frontend, Protocol, ServiceName};
 use crate::network::problems::Problem;
+use crate::network::siblings::{Claim, Siblings};
 
 type Port = (IpAddr, Protocol, u16);
 
 /// Nothing arrives at these sockets.
-type Held = Option<OwnedFd>;
+type Held = Option<(OwnedFd, Claim)>;
 
 #[derive(Debug)]
 pub(crate) struct NodePorts {
@@ -30,14 +31,18 @@ pub(crate) struct NodePorts {
     room: usize,
     each_max: usize,
     is_changed: bool,
+    siblings: Siblings,
 }
 
 impl NodePorts {
-    pub(crate) fn for_this_process() -> Self {
+    pub(crate) fn for_this_process(siblings: Siblings) -> Self {
         let descriptors = getrlimit(Resource::Nofile)
             .current
             .and_then(|limit| usize::try_from(limit).ok());
-        Self::new(descriptors.unwrap_or(usize::MAX))
+        Self {
+            siblings,
+            ..Self::new(descriptors.unwrap_or(usize::MAX))
+        }
     }
 
     /// Leaves half of the descriptors to the rest of the agent, and one owner leaves half of the
@@ -49,6 +54,7 @@ impl NodePorts {
             room,
             each_max,
             is_changed: true,
+            siblings: Siblings::default(),
         }
     }
 
@@ -87,7 +93,7 @@ impl NodePorts {
             {
                 return route.owner == Owner::Unknown;
             }
-            match self.take(frontend, held.len(), reserved) {
+            match self.take(name, frontend, held.len(), reserved) {
                 Ok(socket) => held.insert(port(frontend), socket).is_none(),
                 Err(why) => {
                     problem.get_or_insert(why);
@@ -138,6 +144,7 @@ impl NodePorts {
     /// For an owner that has `count` ports already.
     fn take(
         &mut self,
+        name: &ServiceName,
         frontend: &Frontend,
         count: usize,
         reserved: &BTreeSet<u16>,
@@ -159,8 +166,15 @@ impl NodePorts {
                 "ports have taken half of the node agent's file descriptors",
             )));
         }
-        let socket =
-            hold(port(frontend)).map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
+        let held = self
+            .siblings
+            .claim(&line(name, port(frontend)))
+            .and_then(|claim| match claim {
+                Some(claim) => Ok(hold(port(frontend))?.map(|socket| (socket, claim))),
+                // A sibling holds the port for the same owner.
+                None => Ok(None),
+            });
+        let socket = held.map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
         self.room -= 1;
         self.is_changed = true;
         Ok(socket)
@@ -186,7 +200,7 @@ fn port(frontend: &Frontend) -> Port {
     (frontend.address, frontend.protocol, frontend.port)
 }
 
-fn hold((address, protocol, port): Port) -> io::Result<Held> {
+fn hold((address, protocol, port): Port) -> io::Result<Option<OwnedFd>> {
     let kind = match protocol {
         Protocol::Tcp => SocketType::STREAM,
         Protocol::Udp => SocketType::DGRAM,

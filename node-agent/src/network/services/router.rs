@@ -28,6 +28,7 @@ use super::{Frontend, ServiceName, load_balancer};
 use crate::client::recorder::Recorder;
 use crate::limits::SERVICE_RULES_RETRY;
 use crate::network::problems::{Problem, Problems};
+use crate::network::siblings::Siblings;
 use crate::runtime::announce;
 use crate::supervision::{contain, essential};
 
@@ -75,6 +76,7 @@ impl Router {
         rules: ServiceRules,
         recorder: Recorder,
         run_dir: &Path,
+        siblings: Siblings,
     ) -> Self {
         let mut router = Self {
             node: view,
@@ -85,7 +87,7 @@ impl Router {
             server_ports: BTreeSet::new(),
             table: Table::default(),
             rules: Arc::new(Mutex::new(rules)),
-            ports: NodePorts::for_this_process(),
+            ports: NodePorts::for_this_process(siblings),
             record_file: run_dir.join("ports"),
             has_read_record: false,
             health_ports: HealthPorts::default(),

@@ -4,10 +4,12 @@
 
 use std::collections::BTreeMap;
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
-use rustix::fs::CWD;
+use rustix::fs::{Access, CWD};
 use rustix::mount::{FsPickFlags, fsconfig_reconfigure, fsconfig_set_flag, fspick};
+
+use crate::io::id_map;
 
 /// The v1 controllers that the runtime uses.
 const USED: [&str; 6] = ["memory", "cpu", "cpuacct", "pids", "freezer", "devices"];
@@ -28,9 +30,22 @@ pub(super) struct Mounts {
 
 impl Mounts {
     pub(super) fn read() -> io::Result<Self> {
-        Ok(Self::parse(&std::fs::read_to_string(
-            "/proc/self/mountinfo",
-        )?))
+        let mountinfo = std::fs::read_to_string("/proc/self/mountinfo")?;
+        if !id_map::is_rootless() {
+            return Ok(Self::parse(&mountinfo));
+        }
+
+        // A user namespace inherits the machine's hierarchies, and cannot unmount them.
+        let is_delegated = |line: &&str| {
+            let processes = line
+                .split(' ')
+                .nth(4)
+                .map(|root| Path::new(root).join("cgroup.procs"));
+            processes.is_some_and(|file| rustix::fs::access(&file, Access::WRITE_OK).is_ok())
+        };
+        Ok(Self::parse(
+            &Vec::from_iter(mountinfo.lines().filter(is_delegated)).join("\n"),
+        ))
     }
 
     fn parse(mountinfo: &str) -> Self {

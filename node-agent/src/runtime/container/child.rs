@@ -19,7 +19,7 @@ use rustix::thread::{CapabilitySet, CapabilitySets, Gid, Uid};
 use super::filesystems::{
     attach, attach_volume, existing, keep_writable, make_read_only, mask, mount_proc, mount_sys,
 };
-use super::paths::{self, Target, open_directory};
+use super::paths::{self, open_directory};
 use super::pod_mounts::PodMounts;
 use super::prepare::{Prepared, PreparedProcess};
 use super::streams::ProcessStreams;
@@ -210,7 +210,7 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
         at(Step::ReadOnly, index, make_read_only(root, target))?;
     }
 
-    at(Step::Cwd, 0, make_cwd(root, &prepared.cwd_target, plan))?;
+    at(Step::Cwd, 0, make_cwd(root, prepared, plan))?;
     at(Step::Pivot, 0, pivot(prepared))?;
 
     at(Step::Stdio, 0, rustix::process::setsid())?;
@@ -240,11 +240,14 @@ fn attach_root(prepared: &Prepared) -> Result<(), Errno> {
 
 /// Creates a missing working directory, owned by the container's user. If that fails, `chdir`
 /// reports it later.
-fn make_cwd(root: BorrowedFd<'_>, target: &Target, plan: &ContainerPlan) -> Result<(), Errno> {
+fn make_cwd(root: BorrowedFd<'_>, prepared: &Prepared, plan: &ContainerPlan) -> Result<(), Errno> {
+    let target = &prepared.cwd_target;
     if existing(root, target)?.is_some() {
         return Ok(());
     }
-    if let Ok(created) = paths::make_directory(root, target) {
+    if let Ok(created) = paths::make_directory(root, target)
+        && !prepared.process.has_single_id
+    {
         let (owner, group) = (Uid::from_raw(plan.user.uid), Gid::from_raw(plan.user.gid));
         rustix::fs::chownat(
             &created,
@@ -306,22 +309,23 @@ pub(super) fn drop_privileges(plan: &ContainerPlan, prepared: &PreparedProcess) 
 
     // The user comes last, because changing groups takes its privileges.
     let (uid, gid) = (Uid::from_raw(plan.user.uid), Gid::from_raw(plan.user.gid));
-    at(
-        Step::User,
-        0,
-        rustix::thread::set_thread_groups(&prepared.groups),
-    )?;
-    at(
-        Step::User,
-        1,
-        rustix::thread::set_thread_res_gid(gid, gid, gid),
-    )?;
-    at(
-        Step::User,
-        2,
-        rustix::thread::set_thread_res_uid(uid, uid, uid),
-    )?;
-
+    if !prepared.has_single_id {
+        at(
+            Step::User,
+            0,
+            rustix::thread::set_thread_groups(&prepared.groups),
+        )?;
+        at(
+            Step::User,
+            1,
+            rustix::thread::set_thread_res_gid(gid, gid, gid),
+        )?;
+        at(
+            Step::User,
+            2,
+            rustix::thread::set_thread_res_uid(uid, uid, uid),
+        )?;
+    }
     let permitted = if uid.is_root() {
         keep
     } else {

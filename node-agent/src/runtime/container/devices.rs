@@ -6,6 +6,9 @@
 //!
 //! A machine without such rules relies on `nodev` instead. `/dev` then has that flag like all that
 //! a container can write to, and each device is a bind mount from a tmpfs that is out of its reach.
+//!
+//! An agent in a user namespace cannot create devices. It binds the node's standard ones, which no
+//! id of the namespace owns.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -15,11 +18,11 @@ use std::os::fd::{AsFd as _, BorrowedFd, OwnedFd};
 use std::path::Path;
 
 use rustix::fs::{
-    AtFlags, FileType, Gid, Mode, OFlags, Uid, chmodat, chownat, makedev, mknodat, openat,
+    AtFlags, CWD, FileType, Gid, Mode, OFlags, Uid, chmodat, chownat, makedev, mknodat, openat,
     symlinkat,
 };
 use rustix::io::Errno;
-use rustix::mount::MountAttrFlags;
+use rustix::mount::{MountAttrFlags, OpenTreeFlags, open_tree};
 
 use super::filesystems::{
     NO_SUID_DEV_EXEC, NO_SUID_EXEC, attach, attach_outside_proc, clone_of, new_mount,
@@ -28,6 +31,7 @@ use super::filesystems::{
 use super::paths::{self, Target, open_directory};
 use super::pod_mounts::PodMounts;
 use super::users::UserNamespace;
+use crate::io::id_map;
 use crate::runtime::plan::{ContainerPlan, Device};
 
 /// Name, major and minor number.
@@ -75,6 +79,10 @@ impl Devices {
         users: Option<&UserNamespace>,
         is_nodev: bool,
     ) -> io::Result<Self> {
+        if id_map::is_rootless() {
+            return Self::of_the_node(plan);
+        }
+
         let sources = new_mount(
             c"tmpfs",
             &[(c"mode", c"700"), (c"size", c"4k")],
@@ -108,6 +116,37 @@ impl Devices {
             dev,
             sources,
             is_nodev,
+        })
+    }
+
+    fn of_the_node(plan: &ContainerPlan) -> io::Result<Self> {
+        if !plan.devices.is_empty() {
+            return Err(io::Error::other(
+                "a node without root cannot pass devices to containers",
+            ));
+        }
+
+        // Recursive, because the mounts below it are locked to it.
+        let flags = OpenTreeFlags::OPEN_TREE_CLONE
+            | OpenTreeFlags::OPEN_TREE_CLOEXEC
+            | OpenTreeFlags::AT_RECURSIVE;
+        let sources = open_tree(CWD, "/dev", flags)?;
+
+        let dev = new_mount(
+            c"tmpfs",
+            &[(c"mode", c"755"), (c"size", c"65536k")],
+            MountAttrFlags::MOUNT_ATTR_NOSUID,
+        )?;
+        for (to, name) in LINKS {
+            symlinkat(to, &dev, name)?;
+        }
+        for (name, ..) in STANDARD {
+            mknodat(&dev, name, FileType::RegularFile, Mode::empty(), 0)?;
+        }
+        Ok(Self {
+            dev,
+            sources,
+            is_nodev: true,
         })
     }
 

@@ -13,6 +13,7 @@ use rustix::thread::{Gid, Uid};
 
 use super::PidNamespace;
 use super::pod_mounts::PodMounts;
+use crate::io::id_map::IdMap;
 use crate::runtime::sys::{self, Child, SingleThreaded};
 
 /// As in upstream's `pause` image.
@@ -24,15 +25,18 @@ pub(in crate::runtime) fn start_init(
     mounts: &PodMounts,
 ) -> io::Result<Child> {
     let (ready, report) = pipe_with(PipeFlags::CLOEXEC)?;
+    let ids = IdMap::of_this_process();
     let flags = libc::CLONE_NEWPID | libc::CLONE_NEWNS;
-    let child = mounts.spawn(proof, flags, None, &PidNamespace::New, || idle(&report))?;
+    let child = mounts.spawn(proof, flags, None, &PidNamespace::New, || {
+        idle(&report, ids)
+    })?;
     drop(report);
     std::fs::File::from(ready).read_exact(&mut [0])?;
     Ok(child)
 }
 
-fn idle(report: &OwnedFd) {
-    if give_up_everything(report).is_err() {
+fn idle(report: &OwnedFd, ids: IdMap) {
+    if give_up_everything(report, ids).is_err() {
         return;
     }
     loop {
@@ -40,7 +44,7 @@ fn idle(report: &OwnedFd) {
     }
 }
 
-fn give_up_everything(report: &OwnedFd) -> io::Result<()> {
+fn give_up_everything(report: &OwnedFd, ids: IdMap) -> io::Result<()> {
     chdir(PodMounts::EMPTY)?;
     chroot(c".")?;
     // Standard input is /dev/null, the others are the shim's log.
@@ -50,17 +54,19 @@ fn give_up_everything(report: &OwnedFd) -> io::Result<()> {
     sys::reset_signals();
     // Orphans of all containers become its children.
     sys::ignore_ended_children();
-    rustix::thread::set_thread_groups(&[])?;
-    rustix::thread::set_thread_res_gid(
-        Gid::from_raw(USER),
-        Gid::from_raw(USER),
-        Gid::from_raw(USER),
-    )?;
-    rustix::thread::set_thread_res_uid(
-        Uid::from_raw(USER),
-        Uid::from_raw(USER),
-        Uid::from_raw(USER),
-    )?;
+    if ids != IdMap::Single {
+        rustix::thread::set_thread_groups(&[])?;
+        rustix::thread::set_thread_res_gid(
+            Gid::from_raw(USER),
+            Gid::from_raw(USER),
+            Gid::from_raw(USER),
+        )?;
+        rustix::thread::set_thread_res_uid(
+            Uid::from_raw(USER),
+            Uid::from_raw(USER),
+            Uid::from_raw(USER),
+        )?;
+    }
     // After the change of user, which resets it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
     rustix::io::write(report, &[1])?;

@@ -28,6 +28,7 @@ use rustix::process::fchdir;
 use super::paths::open_directory;
 use super::pod_mounts::MountNamespace;
 use super::users::UserNamespace;
+use crate::io::id_map;
 use crate::runtime::limits::MOUNT_OPTIONS_SIZE_MAX;
 use crate::runtime::sys;
 
@@ -181,6 +182,9 @@ fn mount_with_fsconfig(directories: &Directories) -> io::Result<OwnedFd> {
         fsconfig_set_flag(&context, "volatile")?;
         attributes = MountAttrFlags::empty();
     }
+    if id_map::is_rootless() {
+        fsconfig_set_flag(&context, "userxattr")?;
+    }
     fsconfig_create(&context)?;
     Ok(fsmount(
         &context,
@@ -227,6 +231,9 @@ fn options(
     let mut options = format!("lowerdir={}", lowers.join(":"));
     if let Some((upper, work)) = upper_and_work {
         options.push_str(&format!(",upperdir={upper},workdir={work},volatile"));
+    }
+    if id_map::is_rootless() {
+        options.push_str(",userxattr");
     }
     if options.len() > MOUNT_OPTIONS_SIZE_MAX {
         let layers = lowers.len();

@@ -19,6 +19,7 @@ use super::filesystems::{NO_SUID_EXEC, new_mount};
 use super::paths::open_directory;
 use super::users::UserNamespace;
 use super::volumes::{clone_tree, tmpfs};
+use crate::io::id_map::is_rootless;
 use crate::runtime::journal;
 use crate::runtime::plan::{SandboxPlan, TmpfsPlan};
 use crate::runtime::sys::{MountAttributes, set_mount_attributes, unshare_mounts_of_thread};
@@ -165,7 +166,7 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
         mount(root.as_fd(), &path, plan)?;
     }
-    if plan.user_namespace {
+    if plan.user_namespace || is_rootless() {
         mount_kernel_views(root.as_fd())?;
     }
     for tree in [&empty, &root] {
@@ -189,7 +190,12 @@ fn mount_kernel_views(root: BorrowedFd<'_>) -> io::Result<()> {
     mkdirat(root, c"kernel", Mode::RWXU)?;
     for (kind, path) in [(c"proc", c"kernel/proc"), (c"sysfs", c"kernel/sys")] {
         mkdirat(root, path, Mode::RWXU)?;
-        let tree = new_mount(kind, &[], NO_SUID_EXEC)?;
+        // A rootless agent does not own its PID namespace, and so cannot mount a procfs for it.
+        let tree = if kind == c"proc" && is_rootless() {
+            clone_tree("/proc")?
+        } else {
+            new_mount(kind, &[], NO_SUID_EXEC)?
+        };
         move_mount(
             &tree,
             c"",

@@ -17,6 +17,7 @@ use super::pod_mounts::PodMounts;
 use super::users::UserNamespace;
 use super::volumes::{PreparedMount, cgroup_mounts, clone_tree, mounts};
 use super::{Launch, overlay, seccomp, user};
+use crate::io::id_map::{self, IdMap};
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::ContainerPlan;
 use crate::runtime::raw_bytes;
@@ -55,6 +56,8 @@ pub(super) struct PreparedProcess {
     pub(super) argv: StringVector,
     pub(super) env: StringVector,
     pub(super) groups: Vec<Gid>,
+    /// The process stays root, because there is no other id.
+    pub(super) has_single_id: bool,
     pub(super) seccomp: Option<Vec<libc::sock_filter>>,
 }
 
@@ -127,6 +130,7 @@ pub(super) fn prepare_process(
         argv: strings(argv)?,
         env: strings(env)?,
         groups: groups(plan),
+        has_single_id: IdMap::of_this_process() == IdMap::Single,
         seccomp: seccomp::program(plan).map_err(|why| StartError::new(Stage::Plan, why))?,
     })
 }
@@ -177,7 +181,7 @@ fn groups(plan: &ContainerPlan) -> Vec<Gid> {
 fn terminals(users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
     let group = users
         .and_then(|users| users.on_node(TTY_GROUP))
-        .unwrap_or(TTY_GROUP);
+        .unwrap_or(id_map::usable(TTY_GROUP));
     let group = CString::new(group.to_string())?;
     Ok(new_mount(
         c"devpts",

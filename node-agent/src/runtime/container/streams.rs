@@ -9,6 +9,8 @@ use rustix::pipe::{PipeFlags, pipe_with};
 use rustix::process::{Gid, Uid};
 use rustix::pty::OpenptFlags;
 
+use crate::io::id_map;
+
 /// The process's ends.
 pub(super) struct ProcessStreams {
     /// `None` is the container's `/dev/null`.
@@ -103,7 +105,11 @@ impl ProcessStreams {
         let streams = [self.stdin.as_ref(), Some(&self.stdout), Some(&self.stderr)];
         let mut streams = streams.into_iter().flatten();
         streams.try_for_each(|stream| {
-            rustix::fs::fchown(stream, Some(Uid::from_raw(owner)), None::<Gid>)
+            rustix::fs::fchown(
+                stream,
+                Some(Uid::from_raw(id_map::usable(owner))),
+                None::<Gid>,
+            )
         })
     }
 

@@ -9,7 +9,7 @@ use std::os::fd::OwnedFd;
 
 use kontiki_rules::network::Family;
 use rustix::net::netlink::NETFILTER;
-use rustix::net::sockopt::set_socket_send_buffer_size_force;
+use rustix::net::sockopt::{set_socket_send_buffer_size, set_socket_send_buffer_size_force};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, recv, send, socket_with,
 };
@@ -132,6 +132,16 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn create_table(&mut self) {
         self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, |_| {});
+    }
+
+    /// The kernel deletes such a table when the socket that commits it is closed.
+    pub(crate) fn create_owned_table(&mut self) {
+        const FLAGS: u16 = 2;
+        const OWNER: u32 = 2;
+
+        self.message(libc::NFT_MSG_NEWTABLE, libc::NLM_F_CREATE, |table| {
+            number(table, FLAGS, OWNER)
+        });
     }
 
     /// Lets the transaction fail if the table exists.
@@ -288,8 +298,10 @@ pub(crate) fn remove_tables(socket: &Socket, name: &str) -> io::Result<()> {
 
 /// Sends messages and waits until the kernel has answered the `last` one.
 pub(crate) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::Result<()> {
-    // The kernel takes a transaction in one piece.
-    set_socket_send_buffer_size_force(socket, bytes.len() * 2 + 4096)?;
+    // The kernel takes a transaction in one piece. In a user namespace, `net.core.wmem_max` limits it.
+    let size = bytes.len() * 2 + 4096;
+    set_socket_send_buffer_size_force(socket, size)
+        .or_else(|_| set_socket_send_buffer_size(socket, size))?;
     send(socket, bytes, SendFlags::empty())?;
     let mut buffer = [0u8; 8192];
     let mut result = Ok(());

@@ -138,7 +138,7 @@ impl Running {
     /// period.
     pub(super) fn stop(&mut self, grace: Duration, driver: &dyn CgroupDriver) -> io::Result<()> {
         if grace.is_zero() {
-            return driver.kill(&self.cgroup);
+            return self.kill(driver);
         }
         let deadline = Instant::now() + grace;
         if self.kill_at.is_none() {
@@ -149,6 +149,11 @@ impl Running {
                 .map_or(deadline, |earlier| earlier.min(deadline)),
         );
         Ok(())
+    }
+
+    /// Without a cgroup, the other processes end with the first one of their PID namespace.
+    pub(super) fn kill(&self, driver: &dyn CgroupDriver) -> io::Result<()> {
+        driver.kill(&self.cgroup).and(self.signal(libc::SIGKILL))
     }
 
     fn pipe(&mut self, output: Output) -> &mut Pipe {

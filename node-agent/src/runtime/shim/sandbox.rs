@@ -6,6 +6,7 @@ use std::path::PathBuf;
 use rustix::thread::UnshareFlags;
 
 use super::Shim;
+use crate::io::id_map::IdMap;
 use crate::runtime::cgroup::{self, CgroupDriver};
 use crate::runtime::container::{self, PodMounts, UserNamespace};
 use crate::runtime::journal::{FILE_NAME, Journal, Record};
@@ -39,10 +40,18 @@ const NO_USERS: &str = "hostUsers: false needs user namespaces and Linux 6.3 or 
 
 /// As in containerd, binding low ports and `ping` need no capability in a pod with its own network
 /// namespace.
-const NETWORK_SYSCTLS: [(&str, &str); 2] = [
-    ("net.ipv4.ip_unprivileged_port_start", "0"),
-    ("net.ipv4.ping_group_range", "0 2147483647"),
-];
+fn network_sysctls() -> [(&'static str, &'static str); 2] {
+    // The kernel refuses groups that the user namespace lacks.
+    let groups = match IdMap::of_this_process() {
+        IdMap::Whole => "0 2147483647",
+        IdMap::Subordinate => "0 65535",
+        IdMap::Single => "0 0",
+    };
+    [
+        ("net.ipv4.ip_unprivileged_port_start", "0"),
+        ("net.ipv4.ping_group_range", groups),
+    ]
+}
 
 impl EmptySandbox {
     /// Moves the shim into new linux namespaces and starts its journal. Returns warnings about
@@ -80,7 +89,7 @@ impl EmptySandbox {
             .map_err(context("cannot mount the pod's file systems"))?;
         mounts.check_users().map_err(context(NO_USERS))?;
         if plan.network == NetworkMode::Pod {
-            NETWORK_SYSCTLS
+            network_sysctls()
                 .iter()
                 .for_each(|(name, value)| warnings.extend(sysctl::set(name, value).err()));
             // Router advertisements would let a neighbour become this pod's gateway

@@ -10,6 +10,14 @@ use super::{MountAttributes, SingleThreaded, set_mount_attributes};
 
 /// Moves the shim into new linux namespaces.
 pub(in crate::runtime) fn unshare(_proof: &SingleThreaded, flags: UnshareFlags) -> io::Result<()> {
+    unshare_process(flags)
+}
+
+/// Moves a process that has one thread into new linux namespaces.
+///
+/// # Panics
+/// If the flags include `FILES`.
+pub fn unshare_process(flags: UnshareFlags) -> io::Result<()> {
     assert!(
         !flags.contains(UnshareFlags::FILES),
         "invariant: the descriptor table is never unshared"

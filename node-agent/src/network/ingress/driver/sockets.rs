@@ -28,6 +28,7 @@ use crate::config::AgentConfig;
 use crate::limits::{INGRESS_EVENTS_MAX, INGRESS_LISTEN_RETRY, INGRESS_REPORT_INTERVAL};
 use crate::network::ingress::server::{self, Proxy};
 use crate::network::problems::{Problem, Problems};
+use crate::network::siblings::Siblings;
 use crate::supervision::essential;
 
 pub(crate) struct Sockets {
@@ -36,6 +37,7 @@ pub(crate) struct Sockets {
     node_address: IpAddr,
     proxy: Arc<Proxy>,
     ports: Vec<Port>,
+    siblings: Siblings,
     reported: Option<(Option<String>, Instant)>,
     problems: Problems,
 }
@@ -80,6 +82,7 @@ impl Sockets {
             node_address,
             proxy,
             ports: ports.into_iter().flatten().collect(),
+            siblings: Siblings(config.address_for_pods),
             reported: None,
             problems: Problems::new(recorder),
         }
@@ -89,11 +92,16 @@ impl Sockets {
     pub(super) async fn keep_open(mut self, mut served: watch::Receiver<Arc<Served>>) {
         // Until then, the Node says what an earlier agent has served.
         let _ = served.changed().await;
+        let mut claim = None;
         loop {
             let current = served.borrow_and_update().clone();
             let is_needed = !current.ingresses.is_empty();
+            // While a sibling serves, this agent stands by and tries again.
+            if is_needed && claim.is_none() {
+                claim = self.siblings.claim("ingress").ok().flatten();
+            }
             for port in &mut self.ports {
-                if is_needed {
+                if is_needed && claim.is_some() {
                     port.open(&self.proxy).await;
                 } else {
                     (port.open, port.failure) = (None, None);

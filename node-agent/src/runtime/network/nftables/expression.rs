@@ -41,6 +41,12 @@ pub(crate) enum Expression<'a> {
         key: i32,
         to: u32,
     },
+    /// The id of the cgroup at this depth above the packet's socket. Takes two registers. Continues
+    /// with the next rule if there is none.
+    SocketCgroup {
+        level: u32,
+        to: u32,
+    },
     SetMark {
         from: u32,
     },
@@ -152,6 +158,14 @@ impl Expression<'_> {
             }
             Self::Meta { key, to } => {
                 numbers(out, "meta", &[(1, register(to)), (2, key.cast_unsigned())])
+            }
+            Self::SocketCgroup { level, to } => {
+                const CGROUP_V2: u32 = 3;
+                numbers(
+                    out,
+                    "socket",
+                    &[(1, CGROUP_V2), (2, register(to)), (3, level)],
+                )
             }
             Self::SetMark { from } => {
                 numbers(
