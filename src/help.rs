@@ -9,7 +9,10 @@ const GROUPS: [(&str, &[Entry]); 5] = [
         "Start a cluster",
         &[
             ("up", "Run a server and a node on this machine. Start here"),
-            ("dev", "Run a whole cluster on this machine, until Ctrl-C"),
+            (
+                "dev",
+                "Run whole clusters on this machine, also without root",
+            ),
             ("check", "See whether this machine can run a cluster"),
             ("token", "Manage the tokens with which machines join"),
         ],

@@ -1,7 +1,8 @@
 //! `kontiki`: an etcd, a Kubernetes API and the machine that runs your commands, in one program.
 //!
 //! Each of the [`commands`] parses its arguments, builds a configuration, runs, and drains on
-//! SIGTERM. Started as `etcd`, the program is `kontiki store`. `kontiki shim` is the
+//! SIGTERM. Started as `etcd`, the program is `kontiki store`, and as `kube-apiserver`, the API
+//! server for envtest. `kontiki shim` is the
 //! single-threaded process that holds a pod's containers; nothing else may run before it.
 
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
@@ -21,7 +22,7 @@ use crate::commands::inspect::{check, history, plan, status, why};
 use crate::commands::operate::{
     image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo,
 };
-use crate::commands::run::{control, dev, node_agent, proxy, server, store, up};
+use crate::commands::run::{control, dev, kube_apiserver, node_agent, proxy, server, store, up};
 use crate::commands::{completion, man_pages};
 use crate::process::{allocator, config_file, logging, signals};
 
@@ -47,8 +48,8 @@ enum Command {
     #[command(disable_help_flag = true)]
     Up(Box<up::Arguments>),
     /// Run a whole cluster on this machine: three servers and two node agents. Ctrl-C stops
-    /// everything.
-    Dev(dev::Arguments),
+    /// everything; `dev start` runs it in the background.
+    Dev(Box<dev::Arguments>),
     /// Run a server: a store member with the control plane embedded. It runs no pods.
     #[command(disable_help_flag = true)]
     Server(Box<server::Arguments>),
@@ -117,13 +118,20 @@ fn main() -> ExitCode {
         kontiki_node_agent::runtime::shim_main();
     }
 
-    allocator::purge_in_background();
+    // Only a process with one thread can enter a user namespace.
+    if arguments.get(1).is_none_or(|first| first != "dev") {
+        allocator::purge_in_background();
+    }
     let code = run(arguments);
     logging::flush();
     code
 }
 
 fn run(mut arguments: Vec<OsString>) -> ExitCode {
+    if kube_apiserver::is_called(&arguments) {
+        return exit_code(kube_apiserver::run(arguments).map(|()| ExitCode::SUCCESS));
+    }
+
     let named_etcd = net::is_named_etcd(&arguments);
     if named_etcd
         || arguments
@@ -158,7 +166,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Status(arguments) => return status::run(&arguments),
         Command::Member(arguments) => member::run(&arguments),
         Command::Reset(arguments) => reset::run(&arguments),
-        Command::Dev(arguments) => dev::run(&arguments),
+        Command::Dev(arguments) => return exit_code(dev::run(&arguments)),
         Command::Server(arguments) => server::run(&arguments),
         Command::Store(arguments) => {
             return store::main(
@@ -195,19 +203,17 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::ManPages(arguments) => man_pages::run(&arguments),
     };
 
-    match result.and_then(|()| {
-        if signals::is_restarting() {
-            Err(signals::execute_again())
-        } else {
-            Ok(())
-        }
-    }) {
-        Ok(()) => ExitCode::SUCCESS,
-        Err(error) => {
-            print_error(&error);
-            ExitCode::FAILURE
-        }
-    }
+    exit_code(result.and_then(|()| match signals::is_restarting() {
+        true => Err(signals::execute_again()),
+        false => Ok(ExitCode::SUCCESS),
+    }))
+}
+
+fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
+    result.unwrap_or_else(|error| {
+        print_error(&error);
+        ExitCode::FAILURE
+    })
 }
 
 fn print_error(error: &anyhow::Error) {

@@ -5,6 +5,7 @@ mod block_volumes;
 mod clients;
 mod control_on_etcd;
 mod dead_nodes;
+mod dev;
 mod devices;
 mod disabled_parts;
 mod failover;

@@ -1,6 +1,5 @@
 //! How the commands for a cluster's users reach its API: the flags, and requests with plain errors.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result};
@@ -22,15 +21,14 @@ pub struct Access {
     /// The namespace [default: that of the kubeconfig's context].
     #[arg(short, long)]
     pub namespace: Option<String>,
-    /// The kubeconfig [default: KUBECONFIG, else that of a server on this machine].
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: kubeconfig::Source,
 }
 
 impl Access {
     /// A client, and the namespace.
     pub async fn connect(&self) -> Result<(Client, String)> {
-        let config = kubeconfig::load(self.kubeconfig.as_deref()).await?;
+        let config = self.cluster.load().await?;
         let namespace = self
             .namespace
             .clone()

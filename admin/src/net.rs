@@ -61,21 +61,36 @@ fn listening_inode(table: &str, port: u16) -> Option<String> {
 
 /// The uid of the process that has connected from `client` to `server` on this machine.
 pub fn owner_of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32> {
-    const ESTABLISHED: &str = "01";
-    // The table of IPv6 ends its mapped addresses with the same digits.
-    let spelled = |address: SocketAddr| match address {
-        SocketAddr::V4(address) => Some(format!(
-            "{:08X}:{:04X}",
-            u32::from_ne_bytes(address.ip().octets()),
-            address.port()
-        )),
-        SocketAddr::V6(_) => None,
-    };
-    let (client, server) = (spelled(client)?, spelled(server)?);
-    ["/proc/net/tcp", "/proc/net/tcp6"]
-        .iter()
-        .find_map(|table| {
-            io::BufReader::new(std::fs::File::open(table).ok()?)
+    Connections::open().owner(client, server)
+}
+
+/// The TCP connections of the network namespace in which it was opened, with the uids of that time's
+/// user namespace.
+pub struct Connections(Vec<std::fs::File>);
+
+impl Connections {
+    pub fn open() -> Self {
+        let tables = ["/proc/net/tcp", "/proc/net/tcp6"].map(std::fs::File::open);
+        Self(tables.into_iter().flatten().collect())
+    }
+
+    /// The uid of the process that has connected from `client` to `server`.
+    pub fn owner(&mut self, client: SocketAddr, server: SocketAddr) -> Option<u32> {
+        const ESTABLISHED: &str = "01";
+        // The table of IPv6 ends its mapped addresses with the same digits.
+        let spelled = |address: SocketAddr| match address {
+            SocketAddr::V4(address) => Some(format!(
+                "{:08X}:{:04X}",
+                u32::from_ne_bytes(address.ip().octets()),
+                address.port()
+            )),
+            SocketAddr::V6(_) => None,
+        };
+        let (client, server) = (spelled(client)?, spelled(server)?);
+
+        self.0.iter_mut().find_map(|table| {
+            io::Seek::rewind(table).ok()?;
+            io::BufReader::new(table)
                 .lines()
                 .map_while(Result::ok)
                 .find_map(|line| {
@@ -86,6 +101,7 @@ pub fn owner_of_connection(client: SocketAddr, server: SocketAddr) -> Option<u32
                         .then(|| fields.get(7)?.parse().ok())?
                 })
         })
+    }
 }
 
 /// This machine's host name in lower case, as the name of a Node must be.

@@ -78,6 +78,10 @@ pub struct ControlConfig {
     pub token_webhook: Option<TokenWebhook>,
     pub authorizers: Vec<Authorizer>,
     pub admission: AdmissionConfiguration,
+    /// The names of admission plugins that do not run.
+    pub disabled_plugins: Vec<String>,
+    /// Replaces the certificate that the cluster's CA would issue.
+    pub given_tls: Option<kontiki_auth::pki::GivenTls>,
     pub audit: Option<AuditLog>,
     /// Lifetime of issued certificates.
     pub certificate_lifetime: Duration,
@@ -114,6 +118,8 @@ impl ControlConfig {
             token_webhook: None,
             authorizers: chain::built_in(),
             admission: AdmissionConfiguration::default(),
+            disabled_plugins: Vec::new(),
+            given_tls: None,
             audit: None,
             certificate_lifetime: kontiki_auth::limits::CERTIFICATE_LIFETIME,
             ranges: Ranges::default(),
@@ -216,8 +222,10 @@ impl ControlPlane {
             .copied()
             .filter(|address| *address != config.address)
             .collect();
-        let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| {
-            pki.api_tls(hostnames.clone(), addresses.clone())
+        let given_tls = config.given_tls.clone();
+        let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| match &given_tls {
+            Some(given) => pki.given_api_tls(given),
+            None => pki.api_tls(hostnames.clone(), addresses.clone()),
         })?);
         let key_settings = crate::rotation::Settings {
             folder: config.data_dir.join("pki"),
@@ -232,6 +240,7 @@ impl ControlPlane {
             storage.clone(),
             config.ranges.clone(),
             pod_security,
+            &config.disabled_plugins,
             history_size_max(&config),
             config.history_retention,
             tasks.clone(),

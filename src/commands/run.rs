@@ -2,6 +2,7 @@
 pub mod control;
 pub mod dev;
 mod joining;
+pub mod kube_apiserver;
 pub mod node_agent;
 pub mod proxy;
 pub mod server;

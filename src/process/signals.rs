@@ -20,10 +20,14 @@ static FIRST: OnceLock<SignalKind> = OnceLock::new();
 /// Set when the program ends only to start again.
 static MUST_RESTART: AtomicBool = AtomicBool::new(false);
 
+/// The kernel sends the parent death signal once for each thread of the parent.
+static ENDS_WITH_PARENT: AtomicBool = AtomicBool::new(false);
+
 /// The id of the parent, where that may be process 1.
 pub const PARENT_VARIABLE: &str = "KONTIKI_PARENT_PID";
 
-/// A token that the first SIGINT or SIGTERM cancels. A second signal exits at once.
+/// A token that the first SIGINT or SIGTERM cancels. A second signal exits at once, unless it may
+/// be the parent death signal.
 pub fn shutdown() -> Result<CancellationToken> {
     let mut interrupt = signal(SignalKind::interrupt()).context("cannot listen for SIGINT")?;
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
@@ -45,13 +49,34 @@ pub fn shutdown() -> Result<CancellationToken> {
                 // Cannot fail: only the first signal sets it.
                 let _ = FIRST.set(kind);
                 cancelled.cancel();
-            } else {
+            } else if kind == SignalKind::interrupt() || !ENDS_WITH_PARENT.load(Ordering::Relaxed) {
                 logging::flush();
                 std::process::exit(130);
             }
         }
     });
     Ok(token)
+}
+
+/// Returns at SIGHUP, which a terminal sends when it closes. Never under `nohup`, which ignores it.
+pub fn hangup() -> Result<impl Future<Output = ()>> {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let ignored = status
+        .lines()
+        .find_map(|line| u64::from_str_radix(line.strip_prefix("SigIgn:")?.trim(), 16).ok());
+    let is_ignored =
+        ignored.is_some_and(|mask| mask >> (SignalKind::hangup().as_raw_value() - 1) & 1 == 1);
+
+    let hangups = (!is_ignored)
+        .then(|| signal(SignalKind::hangup()))
+        .transpose()
+        .context("cannot listen for SIGHUP")?;
+    Ok(async move {
+        match hangups {
+            Some(mut hangups) => drop(hangups.recv().await),
+            None => std::future::pending().await,
+        }
+    })
 }
 
 /// Ends the process with the signal that stopped it, as etcd does, so that its parent sees a
@@ -70,6 +95,7 @@ pub fn exit_by_signal() -> ExitCode {
 
 /// Makes the kernel send SIGTERM to this process when its parent exits, for whatever reason.
 pub fn end_with_parent() -> Result<()> {
+    ENDS_WITH_PARENT.store(true, Ordering::Relaxed);
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
         .context("cannot set the parent death signal")?;
     let parent = rustix::process::Pid::as_raw(rustix::process::getppid());

@@ -224,6 +224,29 @@ mod go {
         dev.stop();
     }
 
+    /// The lines are those that etcd and kube-apiserver 1.34 give.
+    #[test]
+    fn envtest_runs_a_suite_with_a_definition_and_a_webhook() {
+        let assets = tempfile::tempdir().unwrap();
+        succeed(
+            Command::new(KONTIKI)
+                .args(["dev", "envtest"])
+                .arg(assets.path()),
+        );
+
+        let output = succeed(
+            Command::new(clients().join("envtest")).env("KUBEBUILDER_ASSETS", assets.path()),
+        );
+        expect_test::expect![[r#"
+            pod without an account: <nil> volumes: 0
+            admission webhook "widgets.example.test" denied the request: not this one
+            pods is forbidden: User "ann" cannot list resource "pods" in API group "" at the cluster scope
+            ReplicaSets: 0 Services: 1 ConfigMaps: 1
+            stopped: <nil>
+        "#]]
+        .assert_eq(&text(&output.stdout));
+    }
+
     #[test]
     fn client_go_uses_a_cluster() {
         let mut dev = Dev::start(1, 1);

@@ -236,8 +236,14 @@ impl StoreCluster {
 
 impl Drop for StoreCluster {
     fn drop(&mut self) {
-        self.processes.clear();
+        let exits = Vec::from_iter(
+            self.processes
+                .drain(..)
+                .map(|process| process?.exit_status()),
+        );
         if std::thread::panicking() {
+            // A member that a signal has ended logs nothing.
+            eprintln!("members that had exited: {exits:?}");
             for i in 0..self.len() {
                 let log = std::fs::read_to_string(self.log(i)).unwrap_or_default();
                 let tail: Vec<&str> = log.lines().rev().take(15).collect();

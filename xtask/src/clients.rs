@@ -11,10 +11,11 @@ use crate::process::{Failure, cache, create_dir, on_path, output, run, step, wor
 use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 13] = [
+const GO_PROGRAMS: [(&str, &str); 14] = [
     ("everyday", "./everyday"),
     ("certificates", "./certificates"),
     ("operator", "./operator"),
+    ("envtest", "./envtest"),
     ("kubectl", "./kubectl"),
     ("gateway", "./gateway"),
     ("echo", "sigs.k8s.io/gateway-api/conformance/echo-basic"),

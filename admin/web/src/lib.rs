@@ -84,6 +84,12 @@ impl View {
         self.app.gate.link()
     }
 
+    /// Gives the current [`Self::link`], also while the view is served.
+    pub fn links(&self) -> impl Fn() -> String + use<> {
+        let app = self.app.clone();
+        move || app.gate.link()
+    }
+
     pub async fn serve(self) -> Result<()> {
         let service =
             routes::router(self.app).into_make_service_with_connect_info::<gate::Caller>();

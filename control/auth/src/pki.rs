@@ -29,8 +29,9 @@ use kontiki_tls::verifier::{ClientAuth, of_clients, of_servers};
 use kontiki_tls::{KeyPairError, Roots, key_pair_from_pem};
 use parking_lot::Mutex;
 use rcgen::ExtendedKeyUsagePurpose;
+use rustls::server::ResolvesServerCert;
 use rustls::server::danger::ClientCertVerifier;
-use rustls::sign::CertifiedKey;
+use rustls::sign::{CertifiedKey, SingleCertAndKey};
 use rustls::{ClientConfig, ServerConfig};
 use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
@@ -124,6 +125,21 @@ pub struct ClusterPki {
     /// callers can borrow them.
     trusted: watch::Sender<&'static str>,
     loaded: Mutex<ClusterKeys>,
+}
+
+/// Certificates from outside of the cluster, for an API server that another program has set up.
+#[derive(Clone)]
+pub struct GivenTls {
+    pub cert_pem: String,
+    pub key_pem: String,
+    /// Trusted for clients besides the cluster's CA. It may be empty.
+    pub client_ca_pem: String,
+}
+
+impl std::fmt::Debug for GivenTls {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        f.debug_struct("GivenTls").finish_non_exhaustive()
+    }
 }
 
 impl std::fmt::Debug for ClusterPki {
@@ -355,6 +371,17 @@ impl ClusterPki {
         })?)
     }
 
+    /// Like [`Self::api_tls`], with a certificate that never renews.
+    pub fn given_api_tls(&self, given: &GivenTls) -> Result<ServerConfig, PkiError> {
+        let roots =
+            Roots::from_pem(format!("{}\n{}", self.ca_pem(), given.client_ca_pem).as_bytes())?;
+        let serving = key_pair_from_pem(given.cert_pem.as_bytes(), given.key_pem.as_bytes())?;
+        Ok(api_server(
+            of_clients(roots, ClientAuth::Optional),
+            Arc::new(SingleCertAndKey::from(serving)),
+        ))
+    }
+
     /// Client TLS for connections to node agents, which accept [`AGENT_CLIENT_NAME`]. The
     /// certificate renews itself.
     pub fn agent_client_tls(&self) -> Result<ClientConfig, PkiError> {
@@ -368,10 +395,7 @@ impl ClusterPki {
 
     /// Requests a client certificate, but does not require one. ALPN h2, http/1.1.
     fn server_tls(&self, serving: Arc<RenewingCertificate>) -> Result<ServerConfig, PkiError> {
-        let mut tls =
-            kontiki_tls::server(Some(self.client_verifier()?)).with_cert_resolver(serving);
-        tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
-        Ok(tls)
+        Ok(api_server(self.client_verifier()?, serving))
     }
 
     fn client_verifier(&self) -> Result<Arc<dyn ClientCertVerifier>, PkiError> {
@@ -381,6 +405,15 @@ impl ClusterPki {
     fn roots(&self) -> Result<Roots, PkiError> {
         Ok(Roots::from_pem(self.ca_pem().as_bytes())?)
     }
+}
+
+fn api_server(
+    clients: Arc<dyn ClientCertVerifier>,
+    serving: Arc<dyn ResolvesServerCert>,
+) -> ServerConfig {
+    let mut tls = kontiki_tls::server(Some(clients)).with_cert_resolver(serving);
+    tls.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
+    tls
 }
 
 /// Common name of the API servers' client certificate for node agents.

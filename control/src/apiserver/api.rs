@@ -107,13 +107,19 @@ impl Api {
         storage: Storage,
         ranges: Ranges,
         pod_security: pod_security::Settings,
+        disabled_plugins: &[String],
         history_size_max: usize,
         history_retention: Duration,
         tasks: Tasks,
     ) -> Self {
         let converter = Converter::new(storage.encryption().clone());
         let caches = Arc::new(Caches::start(storage.clone(), converter.clone(), tasks));
-        let admission = Admission::new(caches.clone(), converter.clone(), pod_security);
+        let admission = Admission::new(
+            caches.clone(),
+            converter.clone(),
+            pod_security,
+            disabled_plugins,
+        );
         let journal = Arc::new(Journal {
             storage: storage.clone(),
             caches: caches.clone(),

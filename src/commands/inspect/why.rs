@@ -1,10 +1,9 @@
 //! `kontiki why`: explains where the scheduler can place a pod.
 
-use std::path::PathBuf;
-
-use anyhow::{Context, Result, anyhow};
+use anyhow::{Result, anyhow};
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_admin::{kubeconfig, net};
+use kontiki_admin::api::Access;
+use kontiki_admin::net;
 use kontiki_rules::text::escaped;
 use kontiki_scheduler::explain::explain;
 use kontiki_scheduler::io::{read_cluster, read_pod};
@@ -14,20 +13,14 @@ use kontiki_scheduler::io::{read_cluster, read_pod};
 pub struct Arguments {
     /// Name of the pod.
     pod: String,
-    /// The pod's namespace.
-    #[arg(short, long, default_value = "default")]
-    namespace: String,
-    /// A kubeconfig that may read the whole cluster [default: KUBECONFIG, else that of a server on
-    /// this machine].
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    access: Access,
 }
 
 impl Arguments {
     pub async fn fetch(&self) -> Result<(kube::Client, Pod)> {
-        let config = kubeconfig::load(self.kubeconfig.as_deref()).await?;
-        let client = kube::Client::try_from(config).context("invalid kubeconfig")?;
-        let pod = read_pod(&client, &self.namespace, &self.pod)
+        let (client, namespace) = self.access.connect().await?;
+        let pod = read_pod(&client, &namespace, &self.pod)
             .await
             .map_err(plain)?;
         Ok((client, pod))

@@ -16,6 +16,8 @@ use kontiki_node_agent::image::{Image, Origin, pinned_images, pull_with_progress
 use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
 
+use crate::commands::run::node_agent::footprint;
+
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args, Clone, Debug)]
@@ -41,7 +43,7 @@ enum Action {
     },
     /// Import an OCI layout, a docker archive or a root filesystem as a tar file.
     Import {
-        /// The archive, or the directory of an OCI layout.
+        /// The archive, `-` for standard input, or the directory of an OCI layout.
         path: PathBuf,
         /// Name of the image; required for a root filesystem.
         #[arg(long)]
@@ -71,7 +73,7 @@ pub fn store_dir(data_dir: &Path) -> PathBuf {
     data_dir.join("images")
 }
 
-fn open(data_dir: &Path) -> Result<ImageStore> {
+pub fn open(data_dir: &Path) -> Result<ImageStore> {
     // This command may run before the agent does.
     kontiki_admin::local::open_agent_dir(data_dir)?;
     let dir = store_dir(data_dir);
@@ -156,8 +158,20 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             println!("{} {}", image.repo_tags.join(","), image.id);
         }
         Action::Import { path, name } => {
+            let path = if path == "-" {
+                Path::new("/dev/stdin")
+            } else {
+                path
+            };
             for image in import(&store, path, name.as_deref())? {
                 println!("{} {}", image.repo_tags.join(","), image.id);
+            }
+            let is_default = arguments.data_dir == Path::new(kontiki_admin::layout::AGENT_DIR);
+            if is_default && !arguments.data_dir.join(footprint::FILE).exists() {
+                eprintln!(
+                    "warning: no node agent has run with {} yet; the nodes of `kontiki dev` get images by `kontiki dev load`",
+                    arguments.data_dir.display()
+                );
             }
         }
         Action::Export { name, path } => {

@@ -1,7 +1,6 @@
 //! `kontiki token`: manages the tokens with which machines join. They are Kubernetes bootstrap
 //! tokens, stored through the API.
 
-use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -22,9 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// An administrator's kubeconfig [default: KUBECONFIG, else that of a server on this machine].
-    #[arg(long, global = true, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: kubeconfig::Source,
     #[command(subcommand)]
     command: Command,
 }
@@ -56,7 +54,7 @@ enum Command {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        let config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
+        let config = arguments.cluster.load().await?;
         let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
         match &arguments.command {
             Command::Create {

@@ -2,7 +2,6 @@
 //! of them.
 
 use std::net::SocketAddr;
-use std::path::PathBuf;
 
 use anyhow::Result;
 pub use kontiki_admin::failover::Failover;
@@ -16,21 +15,15 @@ pub struct Arguments {
     /// Address to listen on.
     #[arg(long, default_value = "127.0.0.1:6442")]
     listen: SocketAddr,
-    /// Names the servers, and has the credentials for health checks [default: KUBECONFIG, else that
-    /// of a server on this machine].
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: kubeconfig::Source,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text("info")?;
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
-        let failover = Failover::bind(
-            arguments.listen,
-            kubeconfig::read(arguments.kubeconfig.as_deref())?,
-        )
-        .await?;
+        let failover = Failover::bind(arguments.listen, arguments.cluster.read()?).await?;
         println!(
             "Use the cluster with: kubectl --server https://{}",
             failover.address()

@@ -1,7 +1,6 @@
 //! `kontiki ui`: serves the web view on loopback, with the rights of a kubeconfig.
 
 use std::net::Ipv4Addr;
-use std::path::PathBuf;
 
 use anyhow::Result;
 use kontiki_admin::failover::Failover;
@@ -17,19 +16,17 @@ pub struct Arguments {
     /// Port on 127.0.0.1. 0 picks a free one.
     #[arg(long, default_value_t = DEFAULT_PORT)]
     port: u16,
-    /// The kubeconfig whose rights the view has [default: KUBECONFIG, else that of a server on this
-    /// machine].
-    #[arg(long, value_name = "FILE")]
-    kubeconfig: Option<PathBuf>,
+    #[command(flatten)]
+    cluster: kubeconfig::Source,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
-        let file = kubeconfig::read(arguments.kubeconfig.as_deref())?;
+        let file = arguments.cluster.read()?;
         // The view outlives the server that the kubeconfig names.
         let failover = Failover::bind((Ipv4Addr::LOCALHOST, 0).into(), file).await?;
-        let mut config = kubeconfig::load(arguments.kubeconfig.as_deref()).await?;
+        let mut config = arguments.cluster.load().await?;
         config.cluster_url = format!("https://{}", failover.address()).parse()?;
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
         let view = View::bind(arguments.port, config, None).await?;

@@ -34,6 +34,8 @@ pub(crate) struct Admission {
     pub(super) caches: Arc<Caches>,
     pub(super) converter: Converter,
     pod_security: pod_security::Settings,
+    /// Which of [`PLUGINS`] run.
+    is_enabled: Vec<bool>,
     pub(super) roles: OnceLock<Arc<dyn Roles>>,
     pub(super) default_roles: Arc<roles::Defaults>,
     /// Set once all caches that admission reads are filled.
@@ -45,12 +47,17 @@ impl Admission {
         caches: Arc<Caches>,
         converter: Converter,
         pod_security: pod_security::Settings,
+        disabled_plugins: &[String],
     ) -> Self {
         let (roles, default_roles, phases) = Default::default();
         Self {
             caches,
             converter,
             pod_security,
+            is_enabled: PLUGINS
+                .iter()
+                .map(|plugin| disabled_plugins.iter().all(|name| name != plugin.name()))
+                .collect(),
             roles,
             default_roles,
             phases,
@@ -146,8 +153,8 @@ impl Admission {
         &self,
         run: &mut (dyn FnMut(&dyn Plugin) -> Result<(), ApiError> + Send),
     ) -> Result<(), ApiError> {
-        for plugin in PLUGINS {
-            if run(*plugin).is_ok() {
+        for (plugin, is_enabled) in PLUGINS.iter().zip(&self.is_enabled) {
+            if !is_enabled || run(*plugin).is_ok() {
                 continue;
             }
             for (group, resource) in plugin.reads() {

@@ -3,13 +3,17 @@
 use std::fs::{self, DirBuilder, Metadata, Permissions};
 use std::io::ErrorKind;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
 use kontiki_auth::pki::adopt_keys;
 use kontiki_data_dir::{durable, format};
 use kontiki_store::member::member_file;
 
+use super::caller;
+
+/// Of the names of temporary directories.
+pub const TEMPORARY_PREFIX: &str = "kontiki-dev-";
 /// A file that marks the directory of a development cluster. Format 1 had none.
 const MARKER: &str = "kontiki-dev";
 /// Where format 1 cached the cluster's keys.
@@ -27,7 +31,20 @@ pub fn claim(root: &Path) -> Result<()> {
     }
     durable::write(&root.join(MARKER), b"").context("cannot write to the cluster's directory")?;
     format::open(root)?;
+    caller::give(root)?;
+    caller::create_dir(&root.join("logs"))?;
     Ok(adopt_keys(&root.join(FORMAT_1_KEYS), &root.join("pki"))?)
+}
+
+/// Where the cluster of this process is, unless it is kept.
+pub fn temporary() -> PathBuf {
+    std::env::temp_dir().join(format!("{TEMPORARY_PREFIX}{}", std::process::id()))
+}
+
+/// Stops at mount points: a CSI driver may have left a volume mounted.
+pub fn remove(dir: &Path) -> Result<()> {
+    kontiki_node_agent::io::removal::remove_tree(dir)
+        .with_context(|| format!("cannot remove {}", dir.display()))
 }
 
 fn reuse(root: &Path) -> Result<()> {
@@ -48,11 +65,20 @@ fn reuse(root: &Path) -> Result<()> {
 }
 
 fn is_reusable(root: &Path, found: &Metadata) -> bool {
-    let is_ours = found.is_dir() && found.uid() == rustix::process::geteuid().as_raw();
     let others_may_write = found.mode() & 0o022 != 0;
     let is_empty = || fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_none());
-    is_ours
+    is_ours(root)
         && (root.join(MARKER).is_file() || (!others_may_write && (is_format_1(root) || is_empty())))
+}
+
+/// Whether it is a directory of this user, or of the one who ran sudo. A link is none.
+pub fn is_ours(root: &Path) -> bool {
+    let owners = [
+        Some(rustix::process::geteuid().as_raw()),
+        caller::behind_sudo().map(|(uid, _)| uid),
+    ];
+    fs::symlink_metadata(root)
+        .is_ok_and(|found| found.is_dir() && owners.contains(&Some(found.uid())))
 }
 
 fn is_format_1(root: &Path) -> bool {

@@ -1,9 +1,9 @@
-//! Layout of a development cluster: names, ports, directories, bridges, and the arguments of each
-//! child process.
+//! Layout of a development cluster: names, directories, bridges, credentials, and the arguments of
+//! each child process.
 
 use std::ffi::OsString;
-use std::fs;
-use std::net::{IpAddr, SocketAddr, TcpListener};
+use std::hash::{DefaultHasher, Hash as _, Hasher as _};
+use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result};
@@ -14,16 +14,25 @@ use kontiki_auth::pki::{ClusterPki, ServerKeys, write_private};
 use kontiki_control::storage::encryption::create_key;
 
 use super::address::HeldAddress;
-use super::{Arguments, directory};
+use super::child::Program;
+use super::ports::{IngressPorts, ServerPorts};
+use super::ready::{Etcdctl, Ingress, Process, Ready};
+use super::rootless::Rootless;
+use super::shape::{Record, Shape};
+use super::supervisor::{Launch, Mode};
+use super::{caller, contexts, directory};
 
 pub struct Layout {
     root: PathBuf,
-    /// Removed on exit.
-    temporary: bool,
-    node_grace_s: Option<u64>,
+    shape: Shape,
+    /// The context that no other cluster has.
+    context: String,
     pod_network: String,
     /// Where pods reach servers and agents. `None` without agents, which needs no root.
     address_for_pods: Option<IpAddr>,
+    ingress: IngressPorts,
+    /// On a tmpfs.
+    run_dir: PathBuf,
     pub servers: Vec<Server>,
     pub agents: Vec<Agent>,
 }
@@ -31,105 +40,74 @@ pub struct Layout {
 pub struct Server {
     pub name: String,
     data_dir: PathBuf,
-    client_port: u16,
+    ports: ServerPorts,
     peer_url: String,
-    api_port: u16,
 }
 
 pub struct Agent {
     pub name: String,
-    pub kubeconfig: PathBuf,
+    kubeconfig: PathBuf,
     data_dir: PathBuf,
-    run_dir: PathBuf,
-    bridge: String,
-    cgroup_parent: String,
-    /// Ports on which it serves Ingresses.
-    ingress: Option<IngressPorts>,
-}
-
-#[derive(Clone, Copy)]
-pub struct IngressPorts {
-    http: u16,
-    https: u16,
-}
-
-impl IngressPorts {
-    pub fn http_url(self) -> String {
-        match self.http {
-            80 => "http://127.0.0.1".to_owned(),
-            port => format!("http://127.0.0.1:{port}"),
-        }
-    }
-
-    pub fn https_url(self) -> String {
-        match self.https {
-            443 => "https://127.0.0.1".to_owned(),
-            port => format!("https://127.0.0.1:{port}"),
-        }
-    }
+    pub bridge: String,
+    pub cgroup_parent: String,
 }
 
 impl Server {
     pub fn client_url(&self) -> String {
-        format!("https://127.0.0.1:{}", self.client_port)
+        format!("https://127.0.0.1:{}", self.ports.client)
     }
 
     pub fn api_url(&self) -> String {
-        format!("https://127.0.0.1:{}", self.api_port)
+        format!("https://127.0.0.1:{}", self.ports.api)
     }
 }
 
 impl Layout {
-    /// Assigns names, ports and addresses, and creates the directories.
-    pub fn new(arguments: &Arguments) -> Result<Self> {
-        let pid = std::process::id();
-        let (root, temporary) = match &arguments.data_dir {
-            Some(dir) => (std::path::absolute(dir).context("--data-dir")?, false),
-            None => (
-                std::env::temp_dir().join(format!("kontiki-dev-{pid}")),
-                true,
-            ),
-        };
-        let ports = Ports::choose(arguments)?;
-        directory::claim(&root)?;
-        let servers = (0..usize::from(arguments.servers)).map(|i| {
-            let name = format!("server-{}", i + 1);
+    pub fn new(
+        Launch { root, mode, .. }: &Launch,
+        Record { shape, ports, .. }: &Record,
+        rootless: Option<&Rootless>,
+    ) -> Self {
+        let servers = ports.servers.iter().zip(1..).map(|(ports, number)| {
+            let name = format!("server-{number}");
             Server {
                 data_dir: root.join(&name),
-                client_port: ports.client[i],
-                peer_url: directory::peer_url(&root, &name, ports.peer[i]),
-                api_port: ports.api[i],
+                ports: *ports,
+                peer_url: directory::peer_url(root, &name, ports.peer),
                 name,
             }
         });
+
         // Unique to this process, for development clusters side by side. Bridge names are limited
         // to 15 bytes.
-        let agents = (0..usize::from(arguments.agents)).map(|i| {
-            let name = format!("node-{}", i + 1);
+        let pid = std::process::id();
+        let [.., high, low] = pid.to_be_bytes();
+        let agents = (1..=shape.agent_count()).map(|number| {
+            let name = format!("node-{number}");
             Agent {
                 kubeconfig: root.join(format!("{name}.kubeconfig")),
                 data_dir: root.join(&name),
-                run_dir: PathBuf::from(format!("/run/kontiki-dev-{pid}/{name}")),
-                bridge: format!("kt{pid}-{}", i + 1),
+                bridge: format!("kt{pid}-{number}"),
                 cgroup_parent: format!("kontiki-dev-{pid}-{name}"),
-                // One URL for all Ingresses.
-                ingress: (i == 0).then_some(ports.ingress),
                 name,
             }
         });
-        let [.., high, low] = pid.to_be_bytes();
-        let layout = Self {
-            temporary,
-            node_grace_s: arguments.node_grace,
+        let run = rootless.map_or(Path::new("/run"), Rootless::run_dir);
+
+        Self {
+            context: match mode {
+                Mode::Named(name) => contexts::name(name),
+                Mode::Foreground(_) | Mode::OneCommand => contexts::name(&fingerprint(root)),
+            },
             pod_network: format!("10.{}.{}.0/20", 128 + pid % 64, pid / 64 % 16 * 16),
-            address_for_pods: (arguments.agents > 0).then(|| IpAddr::from([10, 192, high, low])),
+            address_for_pods: (shape.agent_count() > 0).then(|| IpAddr::from([10, 192, high, low])),
+            ingress: ports.ingress,
+            run_dir: run.join(format!("kontiki-dev-{pid}")),
             servers: servers.collect(),
             agents: agents.collect(),
-            root,
-        };
-        fs::create_dir_all(layout.logs())
-            .with_context(|| format!("cannot create {}", layout.logs().display()))?;
-        Ok(layout)
+            root: root.clone(),
+            shape: shape.clone(),
+        }
     }
 
     pub fn hold_address(&self) -> Result<Option<HeldAddress>> {
@@ -171,7 +149,8 @@ impl Layout {
         }
         let store = StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME)?;
         store.write_client()?;
-        etcd::write_environment(&self.etcdctl(), &self.client_urls(), Some(&store.files()))?;
+        self.write_store_access(&store.files())?;
+
         let (pki, apis) = (
             self.pki()?,
             Vec::from_iter(self.servers.iter().map(Server::api_url)),
@@ -188,21 +167,43 @@ impl Layout {
                 kontiki_auth::pki::agent_kubeconfig(pki.ca_pem(), &agent.name, &identity, &apis);
             write_private(&agent.kubeconfig, &kubeconfig)?;
         }
-        self.write_kubeconfig(None)
+        self.write_kubeconfig(None, false)
     }
 
-    /// Writes the administrator's kubeconfig: a context for the proxy, which is current, and one
-    /// for each server.
-    pub fn write_kubeconfig(&self, proxy: Option<SocketAddr>) -> Result<()> {
+    /// Under sudo, the caller gets copies: the folder of the keys stays root's.
+    fn write_store_access(&self, issued: &StoreFiles) -> Result<()> {
+        let files = self.store_files();
+        for (from, to) in [
+            (&issued.authority, &files.authority),
+            (&issued.client, &files.client),
+        ] {
+            if from != to {
+                caller::create_dir(to.parent().unwrap_or(to))?;
+                write_private(to, &std::fs::read_to_string(from)?)?;
+                caller::give(to)?;
+            }
+        }
+
+        etcd::write_environment(&self.etcdctl(), &self.client_urls(), Some(&files))?;
+        caller::give(&self.etcdctl())
+    }
+
+    /// Writes the administrator's kubeconfig: the context `kontiki` for the proxy, and one for each
+    /// server. Once `is_ready`, a copy of the first has a name of its own, and is current.
+    pub fn write_kubeconfig(&self, proxy: Option<SocketAddr>, is_ready: bool) -> Result<()> {
         let proxy = proxy.map(|address| format!("https://{address}"));
-        let urls: Vec<String> = proxy
-            .into_iter()
-            .chain(self.servers.iter().map(Server::api_url))
-            .collect();
-        Ok(write_private(
-            &self.kubeconfig(),
-            &self.pki()?.admin_kubeconfig(&urls)?,
-        )?)
+        let urls = Vec::from_iter(
+            proxy
+                .into_iter()
+                .chain(self.servers.iter().map(Server::api_url)),
+        );
+
+        let mut text = self.pki()?.admin_kubeconfig(&urls)?;
+        if is_ready {
+            text = contexts::with_own(&text, &self.context)?;
+        }
+        write_private(&self.kubeconfig(), &text)?;
+        caller::give(&self.kubeconfig())
     }
 
     fn pki(&self) -> Result<ClusterPki> {
@@ -210,40 +211,79 @@ impl Layout {
             .context("the cluster's keys are missing")
     }
 
-    pub fn client_urls(&self) -> Vec<String> {
+    fn client_urls(&self) -> Vec<String> {
         self.servers.iter().map(Server::client_url).collect()
     }
 
-    /// Where Ingresses are served.
-    pub fn ingress(&self) -> Option<IngressPorts> {
-        self.agents.iter().find_map(|agent| agent.ingress)
-    }
-
     /// A shell file that sets `etcdctl`'s environment.
-    pub fn etcdctl(&self) -> PathBuf {
+    fn etcdctl(&self) -> PathBuf {
         self.root.join("etcdctl.env")
     }
 
     /// Certificates for clients of the store.
     pub fn store_files(&self) -> StoreFiles {
-        StoreFiles::in_folder(&self.root.join("pki"))
-    }
-
-    pub fn logs(&self) -> PathBuf {
-        self.root.join("logs")
+        let folder = if caller::behind_sudo().is_some() {
+            "client"
+        } else {
+            "pki"
+        };
+        StoreFiles::in_folder(&self.root.join(folder))
     }
 
     pub fn kubeconfig(&self) -> PathBuf {
         self.root.join("admin.kubeconfig")
     }
 
-    pub fn server_arguments(&self, server: &Server, arguments: &Arguments) -> Vec<OsString> {
-        let cluster: Vec<String> = self
-            .servers
+    pub fn agent(&self, name: &str) -> Option<&Agent> {
+        self.agents.iter().find(|agent| agent.name == name)
+    }
+
+    pub fn agent_dirs(&self) -> Vec<PathBuf> {
+        self.agents
             .iter()
-            .map(|s| format!("{}={}", s.name, s.peer_url))
-            .collect();
-        let mut words = ArgumentList::new("server");
+            .map(|agent| agent.data_dir.clone())
+            .collect()
+    }
+
+    /// `processes` are the servers and then the agents. The web view and the time are left out.
+    pub fn describe(&self, mut processes: Vec<Process>) -> Ready {
+        let (agents, files) = (processes.split_off(self.servers.len()), self.store_files());
+        for (process, server) in processes.iter_mut().zip(&self.servers) {
+            (process.client_url, process.api_url) =
+                (Some(server.client_url()), Some(server.api_url()));
+        }
+
+        Ready {
+            kubeconfig: self.kubeconfig(),
+            context: self.context.clone(),
+            endpoints: self.client_urls(),
+            etcdctl: Etcdctl {
+                environment: self.etcdctl(),
+                cacert: files.authority,
+                cert: files.client.clone(),
+                key: files.client,
+            },
+            servers: processes,
+            ingress: (!agents.is_empty()).then(|| Ingress {
+                http: self.ingress.http_url(),
+                https: self.ingress.https_url(),
+            }),
+            agents,
+            ui: String::new(),
+            logs: self.root.join("logs"),
+            ready_ms: 0,
+            notes: Vec::new(),
+        }
+    }
+
+    pub fn server_program(&self, server: &Server, cgroup: Option<PathBuf>) -> Program {
+        let cluster = Vec::from_iter(
+            self.servers
+                .iter()
+                .map(|server| format!("{}={}", server.name, server.peer_url)),
+        );
+
+        let mut words = ArgumentList::new("server", &self.shape.server_flag);
         words.pair("--name", &server.name);
         words.pair("--data-dir", &server.data_dir);
         words.pair("--listen-client-urls", server.client_url());
@@ -255,43 +295,30 @@ impl Layout {
             "--initial-cluster-token",
             format!("dev-{}", self.root.display()),
         );
-        words.pair("--api-listen", format!("127.0.0.1:{}", server.api_port));
+        words.pair("--api-listen", format!("127.0.0.1:{}", server.ports.api));
         words.pair("--address", "127.0.0.1");
         if let Some(address) = self.address_for_pods {
             words.pair(
                 "--api-listen-for-pods",
-                format!("{address}:{}", server.api_port),
+                format!("{address}:{}", server.ports.api),
             );
         }
-        if !arguments
-            .server_flags
-            .iter()
-            .any(|flag| flag.as_encoded_bytes().starts_with(b"--pod-network"))
-        {
-            words.pair("--pod-network", &self.pod_network);
-        }
-        if !arguments
-            .server_flags
-            .iter()
-            .any(|flag| flag.as_encoded_bytes().starts_with(b"--manifests"))
-        {
-            // Those of the machine are for its real cluster.
-            words.pair("--manifests", self.root.join("manifests"));
-        }
-        if let Some(grace_s) = self.node_grace_s {
+
+        words.pair("--pod-network", &self.pod_network);
+        // Those of the machine are for its real cluster.
+        words.pair("--manifests", self.root.join("manifests"));
+        if let Some(grace_s) = self.shape.node_grace {
             words.pair("--node-grace", grace_s.to_string());
         }
-        words.flag("--end-with-parent");
-        words.0.extend_from_slice(&arguments.server_flags);
-        words.0
+        self.program(&server.name, words, cgroup)
     }
 
-    pub fn agent_arguments(&self, agent: &Agent, arguments: &Arguments) -> Vec<OsString> {
-        let mut words = ArgumentList::new("node-agent");
+    pub fn agent_program(&self, agent: &Agent, cgroup: Option<PathBuf>) -> Program {
+        let mut words = ArgumentList::new("node-agent", &self.shape.agent_flag);
         words.pair("--node-name", &agent.name);
         words.pair("--kubeconfig", &agent.kubeconfig);
         words.pair("--data-dir", &agent.data_dir);
-        words.pair("--run-dir", &agent.run_dir);
+        words.pair("--run-dir", self.run_dir.join(&agent.name));
         words.pair("--address", "127.0.0.1");
         if let Some(address) = self.address_for_pods {
             words.pair("--address-for-pods", address.to_string());
@@ -299,127 +326,78 @@ impl Layout {
         }
         words.pair("--bridge", &agent.bridge);
         words.pair("--cgroup-parent", &agent.cgroup_parent);
+
         // The disk is the developer's, whose other files should not stop pods or remove images.
         words.pair("--eviction-hard", "memory.available<100Mi");
         words.pair("--image-gc-high-threshold", "100");
-        if let Some(grace_s) = self.node_grace_s {
+        if let Some(grace_s) = self.shape.node_grace {
             words.pair("--lease-renew", (grace_s as f64 / 4.0).max(0.5).to_string());
             words.pair("--lease-duration", grace_s.to_string());
         }
-        match agent.ingress {
-            Some(ports) => {
-                words.pair(
-                    "--ingress-http-address",
-                    format!("127.0.0.1:{}", ports.http),
-                );
-                words.pair(
-                    "--ingress-https-address",
-                    format!("127.0.0.1:{}", ports.https),
-                );
-            }
-            None => words.flag("--no-ingress"),
-        }
-        for image in &arguments.image {
-            words.pair("--image", image);
-        }
-        words.flag("--remove-pods-at-exit");
-        words.flag("--end-with-parent");
-        words.0
+
+        // One agent at a time has these ports.
+        words.pair(
+            "--ingress-http-address",
+            format!("127.0.0.1:{}", self.ingress.http),
+        );
+        words.pair(
+            "--ingress-https-address",
+            format!("127.0.0.1:{}", self.ingress.https),
+        );
+        words.own.push("--remove-pods-at-exit".into());
+        self.program(&agent.name, words, cgroup)
     }
 
-    /// Removes run directories, and the data unless the user gave a directory.
-    pub fn remove(&self) -> Result<()> {
-        for agent in &self.agents {
-            remove_tree(&agent.run_dir)?;
-            if let Some(parent) = agent.run_dir.parent() {
-                // Succeeds with the last agent's directory.
-                let _ = fs::remove_dir(parent);
-            }
+    fn program(
+        &self,
+        name: &str,
+        ArgumentList { mut own, given }: ArgumentList<'_>,
+        cgroup: Option<PathBuf>,
+    ) -> Program {
+        own.push("--end-with-parent".into());
+        Program {
+            name: name.to_owned(),
+            arguments: [&own, given].concat(),
+            working_dir: self.shape.working_dir.clone(),
+            cgroup,
+            log: self.root.join(format!("logs/{name}.log")),
         }
-        if self.temporary {
-            remove_tree(&self.root)
-        } else {
+    }
+
+    pub fn remove_run_dir(&self) -> Result<()> {
+        if self.agents.is_empty() {
             Ok(())
+        } else {
+            directory::remove(&self.run_dir)
         }
     }
 }
 
-/// Stops at mount points: a CSI driver may have left a volume mounted.
-fn remove_tree(dir: &Path) -> Result<()> {
-    kontiki_node_agent::io::removal::remove_tree(dir)
-        .with_context(|| format!("cannot remove {}", dir.display()))
+/// Tells the clusters of two directories apart.
+fn fingerprint(root: &Path) -> String {
+    let mut hasher = DefaultHasher::new();
+    root.hash(&mut hasher);
+    format!("{:08x}", hasher.finish() >> 32)
 }
 
-struct ArgumentList(Vec<OsString>);
+struct ArgumentList<'a> {
+    own: Vec<OsString>,
+    /// The user's flags, which replace ours.
+    given: &'a [OsString],
+}
 
-impl ArgumentList {
-    fn new(subcommand: &str) -> Self {
-        Self(vec![subcommand.into()])
+impl<'a> ArgumentList<'a> {
+    fn new(subcommand: &str, given: &'a [OsString]) -> Self {
+        Self {
+            own: vec![subcommand.into()],
+            given,
+        }
     }
 
     fn pair(&mut self, flag: &str, value: impl Into<OsString>) {
-        self.0.push(flag.into());
-        self.0.push(value.into());
-    }
-
-    fn flag(&mut self, flag: &str) {
-        self.0.push(flag.into());
-    }
-}
-
-struct Ports {
-    client: Vec<u16>,
-    peer: Vec<u16>,
-    api: Vec<u16>,
-    ingress: IngressPorts,
-}
-
-/// Tried in this order for Ingresses, before free ports.
-const INGRESS_PORTS: [IngressPorts; 2] = [
-    IngressPorts {
-        http: 80,
-        https: 443,
-    },
-    IngressPorts {
-        http: 8080,
-        https: 8443,
-    },
-];
-
-impl Ports {
-    fn choose(arguments: &Arguments) -> Result<Self> {
-        let count = arguments.servers;
-        let any = || kontiki_connections::ports::reserve().context("cannot find a free port");
-        let is_free = |port: u16| TcpListener::bind(("127.0.0.1", port)).is_ok();
-        let mut usual = INGRESS_PORTS
-            .into_iter()
-            .filter(|_| arguments.api_port != 0);
-        let ingress = match usual.find(|ports| is_free(ports.http) && is_free(ports.https)) {
-            Some(usual) => usual,
-            None => IngressPorts {
-                http: any()?,
-                https: any()?,
-            },
-        };
-        let mut ports = Self {
-            client: Vec::new(),
-            peer: Vec::new(),
-            api: Vec::new(),
-            ingress,
-        };
-        for i in 0..count {
-            let (client, peer) = match arguments.client_port {
-                0 => (any()?, any()?),
-                first => (first + 2 * i, first + 2 * i + 1),
-            };
-            ports.client.push(client);
-            ports.peer.push(peer);
-            ports.api.push(if arguments.api_port == 0 {
-                any()?
-            } else {
-                arguments.api_port + i
-            });
+        let names_flag = |word: &OsString| word.to_string_lossy().split('=').next() == Some(flag);
+        if !self.given.iter().any(names_flag) {
+            self.own.extend([flag.into(), value.into()]);
         }
-        Ok(ports)
     }
 }

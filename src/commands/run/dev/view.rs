@@ -2,13 +2,14 @@
 
 use anyhow::{Context, Result};
 use kontiki_admin::{etcd, kubeconfig};
+use kontiki_web::View;
 use kontiki_web::drill::{Action, Drill, Fault, Server, State};
-use kontiki_web::{self, View};
 use rustix::process::Signal;
 use tokio::sync::{mpsc, watch};
 
 use super::child::Child;
 use super::layout::Layout;
+use super::ready::say;
 
 /// Further clicks are dropped.
 const FAULTS_WAITING_MAX: usize = 16;
@@ -19,8 +20,7 @@ pub struct Controls {
     processes: watch::Sender<Vec<(String, State)>>,
 }
 
-/// On the usual port if it is wanted and free.
-pub async fn bind(layout: &Layout, is_usual_port: bool) -> Result<(View, Controls)> {
+pub async fn bind(layout: &Layout, port: u16) -> Result<(View, Controls)> {
     let config = kubeconfig::load(Some(&layout.kubeconfig())).await?;
     let server = |server: &super::layout::Server| {
         let mut own = config.clone();
@@ -39,19 +39,8 @@ pub async fn bind(layout: &Layout, is_usual_port: bool) -> Result<(View, Control
         watch::Sender::default(),
     );
     let store = etcd::Access::default().with_certificate(files.authority, files.client);
-    let is_free = is_usual_port
-        && std::net::TcpListener::bind(("127.0.0.1", kontiki_web::DEFAULT_PORT)).is_ok();
     let drill = Drill::new(servers, store, asked, processes.subscribe());
-    let view = View::bind(
-        if is_free {
-            kontiki_web::DEFAULT_PORT
-        } else {
-            0
-        },
-        config,
-        Some(drill),
-    )
-    .await?;
+    let view = View::bind(port, config, Some(drill)).await?;
     Ok((view, Controls { faults, processes }))
 }
 
@@ -71,7 +60,7 @@ impl Controls {
     }
 }
 
-pub async fn carry_out(Fault { process, action }: Fault, children: &mut [Child], layout: &Layout) {
+pub async fn carry_out(Fault { process, action }: Fault, children: &mut [Child]) {
     let Some(child) = children.iter_mut().find(|child| child.name() == process) else {
         return;
     };
@@ -79,9 +68,12 @@ pub async fn carry_out(Fault { process, action }: Fault, children: &mut [Child],
         Action::Kill => child.signal(Signal::KILL),
         Action::Pause => child.signal(Signal::STOP),
         Action::Resume => child.signal(Signal::CONT),
-        Action::Restart => match child.restart(&layout.logs()).await {
-            Ok(()) => eprintln!("kontiki: {process} runs again, with pid {}", child.pid()),
-            Err(error) => eprintln!("kontiki: {error:#}"),
+        Action::Restart => match child.restart().await {
+            Ok(()) => say(format_args!(
+                "{process} runs again, with pid {}",
+                child.pid()
+            )),
+            Err(error) => say(format_args!("{error:#}")),
         },
     }
 }

@@ -1,0 +1,159 @@
+//! Kills, pauses and partitions the servers and nodes of a development cluster, and heals them.
+//!
+//! A node stands for a machine, so its pods share its fate.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::MetadataExt as _;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context, Result, bail, ensure};
+use kontiki_node_agent::runtime::Partition;
+use rustix::process::Signal;
+use serde::{Deserialize, Serialize};
+
+use super::child::Child;
+use super::layout::Layout;
+
+/// Where the unified hierarchy is with cgroup v2, and beside v1.
+const UNIFIED: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"];
+
+#[derive(Clone, Copy, Debug, Serialize, Deserialize)]
+pub enum Fault {
+    Kill,
+    Pause,
+    Partition,
+}
+
+pub struct Faults {
+    /// Has a cgroup for each process, by which a partition knows its sockets.
+    cgroups: Option<PathBuf>,
+    partitions: BTreeMap<String, Partition>,
+}
+
+impl Faults {
+    pub fn new(wants_cgroups: bool) -> Self {
+        let parent = unified()
+            .filter(|_| wants_cgroups)
+            .map(|root| root.join(format!("kontiki-dev-{}-processes", std::process::id())));
+        Self {
+            cgroups: parent.filter(|parent| fs::create_dir_all(parent).is_ok()),
+            partitions: BTreeMap::new(),
+        }
+    }
+
+    /// Creates the cgroup in which a process has to start. A socket stays in the one that it was
+    /// opened in.
+    pub fn cgroup_for(&self, name: &str) -> Option<PathBuf> {
+        Some(self.cgroups.as_ref()?.join(name)).filter(|cgroup| fs::create_dir_all(cgroup).is_ok())
+    }
+
+    pub fn is_partitioned(&self, name: &str) -> bool {
+        self.partitions.contains_key(name)
+    }
+
+    pub async fn inject(
+        &mut self,
+        fault: Fault,
+        name: &str,
+        children: &mut [Child],
+        layout: &Layout,
+    ) -> Result<()> {
+        let child = find(name, children)?;
+        match fault {
+            Fault::Kill => {
+                child.kill().await;
+                if layout.agent(name).is_some() {
+                    freeze_pods(name, layout, false);
+                    child.remove_pods().await;
+                }
+            }
+            Fault::Pause => {
+                ensure!(!child.has_exited(), "{name} is not running");
+                child.signal(Signal::STOP);
+                freeze_pods(name, layout, true);
+            }
+            Fault::Partition if self.is_partitioned(name) => {}
+            Fault::Partition => {
+                let Some(cgroup) = self.cgroup_for(name) else {
+                    bail!(
+                        "a partition needs a cluster of `kontiki dev start` or `run`, and root or a delegated cgroup"
+                    );
+                };
+                let bridge = layout.agent(name).map(|agent| agent.bridge.as_str());
+                let partition = Partition::cut(fs::metadata(cgroup)?.ino(), bridge);
+                self.partitions.insert(
+                    name.to_owned(),
+                    partition.context(
+                        "a partition needs root or agents, and Linux 5.13 with nft_socket",
+                    )?,
+                );
+            }
+        }
+        Ok(())
+    }
+
+    /// All, without a name.
+    pub async fn heal(
+        &mut self,
+        name: Option<&str>,
+        children: &mut [Child],
+        layout: &Layout,
+    ) -> Result<()> {
+        let children = match name {
+            Some(name) => std::slice::from_mut(find(name, children)?),
+            None => children,
+        };
+
+        self.release(children, layout);
+        for child in children.iter_mut().filter(|child| child.has_exited()) {
+            child.restart().await?;
+        }
+        Ok(())
+    }
+
+    /// Ends pauses and partitions.
+    pub fn release(&mut self, children: &mut [Child], layout: &Layout) {
+        for child in children {
+            self.partitions.remove(child.name());
+            freeze_pods(child.name(), layout, false);
+            child.signal(Signal::CONT);
+        }
+    }
+}
+
+impl Drop for Faults {
+    fn drop(&mut self) {
+        if let Some(parent) = &self.cgroups {
+            for entry in fs::read_dir(parent).into_iter().flatten().flatten() {
+                // Fails for control files.
+                let _ = fs::remove_dir(entry.path());
+            }
+            let _ = fs::remove_dir(parent);
+        }
+    }
+}
+
+pub fn unified() -> Option<&'static Path> {
+    UNIFIED
+        .into_iter()
+        .map(Path::new)
+        .find(|root| root.join("cgroup.controllers").exists())
+}
+
+/// Does nothing for a server, or without the unified hierarchy.
+fn freeze_pods(name: &str, layout: &Layout, is_frozen: bool) {
+    if let Some((root, agent)) = unified().zip(layout.agent(name)) {
+        let switch = root
+            .join(&agent.cgroup_parent)
+            .join("kubepods/cgroup.freeze");
+        // It is missing until the node has had a pod.
+        let _ = fs::write(switch, if is_frozen { "1" } else { "0" });
+    }
+}
+
+fn find<'a>(name: &str, children: &'a mut [Child]) -> Result<&'a mut Child> {
+    let names = Vec::from_iter(children.iter().map(Child::name)).join(", ");
+    let child = children.iter_mut().find(|child| child.name() == name);
+    child.with_context(|| format!("the cluster has no {name:?}, only {names}"))
+}

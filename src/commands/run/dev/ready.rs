@@ -1,0 +1,122 @@
+//! What a user needs to know of a cluster that is ready, as text or JSON.
+
+use std::io::IsTerminal as _;
+use std::path::PathBuf;
+
+use kontiki_admin::text::print;
+use serde::{Deserialize, Serialize};
+
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub enum Output {
+    Text,
+    Json,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Ready {
+    pub kubeconfig: PathBuf,
+    pub context: String,
+    pub endpoints: Vec<String>,
+    pub etcdctl: Etcdctl,
+    pub servers: Vec<Process>,
+    pub agents: Vec<Process>,
+    pub ingress: Option<Ingress>,
+    pub ui: String,
+    pub logs: PathBuf,
+    pub ready_ms: u64,
+    /// What this cluster lacks.
+    pub notes: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Etcdctl {
+    pub environment: PathBuf,
+    pub cacert: PathBuf,
+    pub cert: PathBuf,
+    pub key: PathBuf,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Process {
+    pub name: String,
+    pub pid: u32,
+    /// `running`, `killed`, `paused` or `partitioned`.
+    pub state: String,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub client_url: Option<String>,
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub api_url: Option<String>,
+    pub arguments: Vec<String>,
+}
+
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Ingress {
+    pub http: String,
+    pub https: String,
+}
+
+impl Ready {
+    /// `kubectl` is how to call it for this cluster, and `last` the text's last line.
+    pub fn print(&self, output: Output, kubectl: &str, last: &str) {
+        self.print_notes();
+        match output {
+            Output::Json => print(format_args!("{}\n", serde_json::json!(self))),
+            Output::Text => print(format_args!("{}\n{last}\n", self.lines(kubectl).join("\n"))),
+        }
+    }
+
+    pub fn print_notes(&self) {
+        self.notes.iter().for_each(say);
+    }
+
+    pub fn processes(&self) -> impl Iterator<Item = &Process> {
+        self.servers.iter().chain(&self.agents)
+    }
+
+    fn lines(&self, kubectl: &str) -> Vec<String> {
+        let (servers, agents, took_s) = (
+            self.servers.len(),
+            self.agents.len(),
+            self.ready_ms as f64 / 1e3,
+        );
+        let mut lines = vec![
+            format!("{servers} servers and {agents} node agents are ready after {took_s:.1} s.\n"),
+            format!("  web view    {}", self.ui),
+            format!("  kubeconfig  {}", self.kubeconfig.display()),
+            format!("  etcd        {}", self.endpoints.join(",")),
+        ];
+        lines.extend(
+            self.ingress
+                .iter()
+                .map(|urls| format!("  ingresses   {} and {}", urls.http, urls.https)),
+        );
+        lines.push(format!("  logs        {}", self.logs.display()));
+        lines.extend(
+            self.processes()
+                .map(|process| format!("  {:<11} pid {}", process.name, process.pid)),
+        );
+
+        let bold = |text: String| {
+            if std::io::stdout().is_terminal() {
+                format!("\x1b[1m{text}\x1b[0m")
+            } else {
+                text
+            }
+        };
+        let etcdctl = self.etcdctl.environment.display();
+        lines.push(format!(
+            "\nTry:  {}",
+            bold(format!("{kubectl} get nodes -o wide"))
+        ));
+        lines.push(format!(
+            "      {}",
+            bold(format!(". {etcdctl}; etcdctl endpoint status"))
+        ));
+        lines
+    }
+}
+
+/// Writes a line to standard error. Unlike `eprintln!`, it does not panic once the terminal is closed.
+pub fn say(message: impl std::fmt::Display) {
+    let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("kontiki: {message}\n"));
+}
