@@ -4,7 +4,7 @@ use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
 use crate::test::Everything;
-use crate::{layers, setup, suites, web_view};
+use crate::{demo, layers, setup, suites, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -55,7 +55,8 @@ pub fn run_all() -> Result<(), Failure> {
             documentation.join().expect("running cargo does not panic"),
         )
     });
-    report.close().and(documented)
+    report.close().and(documented)?;
+    demo::check()
 }
 
 fn lint_scripts() -> Result<(), Failure> {

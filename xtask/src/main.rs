@@ -13,6 +13,8 @@ mod ci;
 mod clients;
 mod conformance;
 mod containerd;
+mod demo;
+mod dev_speed;
 mod dist;
 #[cfg(test)]
 mod documents;
@@ -49,7 +51,7 @@ mod web_view;
 
 use std::process::ExitCode;
 
-use self::process::{Failure, cargo, run};
+use self::process::Failure;
 
 const USAGE: &str = "\
 cargo xtask <command>
@@ -82,6 +84,8 @@ cargo xtask <command>
            grows; with --program, against that program
   screenshot       take README's picture of the web view
   view-speed       measure the web view in Chromium, with 100 and 10,000 pods; takes a program other than this tree's
+  dev-speed        measure the start of `kontiki dev run` and of envtest (needs Go and micromamba); takes a program
+                   other than this tree's
   aarch64  check that the node agent compiles for aarch64
   layers   check that the modules of no crate form a cycle
   limits   rewrite docs/reference/limits.md from the constants in the code
@@ -105,7 +109,7 @@ fn main() -> ExitCode {
     let command = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
     let result = match command.as_str() {
-        "demo" => demo(&rest),
+        "demo" => demo::show(&rest),
         "test" => test::command(&rest),
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
@@ -123,6 +127,7 @@ fn main() -> ExitCode {
         "soak" => soak::command(&rest),
         "screenshot" => web_view::screenshot(),
         "view-speed" => web_view::speed(&rest),
+        "dev-speed" => dev_speed::command(&rest),
         "aarch64" => aarch64::command(),
         "layers" => layers::check(),
         "limits" => limits::generate(),
@@ -149,32 +154,4 @@ fn main() -> ExitCode {
             ExitCode::FAILURE
         }
     }
-}
-
-fn demo(rest: &[String]) -> Result<(), Failure> {
-    setup::ensure(setup::DEMO)?;
-    // Mostly waits for the network.
-    let image = std::thread::spawn(rootfs::debian);
-    process::step("building kontiki (nine minutes on two cores the first time)");
-    run(cargo("build").args([
-        "--package",
-        "kontiki",
-        "--bin",
-        "kontiki",
-        "--example",
-        "demo",
-    ]))?;
-    let image = image.join().expect("building the image does not panic")?;
-    run(cargo("run")
-        .args([
-            "--quiet",
-            "--package",
-            "kontiki",
-            "--example",
-            "demo",
-            "--",
-            "--debian-image",
-        ])
-        .arg(&image)
-        .args(rest))
 }

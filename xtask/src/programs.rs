@@ -71,6 +71,22 @@ pub fn kontiki(built: Vec<Program>) -> Result<PathBuf, Failure> {
         .ok_or_else(|| Failure::new("cargo named no program"))
 }
 
+/// The program that a benchmark's only argument names, or else a release build.
+pub fn named_or_release(rest: &[String], command: &str) -> Result<PathBuf, Failure> {
+    match rest {
+        [] => kontiki(built(cargo("build").args([
+            "--release",
+            "--bin",
+            "kontiki",
+        ]))?),
+        [program] => std::fs::canonicalize(program)
+            .map_err(|error| Failure::new(format!("{program}: {error}"))),
+        _ => Err(Failure::new(format!(
+            "usage: cargo xtask {command} [PROGRAM]"
+        ))),
+    }
+}
+
 /// Reads a line of cargo's JSON. A parser would be xtask's only dependency, and paths and names
 /// contain no escapes.
 fn program(line: &str) -> Option<Program> {

@@ -1,10 +1,15 @@
-//! Builds the `debian` image of the demonstration with debootstrap, and caches it.
+//! Builds the `debian` image of the demonstration: with debootstrap, or without root from this
+//! machine's programs.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::process::{Failure, cache, output, run, step};
+use crate::process::{Failure, cache, create_dir, output, run, step};
+
+/// What the demonstration's pods run.
+const PROGRAMS: [&str; 5] = ["printenv", "sleep", "sh", "ls", "wc"];
 
 /// Returns the path of the tar archive.
 pub fn debian() -> Result<PathBuf, Failure> {
@@ -44,6 +49,37 @@ pub fn debian() -> Result<PathBuf, Failure> {
     let _ = fs::remove_file(&partial);
     let _ = fs::remove_dir_all(&root);
     result.map(|()| archive)
+}
+
+/// An image with the demonstration's programs as this machine has them, and their libraries.
+pub fn of_this_machine() -> Result<PathBuf, Failure> {
+    let mut files = BTreeSet::new();
+    for name in PROGRAMS {
+        let program = Path::new("/usr/bin").join(name);
+        let libraries = output(Command::new("ldd").arg(&program))?;
+        files.extend(
+            libraries
+                .split_whitespace()
+                .filter(|word| word.starts_with('/'))
+                .map(PathBuf::from),
+        );
+        files.insert(program);
+    }
+
+    let images = cache().join("images");
+    create_dir(&images)?;
+    let archive = images.join("this-machine.tar");
+    let mut tar = Command::new("tar");
+    tar.args([
+        "--dereference",
+        "--hard-dereference",
+        "--directory=/",
+        "--create",
+        "--file",
+    ])
+    .arg(&archive);
+    run(tar.args(files.iter().filter_map(|file| file.strip_prefix("/").ok())))?;
+    Ok(archive)
 }
 
 /// Runs debootstrap, with its output in a file that stays after a failure.

@@ -24,6 +24,10 @@ pub const DEMO: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP],
     pinned: &[DEBIAN_13],
 };
+pub const DEMO_WITHOUT_ROOT: Needs = Needs {
+    packages: &[COMPILERS],
+    pinned: &[DEBIAN_13],
+};
 /// Needed to test the packages.
 pub const PACKAGES: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP],
@@ -173,6 +177,16 @@ const BOOTSTRAP: &[Need] = &[
 const TEST_TOOLS: &[Need] = &[
     BUSYBOX,
     MKE2FS,
+    Need {
+        what: "newuidmap",
+        package: "uidmap",
+        sign: Sign::Program("newuidmap"),
+    },
+    Need {
+        what: "slirp4netns",
+        package: "slirp4netns",
+        sign: Sign::Program("slirp4netns"),
+    },
     Need {
         what: "kill and ps",
         package: "procps",

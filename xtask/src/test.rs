@@ -169,12 +169,15 @@ impl Selection {
                 .and_then(|clients| clients.missing_toolchain(&test.title));
             let missing = missing
                 .or((tiers::needs_go(&test.title) && on_path("go").is_none()).then_some("Go"));
-            if let Some(toolchain) = missing {
-                report.run(&test.title, || {
-                    Ok(Verdict::Skipped(format!("{toolchain} is not installed")))
-                });
-            }
-            missing.is_none()
+            let lacks_root = tiers::needs_root(&test.title) && !setup::is_root();
+            let reason = match missing {
+                _ if lacks_root => "it needs root".to_owned(),
+                Some(toolchain) => format!("{toolchain} is not installed"),
+                None => return true,
+            };
+
+            report.run(&test.title, || Ok(Verdict::Skipped(reason)));
+            false
         });
         step(&format!("running {} tests", self.tests.len()));
         report.extend(runner::run(&self.tests, &self.variables));

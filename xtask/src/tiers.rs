@@ -1,4 +1,4 @@
-//! Says which tests are slow, and which need the machine to themselves.
+//! Says which tests are slow, and which need root or the machine to themselves.
 //!
 //! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for
 //! kills, watch guarantees, recorded answers, escapes, one whole cluster and the unit tests.
@@ -44,6 +44,7 @@ const SLOW: &[&str] = &[
     "e2e compatibility::rolling_upgrade::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::dead_nodes::",
+    "e2e kubernetes::dev::",
     "e2e kubernetes::devices::",
     "e2e kubernetes::disabled_parts::",
     "e2e kubernetes::history::",
@@ -113,6 +114,35 @@ const ALONE: &[&str] = &[
     "node-agent/runtime services::one_change_among_thousands_",
 ];
 
+/// Quick tests that mount, change owners, or make cgroups or networks.
+const ROOT: &[&str] = &[
+    "e2e compatibility::old_data::",
+    "e2e kubernetes::block_volumes::",
+    "e2e kubernetes::like_a_kubelet::",
+    "e2e kubernetes::services::",
+    "e2e store::full_disk::",
+    "node-agent/escapes ",
+    "node-agent/images ",
+    "node-agent/kontiki_node_agent device::access::",
+    "node-agent/kontiki_node_agent image::export::",
+    "node-agent/kontiki_node_agent image::layer::",
+    "node-agent/kontiki_node_agent io::directory::",
+    "node-agent/kontiki_node_agent io::removal::",
+    "node-agent/kontiki_node_agent runtime::cgroup::devices::",
+    "node-agent/kontiki_node_agent runtime::container::overlay::",
+    "node-agent/kontiki_node_agent runtime::container::user::",
+    "node-agent/kontiki_node_agent volume::disk::persistent::",
+    "node-agent/pod_network ",
+    "node-agent/pods ",
+    "node-agent/runtime ",
+];
+
+/// Slow end-to-end tests count too: they rely on a network namespace of their own.
+pub fn needs_root(title: &str) -> bool {
+    ROOT.iter().any(|pattern| title.starts_with(pattern))
+        || (title.starts_with("e2e ") && !is_quick(title))
+}
+
 pub fn is_quick(title: &str) -> bool {
     !SLOW
         .iter()
@@ -143,7 +173,13 @@ pub fn runs_alone(title: &str) -> bool {
 /// Fails if a pattern matches none of the titles: a renamed test would change its tier unnoticed.
 pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
-    let stale = Vec::from_iter(SLOW.iter().chain(ALONE).chain(ON_REQUEST).filter(is_stale));
+    let stale = Vec::from_iter(
+        SLOW.iter()
+            .chain(ALONE)
+            .chain(ON_REQUEST)
+            .chain(ROOT)
+            .filter(is_stale),
+    );
     if stale.is_empty() {
         Ok(())
     } else {
@@ -162,7 +198,7 @@ mod tests {
 
     #[test]
     fn a_pattern_without_a_test_is_named() {
-        let mut titles = [SLOW, ALONE, ON_REQUEST].concat();
+        let mut titles = [SLOW, ALONE, ON_REQUEST, ROOT].concat();
         assert!(check(&titles).is_ok());
         titles.retain(|title| *title != PYTHON);
         assert!(check(&titles).is_err_and(|failure| failure.to_string().contains(PYTHON)));

@@ -66,16 +66,7 @@ pub fn screenshot() -> Result<(), Failure> {
 /// `cargo xtask view-speed [PROGRAM]`
 pub fn speed(rest: &[String]) -> Result<(), Failure> {
     let mut script = script("speed")?;
-    let program = match rest {
-        [] => programs::kontiki(programs::built(cargo("build").args([
-            "--release",
-            "--bin",
-            "kontiki",
-        ]))?)?,
-        [program] => std::fs::canonicalize(program)
-            .map_err(|error| Failure::new(format!("{program}: {error}")))?,
-        _ => return Err(Failure::new("usage: cargo xtask view-speed [PROGRAM]")),
-    };
+    let program = programs::named_or_release(rest, "view-speed")?;
     run(script.arg(program))
 }
 
