@@ -17,6 +17,8 @@ pub const ADDRESS_FILE: &str = "address";
 pub const WAL_LINK: &str = "wal-dir.link";
 /// In an agent's directory: what it got by joining.
 pub const CREDENTIALS: &str = "agent.kubeconfig";
+/// In an agent's directory, once it has run: what it has made outside of that directory.
+pub const FOOTPRINT: &str = "footprint.json";
 
 pub const PEER_PORT: u16 = 2380;
 

@@ -16,8 +16,6 @@ use kontiki_node_agent::image::{Image, Origin, pinned_images, pull_with_progress
 use kontiki_node_agent::pod::pull_secrets;
 use serde_json::json;
 
-use crate::commands::run::node_agent::footprint;
-
 const PROGRESS_INTERVAL: Duration = Duration::from_secs(2);
 
 #[derive(clap::Args, Clone, Debug)]
@@ -167,7 +165,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 println!("{} {}", image.repo_tags.join(","), image.id);
             }
             let is_default = arguments.data_dir == Path::new(kontiki_admin::layout::AGENT_DIR);
-            if is_default && !arguments.data_dir.join(footprint::FILE).exists() {
+            if is_default
+                && !arguments
+                    .data_dir
+                    .join(kontiki_admin::layout::FOOTPRINT)
+                    .exists()
+            {
                 eprintln!(
                     "warning: no node agent has run with {} yet; the nodes of `kontiki dev` get images by `kontiki dev load`",
                     arguments.data_dir.display()

@@ -12,7 +12,7 @@ use kontiki_node_agent::config::{AgentConfig, Mode};
 use serde::{Deserialize, Serialize};
 use tokio::sync::watch;
 
-pub const FILE: &str = "footprint.json";
+pub const FILE: &str = kontiki_admin::layout::FOOTPRINT;
 const FORWARDING: [&str; 2] = [
     "/proc/sys/net/ipv4/ip_forward",
     "/proc/sys/net/ipv6/conf/all/forwarding",
