@@ -24,17 +24,7 @@ use cluster::Cluster;
 use kubectl::Kubectl;
 
 /// The example Pod.
-const EXAMPLE_POD: &str = r#"apiVersion: v1
-kind: Pod
-metadata:
-  name: command-demo
-spec:
-  containers:
-  - name: demo-container
-    image: debian
-    command: ["printenv"]
-    args: ["HOSTNAME", "KUBERNETES_PORT"]
-"#;
+const EXAMPLE_POD: &str = include_str!("pod.yaml");
 
 const CONTROLLER: &str = r#"apiVersion: v1
 kind: ReplicationController

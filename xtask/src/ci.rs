@@ -24,8 +24,9 @@ const PYTHON_SCRIPTS: [&str; 7] = [
     "tests/soak",
     "tests/web_view",
 ];
-const SHELL_SCRIPTS: [&str; 3] = [
+const SHELL_SCRIPTS: [&str; 4] = [
     "tests/pods/probe.sh",
+    "xtask/src/emulated.sh",
     "xtask/src/systemd.sh",
     "tests/compatibility/record-cluster.sh",
 ];

@@ -1,6 +1,7 @@
 //! What people install: a tarball for `install.sh`, and a Debian package. Both hold the same files.
 
 mod libraries;
+mod target;
 
 use std::fs;
 use std::os::unix::fs::PermissionsExt as _;
@@ -8,9 +9,9 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
 use self::libraries::SymbolVersions;
+pub use self::target::Target;
 use crate::process::{
-    Failure, cargo, create_dir, entries, on_path, output, read, run, step, target_dir, workspace,
-    write,
+    Failure, create_dir, entries, on_path, output, read, run, step, target_dir, workspace, write,
 };
 use crate::runner::report::Report;
 use crate::verdict::Verdict;
@@ -19,70 +20,78 @@ use crate::{programs, rootfs, setup};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MAINTAINER: &str = "Kontiki maintainers";
 
-struct Packages {
-    tarball: PathBuf,
+const USAGE: &str = "usage: cargo xtask dist [--test | --target aarch64-unknown-linux-gnu]";
+
+pub struct Packages {
+    pub tarball: PathBuf,
     /// `None` where `dpkg-deb` is missing.
     deb: Option<PathBuf>,
 }
 
-/// `cargo xtask dist [--test]`
+/// `cargo xtask dist [--test | --target TRIPLE]`
 pub fn command(rest: &[String]) -> Result<(), Failure> {
-    match rest {
-        [] => setup::ensure(setup::BUILD)?,
-        [option] if option == "--test" => {
+    let target = match Vec::from_iter(rest.iter().map(String::as_str))[..] {
+        [] => Target::Host,
+        ["--target", triple] => Target::named(triple)?,
+        ["--test"] => {
             let mut report = Report::default();
             report.run("packages", test);
             return report.close();
         }
-        _ => return Err(Failure::new("usage: cargo xtask dist [--test]")),
-    }
+        _ => return Err(Failure::new(USAGE)),
+    };
+    release(target).map(drop)
+}
+
+/// Builds the release, packs it, and prints the paths of the packages.
+pub fn release(target: Target) -> Result<Packages, Failure> {
+    setup::ensure(target.needs())?;
     step("building the release (twenty minutes on two cores the first time)");
-    let mut command = cargo("build");
+    let mut command = target.cargo_build()?;
     command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
     let program = programs::kontiki(programs::built(&mut command)?)?;
-    let packages = pack_program(&program, &target_dir()?.join("dist"))?;
+
+    let packages = pack_program(&program, target)?;
     println!("{}", packages.tarball.display());
-    match packages.deb {
+    match &packages.deb {
         Some(deb) => println!("{}", deb.display()),
         None => step("no .deb: dpkg-deb is not installed"),
     }
     // The packages still serve machines like this one.
-    if let Err(failure) = SymbolVersions::of(&program)?.check_baseline() {
+    if let Err(failure) = SymbolVersions::of(&program, target)?.check_baseline() {
         eprintln!("xtask: warning: {failure}");
     }
-    Ok(())
+    Ok(packages)
 }
 
 /// Makes only the Debian package, in the new directory `dist`. Compression would cost an emulated
 /// machine minutes.
 pub fn deb_of(program: &Path, dist: &Path) -> Result<PathBuf, Failure> {
     let tree = dist.join("tree");
-    stage(program, &tree)?;
-    debian_package(&tree, dist, "-Znone")
+    stage(program, &tree, Target::Host)?;
+    debian_package(&tree, dist, "-Znone", Target::Host)
 }
 
-fn pack_program(program: &Path, dist: &Path) -> Result<Packages, Failure> {
+fn pack_program(program: &Path, target: Target) -> Result<Packages, Failure> {
+    let dist = &target_dir()?.join(target.directory());
     // Files of an earlier version must not slip into the packages.
     let _ = fs::remove_dir_all(dist);
-    let tree = dist.join(format!(
-        "kontiki-{VERSION}-{}-linux",
-        std::env::consts::ARCH
-    ));
-    stage(program, &tree)?;
+    let tree = dist.join(format!("kontiki-{VERSION}-{}-linux", target.architecture()));
+    stage(program, &tree, target)?;
     let tarball = pack(&tree)?;
     let deb = match on_path("dpkg-deb") {
         // Debian 11 cannot read the zstd that newer Ubuntus choose.
-        Some(_) => Some(debian_package(&tree, dist, "-Zxz")?),
+        Some(_) => Some(debian_package(&tree, dist, "-Zxz", target)?),
         None => None,
     };
     Ok(Packages { tarball, deb })
 }
 
 /// Lays out the files below `tree` as below a prefix such as `/usr/local`.
-fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
+fn stage(program: &Path, tree: &Path, target: Target) -> Result<(), Failure> {
     let installed = tree.join("bin/kontiki");
     create_dir(&tree.join("bin"))?;
-    run(Command::new("strip").arg("-o").arg(&installed).arg(program))?;
+    run(target.tool("strip").arg("-o").arg(&installed).arg(program))?;
     for (shell, file) in [
         ("bash", "share/bash-completion/completions/kontiki"),
         ("fish", "share/fish/vendor_completions.d/kontiki.fish"),
@@ -90,13 +99,13 @@ fn stage(program: &Path, tree: &Path) -> Result<(), Failure> {
     ] {
         place(
             &tree.join(file),
-            &output(Command::new(&installed).args(["completion", shell]))?,
+            &output(target.runner(&installed).args(["completion", shell]))?,
             0o644,
         )?;
     }
     let man = tree.join("share/man/man1");
     create_dir(&man)?;
-    run(Command::new(&installed).arg("man-pages").arg(&man))?;
+    run(target.runner(&installed).arg("man-pages").arg(&man))?;
     let packaging = workspace().join("xtask/packaging");
     for (from, to, mode) in [
         ("systemd", "lib/systemd/system", 0o644),
@@ -169,7 +178,12 @@ fn pack(tree: &Path) -> Result<PathBuf, Failure> {
     Ok(tarball)
 }
 
-fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf, Failure> {
+fn debian_package(
+    tree: &Path,
+    dist: &Path,
+    compression: &str,
+    target: Target,
+) -> Result<PathBuf, Failure> {
     let root = dist.join("deb");
     create_dir(&root.join("usr"))?;
     for (from, to) in [
@@ -212,13 +226,12 @@ fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf
         )?;
     }
 
-    let architecture = output(Command::new("dpkg").arg("--print-architecture"))?;
-    let depends = SymbolVersions::of(&tree.join("bin/kontiki"))?.depends();
+    let architecture = target.debian_architecture()?;
+    let depends = SymbolVersions::of(&tree.join("bin/kontiki"), target)?.depends();
     let control = format!(
-        "Package: kontiki\nVersion: {VERSION}\nArchitecture: {}\nMaintainer: {MAINTAINER}\nSection: admin\nPriority: optional\n\
+        "Package: kontiki\nVersion: {VERSION}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\nSection: admin\nPriority: optional\n\
          Depends: {depends}, ca-certificates\nDescription: Kubernetes cluster in one program\n \
          A replicated key-value store that speaks etcd's API, a Kubernetes control plane\n and a node agent that runs pods.\n",
-        architecture.trim(),
     );
     place(&root.join("DEBIAN/control"), &control, 0o644)?;
     let settings = entries(&tree.join("etc/default"))?;
@@ -242,7 +255,7 @@ fn debian_package(tree: &Path, dist: &Path, compression: &str) -> Result<PathBuf
             0o755,
         )?;
     }
-    let package = dist.join(format!("kontiki_{VERSION}_{}.deb", architecture.trim()));
+    let package = dist.join(format!("kontiki_{VERSION}_{architecture}.deb"));
     run(Command::new("dpkg-deb")
         .args(["--build", "--root-owner-group", compression, "-z1"])
         .arg(&root)
@@ -266,8 +279,8 @@ pub fn test() -> Result<Verdict, Failure> {
     step("packages");
     setup::ensure(setup::PACKAGES)?;
     let program = programs::kontiki(programs::build()?)?;
-    SymbolVersions::of(&program)?.check_baseline()?;
-    let packages = pack_program(&program, &target_dir()?.join("dist"))?;
+    SymbolVersions::of(&program, Target::Host)?.check_baseline()?;
+    let packages = pack_program(&program, Target::Host)?;
     let deb = packages
         .deb
         .ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;

@@ -19,6 +19,7 @@ mod dist;
 #[cfg(test)]
 mod documents;
 mod drill;
+mod emulated;
 mod etcd;
 mod figures;
 #[cfg(test)]
@@ -87,6 +88,8 @@ cargo xtask <command>
   dev-speed        measure the start of `kontiki dev run` and of envtest (needs Go and micromamba); takes a program
                    other than this tree's
   aarch64  check that the node agent compiles for aarch64
+  aarch64-test     install the release for aarch64 in an emulated machine, and run the demonstration's Pod; takes a
+                   tarball other than this tree's
   layers   check that the modules of no crate form a cycle
   limits   rewrite docs/reference/limits.md from the constants in the code
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
@@ -96,7 +99,7 @@ cargo xtask <command>
   figures  measure a release build against etcd and Kubernetes, and rewrite the tables and the chart of README and
            docs/reference/benchmarks.md (needs Go and micromamba); takes --program FILE, and --reuse for saved results
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
-           build and install it in a Debian
+           build and install it in a Debian; with --target aarch64-unknown-linux-gnu, cross-compile
   fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program
            other than this tree's or the commit of a release
   oracle   record the answers of upstream's kube-apiserver for tests/kubernetes/api_conformance.rs; takes a kubeconfig
@@ -129,6 +132,7 @@ fn main() -> ExitCode {
         "view-speed" => web_view::speed(&rest),
         "dev-speed" => dev_speed::command(&rest),
         "aarch64" => aarch64::command(),
+        "aarch64-test" => emulated::test(&rest),
         "layers" => layers::check(),
         "limits" => limits::generate(),
         "ci" => ci::run_all(),

@@ -101,6 +101,41 @@ pub const SYSTEMD: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, QEMU, MKE2FS]],
     pinned: &[DEBIAN_13],
 };
+/// Needed to pack a release for aarch64 on another machine.
+pub const CROSS_BUILD: Needs = Needs {
+    packages: &[
+        COMPILERS,
+        &[
+            Need {
+                what: "a C++ compiler for aarch64",
+                package: "g++-aarch64-linux-gnu",
+                sign: Sign::Program("aarch64-linux-gnu-g++"),
+            },
+            Need {
+                what: "qemu (runs the program for its man pages)",
+                package: "qemu-user",
+                sign: Sign::Program("qemu-aarch64"),
+            },
+        ],
+    ],
+    pinned: &[],
+};
+/// Needed for `aarch64-test`.
+pub const AARCH64_VM: Needs = Needs {
+    packages: &[
+        BOOTSTRAP,
+        &[
+            BUSYBOX,
+            MKE2FS,
+            Need {
+                what: "qemu (a virtual machine for aarch64)",
+                package: "qemu-system-arm",
+                sign: Sign::Program("qemu-system-aarch64"),
+            },
+        ],
+    ],
+    pinned: &[],
+};
 /// Needed for `containerd-test`.
 pub const CONTAINERD: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP, &[BUSYBOX, IP, RUNC, VENV]],

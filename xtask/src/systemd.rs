@@ -9,12 +9,13 @@ use std::process::Command;
 
 use crate::process::{Failure, cache, create_dir, step, tools};
 use crate::vm::guest::{install, write};
-use crate::vm::machine::Machine;
+use crate::vm::machine::{Architecture, Machine};
 use crate::vm::{Scratch, guest, machine, quietly};
 use crate::{dist, programs, rootfs, setup};
 
 /// Beside the base system. The network is managed as in Debian's cloud images.
-const PACKAGES: &str = "--include=linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6";
+const PACKAGES: &str = "--include=linux-image-cloud-amd64,systemd,systemd-sysv,systemd-resolved,dbus,ca-certificates,libstdc++6,\
+    dbus-user-session,libpam-systemd,uidmap,slirp4netns";
 /// Size of the disk. The file is sparse.
 const DISK_SIZE: &str = "8G";
 /// A login prompt would take the console from the test.
@@ -80,6 +81,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     let masks = String::from_iter(MASKED.map(|unit| format!(" systemd.mask={unit}")));
     // The kernel has NVMe built in.
     let machine = Machine {
+        architecture: Architecture::X86_64,
         label: "debian",
         kernel: &root.join("vmlinuz"),
         arguments: &format!("{KERNEL_ARGUMENTS}{masks}"),
@@ -99,7 +101,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
 /// Returns the root directory, from the cache if possible.
 fn debian_13() -> Result<PathBuf, Failure> {
     let images = cache().join("images");
-    let root = images.join("debian-13");
+    let root = images.join("debian-13-with-sessions");
     if !root.is_dir() {
         step("installing Debian 13 with debootstrap (once per machine, about two minutes)");
         create_dir(&images)?;

@@ -1,6 +1,6 @@
 #!/bin/bash
 # Follows docs/guide/install.md: installs, runs a Deployment, upgrades and reboots; then finds the pods, changes to
-# the single unit, and removes.
+# the single unit, and removes. Last, an ordinary user with a session of systemd follows docs/guide/dev.md.
 cd /test || exit
 export KUBECONFIG='' HOME=/root SYSTEMD_COLORS=0 SYSTEMD_PAGER=
 server=kontiki-server agent=kontiki-node-agent
@@ -197,6 +197,48 @@ remove() {
     expect '' find /var/lib /var/log /run -maxdepth 1 -name kontiki -o -name kubelet -o -name pods
 }
 
+as_user() {
+    setpriv --reuid=user --regid=user --init-groups \
+        env --unset=KUBECONFIG HOME=/home/user XDG_RUNTIME_DIR=/run/user/1000 "$@"
+}
+
+in_pod() { as_user kubectl exec limited -- busybox sh -c "$1"; }
+
+users_cgroups() { find /sys/fs/cgroup/user.slice -name "$1"; }
+
+frozen() { grep frozen "$(users_cgroups kubepods)/cgroup.events"; }
+
+develop_without_root() {
+    step "running a cluster without root"
+    KUBECONFIG=/home/user/.kube/config
+    must useradd --create-home --uid 1000 user
+    must loginctl enable-linger user
+    await active systemctl is-active user@1000
+    as_user kontiki dev start --servers 1 --agents 1 --node-grace 600 --image web:1=image.tar > started 2>&1 ||
+        fail "$(cat started)"
+    expect '' grep -E 'not enforced|run as root|reach nothing' started
+
+    local container='"name": "limited", "image": "web:1", "command": ["sleep", "1d"],
+        "securityContext": {"runAsUser": 1234}, "resources": {"limits": {"cpu": "900m", "memory": "64Mi"}}'
+    must as_user kubectl run limited --image web:1 --overrides "{\"spec\": {\"containers\": [{$container}]}}"
+    await limited ready
+    expect '1234 90000 100000 67108864' in_pod 'echo $(id -u) $(cat /sys/fs/cgroup/cpu.max /sys/fs/cgroup/memory.max)'
+    await limited bash -c 'kubectl top pod --no-headers | cut -d" " -f1'
+
+    must as_user kontiki dev pause node-1
+    await 'frozen 1' frozen
+    must as_user kontiki dev heal
+    await 'frozen 0' frozen
+    must as_user kontiki dev partition node-1
+    expect '' timeout 15 kubectl exec limited -- busybox echo reached
+    must as_user kontiki dev heal
+    await reached in_pod 'echo reached'
+
+    must as_user kontiki dev delete
+    await '' users_cgroups 'kontiki*'
+    expect '' find /home/user/.local/state/kontiki/dev -mindepth 1 -type d
+}
+
 if [ ! -e rebooted ]; then
     install_and_start
     deploy
@@ -212,6 +254,7 @@ else
     units_are_sound
     use_single_unit
     remove
+    develop_without_root
     [ ! -e differences ] || fail "$(cat differences)"
     echo "vm: passed"
     systemctl poweroff

@@ -5,7 +5,7 @@
 //! modules. Neither root nor KVM is needed.
 
 pub mod guest;
-mod kernel;
+pub mod kernel;
 pub mod machine;
 
 use std::path::{Path, PathBuf};
@@ -14,7 +14,7 @@ use std::sync::atomic::{AtomicUsize, Ordering};
 use std::thread;
 
 use self::kernel::Kernel;
-use self::machine::Machine;
+use self::machine::{Architecture, Machine};
 use crate::process::{Failure, cache, output, step};
 use crate::programs::{self, Program};
 use crate::setup;
@@ -63,8 +63,14 @@ fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
     let scratch = Scratch::new(&cache().join("vm"))?;
     let run_suite = |suite: &Program| {
         let programs = Vec::from_iter(shims.iter().chain([suite]));
-        let guest = guest::make(&scratch.0.join(&suite.name), kernel, &programs, arguments)?;
+        let guest = guest::make(
+            &scratch.0.join(&suite.name),
+            kernel,
+            Path::new(guest::BUSYBOX),
+            |root| guest::fill_suites(root, &programs, arguments),
+        )?;
         machine::run(&Machine {
+            architecture: Architecture::X86_64,
             label: &suite.name,
             kernel: &kernel.image,
             arguments: "",

@@ -2,8 +2,8 @@
 //! refuses to start it with a library that lacks one.
 
 use std::path::Path;
-use std::process::Command;
 
+use super::Target;
 use crate::process::{Failure, output};
 
 /// The oldest system on which packages should run.
@@ -29,9 +29,10 @@ const LIBSTDCXX: [(&str, u32, u32); 6] = [
 pub struct SymbolVersions(Vec<String>);
 
 impl SymbolVersions {
-    pub fn of(program: &Path) -> Result<Self, Failure> {
+    pub fn of(program: &Path, target: Target) -> Result<Self, Failure> {
         Ok(Self::parse(&output(
-            Command::new("objdump")
+            target
+                .tool("objdump")
                 .env("LC_ALL", "C")
                 .arg("--private-headers")
                 .arg(program),
@@ -169,7 +170,7 @@ mod tests {
 
     #[test]
     fn a_real_program_needs_glibc() {
-        let versions = SymbolVersions::of(&std::env::current_exe().unwrap())
+        let versions = SymbolVersions::of(&std::env::current_exe().unwrap(), Target::Host)
             .ok()
             .unwrap();
         assert!(

@@ -48,18 +48,19 @@ pub struct Guest {
     pub disk: PathBuf,
 }
 
+/// `busybox` is static, and fits the kernel. `fill` adds the programs in `/suites` to the root.
 pub fn make(
     directory: &Path,
     kernel: &Kernel,
-    suites: &[&Program],
-    arguments: &[String],
+    busybox: &Path,
+    fill: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<Guest, Failure> {
     let (early, root) = (directory.join("early"), directory.join("root"));
     let (initramfs, disk) = (directory.join("initramfs"), directory.join("disk"));
-    fill_early(&early, kernel)?;
+    fill_early(&early, kernel, busybox)?;
     pack(&early, &initramfs)?;
-    fill_system(&root, kernel)?;
-    fill_suites(&root, suites, arguments)?;
+    fill(&root)?;
+    fill_system(&root, kernel, busybox)?;
     make_disk(&root, &disk, DISK_SIZE)?;
     Ok(Guest { initramfs, disk })
 }
@@ -74,8 +75,8 @@ pub fn make_disk(root: &Path, disk: &Path, size: &str) -> Result<(), Failure> {
     )
 }
 
-fn fill_early(early: &Path, kernel: &Kernel) -> Result<(), Failure> {
-    install(Path::new(BUSYBOX), &early.join("bin/busybox"))?;
+fn fill_early(early: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failure> {
+    install(busybox, &early.join("bin/busybox"))?;
     write(&early.join("init"), EARLY_INIT, 0o755)?;
     for (number, module) in kernel.modules(EARLY_MODULES)?.iter().enumerate() {
         // They are loaded in the order of their names.
@@ -84,14 +85,14 @@ fn fill_early(early: &Path, kernel: &Kernel) -> Result<(), Failure> {
     Ok(())
 }
 
-fn fill_system(root: &Path, kernel: &Kernel) -> Result<(), Failure> {
+fn fill_system(root: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failure> {
     for directory in [
         "dev", "proc", "sys", "run", "tmp", "root", "var/tmp", "usr/bin", "usr/sbin",
     ] {
         make_directory(&root.join(directory))?;
     }
     for program in ["bin/busybox", "bin/sh"] {
-        install(Path::new(BUSYBOX), &root.join(program))?;
+        install(busybox, &root.join(program))?;
     }
     write(&root.join("sbin/init"), INIT, 0o755)?;
     write(
@@ -113,7 +114,7 @@ fn fill_system(root: &Path, kernel: &Kernel) -> Result<(), Failure> {
     }
 }
 
-fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result<(), Failure> {
+pub fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result<(), Failure> {
     let mut libraries = BTreeSet::new();
     for suite in suites {
         // Suites expect the shim at the path where cargo has built it.

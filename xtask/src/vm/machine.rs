@@ -15,7 +15,15 @@ const KVM_BOOT_TIMEOUT: Duration = Duration::from_secs(8);
 
 const PASSED: &str = "vm: passed";
 
+#[derive(Clone, Copy, PartialEq, Eq)]
+pub enum Architecture {
+    X86_64,
+    /// Always emulated.
+    Aarch64,
+}
+
 pub struct Machine<'a> {
+    pub architecture: Architecture,
     /// Starts each line of its console, because machines may run side by side.
     pub label: &'a str,
     pub kernel: &'a Path,
@@ -32,6 +40,13 @@ pub struct Machine<'a> {
 
 /// Boots with KVM if it works, and with emulation otherwise.
 pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
+    let no_result = || Err(Failure::new("the virtual machine reported no result"));
+    if machine.architecture == Architecture::Aarch64 {
+        // The oldest core of 64-bit boards.
+        let emulated = ["-machine", "virt", "-accel", "tcg", "-cpu", "cortex-a53"];
+        return boot(machine, &emulated, None).unwrap_or_else(no_result);
+    }
+
     let has_kvm = std::fs::OpenOptions::new()
         .read(true)
         .write(true)
@@ -55,8 +70,7 @@ pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
     // its kernel patches its own code, as it does when the first cgroup gets a CPU limit and when
     // the last one loses it.
     let emulated = ["-accel", "tcg", "-cpu", "Westmere,+rdrand", "-smp", "1"];
-    boot(machine, &emulated, None)
-        .unwrap_or_else(|| Err(Failure::new("the virtual machine reported no result")))
+    boot(machine, &emulated, None).unwrap_or_else(no_result)
 }
 
 /// Returns `None` if the machine ended without a result, or had none after `time_limit`.
@@ -65,10 +79,15 @@ fn boot(
     accelerator: &[&str],
     time_limit: Option<Duration>,
 ) -> Option<Result<(), Failure>> {
+    let (qemu, console) = match machine.architecture {
+        Architecture::X86_64 => ("qemu-system-x86_64", "ttyS0"),
+        Architecture::Aarch64 => ("qemu-system-aarch64", "ttyAMA0"),
+    };
+
     // Kill the machine if this process dies.
     let mut command = Command::new("setpriv");
     command
-        .args(["--pdeathsig", "KILL", "qemu-system-x86_64"])
+        .args(["--pdeathsig", "KILL", qemu])
         .args(accelerator)
         .args([
             "-m",
@@ -81,7 +100,7 @@ fn boot(
         ])
         .args(["-no-reboot", "-serial", "stdio", "-append"])
         .arg(format!(
-            "console=ttyS0 quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check {}",
+            "console={console} quiet panic=-1 mitigations=off cryptomgr.notests no_timer_check {}",
             machine.arguments
         ))
         .arg("-kernel")
