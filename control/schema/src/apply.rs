@@ -8,6 +8,7 @@
 mod configuration;
 mod conflict;
 mod element;
+mod handover;
 mod last_applied;
 mod managed;
 mod merge;
@@ -21,6 +22,10 @@ use serde_json::{Map, Value};
 
 use crate::types::TypeRef;
 pub use configuration::apply;
+pub use handover::{inherit_owners, owners, taken_over};
+pub use last_applied::{
+    ANNOTATION as LAST_APPLIED, encode as encode_last_applied, read as read_last_applied,
+};
 use managed::Entry;
 use set::FieldSet;
 use walk::{Comparison, compare, reconciled};

@@ -9,11 +9,14 @@ mod merge;
 mod strategic;
 #[cfg(test)]
 mod strategic_tests;
+mod three_way;
 
 use serde_json::Value;
 
+pub use self::three_way::{Versions, ambiguous_list};
 use crate::Gvk;
 use crate::status::ApiError;
+use crate::table::Table;
 
 /// RFC 6902. `ops` is the request body. 422 for a failed `test` or a missing path, 400 for a
 /// malformed body.
@@ -40,6 +43,13 @@ pub fn strategic(doc: &Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiErro
 /// Like [`strategic()`], for a caller that has a copy.
 pub fn strategic_into(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
     strategic::apply(doc, patch, gvk)
+}
+
+/// The patch of a client-side apply: strategic for a built-in kind, and otherwise a merge patch.
+#[must_use]
+pub fn three_way(versions: Versions<'_>, built_in: Option<&Gvk>) -> Value {
+    let schema = built_in.and_then(|gvk| Table::get().kind(gvk));
+    three_way::of_object(versions, schema, false).into()
 }
 
 /// The error for a well-formed patch that does not apply. As in Kubernetes, the cause is only

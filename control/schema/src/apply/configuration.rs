@@ -18,7 +18,7 @@ use crate::types::TypeRef;
 /// Owns what existed before the first apply to an object without managers.
 const BEFORE_FIRST_APPLY: &str = "before-first-apply";
 /// The manager of `kubectl apply`. It takes over what it has applied on the client's side.
-const KUBECTL: &str = "kubectl";
+pub(super) const KUBECTL: &str = "kubectl";
 
 /// Merges an applied configuration into the live object (`None` creates it), and returns the new
 /// object. 409 with a cause for each field that another manager has set to another value, unless

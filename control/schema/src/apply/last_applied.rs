@@ -12,7 +12,8 @@ use super::{Writer, validate};
 use crate::limits;
 use crate::types::TypeRef;
 
-const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
+/// kubectl's copy of the last manifest.
+pub const ANNOTATION: &str = "kubectl.kubernetes.io/last-applied-configuration";
 
 /// Removes the conflicts over fields that client-side apply has set.
 pub(super) fn allow(
@@ -21,8 +22,7 @@ pub(super) fn allow(
     writer: &Writer<'_>,
     conflicts: &mut Vec<Conflict<'_>>,
 ) {
-    let Some(last) = last_applied(live).and_then(|text| serde_json::from_str::<Value>(text).ok())
-    else {
+    let Some(last) = read(live) else {
         return;
     };
     if last.get("apiVersion").and_then(Value::as_str) != Some(writer.api_version)
@@ -48,6 +48,30 @@ pub(super) fn allow(
     conflicts.retain(|conflict| !conflict.fields.is_empty());
 }
 
+/// The manifest in an object's annotation.
+#[must_use]
+pub fn read(object: &Value) -> Option<Value> {
+    serde_json::from_str(last_applied(object)?).ok()
+}
+
+/// The annotation's value for a manifest.
+#[must_use]
+pub fn encode(applied: &Value) -> String {
+    let mut applied = applied.clone();
+    if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {
+        annotations.shift_remove(ANNOTATION);
+    }
+    applied.sort_all_objects();
+
+    // Go's encoder escapes these for HTML.
+    let text = applied
+        .to_string()
+        .replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026");
+    format!("{text}\n")
+}
+
 fn last_applied(object: &Value) -> Option<&str> {
     object
         .get("metadata")?
@@ -63,21 +87,10 @@ pub(super) fn update(object: &mut Value, applied: &Value) {
     if last_applied(object).is_none() {
         return;
     }
-    let mut applied = applied.clone();
-    if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {
-        annotations.shift_remove(ANNOTATION);
-    }
-    applied.sort_all_objects();
     let Some(Value::Object(annotations)) = object.pointer_mut("/metadata/annotations") else {
         return;
     };
-    // Go's encoder escapes these for HTML.
-    let text = applied
-        .to_string()
-        .replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026");
-    annotations.insert(ANNOTATION.to_owned(), format!("{text}\n").into());
+    annotations.insert(ANNOTATION.to_owned(), encode(applied).into());
     if size(annotations) > limits::ANNOTATIONS_SIZE_MAX {
         annotations.shift_remove(ANNOTATION);
     }

@@ -17,10 +17,10 @@ use crate::status::ApiError;
 use crate::structural::errors::go_value;
 use crate::table::{Element, Field, Message, Shape, Strategy, Table};
 
-const PATCH: &str = "$patch";
-const RETAIN_KEYS: &str = "$retainKeys";
-const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
-const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
+pub(super) const PATCH: &str = "$patch";
+pub(super) const RETAIN_KEYS: &str = "$retainKeys";
+pub(super) const SET_ELEMENT_ORDER: &str = "$setElementOrder/";
+pub(super) const DELETE_FROM_PRIMITIVE_LIST: &str = "$deleteFromPrimitiveList/";
 
 type Object = Map<String, Value>;
 /// Schema of an object, if known.
@@ -108,7 +108,7 @@ fn merge_field(
 }
 
 /// Schema of an object field, or of a list field's items.
-fn message_of(field: &Field) -> Schema {
+pub(super) fn message_of(field: &Field) -> Schema {
     match (field.shape, field.element) {
         (Shape::One | Shape::List, Element::Message(id)) => Some(Table::get().message(id)),
         _ => None,
