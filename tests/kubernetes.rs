@@ -26,6 +26,7 @@ mod several_servers;
 mod stock_kubelet;
 mod storm;
 mod streaming;
+mod undo;
 mod unreadable;
 mod volumes;
 mod web_view;

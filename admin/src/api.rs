@@ -123,6 +123,27 @@ pub fn encoded(text: &str) -> String {
     utf8_percent_encode(text, RESERVED).to_string()
 }
 
+/// Of a collection such as `v1/pods` or `apps/v1/deployments`. An empty `namespace` is all, or none.
+pub fn collection_path(collection: &str, namespace: &str) -> String {
+    let segments = Vec::from_iter(collection.split('/').map(encoded));
+    let (plural, version) = segments.split_last().expect("a split has a part");
+    let root = if version.len() > 1 { "apis" } else { "api" };
+    let scope = if namespace.is_empty() {
+        String::new()
+    } else {
+        format!("/namespaces/{}", encoded(namespace))
+    };
+    format!("/{root}/{}{scope}/{plural}", version.join("/"))
+}
+
+pub fn object_path(collection: &str, namespace: &str, name: &str) -> String {
+    format!(
+        "{}/{}",
+        collection_path(collection, namespace),
+        encoded(name)
+    )
+}
+
 /// The path with those parameters that are not empty.
 pub fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());

@@ -57,7 +57,12 @@ pub fn lines(before: &Value, after: &Value) -> Vec<Line> {
     let (mut shown, mut depth_wanted, mut has_skipped) = (Vec::new(), 0, false);
     for (at, line) in all.iter().enumerate().rev() {
         let near = &all[at.saturating_sub(CONTEXT)..all.len().min(at + CONTEXT + 1)];
-        let depth = depth(&line.text);
+        // An empty line of a long text is as deep as the next.
+        let depth = if line.text.is_empty() {
+            depth_wanted
+        } else {
+            depth(&line.text)
+        };
         if near.iter().any(|line| line.mark != Mark::Same) || depth < depth_wanted {
             if std::mem::take(&mut has_skipped) && !shown.is_empty() {
                 shown.push(Line {
@@ -147,6 +152,13 @@ mod tests {
                 x: 1
         "#]]
         .assert_eq(&plain(&object("v1"), &object("v2")));
+    }
+
+    #[test]
+    fn an_empty_line_in_a_text_does_not_hide_its_keys() {
+        let object = |last: &str| json!({"data": {"script": format!("a\nb\nc\n\n{last}\n")}});
+        let shown = plain(&object("old"), &object("new"));
+        assert!(shown.starts_with("  data:\n    script:"), "{shown}");
     }
 
     #[test]

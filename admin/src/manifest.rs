@@ -29,37 +29,105 @@ pub fn has_extension(path: &Path) -> bool {
 
 /// All objects or none, so that a half-written file does nothing.
 pub fn parse(text: &[u8]) -> Result<Vec<Object>, String> {
+    each_object(text, Object::new)
+}
+
+/// The objects as they are written. One may have `generateName` in place of a name.
+pub fn values(text: &[u8]) -> Result<Vec<Value>, String> {
+    each_object(text, |value| {
+        required(&value, "/apiVersion")?;
+        required(&value, "/kind")?;
+        required(&value, "/metadata/generateName")
+            .or_else(|_| required(&value, "/metadata/name"))?;
+        Ok(value)
+    })
+}
+
+fn each_object<T>(
+    text: &[u8],
+    read: impl Fn(Value) -> Result<T, Invalid>,
+) -> Result<Vec<T>, String> {
+    let documents = match json_stream(text) {
+        Some(documents) => documents,
+        None => yaml::documents::<Value>(text).map_err(|error| error.to_string())?,
+    };
+
     let mut objects = Vec::new();
-    for (line, mut document) in yaml::documents::<Value>(text).map_err(|error| error.to_string())? {
-        let is_list = document["kind"]
-            .as_str()
-            .is_some_and(|kind| kind.ends_with("List"));
-        let items = document
-            .get_mut("items")
-            .and_then(Value::as_array_mut)
-            .filter(|_| is_list)
-            .map(std::mem::take);
-        for value in items.unwrap_or_else(|| vec![document]) {
-            objects.push(Object::new(value).map_err(|error| format!("line {line}: {error}"))?);
+    for (line, document) in documents {
+        for value in flattened(document) {
+            objects.push(read(value).map_err(|error| format!("line {line}: {error}"))?);
         }
     }
     Ok(objects)
 }
 
+/// JSON objects in a row, as jq prints them, with their lines. `None` for anything else, such as
+/// YAML that begins with a brace.
+fn json_stream(bytes: &[u8]) -> Option<Vec<(usize, Value)>> {
+    let text = kontiki_encodings::text::decode(bytes)
+        .ok()
+        .filter(|text| text.trim_start().starts_with('{'))?;
+    let mut stream = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
+
+    let (mut documents, mut line, mut counted) = (Vec::new(), 1, 0);
+    loop {
+        let start = text.len() - text[stream.byte_offset()..].trim_start().len();
+        line += text[counted..start].matches('\n').count();
+        counted = start;
+        match stream.next() {
+            Some(document) => documents.push((line, document.ok()?)),
+            None => return Some(documents),
+        }
+    }
+}
+
+/// The items of a list, also of lists in lists.
+fn flattened(mut document: Value) -> Vec<Value> {
+    let Some(item_kind) = document["kind"]
+        .as_str()
+        .and_then(|kind| kind.strip_suffix("List"))
+        .map(str::to_owned)
+    else {
+        return vec![document];
+    };
+    let items = match document.get_mut("items") {
+        Some(Value::Array(items)) => std::mem::take(items),
+        Some(Value::Null) => Vec::new(),
+        None if item_kind.is_empty() => Vec::new(),
+        // A custom kind may have such a name.
+        _ => return vec![document],
+    };
+
+    let typed = items
+        .into_iter()
+        .filter(|item| !item.is_null())
+        .map(|mut item| {
+            // The API server leaves these out of the items that it lists.
+            if item.is_object() && item["kind"].is_null() && item["apiVersion"].is_null() {
+                item["kind"] = item_kind.as_str().into();
+                item["apiVersion"] = document["apiVersion"].clone();
+            }
+            item
+        });
+    typed.flat_map(flattened).collect()
+}
+
+fn required(value: &Value, pointer: &str) -> Result<String, Invalid> {
+    let found = value
+        .pointer(pointer)
+        .and_then(Value::as_str)
+        .filter(|text| !text.is_empty());
+    found.map(str::to_owned).ok_or_else(|| {
+        Invalid::new(format!(
+            "an object has no {}",
+            pointer[1..].replace('/', ".")
+        ))
+    })
+}
+
 impl Object {
     fn new(mut value: Value) -> Result<Self, Invalid> {
-        let text = |pointer: &str| {
-            let found = value
-                .pointer(pointer)
-                .and_then(Value::as_str)
-                .filter(|text| !text.is_empty());
-            found.map(str::to_owned).ok_or_else(|| {
-                Invalid::new(format!(
-                    "an object has no {}",
-                    pointer[1..].replace('/', ".")
-                ))
-            })
-        };
+        let text = |pointer| required(&value, pointer);
         let (version, kind, name) = (
             text("/apiVersion")?,
             text("/kind")?,
@@ -140,5 +208,22 @@ mod tests {
             "line 3: an object has no metadata.name"
         );
         assert_eq!(parsed("just text"), "line 1: an object has no apiVersion");
+    }
+
+    #[test]
+    fn json_in_a_row_and_the_lists_of_a_server_are_read() {
+        let typed =
+            r#"{"apiVersion": "v1", "kind": "SecretList", "items": [{"metadata": {"name": "a"}}]}"#;
+        let nested =
+            format!(r#"{{"kind": "List", "items": [{typed}, {{"kind": "List", "items": null}}]}}"#);
+
+        assert_eq!(
+            parsed(&format!("\u{feff}{typed}\r\n{nested}{typed}")),
+            "Secret a, Secret a, Secret a"
+        );
+        assert_eq!(
+            parsed(&format!("{typed}\n\n{{}}")),
+            "line 3: an object has no apiVersion"
+        );
     }
 }

@@ -5,11 +5,16 @@
 //! that changed ([`delta`]), which keeps writes cheap; whole versions are computed backwards from
 //! the present object ([`restore`]).
 //!
+//! A deleted object needs more than its content to work again ([`identity`]), and one [`mistake`]
+//! can span many objects.
+//!
 //! This module is pure, and has the messages of `/kontiki/v1/history` and `/kontiki/v1/undo`. The
-//! API server writes in `api/journal.rs`, reads in `api/past.rs`, and decides who may see what in
+//! API server writes in `api/recorder.rs`, reads in `api/past.rs`, and decides who may see what in
 //! `http/history.rs`.
 
 pub mod delta;
+pub(crate) mod identity;
+pub(crate) mod mistake;
 pub(crate) mod record;
 pub(crate) mod restore;
 
@@ -58,6 +63,41 @@ pub struct Write {
     /// Why the fields are missing.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub omitted: Option<String>,
+    /// Answers leave it out.
+    #[serde(default, skip_serializing_if = "Provenance::is_empty")]
+    pub provenance: Provenance,
+}
+
+/// What only undo reads of a record.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default, rename_all = "camelCase")]
+pub struct Provenance {
+    /// Of a deleted object.
+    #[serde(skip_serializing_if = "String::is_empty")]
+    pub(crate) uid: String,
+    /// The `managedFields` that the write found, if it changed them or deleted the object.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) managers: Vec<Value>,
+    /// Whether a deleted Pod or Job had run to its end.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub(crate) is_finished: bool,
+    /// The versions that the write took back.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub(crate) undoes: Vec<i64>,
+}
+
+impl Provenance {
+    fn is_empty(&self) -> bool {
+        *self == Self::default()
+    }
+}
+
+/// Marks the request by which an undo writes.
+#[derive(Clone, Debug)]
+pub(crate) struct Restoration {
+    pub undoes: Vec<i64>,
+    /// The body has the `managedFields` to store, so the undo itself owns no field.
+    pub has_managers: bool,
 }
 
 impl Write {
@@ -80,7 +120,7 @@ pub(crate) fn is_component(user: &str) -> bool {
 }
 
 /// The object that a change belongs to.
-#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 pub struct Subject {
     /// `pods` or `deployments.apps`. Requests may name it as kubectl does, such as `deploy`.
     pub resource: String,
@@ -150,4 +190,49 @@ pub struct Undo {
     pub caveats: Vec<String>,
     /// The version of the object's newest change.
     pub basis: i64,
+}
+
+/// The body of `POST /kontiki/v1/undo/mistake`, which changes nothing.
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub enum Mistake {
+    /// The last deletion of an object, with all that it took along.
+    Deletion(Subject),
+    /// All that one user has changed. An empty `namespace` is the whole cluster.
+    User {
+        name: String,
+        since: Timestamp,
+        namespace: String,
+    },
+}
+
+/// How to take a [`Mistake`] back.
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "camelCase")]
+pub struct Recovery {
+    /// In their order, each with what it will do.
+    pub steps: Vec<(Step, Undo)>,
+    pub left_out: Vec<LeftOut>,
+    /// There are changes beside these that the caller may not read.
+    pub has_hidden: bool,
+    /// Whether it concerns other objects than the one that a [`Mistake::Deletion`] names.
+    pub has_cascade: bool,
+}
+
+/// The body of `POST /kontiki/v1/undo/step`, which answers with an [`Undo`].
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Step {
+    pub subject: Subject,
+    /// The changes to take back. Those of others stay.
+    pub versions: Vec<i64>,
+    /// The step is refused if a user has changed the object after this version. Controllers may:
+    /// they fill a restored namespace, for example.
+    pub basis: i64,
+}
+
+#[derive(Clone, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub struct LeftOut {
+    pub subject: Subject,
+    pub kind: String,
+    pub why: String,
 }

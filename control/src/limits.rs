@@ -269,6 +269,9 @@ pub(crate) const RECORDS_TRIM_INTERVAL: Duration = Duration::from_secs(600);
 /// An answer has only the newest changes within both limits, and says so.
 pub const RECORDS_CHANGES_MAX: usize = 1000;
 pub(crate) const RECORDS_ANSWER_SIZE_MAX: usize = 8 << 20;
+/// The undo of a whole mistake is refused if it would have to read more records, or more bytes of them.
+pub(crate) const RECOVERY_RECORDS_MAX: usize = 10_000;
+pub(crate) const RECOVERY_SIZE_MAX: usize = 32 << 20;
 pub(crate) const RECORDS_READS_AT_ONCE: usize = 32;
 /// A request for the next change is answered without one after this time.
 pub const RECORDS_WAIT_MAX: Duration = Duration::from_secs(20);
@@ -280,6 +283,8 @@ pub(crate) const STORE_KEYS_PAGE: i64 = 5000;
 /// and says so.
 pub(crate) const PLAN_PODS_MAX: usize = 5000;
 pub(crate) const PLAN_STEPS_MAX: usize = 100_000;
+/// `kontiki plan` says that it cannot read a Helm release that is larger when unpacked.
+pub(crate) const PLAN_RELEASE_SIZE_MAX: u64 = 64 << 20;
 
 /// How often a server reads the cluster's identity, which changes when its store is restored under
 /// it.

@@ -1,15 +1,21 @@
 //! `kontiki plan`: what applying some objects would do, without doing it.
 //!
-//! The API server judges each object in a dry run ([`dry_run`]). The results go into a copy of the
-//! cluster ([`sandbox`]), on which the real controllers and the real scheduler run until they have
-//! nothing left to do ([`simulation`]). Pods become ready at once there, and never end.
+//! It infers the [`tool`] that will apply each object, and the API server judges that tool's
+//! [`request`] in a [`dry_run`]. The results go into a copy of the cluster ([`sandbox`]), on which
+//! the real controllers and the real scheduler run until they have nothing left to do
+//! ([`simulation`]). Pods become ready at once there, and never end.
 
 mod dry_run;
-mod removals;
+mod edit;
+pub(crate) mod helm;
+mod redaction;
+mod request;
 mod sandbox;
 mod simulation;
+mod submission;
 #[cfg(test)]
 mod tests;
+mod tool;
 
 use std::collections::BTreeSet;
 
@@ -19,17 +25,39 @@ use kontiki_informers::untyped::Untyped;
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::typed;
 use kube::Client;
-use serde::Deserialize;
+use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use self::dry_run::{Answer, DryRun, get};
+use self::dry_run::{Answer, Refusal, get};
+pub use self::edit::Edit;
 use self::sandbox::{Sandbox, built_in};
 use self::simulation::Simulation;
+pub use self::tool::Tool;
 use crate::clock;
 use crate::history::delta::{essence, mask};
 
+/// How the objects will be applied.
 #[derive(Clone, Debug, Default)]
+pub struct Options {
+    /// For objects that name none.
+    pub namespace: String,
+    /// By a flag, beside which kubectl refuses other namespaces.
+    pub is_namespace_given: bool,
+    /// `None` infers it.
+    pub tool: Option<Tool>,
+    /// For server-side apply.
+    pub field_manager: Option<String>,
+    pub force_conflicts: bool,
+    /// The Helm release in `namespace`.
+    pub release: Option<String>,
+    /// Whether the input has the comments of `helm template`.
+    pub is_rendered_by_helm: bool,
+}
+
+#[derive(Clone, Debug, Default, Serialize)]
 pub struct Plan {
+    /// The commands whose effect this is.
+    pub tools: Vec<String>,
     pub objects: Vec<Planned>,
     pub workloads: Vec<Workload>,
     /// What would be refused, or stay pending.
@@ -40,19 +68,34 @@ pub struct Plan {
     pub failure: Option<String>,
 }
 
+impl Plan {
+    fn note(&mut self, note: String) {
+        add_once(&mut self.notes, note);
+    }
+}
+
+fn add_once(lines: &mut Vec<String>, line: String) {
+    if !lines.contains(&line) {
+        lines.push(line);
+    }
+}
+
 /// An object of the input. Both versions are masked.
-#[derive(Clone, Debug)]
+#[derive(Clone, Debug, Serialize)]
 pub struct Planned {
     /// `Deployment shop/web`.
     pub title: String,
     /// `null` for a new object.
     pub before: Value,
+    /// `null` for one that Helm deletes.
     pub after: Value,
+    /// One of [`Plan::tools`].
+    pub tool: String,
     pub changes: bool,
 }
 
 /// What happens to the pods of one controller, or to a pod without one.
-#[derive(Clone, Debug, Default, PartialEq, Eq)]
+#[derive(Clone, Debug, Default, PartialEq, Eq, Serialize)]
 pub struct Workload {
     pub title: String,
     pub created: Vec<Placement>,
@@ -61,7 +104,7 @@ pub struct Workload {
     pub preempted: Vec<(Placement, String)>,
 }
 
-#[derive(Clone, Debug, PartialEq, Eq)]
+#[derive(Clone, Debug, PartialEq, Eq, Serialize)]
 pub struct Placement {
     pub pod: String,
     pub node: Option<String>,
@@ -71,112 +114,154 @@ pub struct Placement {
 ///
 /// # Errors
 /// If the API server cannot be asked.
-#[inline(never)]
 pub fn plan<'a>(
     client: &'a Client,
     objects: Vec<Value>,
     namespace: &'a str,
 ) -> BoxFuture<'a, kube::Result<Plan>> {
+    let options = Options {
+        namespace: namespace.to_owned(),
+        ..Options::default()
+    };
+    plan_with(client, objects, options)
+}
+
+/// # Errors
+/// If the API server cannot be asked.
+#[inline(never)]
+pub fn plan_with(
+    client: &Client,
+    objects: Vec<Value>,
+    options: Options,
+) -> BoxFuture<'_, kube::Result<Plan>> {
     // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed
     // with the program.
     Box::pin(async move {
-        let (mut dry_run, mut answers) = (DryRun::new(client, namespace, &objects), Vec::new());
-        for object in objects {
-            answers.push(dry_run.submit(object).await?);
-        }
-        let (mut sandbox, mut failure) = (Sandbox::new(clock::timestamp()), None);
-        match copy_cluster(client, &answers, &mut sandbox).await {
-            Err(kube::Error::Api(status)) if status.code == 403 => failure = Some(status.message),
-            copied => copied?,
-        }
-        Ok(foresee(sandbox, answers, failure))
+        let mut plan = Plan::default();
+        let answers = submission::submit_all(client, objects, &options, &mut plan).await?;
+        forecast(client, answers, plan).await
     })
 }
 
-fn foresee(mut sandbox: Sandbox, answers: Vec<Answer>, failure: Option<String>) -> Plan {
-    let mut plan = Plan::default();
+async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube::Result<Plan> {
+    let mut sandbox = Sandbox::new(clock::timestamp());
+    match copy_cluster(client, &answers, &mut sandbox).await {
+        Err(kube::Error::Api(status)) if status.code == 403 => plan.failure = Some(status.message),
+        copied => copied?,
+    }
     sandbox.changes.clear();
-    for answer in answers {
-        let title = title(
-            text(&answer.given, "/kind"),
-            typed::metadata(&answer.given).namespace(),
-            typed::metadata(&answer.given).name(),
-        );
-        match carry_out(&mut sandbox, &answer, &mut plan) {
+
+    let mut deleted = Vec::new();
+    for answer in &answers {
+        add_once(&mut plan.tools, answer.applier.description());
+        match carry_out(&mut sandbox, answer, &mut plan) {
             Ok(result) => {
-                let mut before = answer.live.as_ref().map(essence).unwrap_or_default();
-                // Defaults would bury what the file says.
-                let mut after = essence(if answer.live.is_some() {
-                    &result
-                } else {
-                    &answer.given
-                });
-                // kubectl's copy is no change, but a Secret's values are compared before they are
-                // hidden.
-                mask(false, &mut before, &mut after);
-                let changes = before != after;
-                mask(answer.given["kind"] == "Secret", &mut before, &mut after);
-                plan.objects.push(Planned {
-                    title,
-                    before,
-                    after,
-                    changes,
-                });
+                if result.is_null() {
+                    deleted.extend(answer.resource.as_ref().zip(answer.live.as_ref()));
+                }
+                plan.objects.push(planned(answer, &result));
             }
-            Err(why) => plan
-                .problems
-                .push(format!("{title} would be refused: {why}")),
+            Err(why) => plan.problems.push(problem(answer, &why)),
         }
     }
-    if failure.is_none() {
-        Simulation::new(&mut sandbox).run(&mut plan);
+
+    if plan.failure.is_none() {
+        let mut simulation = Simulation::new(&mut sandbox);
+        deleted
+            .into_iter()
+            .for_each(|(resource, live)| simulation.delete(resource, live));
+        simulation.run(&mut plan);
     }
-    Plan { failure, ..plan }
+    Ok(plan)
+}
+
+impl Answer {
+    fn changes(&self) -> bool {
+        match (&self.live, &self.result) {
+            (Some(live), Ok(result)) => essence(live) != essence(result),
+            _ => true,
+        }
+    }
+
+    fn is_of_secret(&self) -> bool {
+        self.given["kind"] == "Secret"
+    }
+}
+
+fn planned(answer: &Answer, result: &Value) -> Planned {
+    let mut before = answer.live.as_ref().map(essence).unwrap_or_default();
+    // Defaults would bury what the file says.
+    let mut after = essence(if answer.live.is_some() {
+        result
+    } else {
+        &answer.given
+    });
+
+    // kubectl's copy is no change, but a Secret's values are compared before they are hidden.
+    mask(false, &mut before, &mut after);
+    let changes = before != after;
+    mask(answer.is_of_secret(), &mut before, &mut after);
+
+    Planned {
+        title: title_of(&answer.given),
+        before,
+        after,
+        tool: answer.applier.description(),
+        changes,
+    }
+}
+
+fn problem(answer: &Answer, why: &str) -> String {
+    let versions = [&answer.given, answer.live.as_ref().unwrap_or(&Value::Null)];
+    let why = match answer.is_of_secret() {
+        true => &redaction::redacted(why, &versions),
+        false => why,
+    };
+    format!("{} would be refused: {why}", title_of(&answer.given))
 }
 
 /// Puts an object into the sandbox. Returns it as it would be stored.
 fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<Value, String> {
-    let (given, namespace) = (&answer.given, typed::metadata(&answer.given).namespace());
-    let kind = answer.resource.as_ref().and_then(built_in);
+    let namespace = typed::metadata(&answer.given).namespace();
+    let known = answer
+        .resource
+        .as_ref()
+        .and_then(|resource| Some((resource, built_in(resource)?)));
+
     let result = match &answer.result {
-        Ok(result) => result.clone(),
-        Err(dry_run::Refusal::Final(why)) => return Err(why.clone()),
-        Err(dry_run::Refusal::Premature { needs, is_planned }) => {
-            let (list, line) = match is_planned {
-                true => (
-                    &mut plan.notes,
-                    format!("webhooks and policies were not asked about objects that need {needs}"),
-                ),
-                false => (&mut plan.problems, format!("{needs} does not exist")),
-            };
-            if !list.contains(&line) {
-                list.push(line);
-            }
-            if !is_planned && !sandbox.has_namespace(namespace) {
-                sandbox.create(
-                    &Resource::NAMESPACE,
-                    "",
-                    json!({"metadata": {"name": namespace}}),
-                )?;
-            }
-            return match (kind, &answer.resource) {
-                (Some(_), Some(resource)) if answer.live.is_none() => {
-                    sandbox.create(resource, namespace, given.clone())
+        Ok(result) => result,
+        Err(Refusal::Final(why)) => return Err(why.clone()),
+        Err(Refusal::Premature {
+            needs,
+            is_planned,
+            estimate,
+        }) => {
+            if *is_planned {
+                plan.note(format!(
+                    "the server could not judge the objects that need {needs}"
+                ));
+            } else {
+                add_once(&mut plan.problems, format!("{needs} does not exist"));
+                if !sandbox.has_namespace(namespace) {
+                    sandbox.create(
+                        &Resource::NAMESPACE,
+                        "",
+                        json!({"metadata": {"name": namespace}}),
+                    )?;
                 }
-                _ => Ok(given.clone()),
-            };
+            }
+            if let (Some((resource, _)), None) = (known, &answer.live) {
+                return sandbox.create(resource, namespace, estimate.clone());
+            }
+            estimate
         }
     };
-    if let Some((resource, kind)) = answer.resource.as_ref().zip(kind)
-        && answer
-            .live
-            .as_ref()
-            .is_none_or(|live| essence(live) != essence(&result))
-    {
-        sandbox.check_quota(kind, answer.live.as_ref(), &result)?;
+
+    if let Some((resource, kind)) = known.filter(|_| answer.changes() && !result.is_null()) {
+        sandbox.check_quota(kind, answer.live.as_ref(), result)?;
         sandbox.put(resource, result.clone());
     }
-    Ok(result)
+    Ok(result.clone())
 }
 
 /// Reads what the answers can affect. Objects without pods need only the rights of their namespace.
@@ -185,14 +270,10 @@ async fn copy_cluster(
     answers: &[Answer],
     sandbox: &mut Sandbox,
 ) -> kube::Result<()> {
-    let changes = |answer: &&Answer| match (&answer.live, &answer.result) {
-        (Some(live), Ok(result)) => essence(live) != essence(result),
-        _ => true,
-    };
     let changed = || {
         answers
             .iter()
-            .filter(changes)
+            .filter(|answer| answer.changes())
             .filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)))
     };
     let has_pods = changed().any(|(resource, _)| sandbox::WORKLOADS.contains(resource));
@@ -256,6 +337,16 @@ struct Items<T> {
 
 async fn list(client: &Client, path: &str) -> kube::Result<Vec<Value>> {
     Ok(get::<Items<Value>>(client, path).await?.items)
+}
+
+fn title_of(object: &Value) -> String {
+    let metadata = typed::metadata(object);
+    let name = if metadata.name().is_empty() {
+        metadata.generate_name()
+    } else {
+        metadata.name()
+    };
+    title(text(object, "/kind"), metadata.namespace(), name)
 }
 
 fn title(kind: &str, namespace: &str, name: &str) -> String {

@@ -86,6 +86,30 @@ mod go {
         dev.stop();
     }
 
+    /// `cargo xtask plan-test` has more cases.
+    #[test]
+    fn plans_agree_with_what_kubectl_and_helm_then_do() {
+        let mut dev = Dev::start(1, 1);
+        let mut script = Command::new("python3");
+        script
+            .args([
+                "-B",
+                "tests/plan/compare.py",
+                "--count=12",
+                "--program",
+                KONTIKI,
+            ])
+            .arg("--clients")
+            .arg(clients())
+            .arg("--kubectl")
+            .arg(crate::support::client("kubectl"))
+            .arg("--kubeconfig")
+            .arg(dev.kubeconfig());
+
+        assert!(text(&succeed(&mut script).stdout).contains("12 of 12 cases agree"));
+        dev.stop();
+    }
+
     #[test]
     fn the_conformance_suite_of_the_gateway_api_passes() {
         const FEATURES: &str = "--supported-features=Gateway,ReferenceGrant,HTTPRoute,GRPCRoute,GatewayPort8080,\

@@ -30,11 +30,11 @@ spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
 /// `horse` and `zebra` in base64.
 const VALUES: [&str; 4] = ["horse", "zebra", "aG9yc2U", "emVicmE"];
 
-fn words(line: &str) -> Vec<&str> {
+pub(super) fn words(line: &str) -> Vec<&str> {
     line.split(' ').collect()
 }
 
-fn run(kubeconfig: &Path, line: &str) -> Result<String, String> {
+pub(super) fn run(kubeconfig: &Path, line: &str) -> Result<String, String> {
     let output = Command::new(KONTIKI)
         .args(words(line))
         .env("KUBECONFIG", kubeconfig)

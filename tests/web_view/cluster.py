@@ -17,11 +17,12 @@ SETUP = """
 
 
 @contextmanager
-def development_cluster(program: str, agents: int) -> Iterator[dict]:
+def development_cluster(program: str, agents: int, servers: int = 3) -> Iterator[dict]:
     """Yields what `kontiki dev` prints when it is ready."""
     with tempfile.TemporaryDirectory() as scratch:
         subprocess.run(["sh", "-ec", SETUP], cwd=scratch, check=True)
-        command = [program, "dev", f"--agents={agents}", "--output=json", f"--image=busybox={scratch}/busybox.tar"]
+        command = [program, "dev", f"--agents={agents}", f"--servers={servers}", "--output=json"]
+        command.append(f"--image=busybox={scratch}/busybox.tar")
         with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as dev:
             try:
                 yield json.loads(dev.stdout.readline())

@@ -15,11 +15,12 @@ const FIGURES: &str = "benches/figures";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 7] = [
+const PYTHON_SCRIPTS: [&str; 8] = [
     FIGURES,
     "tests/add_ons",
     "tests/conformance",
     "tests/containerd",
+    "tests/plan",
     "tests/pods",
     "tests/soak",
     "tests/web_view",

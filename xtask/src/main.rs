@@ -68,6 +68,8 @@ cargo xtask <command>
   upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
                    another commit or program to start from
   pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
+  plan-test [--count N] [--seed N]  compare `kontiki plan` with what kubectl and Helm then do, in 500 generated cases
+                   (needs Go)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
   add-ons [--only NAME]  run cert-manager, Argo CD's engine, the Prometheus operator, MetalLB, Traefik, CoreDNS and
                    CloudNativePG; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
@@ -117,6 +119,7 @@ fn main() -> ExitCode {
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
         "pod-test" => pods::test(&rest),
+        "plan-test" => pods::test_plans(&rest),
         "program-test" => pods::test_programs(&rest),
         "add-ons" => pods::test_add_ons(&rest),
         "vm-test" => vm::test(&rest),

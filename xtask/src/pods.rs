@@ -1,14 +1,15 @@
 //! `cargo xtask pod-test` runs generated pods under Kontiki and under a kubelet with containerd and
 //! runc, and compares what can be seen. `cargo xtask program-test` runs real programs in pods, and
-//! `cargo xtask add-ons` the add-ons that people install first.
+//! `cargo xtask add-ons` the add-ons that people install first. `cargo xtask plan-test` compares
+//! generated plans with what kubectl and Helm then do.
 //!
-//! The work is done in `tests/pods` and `tests/add_ons`, which also read the arguments.
+//! The work is done in `tests/pods`, `tests/add_ons` and `tests/plan`, which also read the arguments.
 
 use std::path::PathBuf;
 use std::process::Command;
 
 use crate::process::{Failure, cache, path_with_tools, run, workspace};
-use crate::{pinned, programs, setup};
+use crate::{clients, pinned, programs, setup};
 
 pub fn test(rest: &[String]) -> Result<(), Failure> {
     prepare()?;
@@ -38,6 +39,14 @@ pub fn test_add_ons(rest: &[String]) -> Result<(), Failure> {
     ];
     let mut command = script("add_ons/run.py", &tools, rest)?;
     run(command.arg("--cache").arg(cache().join("suites/add-ons")))
+}
+
+pub fn test_plans(rest: &[String]) -> Result<(), Failure> {
+    prepare()?;
+
+    let (_, helms) = clients::prepare()?.variable();
+    let mut command = script("plan/compare.py", &[], rest)?;
+    run(command.arg("--clients").arg(helms))
 }
 
 fn prepare() -> Result<(), Failure> {

@@ -61,6 +61,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::several_servers::",
     "e2e kubernetes::storm::",
     "e2e kubernetes::streaming::",
+    "e2e kubernetes::undo::",
     "e2e kubernetes::unreadable::",
     "e2e kubernetes::volumes::",
     "e2e kubernetes::workloads::",

@@ -70,6 +70,7 @@ use super::identity::Identity;
 use super::revocation::Revocations;
 use super::token_webhook::TokenWebhookClient;
 use crate::apiserver::pace::Announcer;
+use crate::history::Restoration;
 
 /// The client end of a connection.
 #[derive(Clone, Debug)]
@@ -188,6 +189,7 @@ pub(crate) struct Call {
     audit: AuditAnnotations,
     /// Unix time.
     received_us: u64,
+    restoration: Option<Restoration>,
 }
 
 impl Call {
@@ -222,6 +224,7 @@ impl Call {
             received_us,
             warnings,
             audit,
+            restoration: self.restoration.clone(),
             ..WriteOptions::of(self.user.clone())
         }
     }

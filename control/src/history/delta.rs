@@ -4,10 +4,9 @@
 //! and lists as a whole. Unlike a merge patch, this keeps `null`, and reads in both directions.
 
 use kontiki_rules::annotations::TIMELINE;
+use kontiki_schema::apply::LAST_APPLIED;
 use serde_json::{Map, Value};
 
-/// kubectl's copy of the whole object.
-const LAST_APPLIED: &str = "kubectl.kubernetes.io/last-applied-configuration";
 /// Controllers keep these up to date, as they do a status.
 pub(crate) const DERIVED_ANNOTATIONS: [&str; 2] = ["deployment.kubernetes.io/revision", TIMELINE];
 
@@ -97,6 +96,24 @@ fn between_at(old: &Value, new: &Value, level: Level) -> Option<(Value, Value)> 
         after.extend(new.map(|new| (field.clone(), new)));
     }
     (!before.is_empty() || !after.is_empty()).then(|| (before.into(), after.into()))
+}
+
+/// Whether the object still is as a difference left it.
+pub(crate) fn is_in_effect(object: &Value, before: &Value, after: &Value) -> bool {
+    let (Some(before), Some(after)) = (before.as_object(), after.as_object()) else {
+        return object == after;
+    };
+    let is_still_removed =
+        |field: &String| after.contains_key(field) || object.get(field).is_none();
+
+    before.keys().all(is_still_removed)
+        && after.iter().all(|(field, new)| {
+            is_in_effect(
+                &object[field],
+                before.get(field).unwrap_or(&Value::Null),
+                new,
+            )
+        })
 }
 
 /// Takes a difference back. Other fields stay as they are.

@@ -181,6 +181,16 @@ mod tests {
     }
 
     #[test]
+    fn what_undo_needs_is_optional_and_stays_readable() {
+        let provenance = json!({"uid": "a", "managers": [{"manager": "helm"}], "isFinished": true, "undoes": [7]});
+        let value = json!({"verb": "deleted", "user": "", "apiVersion": "", "kind": "", "admissionUs": 0, "provenance": provenance});
+        assert_eq!(
+            json!(serde_json::from_value::<Write>(value.clone()).unwrap()),
+            value
+        );
+    }
+
+    #[test]
     fn the_oldest_records_go_by_age_or_by_size() {
         let key = |unix_us| {
             RecordKey {

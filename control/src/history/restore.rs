@@ -1,13 +1,17 @@
-//! Computes earlier versions of an object, and what has to differ when one is written again.
+//! Computes earlier versions of an object.
 //!
 //! All functions take the object's changes oldest first, and its [`essence`] as it is now, or
 //! `None`.
 
-use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
+use std::collections::BTreeSet;
+
+use kontiki_kinds::catalog::json_fields::set_meta;
 use serde_json::Value;
 
-use super::delta::{DERIVED_ANNOTATIONS, essence, remove, revert};
+use super::delta::{DERIVED_ANNOTATIONS, essence, is_in_effect, revert};
 use super::{Change, Point, Verb, Write};
+
+const NEVER_DELETES: &str = "it did not exist at that point; undo never deletes";
 
 /// The object that a change found, given the one that it left.
 fn preceding(left: Option<Value>, change: &Change) -> Result<Option<Value>, String> {
@@ -55,161 +59,161 @@ pub(crate) fn fill_creations(mut state: Option<Value>, changes: &mut [Change]) {
     }
 }
 
-/// The object at `point` and the changes that it takes back, or why it cannot be had.
+/// An object without some of its changes.
+#[derive(Debug)]
+pub(crate) struct Past<'a> {
+    pub object: Value,
+    /// Oldest first.
+    pub undone: Vec<&'a Change>,
+}
+
+impl<'a> Past<'a> {
+    pub(crate) fn versions(&self) -> Vec<i64> {
+        self.undone.iter().map(|change| change.version).collect()
+    }
+
+    /// The record of the object's deletion, if that is undone.
+    pub(crate) fn deletion(&self) -> Option<&'a Write> {
+        let mut writes = self.undone.iter().map(|change| &change.write);
+        writes.find(|write| write.verb == Verb::Deleted)
+    }
+
+    /// The `managedFields` of that time. `None` if they are those of now, or were not recorded.
+    pub(crate) fn managers(&self) -> Option<&'a Vec<Value>> {
+        let mut lists = self
+            .undone
+            .iter()
+            .map(|change| &change.write.provenance.managers);
+        lists.find(|managers| !managers.is_empty())
+    }
+}
+
+/// The object at `point`, or why it cannot be had.
 pub(crate) fn version_at<'a>(
     present: Option<&Value>,
     changes: &'a [Change],
     point: Point,
-) -> Result<(Value, &'a [Change]), String> {
-    let position = |version: i64| {
-        let found = changes.iter().position(|change| change.version == version);
-        found.ok_or_else(|| format!("version {version} is not in its history"))
-    };
-    let first_undone =
-        match point {
-            Point::At(version) => position(version)? + 1,
-            Point::Before(version) => position(version)?,
-            Point::Previous if present.is_none() => changes.len().saturating_sub(1),
-            Point::Previous => {
-                let counts = |write: &Write| write.verb == Verb::Created || !write.is_automatic();
-                let last = changes.iter().rposition(|change| counts(&change.write));
-                match last.map(|at| (at, &changes[at])) {
-                    // What controllers have done since, such as binding a pod, often cannot be
-                    // taken back.
-                    Some((at, change)) if change.write.verb == Verb::Updated => {
-                        return earlier(present, &changes[at..=at]);
-                    }
-                    Some((at, change)) if change.write.verb != Verb::Created => at,
-                    Some((at @ 1.., _)) => at - 1,
-                    _ => return Err(
+) -> Result<Past<'a>, String> {
+    let first_undone = match point {
+        Point::At(version) => position(changes, version)? + 1,
+        Point::Before(version) => position(changes, version)?,
+        Point::Previous if present.is_none() => changes.len().saturating_sub(1),
+        Point::Previous => {
+            let counts = |write: &Write| write.verb == Verb::Created || !write.is_automatic();
+            let last = changes.iter().rposition(|change| counts(&change.write));
+            match last.map(|at| (at, &changes[at])) {
+                // What controllers have done since, such as binding a pod, often cannot be
+                // taken back.
+                Some((at, change)) if change.write.verb == Verb::Updated => {
+                    return earlier(present, &changes[at..=at]);
+                }
+                Some((at, change)) if change.write.verb != Verb::Created => at,
+                Some((at @ 1.., _)) => at - 1,
+                _ => {
+                    return Err(
                         "no user has changed it since its creation, or since the history begins"
                             .to_owned(),
-                    ),
+                    );
                 }
             }
-        };
-    earlier(present, &changes[first_undone..])
+        }
+    };
+    earlier(present, &changes[deletion_start(changes, first_undone)..])
 }
 
-fn earlier<'a>(
+/// The object without these changes, and with those of others.
+pub(crate) fn without<'a>(
     present: Option<&Value>,
-    undone: &'a [Change],
-) -> Result<(Value, &'a [Change]), String> {
+    changes: &'a [Change],
+    versions: &[i64],
+) -> Result<Past<'a>, String> {
+    let positions = versions.iter().map(|version| position(changes, *version));
+    let positions = positions.collect::<Result<BTreeSet<usize>, String>>()?;
+    let is_deletion =
+        |at: &usize| matches!(changes[*at].write.verb, Verb::Deleting | Verb::Deleted);
+    let deletion = positions
+        .iter()
+        .copied()
+        .find(is_deletion)
+        .unwrap_or(changes.len());
+
+    let is_of_another = |change: &&Change| {
+        change.write.verb == Verb::Created
+            && !change.write.is_automatic()
+            && !versions.contains(&change.version)
+    };
+    if let Some(change) = standing(&changes[deletion..])
+        .into_iter()
+        .find(is_of_another)
+    {
+        return Err(format!("{} has created it again", change.write.user));
+    }
+    if present.is_none() && deletion == changes.len() {
+        return Err("somebody else has deleted it since".to_owned());
+    }
+
+    let mut past = earlier(present, &changes[deletion..])?;
+    for change in positions.range(..deletion).rev().map(|at| &changes[*at]) {
+        let Write {
+            before,
+            after,
+            omitted,
+            ..
+        } = &change.write;
+        if omitted.is_none() && !is_in_effect(&past.object, before, after) {
+            return Err(format!(
+                "the fields of version {} have changed again since",
+                change.version
+            ));
+        }
+        past.object = preceding(Some(past.object), change)?.ok_or(NEVER_DELETES)?;
+        past.undone.insert(0, change);
+    }
+    Ok(past)
+}
+
+fn position(changes: &[Change], version: i64) -> Result<usize, String> {
+    let found = changes.iter().position(|change| change.version == version);
+    found.ok_or_else(|| format!("version {version} is not in its history"))
+}
+
+fn earlier<'a>(present: Option<&Value>, undone: &'a [Change]) -> Result<Past<'a>, String> {
     let state = undone.iter().rev().try_fold(present.cloned(), preceding)?;
-    Ok((
-        state.ok_or("it did not exist at that point; undo never deletes")?,
-        undone,
-    ))
-}
-
-/// Makes a past version fit to be written. Returns what does not come back.
-pub(crate) fn prepare(
-    resource: &str,
-    object: &mut Value,
-    was_deleted: bool,
-    present: Option<&Value>,
-) -> Vec<String> {
-    set_meta(object, "deletionTimestamp", None);
-    set_meta(object, "deletionGracePeriodSeconds", None);
-    if !was_deleted {
-        return Vec::new();
-    }
-    if let Some(present) = present {
-        // These belong to the new object of this name.
-        for field in ["ownerReferences", "finalizers"] {
-            set_meta(object, field, present["metadata"].get(field).cloned());
-        }
-        return Vec::from_iter(forget_identity(resource, object).map(str::to_owned));
-    }
-    // With an owner that is gone, the garbage collector would delete it again. Controllers add
-    // their finalizers anew.
-    let owners = items(object, "/metadata/ownerReferences").iter();
-    let disowned = |owner| {
-        format!(
-            "It no longer belongs to {} {}.",
-            text(owner, "/kind"),
-            text(owner, "/name")
-        )
-    };
-    let mut caveats = Vec::from_iter(owners.map(disowned));
-    set_meta(object, "ownerReferences", None);
-    set_meta(object, "finalizers", None);
-    caveats.extend(forget_identity(resource, object).map(str::to_owned));
-    caveats
-}
-
-/// Removes what the cluster had assigned to the deleted object.
-fn forget_identity(resource: &str, object: &mut Value) -> Option<&'static str> {
-    let forget = |object: &mut Value, pointers: &[&str]| {
-        pointers
-            .iter()
-            .for_each(|field| drop(remove(object, field)))
-    };
-    Some(match resource {
-        "persistentvolumeclaims" => {
-            forget(object, &["/spec/volumeName"]);
-            retain(object, "/metadata/annotations", |key| {
-                !key.starts_with("pv.") && !key.starts_with("volume.")
-            });
-            "The volume's data does not come back: the claim is bound anew, usually to an empty volume."
-        }
-        "persistentvolumes" => {
-            forget(
-                object,
-                &["/spec/claimRef/uid", "/spec/claimRef/resourceVersion"],
-            );
-            "If the volume's data was deleted, it does not come back."
-        }
-        "pods" => {
-            forget(
-                object,
-                &[
-                    "/spec/nodeName",
-                    "/spec/ephemeralContainers",
-                    "/spec/priority",
-                ],
-            );
-            "The pod starts anew, perhaps on another node, without its logs and the files of its containers."
-        }
-        "services"
-            if object["spec"]["clusterIP"] != "None"
-                && object["spec"]["type"] != "ExternalName" =>
-        {
-            forget(object, &["/spec/clusterIP", "/spec/clusterIPs"]);
-            "The Service gets a new cluster IP."
-        }
-        "jobs.batch" => {
-            if object["spec"]["manualSelector"] != true {
-                remove(object, "/spec/selector");
-                for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
-                    retain(object, labels, |key| !key.ends_with("controller-uid"));
-                }
-            }
-            "The Job runs again from the start."
-        }
-        "deployments.apps" | "daemonsets.apps" | "replicasets.apps" => {
-            "Deleted pods are replaced by new ones."
-        }
-        "statefulsets.apps" => {
-            "Deleted pods are replaced by new ones. Those whose claim was deleted start empty."
-        }
-        "namespaces" => "The objects in it do not come back with it: undo each of them next.",
-        "customresourcedefinitions.apiextensions.k8s.io" => {
-            "Its objects do not come back with it: undo each next."
-        }
-        "serviceaccounts" => "Its old tokens stay invalid.",
-        "nodes" => {
-            forget(object, &["/spec/podCIDR", "/spec/podCIDRs"]);
-            "Its agent stays locked out until it joins again."
-        }
-        _ => return None,
+    Ok(Past {
+        object: state.ok_or(NEVER_DELETES)?,
+        undone: undone.iter().collect(),
     })
 }
 
-fn retain(object: &mut Value, pointer: &str, keeps: impl Fn(&str) -> bool) {
-    if let Some(Value::Object(fields)) = object.pointer_mut(pointer) {
-        fields.retain(|key, _| keeps(key));
+/// Where the deletion began that ends at `at`; for another change, `at` itself. On its way out an
+/// object loses its finalizers.
+pub(crate) fn deletion_start(changes: &[Change], at: usize) -> usize {
+    if changes
+        .get(at)
+        .is_none_or(|change| change.write.verb != Verb::Deleted)
+    {
+        return at;
     }
+    let previous = changes[..at]
+        .iter()
+        .rposition(|change| change.write.verb != Verb::Updated);
+    previous
+        .filter(|start| changes[*start].write.verb == Verb::Deleting)
+        .unwrap_or(at)
+}
+
+/// The changes that are no undo, and that no undo has taken back.
+pub(crate) fn standing(changes: &[Change]) -> Vec<&Change> {
+    let (mut undone, mut standing) = (BTreeSet::<i64>::new(), Vec::new());
+    for change in changes.iter().rev() {
+        let undoes = &change.write.provenance.undoes;
+        if !undone.contains(&change.version) {
+            undone.extend(undoes);
+            standing.extend(undoes.is_empty().then_some(change));
+        }
+    }
+    standing.reverse();
+    standing
 }
 
 /// The body of the update that turns `live` into a past version. What the history leaves out stays
@@ -265,6 +269,7 @@ mod tests {
                 before,
                 after,
                 omitted: None,
+                provenance: Default::default(),
             };
             changes.push(Change {
                 version,
@@ -280,7 +285,7 @@ mod tests {
     fn undone(steps: &[(&str, Value)], point: Point) -> String {
         let (present, changes) = story(steps);
         version_at(present.as_ref(), &changes, point)
-            .map_or_else(|why| why, |(object, _)| object["spec"].to_string())
+            .map_or_else(|why| why, |past| past.object["spec"].to_string())
     }
 
     #[test]
@@ -320,6 +325,26 @@ mod tests {
                 &changes[3].write.after["spec"]
             ],
             [1, 4]
+        );
+    }
+
+    #[test]
+    fn one_users_changes_go_unless_another_has_built_on_them() {
+        let (present, changes) = story(&[
+            ("ann", json!({"a": 1, "b": 1})),
+            ("ann", json!({"a": 2, "b": 1})),
+            ("ann", json!({"a": 2, "b": 2})),
+            ("bob", json!({"a": 2, "b": 3})),
+        ]);
+        let spec = |versions: &[i64]| {
+            without(present.as_ref(), &changes, versions)
+                .map(|past| past.object["spec"].to_string())
+        };
+
+        assert_eq!(spec(&[2]).unwrap(), r#"{"a":1,"b":3}"#);
+        assert_eq!(
+            spec(&[2, 3]).unwrap_err(),
+            "the fields of version 3 have changed again since"
         );
     }
 

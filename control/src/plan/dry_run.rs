@@ -1,150 +1,149 @@
-//! Sends each object to the API server as kubectl or Helm would, with `dryRun=All`.
+//! Sends the [requests](super::request) of kubectl or Helm to the API server, with `dryRun=All`.
 
 use std::collections::{BTreeSet, HashMap};
+use std::sync::Arc;
 
-use http::Method;
 use http::header::CONTENT_TYPE;
 use kontiki_informers::resource::Resource;
+use kontiki_kinds::catalog::Kind;
+use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
+use kontiki_schema::apply::{Writer, apply, taken_over, without_managed_fields};
+use kontiki_schema::patch::{self, Versions};
 use kontiki_schema::typed;
 use kube::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::removals::with_removals;
+use super::request::{Applier, Request, Verb};
 use super::sandbox::built_in;
+use super::{helm, title_of};
+use crate::history::delta::essence;
 
-/// Managers that send patches, and remove the fields that their last manifest had and this one has
-/// not.
-const PATCHING_MANAGERS: [&str; 2] = ["kubectl-client-side-apply", "helm"];
-const APPLYING_MANAGERS: [&str; 3] = ["helm", "kubectl", "kontiki-manifests"];
+const DEFINITION: &str = "CustomResourceDefinition";
+/// Kinds that admission looks up by name.
+const LOOKED_UP: [&str; 5] = [
+    "ServiceAccount",
+    "PriorityClass",
+    "RuntimeClass",
+    "Role",
+    "ClusterRole",
+];
 
-pub(super) struct Answer {
+/// An object of the input, and its counterpart in the cluster.
+pub(super) struct Located {
     /// With its namespace.
     pub given: Value,
     /// `None` for a kind that is not served.
     pub resource: Option<Resource>,
     pub live: Option<Value>,
+    /// Why the live object cannot be read.
+    pub failure: Option<String>,
+}
+
+pub(super) struct Answer {
+    pub given: Value,
+    pub resource: Option<Resource>,
+    pub live: Option<Value>,
+    pub applier: Applier,
+    /// `null` for an object that is deleted.
     pub result: Result<Value, Refusal>,
 }
 
 pub(super) enum Refusal {
     Final(String),
-    /// It needs an object that does not exist, which may be in the input.
+    /// It needs an object that does not exist or will change, which may be in the input.
     Premature {
         needs: String,
         is_planned: bool,
+        /// About what would be stored.
+        estimate: Value,
     },
 }
 
 pub(super) struct DryRun<'a> {
     client: &'a Client,
-    namespace: &'a str,
     /// Kinds and names in the input.
     planned: BTreeSet<(String, String)>,
-    /// Groups and kinds that the input defines.
+    /// Groups and kinds whose definitions the input creates or changes.
     defined: BTreeSet<(String, String)>,
     /// By API version.
     discovery: HashMap<String, Value>,
+    pub notes: Vec<String>,
+}
+
+impl Located {
+    pub(super) fn answered(self, applier: &Applier, result: Result<Value, Refusal>) -> Answer {
+        Answer {
+            given: self.given,
+            resource: self.resource,
+            live: self.live,
+            applier: applier.clone(),
+            result,
+        }
+    }
 }
 
 impl<'a> DryRun<'a> {
-    pub(super) fn new(client: &'a Client, namespace: &'a str, objects: &[Value]) -> Self {
-        let pair = |object: &Value, one, other| {
-            (text(object, one).to_owned(), text(object, other).to_owned())
-        };
+    pub(super) fn new(client: &'a Client, objects: &[Value]) -> Self {
         let planned = objects
             .iter()
-            .map(|object| pair(object, "/kind", "/metadata/name"))
-            .collect();
-        let definitions = objects
-            .iter()
-            .filter(|object| object["kind"] == "CustomResourceDefinition");
-        let defined = definitions
-            .map(|object| pair(object, "/spec/group", "/spec/names/kind"))
-            .collect();
+            .map(|object| pair(object, "/kind", "/metadata/name"));
         Self {
             client,
-            namespace,
-            planned,
-            defined,
+            planned: planned.collect(),
+            defined: BTreeSet::new(),
             discovery: HashMap::new(),
+            notes: Vec::new(),
         }
     }
 
-    pub(super) async fn submit(&mut self, mut given: Value) -> kube::Result<Answer> {
-        let (api_version, kind) = (
-            text(&given, "/apiVersion").to_owned(),
-            text(&given, "/kind").to_owned(),
-        );
-        let (group, version) = api_version.split_once('/').unwrap_or(("", &api_version));
-        let Some(resource) = self.resource(group, version, &kind).await? else {
-            let refusal = match self.defined.contains(&(group.to_owned(), kind.clone())) {
-                true => Refusal::Premature {
-                    needs: format!("the definition of {kind}"),
-                    is_planned: true,
-                },
-                false => Refusal::Final(format!(
-                    "the cluster does not serve this kind in {api_version}"
-                )),
-            };
-            return Ok(Answer {
-                given,
-                resource: None,
-                live: None,
-                result: Err(refusal),
-            });
-        };
-        let namespace = Some(typed::metadata(&given).namespace())
-            .filter(|own| !own.is_empty())
-            .unwrap_or(self.namespace)
-            .to_owned();
-        set_meta(
-            &mut given,
-            "namespace",
-            resource.namespaced.then(|| namespace.as_str().into()),
-        );
-        let collection = resource.path(&encoded(&namespace));
-        let path = format!("{collection}/{}", encoded(typed::metadata(&given).name()));
-        let (live, written) = match get::<Value>(self.client, &path).await {
-            Ok(live) => {
-                let written = self.update(&path, &resource, &live, &given).await;
-                (Some(live), written)
+    /// `namespace` is for an object that names none.
+    pub(super) async fn locate(
+        &mut self,
+        mut given: Value,
+        namespace: &str,
+    ) -> kube::Result<Located> {
+        let resource = self.resource(&given).await?;
+        let (mut live, mut failure) = (None, None);
+
+        if let Some(resource) = &resource {
+            let own = typed::metadata(&given).namespace();
+            let namespace = Value::from(if own.is_empty() { namespace } else { own });
+            set_meta(
+                &mut given,
+                "namespace",
+                resource.namespaced.then_some(namespace),
+            );
+
+            if !typed::metadata(&given).name().is_empty() {
+                match get(self.client, &path(resource, &given)).await {
+                    Ok(found) => live = Some(found),
+                    Err(kube::Error::Api(status)) if status.code == 404 => {}
+                    Err(kube::Error::Api(status)) if is_verdict(status.code) => {
+                        failure = Some(status.message)
+                    }
+                    Err(error) => return Err(error),
+                }
             }
-            Err(kube::Error::Api(status)) if status.code == 404 => (
-                None,
-                self.write(Method::POST, &collection, "", "application/json", &given)
-                    .await,
-            ),
-            Err(error) => (None, Err(error)),
-        };
-        let result = match written {
-            Err(kube::Error::Api(status)) if !matches!(status.code, 401 | 429 | 503 | 504) => {
-                Err(self.refusal(status.code, status.message, &namespace))
-            }
-            written => Ok(written?),
-        };
-        Ok(Answer {
+        }
+        Ok(Located {
             given,
-            resource: Some(resource),
+            resource,
             live,
-            result,
+            failure,
         })
     }
 
-    async fn resource(
-        &mut self,
-        group: &str,
-        version: &str,
-        kind: &str,
-    ) -> kube::Result<Option<Resource>> {
-        let root = if group.is_empty() {
-            "/api".to_owned()
-        } else {
-            format!("/apis/{}", encoded(group))
+    async fn resource(&mut self, object: &Value) -> kube::Result<Option<Resource>> {
+        let (api_version, kind) = (text(object, "/apiVersion"), text(object, "/kind"));
+        let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+        let path = match group {
+            "" => format!("/api/{}", encoded(version)),
+            _ => format!("/apis/{}/{}", encoded(group), encoded(version)),
         };
-        let path = format!("{root}/{}", encoded(version));
+
         if !self.discovery.contains_key(&path) {
             let listed = match get(self.client, &path).await {
                 Err(kube::Error::Api(status)) if status.code == 404 => Value::Null,
@@ -152,6 +151,7 @@ impl<'a> DryRun<'a> {
             };
             self.discovery.insert(path.clone(), listed);
         }
+
         let mut served = items(&self.discovery[&path], "/resources").iter();
         Ok(served
             .find(|one| one["kind"] == kind && !text(one, "/name").contains('/'))
@@ -164,121 +164,319 @@ impl<'a> DryRun<'a> {
             }))
     }
 
-    /// As the tool that has written the object before, so that fields which have left the manifest
-    /// are removed.
-    async fn update(
-        &self,
-        path: &str,
-        resource: &Resource,
-        live: &Value,
-        given: &Value,
-    ) -> kube::Result<Value> {
-        let entry_of = |managers: &[&str], operation: &str| {
-            items(live, "/metadata/managedFields").iter().find(|entry| {
-                entry["operation"] == operation
-                    && entry["subresource"].is_null()
-                    && managers.contains(&text(entry, "/manager"))
-            })
+    /// Definitions have to come first: their objects are judged by whether they change.
+    pub(super) async fn submit(
+        &mut self,
+        located: Located,
+        applier: &Applier,
+    ) -> kube::Result<Answer> {
+        let result = self.judge(&located, applier).await?;
+
+        let Located { given, live, .. } = &located;
+        let is_same = |result: &Value| {
+            live.as_ref()
+                .is_some_and(|live| live["spec"] == result["spec"])
         };
-        if let Some(entry) = entry_of(&APPLYING_MANAGERS, "Apply") {
-            let options = format!("&force=true&fieldManager={}", text(entry, "/manager"));
-            return self
-                .write(
-                    Method::PATCH,
-                    path,
-                    &options,
-                    "application/apply-patch+yaml",
-                    given,
-                )
-                .await;
+        if is_definition(given) && !result.as_ref().is_ok_and(is_same) {
+            self.defined
+                .insert(pair(given, "/spec/group", "/spec/names/kind"));
         }
-        let is_strategic = built_in(resource).is_some();
-        let owned =
-            entry_of(&PATCHING_MANAGERS, "Update").map_or(&Value::Null, |entry| &entry["fieldsV1"]);
-        let content_type = if is_strategic {
-            "application/strategic-merge-patch+json"
-        } else {
-            "application/merge-patch+json"
+        Ok(located.answered(applier, result))
+    }
+
+    /// For an object that Helm deletes.
+    pub(super) async fn delete(&self, located: Located, applier: &Applier) -> kube::Result<Answer> {
+        let mut result = Ok(Value::Null);
+        if let Some(resource) = &located.resource {
+            let request = http::Request::delete(path(resource, &located.given) + "?dryRun=All");
+            match send::<Value>(self.client, request, Vec::new()).await {
+                Err(kube::Error::Api(status)) if is_verdict(status.code) => {
+                    result = Err(Refusal::Final(status.message))
+                }
+                deleted => drop(deleted?),
+            }
+        }
+        Ok(located.answered(applier, result))
+    }
+
+    async fn judge(
+        &mut self,
+        located: &Located,
+        applier: &Applier,
+    ) -> kube::Result<Result<Value, Refusal>> {
+        let Located { given, live, .. } = located;
+        let (api_version, kind) = pair(given, "/apiVersion", "/kind");
+        let group = api_version.split_once('/').map_or("", |(group, _)| group);
+        let is_redefined = self.defined.contains(&(group.to_owned(), kind.clone()));
+        let undefined = |estimate| Refusal::Premature {
+            needs: format!("the new definition of {kind}"),
+            is_planned: true,
+            estimate,
         };
-        self.write(
-            Method::PATCH,
-            path,
-            "",
-            content_type,
-            &with_removals(given, owned, is_strategic),
+
+        if let Some(why) = &located.failure {
+            return Ok(Err(Refusal::Final(why.clone())));
+        }
+        let Some(resource) = &located.resource else {
+            return Ok(Err(match is_redefined {
+                true => undefined(given.clone()),
+                false => Refusal::Final(format!(
+                    "the cluster does not serve this kind in {api_version}"
+                )),
+            }));
+        };
+
+        let is_recreated = matches!(applier, Applier::Helm { .. })
+            && helm::is_hook(given)
+            && helm::is_recreated(given);
+        let Some(mut request) = applier.request(resource, given, live.as_ref()) else {
+            return Ok(Ok(live.clone().unwrap_or_default()));
+        };
+        if is_recreated {
+            request.verb = Verb::Create;
+        }
+        if let Some(list) = patch::ambiguous_list(&request.body) {
+            self.notes.push(format!(
+                "{}: items of {list} share a merge key, which patches mishandle, so the result may differ; server-side apply tells them apart",
+                title_of(given)
+            ));
+        }
+
+        let status = match self.write_as(applier, resource, located, &request).await {
+            Err(kube::Error::Api(status)) if is_verdict(status.code) => status,
+            written => return Ok(Ok(written?)),
+        };
+        // The name is checked last, after validation and admission.
+        if is_recreated && status.reason == "AlreadyExists" {
+            return Ok(Ok(given.clone()));
+        }
+
+        let estimate = live
+            .as_ref()
+            .map_or_else(|| given.clone(), |live| request.estimate(resource, live));
+        let is_of_schema = matches!(status.code, 400 | 422 | 500);
+        Ok(Err(
+            match self.missing(status.code, &status.message, given) {
+                Some((needs, is_planned)) => Refusal::Premature {
+                    needs,
+                    is_planned,
+                    estimate,
+                },
+                None if is_redefined && is_of_schema => undefined(estimate),
+                None if status.message.starts_with("Apply failed with") => Refusal::Final(format!(
+                    "{}; --force-conflicts takes over, and plan has that flag too",
+                    status.message.replace('\n', " ")
+                )),
+                None => Refusal::Final(status.message),
+            },
+        ))
+    }
+
+    /// Sends the request, and what the tool would send after it.
+    async fn write_as(
+        &mut self,
+        applier: &Applier,
+        resource: &Resource,
+        located: &Located,
+        request: &Request,
+    ) -> kube::Result<Value> {
+        let Located { given, live, .. } = located;
+        let written = self.write(resource, given, request, "Strict").await;
+
+        match (applier, written, live) {
+            // Helm 3 only prints the server's warning.
+            (Applier::Helm { release, .. }, Err(kube::Error::Api(status)), _)
+                if !release.is_server_side =>
+            {
+                let Some((_, unknown)) = status.message.rsplit_once("strict decoding error: ")
+                else {
+                    return Err(kube::Error::Api(status));
+                };
+                self.notes.push(format!(
+                    "{}: Helm goes on despite {unknown}",
+                    title_of(given)
+                ));
+                self.write(resource, given, request, "Ignore").await
+            }
+            (Applier::ServerSide { .. }, Ok(first), Some(live)) => {
+                match self.reapplied(resource, &first, request).await {
+                    Some(second) => {
+                        let [live, new] = &[live, &second].map(essence);
+                        let body = patch::three_way(
+                            Versions {
+                                last: live,
+                                new,
+                                live,
+                            },
+                            None,
+                        );
+                        let merge = Request {
+                            verb: Verb::MergePatch,
+                            body,
+                            manager: request.manager.clone(),
+                        };
+                        self.write(resource, given, &merge, "Ignore").await
+                    }
+                    None => Ok(first),
+                }
+            }
+            (_, written, _) => written,
+        }
+    }
+
+    /// kubectl takes over the fields of client-side apply and applies again, which prunes them. A
+    /// dry run cannot build on another, so that apply is computed here.
+    async fn reapplied(
+        &mut self,
+        resource: &Resource,
+        first: &Value,
+        request: &Request,
+    ) -> Option<Value> {
+        let migrated = taken_over(first, &request.manager)?;
+        let Some(kind) = self.kind(resource).await else {
+            self.notes.push(format!(
+                "{}: kubectl also removes the fields that have left the manifest; seeing them needs the right to get its definition",
+                title_of(first)
+            ));
+            return None;
+        };
+
+        let writer = Writer {
+            manager: &request.manager,
+            api_version: &resource.api_version(),
+            subresource: "",
+            now: "",
+            resets: Writer::MAIN_RESETS,
+        };
+        let second = apply(
+            kind.type_ref(),
+            Some(&migrated),
+            &request.body,
+            &writer,
+            true,
         )
-        .await
+        .ok()?;
+        Some(without_managed_fields(&second))
+    }
+
+    async fn kind(&self, resource: &Resource) -> Option<Arc<Kind>> {
+        if let Some(kind) = built_in(resource) {
+            return Some(kind.clone());
+        }
+
+        let name = format!("{}.{}", resource.plural, resource.group);
+        let path = format!(
+            "/apis/apiextensions.k8s.io/v1/customresourcedefinitions/{}",
+            encoded(&name)
+        );
+        let definition: Value = get(self.client, &path).await.ok()?;
+        let mut definitions = KnownDefinitions::default();
+        definitions.insert(&name, 0, &definition.to_string().into());
+        definitions
+            .kinds()
+            .into_iter()
+            .find(|kind| kind.version == resource.version)
     }
 
     async fn write(
         &self,
-        method: Method,
-        path: &str,
-        options: &str,
-        content_type: &str,
-        body: &Value,
+        resource: &Resource,
+        object: &Value,
+        request: &Request,
+        validation: &str,
     ) -> kube::Result<Value> {
-        let request = http::Request::builder()
-            .method(method)
-            .header(CONTENT_TYPE, content_type);
-        let request = request.uri(format!("{path}?dryRun=All&fieldValidation=Strict{options}"));
-        self.client
-            .request(
-                request
-                    .body(body.to_string().into_bytes())
-                    .map_err(kube::Error::HttpError)?,
-            )
-            .await
+        let options = format!("&dryRun=All&fieldValidation={validation}");
+        write(self.client, resource, object, request, &options).await
     }
 
-    /// A dry run cannot see the objects before it. Only the message tells whether that was the
-    /// reason.
-    fn refusal(&self, code: u16, message: String, namespace: &str) -> Refusal {
+    /// What a refused object lacks, and whether the input has it. A dry run cannot see the objects
+    /// before it, and only the message tells whether that was the reason.
+    fn missing(&self, code: u16, message: &str, given: &Value) -> Option<(String, bool)> {
+        let namespace = typed::metadata(given).namespace();
         if code == 404 && message == format!("namespaces {namespace:?} not found") {
             let is_planned = self
                 .planned
                 .contains(&("Namespace".to_owned(), namespace.to_owned()));
-            return Refusal::Premature {
-                needs: format!("the namespace {namespace}"),
-                is_planned,
-            };
+            return Some((format!("the namespace {namespace}"), is_planned));
         }
+
         let lowered = message.to_lowercase();
-        let is_missed = |(kind, name): &&(String, String)| {
-            let is_looked_up = [
-                "ServiceAccount",
-                "PriorityClass",
-                "RuntimeClass",
-                "Role",
-                "ClusterRole",
-            ]
-            .contains(&&**kind);
-            let is_absence = lowered.contains("not found") || lowered.contains("was found");
-            is_looked_up
+        let is_absence = lowered.contains("not found") || lowered.contains("was found");
+        let (kind, name) = self.planned.iter().find(|(kind, name)| {
+            LOOKED_UP.contains(&kind.as_str())
                 && is_absence
                 && lowered.contains(&kind.to_lowercase())
                 && message.contains(name)
-        };
-        match self.planned.iter().find(is_missed) {
-            Some((kind, name)) => Refusal::Premature {
-                needs: format!("the {kind} {name}"),
-                is_planned: true,
-            },
-            None => Refusal::Final(message),
-        }
+        })?;
+        Some((format!("the {kind} {name}"), true))
     }
 }
 
+pub(super) fn is_definition(object: &Value) -> bool {
+    object["kind"] == DEFINITION
+}
+
+/// Whether the server has judged the request, rather than failed to.
+fn is_verdict(code: u16) -> bool {
+    !matches!(code, 401 | 429 | 503 | 504)
+}
+
+fn pair(object: &Value, one: &str, other: &str) -> (String, String) {
+    (text(object, one).to_owned(), text(object, other).to_owned())
+}
+
+fn collection(resource: &Resource, object: &Value) -> String {
+    resource.path(&encoded(typed::metadata(object).namespace()))
+}
+
+fn path(resource: &Resource, object: &Value) -> String {
+    format!(
+        "{}/{}",
+        collection(resource, object),
+        encoded(typed::metadata(object).name())
+    )
+}
+
+/// `options` continue the query.
+pub(super) async fn write(
+    client: &Client,
+    resource: &Resource,
+    object: &Value,
+    request: &Request,
+    options: &str,
+) -> kube::Result<Value> {
+    let (target, force) = match request.verb {
+        Verb::Create => (collection(resource, object), ""),
+        Verb::Apply { forces: true } => (path(resource, object), "&force=true"),
+        Verb::Apply { forces: false } | Verb::StrategicPatch | Verb::MergePatch => {
+            (path(resource, object), "")
+        }
+    };
+
+    let builder = http::Request::builder()
+        .method(request.verb.method())
+        .header(CONTENT_TYPE, request.verb.content_type())
+        .uri(format!(
+            "{target}?fieldManager={}{force}{options}",
+            encoded(&request.manager)
+        ));
+    send(client, builder, request.body.to_string().into_bytes()).await
+}
+
 pub(super) async fn get<T: DeserializeOwned>(client: &Client, path: &str) -> kube::Result<T> {
+    send(client, http::Request::get(path), Vec::new()).await
+}
+
+async fn send<T: DeserializeOwned>(
+    client: &Client,
+    request: http::request::Builder,
+    body: Vec<u8>,
+) -> kube::Result<T> {
     client
-        .request(
-            http::Request::get(path)
-                .body(Vec::new())
-                .map_err(kube::Error::HttpError)?,
-        )
+        .request(request.body(body).map_err(kube::Error::HttpError)?)
         .await
 }
 
-fn encoded(segment: &str) -> String {
+pub(super) fn encoded(segment: &str) -> String {
     utf8_percent_encode(segment, NON_ALPHANUMERIC).to_string()
 }

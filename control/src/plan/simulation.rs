@@ -17,6 +17,7 @@ use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::{object, pods};
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::preempt::{Preemption, preempt};
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 
 use super::sandbox::Sandbox;
@@ -58,6 +59,37 @@ impl<'a> Simulation<'a> {
             workloads,
             steps: 0,
         }
+    }
+
+    /// Deletes a live object, and the pods below it, as the garbage collector would.
+    pub(super) fn delete(&mut self, resource: &Resource, live: &Value) {
+        let (metadata, cluster) = (typed::metadata(live), &self.sandbox.cluster);
+        let (namespace, uid) = (metadata.namespace(), metadata.uid());
+
+        let sets = cluster.replica_sets.in_namespace(namespace);
+        let sets = Vec::from_iter(
+            sets.filter(|set| set.controller().is_some_and(|owner| owner.uid == uid))
+                .cloned(),
+        );
+        let is_doomed = |other: &str| other == uid || sets.iter().any(|set| set.uid() == other);
+        let pods = cluster.pods.in_namespace(namespace).filter(|pod| {
+            pod.uid() == uid || pod.controller().is_some_and(|owner| is_doomed(&owner.uid))
+        });
+
+        for pod in Vec::from_iter(pods.cloned()) {
+            self.remove(&pod);
+            self.workload(&pod).deleted.push(placement(&pod));
+        }
+        for set in &sets {
+            self.sandbox.remove(
+                &object::target(&Resource::REPLICA_SET, set.as_ref()),
+                set.uid(),
+            );
+        }
+        self.sandbox.remove(
+            &Target::new(resource.clone(), namespace, metadata.name()),
+            uid,
+        );
     }
 
     pub(super) fn run(mut self, plan: &mut Plan) {

@@ -1,79 +1,191 @@
-//! `kontiki undo`: gives an object an earlier version again, or brings a deleted one back.
+//! `kontiki undo`: gives an object an earlier version again, brings a deleted one back, or takes
+//! back all that one user has changed.
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, bail};
+use k8s_openapi::jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::text::print;
-use kontiki_admin::{api, diff, history, net};
-use kontiki_control::history::{Point, Subject, Undo, UndoRequest};
+use kontiki_admin::{api, diff, history, net, undo};
+use kontiki_control::history::{Mistake, Point, Recovery, Step, Subject, Undo, UndoRequest};
+use kontiki_encodings::duration;
 use kontiki_rules::text::escaped;
+use tokio::runtime::Runtime;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// The object, such as deployment/web.
-    #[arg(value_name = "KIND/NAME")]
-    object: String,
+    /// The object, such as deployment/web. A deleted one comes back with what it took along, such as
+    /// the contents of a namespace.
+    #[arg(value_name = "KIND/NAME", required_unless_present = "user", conflicts_with_all = ["user", "since", "all_namespaces"])]
+    object: Option<String>,
     /// Go back to this version of `kontiki history` [default: take back the deletion, or the last
     /// change of a user].
-    #[arg(long, value_name = "VERSION")]
+    #[arg(long, value_name = "VERSION", conflicts_with = "user")]
     to: Option<i64>,
     /// Go back to what the object was before this version.
-    #[arg(long, value_name = "VERSION", conflicts_with = "to")]
+    #[arg(long, value_name = "VERSION", conflicts_with_all = ["to", "user"])]
     before: Option<i64>,
+    /// Take back all changes of this user in the namespace.
+    #[arg(long = "by", value_name = "USER", requires = "since")]
+    user: Option<String>,
+    /// With --by: a duration such as 10m, or a time such as 2026-01-31T12:00:00Z.
+    #[arg(long, value_name = "TIME", value_parser = parse_since)]
+    since: Option<Timestamp>,
+    /// With --by: in the whole cluster.
+    #[arg(short = 'A', long, conflicts_with = "namespace")]
+    all_namespaces: bool,
     #[command(flatten)]
     access: api::Access,
     #[command(flatten)]
     confirm: Confirm,
 }
 
+fn parse_since(text: &str) -> Result<Timestamp, String> {
+    text.parse().or_else(|_| {
+        let ago = duration::parse(text)
+            .map_err(|why| format!("{why}, and no time such as 2026-01-31T12:00:00Z"))?;
+        let time = Timestamp::now()
+            .checked_sub(ago)
+            .unwrap_or(Timestamp::UNIX_EPOCH);
+        time.round(
+            TimestampRound::new()
+                .smallest(Unit::Second)
+                .mode(RoundMode::Floor),
+        )
+        .map_err(|why| why.to_string())
+    })
+}
+
 pub fn run(arguments: &Arguments) -> Result<()> {
+    let runtime = net::current_thread()?;
+    match arguments.user.as_ref().zip(arguments.since) {
+        Some((user, since)) => undo_user(arguments, &runtime, user, since),
+        None => undo_object(arguments, &runtime),
+    }
+}
+
+fn undo_user(arguments: &Arguments, runtime: &Runtime, user: &str, since: Timestamp) -> Result<()> {
+    let (client, namespace) = runtime.block_on(arguments.access.connect())?;
+    let (namespace, place) = match arguments.all_namespaces {
+        true => (String::new(), "the cluster".to_owned()),
+        false => (namespace.clone(), format!("the namespace {namespace}")),
+    };
+    let mistake = Mistake::User {
+        name: user.to_owned(),
+        since,
+        namespace,
+    };
+    let recovery = runtime.block_on(undo::preview(&client, &mistake))?;
+
+    // A duration would mean a later time when the command is repeated.
+    print(format!(
+        "{}\n\n",
+        escaped(&format!(
+            "The changes of {user} in {place}, --since {since}:"
+        ))
+    ));
+    recover(arguments, runtime, &recovery)
+}
+
+fn undo_object(arguments: &Arguments, runtime: &Runtime) -> Result<()> {
     let parts = arguments
         .object
-        .split_once('/')
-        .filter(|(kind, name)| !kind.is_empty() && !name.is_empty());
-    let (resource, name) = parts.context("name the object as KIND/NAME, such as deployment/web")?;
+        .as_deref()
+        .and_then(|object| object.split_once('/'));
+    let (resource, name) = parts
+        .filter(|(kind, name)| !kind.is_empty() && !name.is_empty())
+        .context("name the object as KIND/NAME, such as deployment/web")?;
     let point = arguments
         .to
         .map(Point::At)
         .or(arguments.before.map(Point::Before))
         .unwrap_or_default();
-    let runtime = net::current_thread()?;
+
     let (client, namespace) = runtime.block_on(arguments.access.connect())?;
     let subject = Subject {
         resource: resource.to_owned(),
         namespace,
         name: name.to_owned(),
     };
+    if point == Point::Previous
+        && let Some(recovery) = runtime.block_on(undo::preview_deletion(&client, &subject))?
+    {
+        return recover(arguments, runtime, &recovery);
+    }
+
     let mut request = UndoRequest {
         subject,
         point,
         basis: None,
     };
     let preview: Undo = runtime.block_on(api::post(&client, history::UNDO_PATH, &request))?;
-    let title = escaped(&history::title(&preview.kind, &preview.subject)).into_owned();
     if !preview.changes {
-        print(format!("{title} already is as it was then.\n"));
+        print(format!("{} already is as it was then.\n", title(&preview)));
         return Ok(());
     }
-    let verb = if preview.present.is_null() {
-        "created again"
-    } else {
-        "changed"
-    };
-    let caveats = String::from_iter(
-        preview
-            .caveats
-            .iter()
-            .map(|caveat| format!("{}\n", escaped(caveat))),
-    );
-    let diff = diff::text(&preview.present, &preview.restored);
-    arguments
-        .confirm
-        .ask(&format!("{title} will be {verb}:\n{diff}{caveats}"))?;
+    arguments.confirm.ask(&text(&preview))?;
+
     request.basis = Some(preview.basis);
     // The server may have closed the first connection while the user was thinking.
     let (client, _) = runtime.block_on(arguments.access.connect())?;
     let _: Undo = runtime.block_on(api::post(&client, history::UNDO_PATH, &request))?;
-    print(format!("{title} is restored.\n"));
+    print(format!("{} is restored.\n", title(&preview)));
     Ok(())
+}
+
+fn recover(arguments: &Arguments, runtime: &Runtime, recovery: &Recovery) -> Result<()> {
+    let mut plan = String::from_iter(recovery.steps.iter().map(|(_, undo)| text(undo) + "\n"));
+    for left in &recovery.left_out {
+        let line = format!(
+            "LEFT OUT: {}: {}",
+            history::title(&left.kind, &left.subject),
+            left.why
+        );
+        plan += &format!("{}\n", escaped(&line));
+    }
+    if recovery.has_hidden {
+        plan += &format!("{}\n", undo::HIDDEN_NOTE);
+    }
+
+    let (count, left_out) = (recovery.steps.len(), recovery.left_out.len());
+    if count == 0 {
+        print(plan + "Nothing to take back.\n");
+        return Ok(());
+    }
+    arguments
+        .confirm
+        .ask(&format!("{plan}{count} to restore, {left_out} left out."))?;
+
+    let (client, _) = runtime.block_on(arguments.access.connect())?;
+    let (steps, undos): (Vec<Step>, Vec<Undo>) = recovery.steps.iter().cloned().unzip();
+    let mut titles = undos.iter().map(title);
+    let remaining = runtime.block_on(undo::carry_out(&client, &steps, |_, result| {
+        let title = titles.next().unwrap_or_default();
+        match result {
+            Ok(()) => print(format!("{title} is restored.\n")),
+            Err(why) => eprintln!("{title} is not restored: {why}"),
+        }
+    }));
+    if remaining > 0 {
+        bail!("{remaining} of {count} are not restored; repeat the command to go on");
+    }
+    Ok(())
+}
+
+fn title(undo: &Undo) -> String {
+    escaped(&history::title(&undo.kind, &undo.subject)).into_owned()
+}
+
+fn text(undo: &Undo) -> String {
+    let caveats = String::from_iter(
+        undo.caveats
+            .iter()
+            .map(|caveat| format!("{}\n", escaped(caveat))),
+    );
+    let diff = diff::text(&undo.present, &undo.restored);
+    format!(
+        "{} will be {}:\n{diff}{caveats}",
+        title(undo),
+        undo::verb(undo)
+    )
 }

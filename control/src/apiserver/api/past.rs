@@ -101,6 +101,7 @@ impl Journal {
                 before: Value::Null,
                 after: Value::Null,
                 omitted: Some("this server cannot decrypt its record".to_owned()),
+                provenance: Default::default(),
             })
     }
 }

@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use bytes::Bytes;
 use kontiki_schema::status::{ApiError, qualified_resource};
+use kontiki_schema::typed::{self, batch_v1, core_v1};
 use serde_json::Value;
 use tokio::sync::Notify;
 use tokio_util::sync::CancellationToken;
@@ -17,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 use super::journal::Journal;
 use super::{ObjectKey, WriteOptions};
 use crate::history::record::{Pool, RecordKey, is_recorded, last_expired, weight};
-use crate::history::{Subject, Verb, Write, delta};
+use crate::history::{Provenance, Subject, Verb, Write, delta};
 use crate::storage::{Precondition, StoreFailure, Written};
 use crate::{clock, limits};
 
@@ -129,6 +130,7 @@ impl Journal {
         {
             (write.before, write.after, write.omitted) =
                 (Value::Null, Value::Null, Some("too large to keep".into()));
+            write.provenance.managers.clear();
             plain = encode(&write);
         }
 
@@ -264,7 +266,73 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
             before,
             after,
             omitted: None,
+            provenance: provenance(transaction),
         },
         new.or(old)?,
     ))
+}
+
+fn provenance(transaction: &Transaction<'_>) -> Provenance {
+    let (kind, new) = (
+        transaction.key.kind,
+        transaction.new.as_ref().map(|(object, _)| *object),
+    );
+    let restoration = transaction.options.restoration.as_ref();
+    let mut provenance = Provenance {
+        undoes: restoration
+            .map(|restoration| restoration.undoes.clone())
+            .unwrap_or_default(),
+        ..Provenance::default()
+    };
+    // Most writes are of such objects, and no tool applies them.
+    let Some(old) = transaction
+        .old
+        .filter(|old| new.is_none() || Pool::of(kind, old) != Pool::Owned)
+    else {
+        return provenance;
+    };
+
+    let ownership = |object| {
+        managers(object)
+            .map(|entry| ["manager", "operation", "fieldsV1"].map(|field| &entry[field]))
+    };
+    if Pool::of(kind, old) != Pool::Owned && new.is_none_or(|new| ownership(old).ne(ownership(new)))
+    {
+        provenance.managers = managers(old).cloned().collect();
+    }
+    if new.is_none() {
+        typed::metadata(old).uid().clone_into(&mut provenance.uid);
+        provenance.is_finished = is_finished(&kind.group, &kind.resource, old);
+    }
+    provenance
+}
+
+/// Without those of the status, which the history leaves out.
+fn managers(object: &Value) -> impl Iterator<Item = &Value> {
+    let entries = typed::metadata(object).managed_fields().iter();
+    entries
+        .filter(|entry| entry.subresource() != "status")
+        .map(|entry| entry.json())
+}
+
+fn is_finished(group: &str, resource: &str, object: &Value) -> bool {
+    match (group, resource) {
+        // A deletion ends a running pod too, but one that always restarts had not finished.
+        ("", "pods") => {
+            let pod = core_v1::Pod::of(object);
+            matches!(pod.status().phase(), "Succeeded" | "Failed")
+                && pod.spec().restart_policy() != "Always"
+        }
+        ("batch", "jobs") => {
+            batch_v1::Job::of(object)
+                .status()
+                .conditions()
+                .iter()
+                .any(|condition| {
+                    matches!(condition.type_(), "Complete" | "Failed")
+                        && condition.status() == "True"
+                })
+        }
+        _ => false,
+    }
 }

@@ -20,6 +20,7 @@ use super::optimistic::Base;
 use super::recorder::Transaction;
 use super::{Api, ObjectKey};
 use crate::apiserver::revocation::records;
+use crate::history::Restoration;
 use crate::storage::Written;
 use crate::storage::encryption::Sealed;
 use crate::{clock, limits};
@@ -32,6 +33,7 @@ pub(crate) struct WriteOptions {
     pub manager: String,
     /// The written object comes from [`apply::apply`], which has recorded its manager.
     pub is_apply: bool,
+    pub restoration: Option<Restoration>,
     /// Empty for the object itself.
     pub subresource: String,
     /// Decide, but do not store.
@@ -92,7 +94,11 @@ impl WriteOptions {
     /// Runs before admission: what the server fills in belongs to no manager, so any apply may set
     /// it later.
     fn track(&self, kind: &Kind, old: Option<&Value>, new: &mut Value, now: &str) {
-        if !self.is_apply {
+        let has_managers = self
+            .restoration
+            .as_ref()
+            .is_some_and(|undo| undo.has_managers);
+        if !self.is_apply && !has_managers {
             apply::track_update(
                 kind.type_ref(),
                 old,

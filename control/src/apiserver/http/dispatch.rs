@@ -22,6 +22,7 @@ use kontiki_schema::status::ApiError;
 use super::audit::Trail;
 use super::metrics::Labels;
 use super::route::{ResourcePath, Route, route, verb};
+use super::undo::Undoing;
 use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats};
 use crate::join::client::messages;
 use crate::{clock, limits};
@@ -145,8 +146,10 @@ impl HttpServer {
             // Read the body before taking a seat. Otherwise clients that never finish their
             // requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
-            if let ("history" | "history/next" | "undo" | "status", &Method::GET | &Method::POST) =
-                (what, &parts.method)
+            if let (
+                "history" | "history/next" | "undo" | "undo/mistake" | "undo/step" | "status",
+                &Method::GET | &Method::POST,
+            ) = (what, &parts.method)
             {
                 return self
                     .own_api(what, &user, &attributes, &query, &body)
@@ -184,6 +187,7 @@ impl HttpServer {
             method,
             uri,
             headers,
+            mut extensions,
             ..
         } = parts;
         let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
@@ -205,6 +209,7 @@ impl HttpServer {
             warnings,
             audit,
             received_us,
+            restoration: extensions.remove(),
         };
         running.answered(self.run_in_time(call, &found, &attributes, body).await)
     }
@@ -234,7 +239,9 @@ impl HttpServer {
                 let _seat = seat().await?;
                 self.inner.monitoring.overview().await
             }
-            ("post", "undo") => self.undo(user, request, body).await,
+            ("post", "undo") => Undoing::new(self, user, request).undo(body).await,
+            ("post", "undo/mistake") => Undoing::new(self, user, request).recovery(body).await,
+            ("post", "undo/step") => Undoing::new(self, user, request).step(body).await,
             _ => Err(ApiError::method_not_allowed()),
         }
     }

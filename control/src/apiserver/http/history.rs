@@ -58,7 +58,9 @@ impl History {
         let mut listed = if is_single {
             self.records_of(user, &subject, since).await?
         } else {
-            self.records_matching(user, &subject, since).await?
+            self.records_matching(user, &subject, start_us(since))
+                .await?
+                .0
         };
         if listed.is_empty() && !is_served {
             return Err(unknown_kind(&subject));
@@ -80,6 +82,7 @@ impl History {
             restore::fill_creations(present.as_ref().map(essence), &mut changes);
         }
         for change in &mut changes {
+            change.write.provenance = Default::default();
             mask(
                 change.subject.resource == "secrets",
                 &mut change.write.before,
@@ -131,11 +134,11 @@ impl History {
             namespace
         };
         self.gate
-            .authorize(user, &reading("get", resource, scope, name))
+            .authorize(user, &access("get", resource, scope, name))
             .await?;
         let is_everywhere = self
             .gate
-            .decide(user, &reading("get", resource, "", name))
+            .decide(user, &access("get", resource, "", name))
             .await?
             == Decision::Allowed;
         // The scope of a kind whose definition is gone is not known.
@@ -155,13 +158,14 @@ impl History {
         Ok(listed)
     }
 
-    /// Empty fields of the filter match everything.
-    async fn records_matching(
+    /// The records that the user may read, and the others. Empty fields of the filter match
+    /// everything.
+    pub(super) async fn records_matching(
         &self,
         user: &User,
         filter: &Subject,
-        since: Duration,
-    ) -> Result<Vec<Listed>, ApiError> {
+        since_us: u64,
+    ) -> Result<(Vec<Listed>, Vec<Listed>), ApiError> {
         let matches = |subject: &Subject| {
             let scope = if subject.resource == "namespaces" {
                 &subject.name
@@ -176,13 +180,9 @@ impl History {
             .iter()
             .all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
-        let listed = self
-            .api
-            .journal()
-            .list_records(start_us(since), matches)
-            .await?;
+        let listed = self.api.journal().list_records(since_us, matches).await?;
         let births = self.api.namespace_births().await?;
-        let (mut decisions, mut visible) = (HashMap::new(), Vec::new());
+        let (mut decisions, mut visible, mut hidden) = (HashMap::new(), Vec::new(), Vec::new());
         for listed in listed {
             let Subject {
                 resource,
@@ -199,9 +199,11 @@ impl History {
                         .await?)
             {
                 visible.push(listed);
+            } else {
+                hidden.push(listed);
             }
         }
-        Ok(visible)
+        Ok((visible, hidden))
     }
 
     /// Asks once for each resource and namespace: a denial reads the store, and a webhook may be
@@ -218,7 +220,7 @@ impl History {
                 Entry::Occupied(known) => *known.get(),
                 Entry::Vacant(new) => *new.insert(
                     self.gate
-                        .decide(user, &reading("list", resource, namespace, ""))
+                        .decide(user, &access("list", resource, namespace, ""))
                         .await?
                         == Decision::Allowed,
                 ),
@@ -235,7 +237,7 @@ pub(super) fn unknown_kind(subject: &Subject) -> ApiError {
     ApiError::new(404, "NotFound", why)
 }
 
-fn reading<'a>(
+pub(super) fn access<'a>(
     verb: &'a str,
     resource: &'a str,
     namespace: &'a str,

@@ -2,181 +2,171 @@
 //!
 //! The server sends an ordinary PUT or POST to itself as the caller, so authorization, admission
 //! and audit apply. A client could not do this, because it never gets the past values of a Secret.
+//! [`writes`] prepares those requests, and [`recovery`] previews them for a whole mistake.
+
+mod recovery;
+mod writes;
 
 use std::time::Duration;
 
 use axum::body::Body;
 use futures::future::BoxFuture;
-use http::header::CONTENT_TYPE;
-use http::{Method, Request, Response, StatusCode};
+use http::{Request, Response, StatusCode};
 use kontiki_auth::authorization::Attributes;
-use kontiki_kinds::catalog::{Kind, User};
+use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
-use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
-use serde_json::{Value, json};
+use serde::de::DeserializeOwned;
+use serde_json::json;
 
+use self::writes::{Goal, Prepared};
 use super::history::{newest, unknown_kind};
 use super::{HandlerResult, HttpServer, Peer, respond};
-use crate::history::delta::{essence, mask};
-use crate::history::{Subject, Undo, UndoRequest, Verb, restore};
+use crate::history::{Change, Step, Subject, UndoRequest};
 
 /// The status of a busy object changes between the read and the write.
 const ATTEMPTS: usize = 4;
 
-impl HttpServer {
-    pub(super) async fn undo(
+/// One request for an undo.
+pub(super) struct Undoing<'a> {
+    server: &'a HttpServer,
+    user: &'a User,
+    call: &'a Attributes<'a>,
+}
+
+impl<'a> Undoing<'a> {
+    pub(super) fn new(server: &'a HttpServer, user: &'a User, call: &'a Attributes<'a>) -> Self {
+        Self { server, user, call }
+    }
+
+    pub(super) async fn undo(&self, body: &[u8]) -> HandlerResult {
+        let UndoRequest {
+            subject,
+            point,
+            basis,
+        } = decode(body)?;
+        let is_unseen = |change: &Change| basis.is_some_and(|basis| change.version > basis);
+        self.run(subject, Goal::Point(point), &is_unseen, basis.is_none())
+            .await
+    }
+
+    pub(super) async fn step(&self, body: &[u8]) -> HandlerResult {
+        let Step {
+            subject,
+            versions,
+            basis,
+        } = decode(body)?;
+        let is_unseen = |change: &Change| change.version > basis && !change.write.is_automatic();
+        self.run(subject, Goal::Without(&versions), &is_unseen, false)
+            .await
+    }
+
+    /// `is_unseen` tells a change that the user would have to see first.
+    async fn run(
         &self,
-        user: &User,
-        call: &Attributes<'_>,
-        body: &[u8],
+        mut subject: Subject,
+        goal: Goal<'_>,
+        is_unseen: &(dyn Fn(&Change) -> bool + Sync),
+        is_dry: bool,
     ) -> HandlerResult {
-        let mut request: UndoRequest =
-            serde_json::from_slice(body).map_err(|why| ApiError::bad_request(why.to_string()))?;
-        let is_served = self.inner.api.resolve(&mut request.subject).is_some();
+        let is_served = self.server.inner.api.resolve(&mut subject).is_some();
+
         let mut attempt = 1;
         loop {
-            let seat = self.inner.seats.take(user, call).await?;
-            let (undo, write) = self.prepare_undo(user, &request, is_served).await?;
-            // The write takes its own.
+            let seat = self.server.inner.seats.take(self.user, self.call).await?;
+            let prepared = self
+                .read_and_prepare(&subject, is_served, goal, is_unseen)
+                .await?;
+            // Each write takes its own.
             drop(seat);
-            let done = respond::json(StatusCode::OK, &json!(undo));
-            if !undo.changes {
-                return Ok(done);
+
+            match self.write(&prepared, is_dry).await? {
+                None => return Ok(respond::json(StatusCode::OK, &json!(prepared.undo))),
+                Some(refusal)
+                    if refusal.status() != StatusCode::CONFLICT || attempt == ATTEMPTS =>
+                {
+                    return Ok(refusal);
+                }
+                Some(_) => attempt += 1,
             }
-            let response = self.as_user(user, write).await;
-            if response.status().is_success() {
-                return Ok(done);
-            }
-            if response.status() != StatusCode::CONFLICT || attempt == ATTEMPTS {
-                return Ok(response);
-            }
-            attempt += 1;
         }
+    }
+
+    async fn read_and_prepare(
+        &self,
+        subject: &Subject,
+        is_served: bool,
+        goal: Goal<'_>,
+        is_unseen: &(dyn Fn(&Change) -> bool + Sync),
+    ) -> Result<Prepared, ApiError> {
+        let inner = &self.server.inner;
+        let list = || inner.history.records_of(self.user, subject, Duration::MAX);
+
+        for _ in 0..ATTEMPTS {
+            let changes = inner
+                .api
+                .journal()
+                .read_records(newest(&list().await?, usize::MAX))
+                .await?;
+            let Some(last) = changes.last() else {
+                return Err(if is_served {
+                    refusal(subject, "it has no history")
+                } else {
+                    unknown_kind(subject)
+                });
+            };
+            if changes.iter().any(is_unseen) {
+                break;
+            }
+
+            let present = inner.api.present(subject, &last.write).await?;
+            let (kind, live) = present.ok_or_else(|| {
+                refusal(
+                    subject,
+                    "its kind is not served; undo its definition's deletion first",
+                )
+            })?;
+            // The object must not be ahead of the changes.
+            if list().await?.last().map(|listed| listed.version) == Some(last.version) {
+                let prepared = self.prepare(&changes, Some(&kind), live, goal, &[]).await?;
+                return prepared.map_err(|why| refusal(subject, &why));
+            }
+        }
+        Err(refusal(subject, "it has changed meanwhile; try again"))
+    }
+
+    /// Returns the response to the first write that is refused.
+    async fn write(
+        &self,
+        prepared: &Prepared,
+        is_dry: bool,
+    ) -> Result<Option<Response<Body>>, ApiError> {
+        for write in &prepared.writes {
+            let response = self.as_user(write.request(is_dry)?).await;
+            if !response.status().is_success() {
+                return Ok(Some(response));
+            }
+        }
+        Ok(None)
     }
 
     /// Boxed, because it is part of its own future.
-    fn as_user(&self, user: &User, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
-        Box::pin(self.clone().handle(request, Peer::InProcess(user.clone())))
-    }
-
-    /// What the undo does, for the caller, and the request that does it.
-    async fn prepare_undo(
-        &self,
-        user: &User,
-        request: &UndoRequest,
-        is_served: bool,
-    ) -> Result<(Undo, Request<Body>), ApiError> {
-        let (api, subject) = (&self.inner.api, &request.subject);
-        let refuse = |why: &str| {
-            ApiError::new(
-                409,
-                "Conflict",
-                format!("cannot undo {}/{}: {why}", subject.resource, subject.name),
-            )
-        };
-        // The read of the object below must not be ahead of the changes, so they are listed once
-        // more after it.
-        let list = || self.inner.history.records_of(user, subject, Duration::MAX);
-        let changes = api
-            .journal()
-            .read_records(newest(&list().await?, usize::MAX))
-            .await?;
-        let Some(last) = changes.last() else {
-            return Err(if is_served {
-                refuse("it has no history")
-            } else {
-                unknown_kind(subject)
-            });
-        };
-        let present = api.present(subject, &last.write).await?;
-        let (kind, live) = present.ok_or_else(|| {
-            refuse("its kind is not served; undo its definition's deletion first")
-        })?;
-        let basis = last.version;
-        if list().await?.last().map(|listed| listed.version) != Some(basis)
-            || request.basis.is_some_and(|seen| seen != basis)
-        {
-            return Err(refuse("it has changed meanwhile; try again"));
-        }
-        if live
-            .as_ref()
-            .is_some_and(|live| typed::metadata(live).deletion_timestamp().is_some())
-        {
-            return Err(refuse(
-                "it is still being deleted; try again once it is gone",
-            ));
-        }
-        let present = live.as_ref().map(essence);
-        let (mut restored, undone) = restore::version_at(present.as_ref(), &changes, request.point)
-            .map_err(|why| refuse(&why))?;
-        let was_deleted = undone
-            .iter()
-            .any(|change| change.write.verb == Verb::Deleted);
-        let caveats = restore::prepare(
-            &subject.resource,
-            &mut restored,
-            was_deleted,
-            present.as_ref(),
-        );
-        let body = live.as_ref().map_or_else(
-            || restored.clone(),
-            |live| restore::update_of(live, restored.clone()),
-        );
-        let write = write_request(
-            &kind,
-            subject,
-            &body,
-            live.is_some(),
-            request.basis.is_none(),
-        )?;
-        let (mut present, mut restored) = (present.unwrap_or_default(), essence(&restored));
-        let changes = present != restored;
-        mask(subject.resource == "secrets", &mut present, &mut restored);
-        Ok((
-            Undo {
-                subject: subject.clone(),
-                kind: kind.kind.clone(),
-                present,
-                restored,
-                changes,
-                caveats,
-                basis,
-            },
-            write,
-        ))
+    fn as_user(&self, request: Request<Body>) -> BoxFuture<'static, Response<Body>> {
+        Box::pin(
+            self.server
+                .clone()
+                .handle(request, Peer::InProcess(self.user.clone())),
+        )
     }
 }
 
-fn write_request(
-    kind: &Kind,
-    subject: &Subject,
-    body: &Value,
-    exists: bool,
-    is_dry: bool,
-) -> Result<Request<Body>, ApiError> {
-    let segment = |text| format!("/{}", utf8_percent_encode(text, NON_ALPHANUMERIC));
-    let root = if kind.group.is_empty() { "api" } else { "apis" };
-    let namespace = if kind.namespaced {
-        format!("/namespaces{}", segment(&subject.namespace))
-    } else {
-        String::new()
-    };
-    let (method, name) = if exists {
-        (Method::PUT, segment(&subject.name))
-    } else {
-        (Method::POST, String::new())
-    };
-    let dry_run = if is_dry { "&dryRun=All" } else { "" };
-    let (api_version, resource) = (kind.api_version(), &kind.resource);
-    let uri = format!(
-        "/{root}/{api_version}{namespace}/{resource}{name}?fieldManager=kontiki-undo{dry_run}"
-    );
-    let request = Request::builder()
-        .method(method)
-        .uri(uri)
-        .header(CONTENT_TYPE, respond::JSON);
-    request
-        .body(respond::encoded(body).into())
-        .map_err(ApiError::internal)
+fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {
+    serde_json::from_slice(body).map_err(|why| ApiError::bad_request(why.to_string()))
+}
+
+fn refusal(Subject { resource, name, .. }: &Subject, why: &str) -> ApiError {
+    ApiError::new(
+        409,
+        "Conflict",
+        format!("cannot undo {resource}/{name}: {why}"),
+    )
 }

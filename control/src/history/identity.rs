@@ -1,0 +1,426 @@
+//! Fits a deleted object into the cluster again. Pure.
+//!
+//! It gets a new uid, so each reference by uid has to be mended, in either direction. What the
+//! cluster had assigned to it is kept where that is still free, and what its author wrote is always
+//! kept. What cannot come back becomes a caveat.
+
+use kontiki_informers::volumes::BOUND_BY_CONTROLLER;
+use kontiki_kinds::catalog::Claim;
+use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
+use kontiki_schema::apply::{owners, read_last_applied};
+use kontiki_schema::typed::{self, core_v1};
+use serde_json::Value;
+
+use super::delta::remove;
+
+const ACCOUNT_NAME: &str = "kubernetes.io/service-account.name";
+const ACCOUNT_UID: &str = "kubernetes.io/service-account.uid";
+const TOKEN_TYPE: &str = "kubernetes.io/service-account-token";
+/// The only annotation of a claim with this prefix that authors write.
+const LEGACY_CLASS: &str = "volume.beta.kubernetes.io/storage-class";
+
+/// What has become of the things that the deleted object refers to.
+#[derive(Debug, Default)]
+pub(crate) struct Surroundings {
+    /// For each owner reference, the uid of the object that now has its name.
+    pub owners: Vec<Option<String>>,
+    pub volume: Volume,
+    /// The uid of a token's ServiceAccount.
+    pub account: Option<String>,
+    /// A Service's addresses and ports that others hold now.
+    pub taken: Vec<Claim>,
+}
+
+/// The volume of a deleted claim.
+#[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
+pub(crate) enum Volume {
+    /// Or about to be deleted, or bound to another claim.
+    #[default]
+    Gone,
+    /// The claim can bind it as it is.
+    Available,
+    /// Released: its `claimRef` still has the old uid.
+    Retained { may_patch: bool },
+}
+
+impl Volume {
+    /// `uid` is the claim's old one, and empty in records of older releases.
+    pub(crate) fn of(volume: &Value, claim: &Value, uid: &str, may_patch: bool) -> Self {
+        let (spec, claim) = (
+            core_v1::PersistentVolume::of(volume).spec(),
+            typed::metadata(claim),
+        );
+        let holder = spec.claim_ref();
+        let has_name = (holder.namespace(), holder.name()) == (claim.namespace(), claim.name());
+
+        if typed::metadata(volume).deletion_timestamp().is_some() {
+            Self::Gone
+        } else if !holder.is_present() || (has_name && holder.uid().is_empty()) {
+            Self::Available
+        } else if has_name
+            && (uid.is_empty() || holder.uid() == uid)
+            && spec.persistent_volume_reclaim_policy() == "Retain"
+        {
+            Self::Retained { may_patch }
+        } else {
+            Self::Gone
+        }
+    }
+}
+
+/// The ServiceAccount of a Secret that holds its token.
+pub(crate) fn account_of(secret: &Value) -> Option<&str> {
+    let name = typed::metadata(secret).annotations().get(ACCOUNT_NAME);
+    name.filter(|_| secret["type"] == TOKEN_TYPE)
+}
+
+pub(crate) fn claims_of(service: &Value) -> Vec<Claim> {
+    let spec = core_v1::Service::of(service).spec();
+    let addresses = items(service, "/spec/clusterIPs").iter();
+    let addresses = addresses.filter_map(|address| address.as_str()?.parse().ok());
+    let ports = spec.ports().iter().map(|port| port.node_port());
+    let ports = ports
+        .chain([spec.health_check_node_port()])
+        .filter(|port| *port != 0);
+
+    addresses
+        .map(Claim::ClusterIp)
+        .chain(ports.map(Claim::NodePort))
+        .collect()
+}
+
+/// Prepares the creation of `object`, which has its former `managedFields`. Returns the caveats.
+pub(crate) fn prepare_creation(
+    resource: &str,
+    object: &mut Value,
+    around: &Surroundings,
+) -> Vec<String> {
+    let mut caveats = relink_owners(object, &around.owners);
+    keep_own_finalizers(object);
+
+    let fixed = |caveat: &str| vec![caveat.to_owned()];
+    caveats.extend(match resource {
+        "persistentvolumeclaims" => vec![prepare_claim(object, around.volume)],
+        "services" => prepare_service(object, &around.taken),
+        "secrets" => Vec::from_iter(prepare_token(object, around.account.as_deref())),
+        "persistentvolumes" => {
+            forget(object, &["/spec/claimRef/uid", "/spec/claimRef/resourceVersion"]);
+            fixed("If the volume's data was deleted, it does not come back.")
+        }
+        "pods" => {
+            if owners(object, &["spec", "nodeName"]).is_empty() {
+                forget(object, &["/spec/nodeName"]);
+            }
+            forget(object, &["/spec/ephemeralContainers", "/spec/priority"]);
+            fixed("The pod starts anew, without its address, its logs and the files of its containers.")
+        }
+        "jobs.batch" => {
+            if object["spec"]["manualSelector"] != true {
+                forget(object, &["/spec/selector"]);
+                for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
+                    retain(object, labels, |key| !key.ends_with("controller-uid"));
+                }
+            }
+            fixed("The Job runs again from the start.")
+        }
+        "deployments.apps" | "daemonsets.apps" => {
+            fixed("Deleted pods are replaced by new ones, and `kubectl rollout undo` has no deleted revision.")
+        }
+        "replicasets.apps" | "replicationcontrollers" => fixed("Deleted pods are replaced by new ones."),
+        "statefulsets.apps" => {
+            fixed("Deleted pods are replaced by new ones. Those whose volume was deleted start empty.")
+        }
+        "cronjobs.batch" => fixed("Its Jobs do not come back, and it makes up for no missed run."),
+        "serviceaccounts" => fixed("Its old tokens stay invalid: restart the pods that still have one."),
+        "certificatesigningrequests.certificates.k8s.io" => fixed("It has to be approved again."),
+        "nodes" => {
+            forget(object, &["/spec/podCIDR", "/spec/podCIDRs"]);
+            fixed("Its agent stays locked out until it joins again.")
+        }
+        _ if is_custom(resource) => {
+            fixed("Its operator finds a new object without a status. What it removed outside the cluster stays lost.")
+        }
+        _ => Vec::new(),
+    });
+    caveats
+}
+
+/// Prepares the update of `present`, a new object of the same name, which keeps what belongs to it.
+pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &Value) {
+    for field in ["ownerReferences", "finalizers"] {
+        set_meta(object, field, present["metadata"].get(field).cloned());
+    }
+
+    let assigned: &[&str] = match resource {
+        "persistentvolumeclaims" => &["volumeName"],
+        "persistentvolumes" => &["claimRef"],
+        "services" => &["clusterIP", "clusterIPs", "healthCheckNodePort"],
+        "pods" => &["nodeName", "ephemeralContainers"],
+        "jobs.batch" => &["selector"],
+        "nodes" => &["podCIDR", "podCIDRs"],
+        _ => &[],
+    };
+    for field in assigned {
+        match present["spec"].get(field) {
+            Some(value) => object["spec"][field] = value.clone(),
+            None => forget(object, &[&format!("/spec/{field}")]),
+        }
+    }
+
+    let is_assigned = |key: &str| {
+        is_binding_annotation(key) || key.ends_with("controller-uid") || key == ACCOUNT_UID
+    };
+    for place in [
+        "/metadata/annotations",
+        "/metadata/labels",
+        "/spec/template/metadata/labels",
+    ] {
+        retain(object, place, |key| !is_assigned(key));
+        let own = present
+            .pointer(place)
+            .and_then(Value::as_object)
+            .into_iter()
+            .flatten();
+        for (key, value) in own.filter(|(key, _)| is_assigned(key)) {
+            let map = place
+                .split('/')
+                .skip(1)
+                .fold(&mut *object, |parent, field| &mut parent[field]);
+            map[key] = value.clone();
+        }
+    }
+}
+
+/// With an owner that is gone, the garbage collector would delete the object again.
+fn relink_owners(object: &mut Value, uids: &[Option<String>]) -> Vec<String> {
+    let (mut kept, mut caveats) = (Vec::new(), Vec::new());
+    for (owner, uid) in items(object, "/metadata/ownerReferences").iter().zip(uids) {
+        match uid {
+            Some(uid) => {
+                let mut owner = owner.clone();
+                owner["uid"] = uid.as_str().into();
+                kept.push(owner);
+            }
+            None => caveats.push(format!(
+                "It no longer belongs to {} {}.",
+                text(owner, "/kind"),
+                text(owner, "/name")
+            )),
+        }
+    }
+
+    set_meta(
+        object,
+        "ownerReferences",
+        (!kept.is_empty()).then(|| kept.into()),
+    );
+    caveats
+}
+
+/// Controllers add theirs anew, and may take one that is there as a sign that their work is done.
+fn keep_own_finalizers(object: &mut Value) {
+    let applied = read_last_applied(object).unwrap_or_default();
+    let authors = typed::metadata(object)
+        .managed_fields()
+        .iter()
+        .filter(|entry| {
+            entry.operation() == "Apply"
+                || entry.manager().starts_with("kubectl")
+                || entry.manager() == "helm"
+        });
+    let is_own = |finalizer: &&Value| {
+        let key = format!("v:{finalizer}");
+        items(&applied, "/metadata/finalizers").contains(finalizer)
+            || authors.clone().any(|entry| {
+                entry.json()["fieldsV1"]["f:metadata"]["f:finalizers"]
+                    .get(&key)
+                    .is_some()
+            })
+    };
+
+    let own = Vec::from_iter(
+        items(object, "/metadata/finalizers")
+            .iter()
+            .filter(is_own)
+            .cloned(),
+    );
+    set_meta(object, "finalizers", (!own.is_empty()).then(|| own.into()));
+}
+
+fn prepare_claim(claim: &mut Value, volume: Volume) -> String {
+    let name = text(claim, "/spec/volumeName").to_owned();
+    let is_named_by_author = !typed::metadata(claim)
+        .annotations()
+        .contains_key(BOUND_BY_CONTROLLER);
+    let keeps_name = !name.is_empty() && (is_named_by_author || volume != Volume::Gone);
+
+    retain(claim, "/metadata/annotations", |key| {
+        !is_binding_annotation(key) || (keeps_name && key == BOUND_BY_CONTROLLER)
+    });
+    if !keeps_name {
+        forget(claim, &["/spec/volumeName"]);
+        return "The volume's data does not come back: the claim is bound anew, to a new volume or to any free one that fits."
+            .to_owned();
+    }
+
+    match volume {
+        Volume::Available | Volume::Retained { may_patch: true } => {
+            format!("It is bound to its volume {name} again, with the data that is there.")
+        }
+        Volume::Retained { may_patch: false } => format!(
+            "It stays Pending until an administrator runs: kubectl patch pv {name} -p '{{\"spec\":{{\"claimRef\":{{\"uid\":null}}}}}}'"
+        ),
+        Volume::Gone => format!(
+            "It stays Pending: it names the volume {name}, which is gone or serves another claim."
+        ),
+    }
+}
+
+fn is_binding_annotation(key: &str) -> bool {
+    let prefixes = [
+        "pv.kubernetes.io/",
+        "volume.kubernetes.io/",
+        "volume.beta.kubernetes.io/",
+    ];
+    key != LEGACY_CLASS && prefixes.iter().any(|prefix| key.starts_with(prefix))
+}
+
+fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
+    let mut caveats = Vec::new();
+    for claim in taken {
+        match claim {
+            Claim::ClusterIp(address) => {
+                forget(service, &["/spec/clusterIP", "/spec/clusterIPs"]);
+                caveats.push(format!(
+                    "The Service gets a new cluster IP: another has {address} now."
+                ));
+            }
+            Claim::NodePort(number) => {
+                if service["spec"]["healthCheckNodePort"] == *number {
+                    forget(service, &["/spec/healthCheckNodePort"]);
+                }
+                let ports = service["spec"]["ports"]
+                    .as_array_mut()
+                    .into_iter()
+                    .flatten();
+                ports
+                    .filter(|port| port["nodePort"] == *number)
+                    .for_each(|port| forget(port, &["/nodePort"]));
+                caveats.push(format!(
+                    "The Service gets a new node port: another has {number} now."
+                ));
+            }
+            _ => {}
+        }
+    }
+
+    if service["spec"]["type"] == "LoadBalancer" {
+        caveats.push("Its load balancer may get another address.".to_owned());
+    }
+    caveats
+}
+
+/// The controller deletes a token of another uid, and fills in a missing one.
+fn prepare_token(secret: &mut Value, account: Option<&str>) -> Option<String> {
+    let name = account_of(secret)?.to_owned();
+    if account.is_some() && account == typed::metadata(secret).annotations().get(ACCOUNT_UID) {
+        return None;
+    }
+
+    retain(secret, "/metadata/annotations", |key| key != ACCOUNT_UID);
+    retain(secret, "/data", |key| key != "token");
+    Some(match account {
+        Some(_) => {
+            "It gets a new token: the old one was for the deleted ServiceAccount.".to_owned()
+        }
+        None => format!("It is deleted again unless the ServiceAccount {name} is restored first."),
+    })
+}
+
+fn is_custom(resource: &str) -> bool {
+    let (plural, group) = resource.split_once('.').unwrap_or((resource, ""));
+    let mut built_in = kontiki_kinds::catalog::kinds().iter();
+    !built_in.any(|kind| kind.resource == plural && kind.group == group)
+}
+
+fn forget(object: &mut Value, pointers: &[&str]) {
+    for pointer in pointers {
+        remove(object, pointer);
+    }
+}
+
+fn retain(object: &mut Value, pointer: &str, keeps: impl Fn(&str) -> bool) {
+    if let Some(Value::Object(fields)) = object.pointer_mut(pointer) {
+        fields.retain(|key, _| keeps(key));
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_claim_never_trades_a_volume_that_it_could_keep() {
+        let by_controller = json!({BOUND_BY_CONTROLLER: "yes"});
+        let table = [
+            (json!({}), Volume::Gone, json!("orders"), "stays Pending"),
+            (
+                by_controller.clone(),
+                Volume::Gone,
+                json!(null),
+                "does not come back",
+            ),
+            (
+                by_controller.clone(),
+                Volume::Retained { may_patch: true },
+                json!("orders"),
+                "bound to its volume",
+            ),
+            (
+                by_controller,
+                Volume::Retained { may_patch: false },
+                json!("orders"),
+                "kubectl patch pv orders",
+            ),
+        ];
+
+        for (annotations, volume, name, words) in table {
+            let mut claim =
+                json!({"metadata": {"annotations": annotations}, "spec": {"volumeName": "orders"}});
+            let caveat = prepare_claim(&mut claim, volume);
+            assert_eq!(claim["spec"]["volumeName"], name);
+            assert!(caveat.contains(words), "{caveat}");
+        }
+    }
+
+    #[test]
+    fn a_volume_that_a_later_claim_of_the_same_name_has_used_is_not_taken() {
+        let holder = json!({"namespace": "shop", "name": "data", "uid": "second"});
+        let volume =
+            json!({"spec": {"claimRef": holder, "persistentVolumeReclaimPolicy": "Retain"}});
+        let claim = json!({"metadata": {"namespace": "shop", "name": "data"}});
+
+        assert_eq!(Volume::of(&volume, &claim, "first", true), Volume::Gone);
+        assert_eq!(
+            Volume::of(&volume, &claim, "second", true),
+            Volume::Retained { may_patch: true }
+        );
+    }
+
+    #[test]
+    fn a_service_gives_up_only_what_is_taken() {
+        let ports = json!([{"nodePort": 30001}, {"nodePort": 30002}]);
+        let mut service = json!({"spec": {"clusterIP": "10.0.0.9", "ports": ports}});
+
+        assert_eq!(
+            prepare_service(&mut service, &[Claim::NodePort(30002)]).len(),
+            1
+        );
+        assert_eq!(
+            service["spec"],
+            json!({"clusterIP": "10.0.0.9", "ports": [{"nodePort": 30001}, {}]})
+        );
+    }
+}
