@@ -77,13 +77,13 @@ enum Command {
     Ui(crate::commands::run::ui::Arguments),
     /// Show who changed what, with diffs; by default, a cluster keeps 24 hours.
     History(history::Arguments),
-    /// Give an object an earlier version again, or bring a deleted one back. Shows the diff and
-    /// asks.
+    /// Take back a change, a deletion with all that it took along, or all changes of one user. Shows
+    /// the diff and asks.
     Undo(undo::Arguments),
     /// Show what applying a manifest would do to objects and pods. Exits with 3 if it would fail or
     /// not fit.
     Plan(plan::Arguments),
-    /// Explain, node by node, where a pod can run and what is in its way.
+    /// Say why an application is broken, and which change came before. For a pod, also where it can run.
     Why(why::Arguments),
     /// Show where the time of a pod's start went.
     #[command(subcommand)]

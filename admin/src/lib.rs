@@ -9,6 +9,7 @@
 pub mod api;
 pub mod ballast;
 pub mod confirm;
+pub mod diagnosis;
 pub mod diff;
 pub mod etcd;
 pub mod failover;

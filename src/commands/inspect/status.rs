@@ -2,7 +2,9 @@
 //!
 //! It asks each member on its peer port, so it needs neither quorum nor a running server on this
 //! machine. [`survey`] asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
+//! [`applications`] adds what `kontiki why` finds.
 
+mod applications;
 mod bundle;
 pub mod note;
 pub mod report;
@@ -71,9 +73,14 @@ fn show(arguments: &Arguments) -> Result<Severity> {
     }
 
     let report = report?;
+    let found = runtime.block_on(applications::find(&arguments.access.server, &report));
     match arguments.output {
-        Format::Text => print(text::report(&report, Timestamp::now())),
-        Format::Json => print(format!("{}\n", serde_json::to_string_pretty(&report)?)),
+        Format::Text => print(applications::text(&report, &found, Timestamp::now())),
+        Format::Json => {
+            let mut all = serde_json::to_value(&report)?;
+            all["applications"] = serde_json::to_value(found.ok())?;
+            print(format!("{}\n", serde_json::to_string_pretty(&all)?));
+        }
     }
     Ok(report.status)
 }

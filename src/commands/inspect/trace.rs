@@ -1,9 +1,11 @@
 //! `kontiki trace`: draws where the time of a pod's start went.
 
 use anyhow::Result;
+use kontiki_admin::api::Access;
 use kontiki_admin::net;
 use kontiki_admin::trace::{Stage, stages};
 use kontiki_rules::text::escaped;
+use kontiki_scheduler::io::read_pod;
 
 use super::why;
 
@@ -12,12 +14,20 @@ const CHART_WIDTH: f64 = 40.0;
 #[derive(clap::Subcommand, Clone, Debug)]
 pub enum Arguments {
     /// The stages of a pod's start.
-    Pod(why::Arguments),
+    Pod {
+        /// Name of the pod.
+        pod: String,
+        #[command(flatten)]
+        access: Access,
+    },
 }
 
-pub fn run(Arguments::Pod(arguments): &Arguments) -> Result<()> {
+pub fn run(Arguments::Pod { pod, access }: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        let (client, pod) = arguments.fetch().await?;
+        let (client, namespace) = access.connect().await?;
+        let pod = read_pod(&client, &namespace, pod)
+            .await
+            .map_err(why::plain)?;
         println!("{}", draw(&stages(&client, &pod).await?));
         Ok(())
     })

@@ -1,39 +1,139 @@
-//! `kontiki why`: explains where the scheduler can place a pod.
+//! `kontiki why`: what is wrong with an application, and where the scheduler can place a pod.
 
-use anyhow::{Result, anyhow};
+use anyhow::{Result, anyhow, bail};
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_admin::api::Access;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_admin::api::{self, Access};
+use kontiki_admin::diagnosis::{Cause, Diagnosis, Finding, Name, diagnose, kind_named};
 use kontiki_admin::net;
+use kontiki_admin::text::print;
 use kontiki_rules::text::escaped;
 use kontiki_scheduler::explain::explain;
 use kontiki_scheduler::io::{read_cluster, read_pod};
+use kube::Client;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub struct Arguments {
-    /// Name of the pod.
-    pod: String,
+    /// A workload, Service, Ingress or claim, such as deployment/web. A name alone is a pod, for
+    /// which each node is judged too [default: all in the namespace].
+    #[arg(value_name = "[KIND/]NAME")]
+    object: Option<String>,
     #[command(flatten)]
     access: Access,
-}
-
-impl Arguments {
-    pub async fn fetch(&self) -> Result<(kube::Client, Pod)> {
-        let (client, namespace) = self.access.connect().await?;
-        let pod = read_pod(&client, &namespace, &self.pod)
-            .await
-            .map_err(plain)?;
-        Ok((client, pod))
-    }
+    /// All that is broken in the cluster.
+    #[arg(short = 'A', long, conflicts_with_all = ["namespace", "object"])]
+    all_namespaces: bool,
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        let (client, pod) = arguments.fetch().await?;
-        let mut cluster = read_cluster(&client).await.map_err(plain)?;
-        println!("{}", explain(&mut cluster, &pod));
-        Ok(())
+        let (client, namespace) = arguments.access.connect().await?;
+        match arguments
+            .object
+            .as_deref()
+            .map(|object| object.split_once('/').ok_or(object))
+        {
+            None if arguments.all_namespaces => everything(&client, "").await,
+            None => everything(&client, &namespace).await,
+            Some(Ok((kind, name))) => object(&client, kind, &namespace, name).await,
+            Some(Err(name)) => pod(&client, &namespace, name).await,
+        }
     })
+}
+
+async fn everything(client: &Client, namespace: &str) -> Result<()> {
+    let diagnosis = diagnose(client, namespace).await?;
+    let is_here = |finding: &&Finding| {
+        let Name {
+            kind,
+            namespace: own,
+            name,
+        } = &finding.object;
+        namespace.is_empty()
+            || own == namespace
+            || (kind == "Namespace" && name == namespace)
+            || finding.cause == Cause::DeadWebhook
+    };
+
+    let place = if namespace.is_empty() {
+        "the cluster".to_owned()
+    } else {
+        format!("the namespace {namespace}")
+    };
+    show(
+        &diagnosis,
+        Vec::from_iter(diagnosis.findings().filter(is_here)),
+        &format!("in {place}"),
+    );
+    Ok(())
+}
+
+async fn object(client: &Client, kind: &str, namespace: &str, name: &str) -> Result<()> {
+    let Some((kind, collection, is_namespaced)) = kind_named(kind) else {
+        bail!(
+            "{:?} is no pod, workload, Service, Ingress or claim; `kontiki why` alone also shows stuck finalizers of other kinds",
+            kind
+        );
+    };
+    let own = if is_namespaced { namespace } else { "" };
+    let _: serde_json::Value = api::get(client, &api::object_path(collection, own, name)).await?;
+
+    let diagnosis = diagnose(client, if kind == "Namespace" { name } else { own }).await?;
+    let object = Name::new(kind, own, name);
+    show(
+        &diagnosis,
+        Vec::from_iter(diagnosis.about(&object)),
+        &format!("with {object}"),
+    );
+    Ok(())
+}
+
+fn show(diagnosis: &Diagnosis, findings: Vec<&Finding>, place: &str) {
+    let texts = Vec::from_iter(
+        findings
+            .iter()
+            .map(|finding| finding.text(Timestamp::now())),
+    );
+    match texts.is_empty() {
+        true => print(format!("Found nothing wrong {}.\n", escaped(place))),
+        false => print(texts.join("\n")),
+    }
+    if !diagnosis.unread.is_empty() {
+        eprintln!(
+            "Not checked, because you may not list them: {}.",
+            diagnosis.unread.join(", ")
+        );
+    }
+}
+
+async fn pod(client: &Client, namespace: &str, name: &str) -> Result<()> {
+    let pod: Pod = read_pod(client, namespace, name).await.map_err(plain)?;
+    let (diagnosis, object) = (
+        diagnose(client, namespace).await?,
+        Name::new("Pod", namespace, name),
+    );
+    let finding = diagnosis.about(&object).next();
+
+    let placement = match (read_cluster(client).await, finding) {
+        (Ok(mut cluster), _) => format!("{}\n", explain(&mut cluster, &pod)),
+        (Err(_), Some(_)) => String::new(),
+        (Err(error), None) => return Err(plain(error)),
+    };
+    let now = Timestamp::now();
+    print(match finding {
+        // The nodes say it better.
+        Some(finding) if finding.cause == Cause::NoRoom && !placement.is_empty() => {
+            placement
+                + &finding
+                    .undoable()
+                    .map(|_| finding.change_text(now))
+                    .unwrap_or_default()
+        }
+        Some(finding) => format!("{}\n{placement}", finding.text(now)),
+        None => placement,
+    });
+    Ok(())
 }
 
 /// Only the API server's message, without the whole Status.

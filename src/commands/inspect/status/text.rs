@@ -8,6 +8,7 @@ use super::report::{Member, NodeRow, Quorum, Report, Severity};
 
 /// More nodes are only counted; the problems name those that matter.
 const NODE_ROWS_MAX: usize = 20;
+pub(super) const NO_PROBLEMS: &str = "No problems.\n";
 
 pub fn report(report: &Report, now: Timestamp) -> String {
     let mut parts = vec![members(&report.members)];
@@ -59,7 +60,7 @@ pub fn report(report: &Report, now: Timestamp) -> String {
         )
     });
     parts.push(if report.problems.is_empty() {
-        "No problems.\n".to_owned()
+        NO_PROBLEMS.to_owned()
     } else {
         problems.collect()
     });

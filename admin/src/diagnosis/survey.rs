@@ -1,0 +1,295 @@
+//! Reads what a diagnosis needs, with the user's own rights. What is forbidden is left out.
+
+use std::collections::BTreeSet;
+
+use futures::future::join_all;
+use http::header::ACCEPT;
+use k8s_openapi::jiff::Timestamp;
+use kontiki_control::history::{Change, Changes, Subject, Verb};
+use kontiki_control::limits::RECORDS_CHANGES_MAX;
+use kontiki_schema::typed::{self, networking_v1};
+use kube::Client;
+use serde_json::Value;
+
+use super::snapshot::Snapshot;
+use super::{Cause, Diagnosis, network, pods};
+use crate::api::{self, Failure};
+use crate::history;
+
+const PAGE_SIZE: &str = "500";
+/// So many of the latest deletions of other kinds are checked for a stuck finalizer.
+const DELETIONS_MAX: usize = 20;
+const JSON: &str = "application/json";
+const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s.io;v=v1";
+
+struct Source {
+    kind: &'static str,
+    collection: &'static str,
+    short_name: &'static str,
+    is_namespaced: bool,
+}
+
+const fn namespaced(
+    kind: &'static str,
+    collection: &'static str,
+    short_name: &'static str,
+) -> Source {
+    Source {
+        kind,
+        collection,
+        short_name,
+        is_namespaced: true,
+    }
+}
+
+const fn global(kind: &'static str, collection: &'static str, short_name: &'static str) -> Source {
+    Source {
+        kind,
+        collection,
+        short_name,
+        is_namespaced: false,
+    }
+}
+
+const SOURCES: [Source; 19] = [
+    namespaced("Pod", "v1/pods", "po"),
+    namespaced("Event", "v1/events", "ev"),
+    namespaced("Deployment", "apps/v1/deployments", "deploy"),
+    namespaced("ReplicaSet", "apps/v1/replicasets", "rs"),
+    namespaced("ReplicationController", "v1/replicationcontrollers", "rc"),
+    namespaced("StatefulSet", "apps/v1/statefulsets", "sts"),
+    namespaced("DaemonSet", "apps/v1/daemonsets", "ds"),
+    namespaced("Job", "batch/v1/jobs", "job"),
+    namespaced("CronJob", "batch/v1/cronjobs", "cj"),
+    namespaced("Service", "v1/services", "svc"),
+    namespaced("Ingress", "networking.k8s.io/v1/ingresses", "ing"),
+    namespaced("PersistentVolumeClaim", "v1/persistentvolumeclaims", "pvc"),
+    global("Namespace", "v1/namespaces", "ns"),
+    global("Node", "v1/nodes", "no"),
+    global("PersistentVolume", "v1/persistentvolumes", "pv"),
+    global("StorageClass", "storage.k8s.io/v1/storageclasses", "sc"),
+    global(
+        "IngressClass",
+        "networking.k8s.io/v1/ingressclasses",
+        "ingressclass",
+    ),
+    global(
+        "MutatingWebhookConfiguration",
+        "admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
+        "",
+    ),
+    global(
+        "ValidatingWebhookConfiguration",
+        "admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
+        "",
+    ),
+];
+/// Only their names, and only for the certificates of Ingresses.
+const SECRETS: Source = namespaced("Secret", "v1/secrets", "");
+
+impl Source {
+    fn plural(&self) -> &'static str {
+        self.collection.rsplit('/').next().unwrap_or_default()
+    }
+}
+
+/// The kind, its collection and whether it is namespaced, for a name as kubectl takes it. `None` if
+/// a diagnosis does not read it.
+pub fn kind_named(given: &str) -> Option<(&'static str, &'static str, bool)> {
+    let name = given
+        .split('.')
+        .next()
+        .filter(|name| !name.is_empty())?
+        .to_lowercase();
+    let is_it = |source: &&Source| {
+        [
+            source.plural(),
+            source.short_name,
+            &source.kind.to_lowercase(),
+        ]
+        .contains(&&*name)
+    };
+    SOURCES
+        .iter()
+        .find(is_it)
+        .map(|source| (source.kind, source.collection, source.is_namespaced))
+}
+
+pub(super) fn collection_of(kind: &str) -> Option<&'static str> {
+    SOURCES
+        .iter()
+        .find(|source| source.kind == kind)
+        .map(|source| source.collection)
+}
+
+/// An empty `namespace` is the whole cluster.
+pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Failure> {
+    let mut snapshot = Snapshot::default();
+    read(client, SOURCES.iter(), namespace, &mut snapshot).await?;
+    snapshot.changes = changes(client, namespace).await?;
+    snapshot.deleting = deleting(client, &snapshot.changes).await;
+
+    let has_tls = |ingress: &Value| !networking_v1::Ingress::of(ingress).spec().tls().is_empty();
+    if snapshot.all("Ingress").any(has_tls) {
+        read(client, [&SECRETS].into_iter(), namespace, &mut snapshot).await?;
+    }
+
+    snapshot.now = Timestamp::now();
+    snapshot.scope = BTreeSet::from([namespace.to_owned()]);
+    let diagnosis = Diagnosis::of(&snapshot);
+    if namespace.is_empty()
+        || diagnosis
+            .findings()
+            .all(|finding| finding.cause != Cause::DeadWebhook)
+    {
+        return Ok(diagnosis);
+    }
+
+    // The cause lies where the webhook runs.
+    for other in network::webhook_namespaces(&snapshot)
+        .into_iter()
+        .filter(|other| other != namespace)
+    {
+        let unread = std::mem::take(&mut snapshot.unread);
+        read(
+            client,
+            SOURCES.iter().filter(|source| source.is_namespaced),
+            &other,
+            &mut snapshot,
+        )
+        .await?;
+        if std::mem::replace(&mut snapshot.unread, unread).is_empty() {
+            snapshot.scope.insert(other);
+        }
+    }
+    let mut diagnosis = Diagnosis::of(&snapshot);
+    for finding in &mut diagnosis.findings {
+        finding.is_quiet |= !["", namespace].contains(&&*finding.object.namespace);
+    }
+    Ok(diagnosis)
+}
+
+async fn read(
+    client: &Client,
+    sources: impl Iterator<Item = &'static Source>,
+    namespace: &str,
+    snapshot: &mut Snapshot,
+) -> Result<(), Failure> {
+    let lists = sources.map(async |source| (source, list(client, source, namespace).await));
+    for (source, listed) in join_all(Vec::from_iter(lists)).await {
+        match listed {
+            Ok(objects) => snapshot.add(source.kind, objects),
+            Err(Failure {
+                code: Some(403), ..
+            }) => snapshot.unread.push(source.plural()),
+            Err(Failure {
+                code: Some(404), ..
+            }) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+    Ok(())
+}
+
+async fn list(client: &Client, source: &Source, namespace: &str) -> Result<Vec<Value>, Failure> {
+    let path = api::collection_path(
+        source.collection,
+        if source.is_namespaced { namespace } else { "" },
+    );
+    let selector = if source.kind == "Event" {
+        "type=Warning"
+    } else {
+        ""
+    };
+    let accept = if source.kind == SECRETS.kind {
+        METADATA
+    } else {
+        JSON
+    };
+
+    let (mut objects, mut token) = (Vec::new(), String::new());
+    loop {
+        let query = [
+            ("fieldSelector", selector),
+            ("limit", PAGE_SIZE),
+            ("continue", &token),
+        ];
+        let request = http::Request::get(api::with_query(&path, &query)).header(ACCEPT, accept);
+        let mut page: Value = api::send(client, request, Vec::new()).await?;
+
+        let items = page["items"]
+            .as_array_mut()
+            .map(std::mem::take)
+            .unwrap_or_default();
+        objects.extend(items.into_iter().map(|object| slimmed(source.kind, object)));
+        match page["metadata"]["continue"].as_str() {
+            None | Some("") => return Ok(objects),
+            Some(next) => next.clone_into(&mut token),
+        }
+    }
+}
+
+/// A large cluster's objects would take gigabytes.
+fn slimmed(kind: &str, mut object: Value) -> Value {
+    if let Some(metadata) = object["metadata"].as_object_mut() {
+        metadata.retain(|field, _| !matches!(field.as_str(), "managedFields" | "annotations"));
+    }
+    if kind == "Pod" {
+        pods::slimmed(object)
+    } else {
+        object
+    }
+}
+
+/// Also those outside the namespace: a class or a webhook breaks things in all.
+async fn changes(client: &Client, namespace: &str) -> Result<Vec<Change>, Failure> {
+    let mut changes = Vec::new();
+    for namespace in BTreeSet::from([namespace, ""]) {
+        let subject = Subject {
+            namespace: namespace.to_owned(),
+            ..Subject::default()
+        };
+        let path = history::path(&subject, "", RECORDS_CHANGES_MAX) + "&automatic=false";
+        match api::get::<Changes>(client, &path).await {
+            Ok(found) => changes.extend(found.changes),
+            // Not a Kontiki, or no history for this user.
+            Err(Failure {
+                code: Some(400..500),
+                ..
+            }) => {}
+            Err(failure) => return Err(failure),
+        }
+    }
+
+    changes.sort_by_key(|change| change.version);
+    changes.dedup_by_key(|change| change.version);
+    Ok(changes)
+}
+
+/// Listing every kind would cost too much, but the history tells what users have deleted.
+async fn deleting(client: &Client, changes: &[Change]) -> Vec<(String, Value)> {
+    let mut seen = BTreeSet::new();
+    let candidates = changes.iter().rev().filter(|change| {
+        change.write.verb == Verb::Deleting
+            && collection_of(&change.write.kind).is_none()
+            && seen.insert(&change.subject)
+    });
+
+    let reads = candidates
+        .take(DELETIONS_MAX)
+        .map(async |Change { subject, write, .. }| {
+            let plural = subject.resource.split('.').next()?;
+            let collection = format!("{}/{plural}", write.api_version);
+            let path = api::object_path(&collection, &subject.namespace, &subject.name);
+            let object: Value = api::get(client, &path).await.ok()?;
+            typed::metadata(&object)
+                .deletion_timestamp()
+                .is_some()
+                .then_some((collection, object))
+        });
+    join_all(Vec::from_iter(reads))
+        .await
+        .into_iter()
+        .flatten()
+        .collect()
+}
