@@ -7,13 +7,21 @@ use crate::support::{KONTIKI, client, succeed, text};
 
 #[test]
 fn a_user_follows_a_rollout_reads_a_log_kills_the_leader_and_undoes_a_change() {
+    run("journey", Dev::start(3, 2));
+}
+
+#[test]
+fn each_fault_is_explained_and_undone_and_objects_are_scaled_edited_and_entered() {
+    run("repair", Dev::start(1, 1));
+}
+
+fn run(script: &str, mut dev: Dev) {
     let python = std::env::var_os("KONTIKI_BROWSER")
         .expect("`cargo xtask test web_view` sets KONTIKI_BROWSER");
-    let mut dev = Dev::start(3, 2);
     let mut command = Command::new(python);
     command.args([
         "-B",
-        "tests/web_view/journey.py",
+        &format!("tests/web_view/{script}.py"),
         &dev.ready.to_string(),
         KONTIKI,
     ]);

@@ -6,7 +6,7 @@ import subprocess
 import sys
 from urllib.parse import urlsplit
 
-from browser import TIMEOUT_MS, Kubectl, chromium
+from browser import Kubectl, chromium, view_of, watched_page
 from playwright.sync_api import Browser, Page, expect
 
 MARKUP = "</pre><img src=x onerror=alert(1)><script>alert(2)</script>"
@@ -86,7 +86,8 @@ def a_log_follows_and_stays_text(page: Page) -> None:
 def a_pending_pod_comes_first(page: Page, kubectl: Kubectl) -> None:
     go(page, "Cluster")
     kubectl.deploy("huge", 1, "true", cpu="9999")
-    page.locator("#attention").get_by_role("link", name="Pod default/huge").click()
+    page.locator("#attention").get_by_role("link", name="Deployment default/huge").click()
+    page.locator("#findings").get_by_role("link", name="huge-").click()
     expect(page.locator("#why")).to_contain_text("but the pod requests 9999")
 
 
@@ -163,30 +164,21 @@ def every_page_fits_a_narrow_screen(page: Page) -> None:
 
 def a_restricted_user_sees_what_is_allowed(browser: Browser, kontiki: str, kubeconfig: str, kubectl: Kubectl) -> None:
     kubectl("create rolebinding ann --clusterrole=view --user=ann")
-    command = [kontiki, "ui", "--port=0", f"--kubeconfig={kubeconfig}"]
-    with subprocess.Popen(command, stdout=subprocess.PIPE, text=True) as view:
-        try:
-            page = browser.new_page()
-            page.goto(view.stdout.readline().split()[-1])
-            expect(page.locator("#nodes")).to_contain_text("Your kubeconfig does not allow this")
-            expect(page.get_by_role("link", name="Failover")).to_have_count(0)
-            go(page, "Workloads")
-            expect(page.locator("#narrowed")).to_contain_text("only the namespace default")
-            expect(page.locator("#trees")).to_contain_text("web")
-        finally:
-            view.terminate()
+    with view_of(kontiki, kubeconfig) as link:
+        page = browser.new_page()
+        page.goto(link)
+        expect(page.locator("#nodes")).to_contain_text("Your kubeconfig does not allow this")
+        expect(page.get_by_role("link", name="Failover")).to_have_count(0)
+        go(page, "Workloads")
+        expect(page.locator("#narrowed")).to_contain_text("only the namespace default")
+        expect(page.locator("#trees")).to_contain_text("web")
     expect(page.locator("#connection")).to_contain_text("Disconnected")
 
 
 def main() -> None:
     ready, (kontiki, program, restricted) = json.loads(sys.argv[1]), sys.argv[2:]
-    kubectl, complaints = Kubectl(program, ready["kubeconfig"]), []
-    with chromium() as browser:
-        page = browser.new_page()
-        page.set_default_timeout(TIMEOUT_MS)
-        page.on("dialog", lambda dialog: complaints.append(dialog.message))
-        page.on("pageerror", lambda error: complaints.append(error.message))
-        page.on("console", lambda line: "Content Security Policy" in line.text and complaints.append(line.text))
+    kubectl = Kubectl(program, ready["kubeconfig"])
+    with chromium() as browser, watched_page(browser) as page:
         only_the_first_browser_gets_in(browser, page, ready["ui"])
         a_rollout_moves(page, kubectl)
         a_log_follows_and_stays_text(page)
@@ -198,7 +190,6 @@ def main() -> None:
         a_killed_server_starts_again(page)
         every_page_fits_a_narrow_screen(page)
         a_restricted_user_sees_what_is_allowed(browser, kontiki, restricted, kubectl)
-    assert not complaints, complaints
     print("finished")
 
 

@@ -9,7 +9,10 @@ use crate::{programs, setup, suites};
 
 const PLAYWRIGHT: &str = "playwright==1.66.1";
 const CHECKERS: [&str; 2] = ["typescript@5.9.3", "@biomejs/biome@2.6.11"];
-const SCRIPT: &str = "admin/web/src/assets/view.js";
+const SCRIPTS: [&str; 2] = [
+    "admin/web/src/assets/view.js",
+    "admin/web/src/assets/terminal.js",
+];
 const SCREENSHOT: &str = "docs/guide/web-view.png";
 
 /// The variable that tells the test its Python.
@@ -21,7 +24,7 @@ pub fn browser() -> Result<(&'static str, PathBuf), Failure> {
     ))
 }
 
-/// Lints the script, and checks the types in its comments.
+/// Lints the scripts, and checks the types in their comments.
 pub fn check_script() -> Result<(), Failure> {
     let home = cache().join("script-checkers");
     let done = home.join(CHECKERS.join("+").replace('/', "-"));
@@ -46,7 +49,7 @@ pub fn check_script() -> Result<(), Failure> {
         command
             .current_dir(workspace())
             .args(options.split(' '))
-            .arg(SCRIPT);
+            .args(SCRIPTS);
         command
     };
     let strict = "--noEmit --allowJs --checkJs --strict --target es2022 --moduleDetection force";

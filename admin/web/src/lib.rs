@@ -2,19 +2,26 @@
 //!
 //! [`model`] and [`feeds`] keep what the API says in memory. A page ([`pages`]) is a function of
 //! that, and never waits. [`routes`] sends it once, and again as a server-sent event whenever it
-//! differs; a small script patches the document. [`gate`] decides who gets in. Under `kontiki dev`,
+//! differs; a small script patches the document. [`forms`] change things, and [`shell`] runs one in a
+//! container. [`gate`] decides who gets in. Under `kontiki dev`,
 //! [`drill`] adds faults.
 
 #![allow(clippy::disallowed_methods, reason = "a server is an edge")]
 
+mod actions;
+mod colours;
 pub mod drill;
 mod feeds;
+mod forms;
 mod gate;
 mod item;
 mod log;
 mod model;
 mod pages;
 mod routes;
+mod shell;
+mod target;
+mod terminal;
 
 use std::net::{Ipv4Addr, SocketAddr};
 use std::sync::Arc;

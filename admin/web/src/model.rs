@@ -61,6 +61,14 @@ impl Shelves {
         self.0[2..].iter().flat_map(|shelf| shelf.items.values())
     }
 
+    pub(super) fn with_uid(&self, namespace: &str, name: &str, uid: &str) -> Option<&Item> {
+        let key = (namespace.to_owned(), name.to_owned());
+        self.0
+            .iter()
+            .filter_map(|shelf| shelf.items.get(&key))
+            .find(|item| item.uid == uid)
+    }
+
     pub(super) fn is_loading(&self) -> bool {
         self.0.iter().any(|shelf| shelf.state.is_none())
     }

@@ -1,25 +1,33 @@
 //! The pages of the web view. `html!` escapes every value, and no page turns that off.
 
 mod cluster;
+mod discovery;
+pub(super) mod edit;
 mod failover;
+mod findings;
 pub(super) mod history;
 mod kinds;
+mod object;
+mod order;
 mod parts;
 mod pod;
+pub(super) mod shell;
 mod workloads;
 
 use std::cell::Cell;
 use std::sync::Arc;
 
-use axum::extract::Query;
+use axum::response::{Html, IntoResponse as _, Response};
 use http::{StatusCode, Uri};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_admin::api::Failure;
 use maud::{DOCTYPE, Markup, html};
 use percent_encoding::percent_decode_str;
 
 use self::parts::{empty, failure};
 use super::App;
 use super::feeds::Loaded;
+use super::target::{PODS, Target};
 
 const SECTIONS: [(&str, &str); 5] = [
     ("Cluster", "/"),
@@ -44,11 +52,15 @@ pub(super) struct Parameters(Vec<(String, String)>);
 
 impl Parameters {
     pub(super) fn of(uri: &Uri) -> Self {
-        Self(
-            Query::try_from_uri(uri)
-                .map(|query| query.0)
-                .unwrap_or_default(),
-        )
+        Self::of_form(uri.query().unwrap_or_default().as_bytes())
+    }
+
+    pub(super) fn of_form(body: &[u8]) -> Self {
+        Self(form_urlencoded::parse(body).into_owned().collect())
+    }
+
+    pub(super) fn target(&self) -> Target {
+        Target::new(self.get("kind"), self.get("namespace"), self.get("name"))
     }
 
     /// Empty if it is not given.
@@ -107,7 +119,11 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
     ) {
         ([""], _) => ("Cluster", cluster::page(&screen)),
         (["workloads"], _) => ("Workloads", workloads::page(&screen)),
-        (["pods", namespace, name], _) => ("Workloads", pod::page(&screen, namespace, name)),
+        (["pods", namespace, name], _) => (
+            "Workloads",
+            object::page(&screen, &Target::new(PODS, namespace, name)),
+        ),
+        (["object"], _) => ("Kinds", object::page(&screen, &screen.given.target())),
         (["kinds"], _) => ("Kinds", kinds::page(&screen)),
         (["history"], _) => ("History", history::page(&screen)),
         (["failover"], Some(drill)) => ("Failover", failover::page(&screen, drill)),
@@ -120,7 +136,10 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
             );
         }
     };
-    let title = segments.get(2).map_or(section, AsRef::as_ref).to_owned();
+    let name = segments
+        .get(2)
+        .map_or(screen.given.get("name"), AsRef::as_ref);
+    let title = if name.is_empty() { section } else { name }.to_owned();
     let content = html! { (outage(app)) (content) };
     Page {
         status: StatusCode::OK,
@@ -148,6 +167,19 @@ fn outage(app: &Arc<App>) -> Markup {
 }
 
 impl Page {
+    /// `back` is the link to where the user came from.
+    pub(super) fn refusal(title: &str, why: &Failure, back: &str) -> Self {
+        let status = why.code.and_then(|code| StatusCode::from_u16(code).ok());
+        let content =
+            html! { p.notice.bad { (why.message) } p { a.button href=(back) { "Back" } } };
+        Self::fixed(
+            status.unwrap_or(StatusCode::BAD_GATEWAY),
+            "",
+            title,
+            &content,
+        )
+    }
+
     fn fixed(status: StatusCode, section: &'static str, title: &str, content: &Markup) -> Self {
         let content = html! { h1 { (title) } (content) };
         Self {
@@ -161,7 +193,11 @@ impl Page {
     }
 }
 
-pub(super) fn document(app: &App, page: &Page) -> Markup {
+pub(super) fn respond(app: &App, page: &Page) -> Response {
+    (page.status, Html(document(app, page).into_string())).into_response()
+}
+
+fn document(app: &App, page: &Page) -> Markup {
     let sections = SECTIONS
         .iter()
         .filter(|(name, _)| *name != "Failover" || app.drill.is_some());

@@ -1,11 +1,10 @@
-//! The web view's HTTP: the gate, pages and their updates, logs, and the two things that a form can
-//! do.
+//! The web view's HTTP: the gate, pages and their updates, and logs.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{ConnectInfo, Query, Request, State};
+use axum::extract::{ConnectInfo, DefaultBodyLimit, Query, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Redirect, Response};
@@ -13,12 +12,11 @@ use axum::routing::{get, post};
 use futures::StreamExt as _;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Uri};
-use kontiki_admin::api;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::gate::{Caller, Verdict};
-use super::pages::{self, Page, Parameters, history};
-use super::{App, log};
+use super::pages::{self, Parameters, respond};
+use super::{App, forms, log};
 
 /// A page waits so long for its data, and is otherwise sent without and completed later.
 const FIRST_PAINT_MAX: Duration = Duration::from_millis(100);
@@ -26,6 +24,8 @@ const FIRST_PAINT_MAX: Duration = Duration::from_millis(100);
 const FRAME: Duration = Duration::from_millis(25);
 /// Ages change without an event, and feeds end unless they are asked.
 const TICK: Duration = Duration::from_secs(1);
+/// An editor sends the largest object twice, and encoded.
+const FORM_SIZE_MAX: usize = 16 << 20;
 
 const HEADERS: [(&str, &str); 6] = [
     (
@@ -41,7 +41,7 @@ const HEADERS: [(&str, &str); 6] = [
     ("cache-control", "no-store"),
 ];
 /// These are no secret, and the page that asks for a token needs them.
-const ASSETS: [(&str, &str, &str); 3] = [
+const ASSETS: [(&str, &str, &str); 4] = [
     (
         "/view.css",
         "text/css; charset=utf-8",
@@ -51,6 +51,11 @@ const ASSETS: [(&str, &str, &str); 3] = [
         "/view.js",
         "text/javascript; charset=utf-8",
         include_str!("assets/view.js"),
+    ),
+    (
+        "/terminal.js",
+        "text/javascript; charset=utf-8",
+        include_str!("assets/terminal.js"),
     ),
     (
         "/icon.svg",
@@ -63,9 +68,15 @@ pub(super) fn router(app: Arc<App>) -> Router {
     Router::new()
         .route("/live", get(live))
         .route("/log", get(follow_log))
-        .route("/undo", get(preview_undo).post(confirm_undo))
+        .route("/undo", get(forms::preview_undo).post(forms::confirm_undo))
+        .route("/recover", post(forms::recover))
+        .route("/act", post(forms::act))
+        .route("/edit", get(forms::open_editor).post(forms::submit_editor))
+        .route("/shell", get(forms::shell_page))
+        .route("/terminal", get(forms::open_shell))
         .route("/fault", post(inject_fault))
         .fallback(get(page))
+        .layer(DefaultBodyLimit::max(FORM_SIZE_MAX))
         .layer(middleware::from_fn_with_state(app.clone(), guard))
         .with_state(app)
 }
@@ -126,10 +137,6 @@ async fn page(State(app): State<Arc<App>>, uri: Uri) -> Response {
     }
 }
 
-fn respond(app: &App, page: &Page) -> Response {
-    (page.status, Html(pages::document(app, page).into_string())).into_response()
-}
-
 /// Sends the content of the page `?page=` whenever it differs.
 async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let Ok(shown) = Parameters::of(&uri).get("page").parse::<Uri>() else {
@@ -157,41 +164,24 @@ async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
 
 async fn follow_log(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let given = Parameters::of(&uri);
-    let entries = log::follow(
-        app.client.clone(),
-        given.get("namespace"),
-        given.get("pod"),
-        given.get("container").to_owned(),
-    );
-    let events = entries.map(|entry| match entry {
-        log::Entry::Line(text) => Event::default().json_data(text),
+    let source = log::Source {
+        namespace: given.get("namespace").to_owned(),
+        pod: given.get("pod").to_owned(),
+        container: given.get("container").to_owned(),
+        is_previous: !given.get("previous").is_empty(),
+        filter: given.get("q").to_lowercase(),
+    };
+    let events = log::follow(app.client.clone(), source).map(|entry| match entry {
+        log::Entry::Line(runs) => match &runs[..] {
+            [] => Event::default().json_data(""),
+            [(classes, text)] if classes.is_empty() => Event::default().json_data(text),
+            coloured => Event::default().json_data(coloured),
+        },
         log::Entry::Notice(text) => Event::default().event("notice").json_data(text),
     });
     Sse::new(events)
         .keep_alive(KeepAlive::new().interval(2 * TICK))
         .into_response()
-}
-
-async fn preview_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let mut request = history::undo_request(&Parameters::of(&uri));
-    request.basis = None;
-    respond(
-        &app,
-        &history::undo_page(
-            &request,
-            &api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await,
-        ),
-    )
-}
-
-async fn confirm_undo(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let request = history::undo_request(&Parameters::of(&uri));
-    match api::post(&app.client, kontiki_admin::history::UNDO_PATH, &request).await {
-        Ok(_) if request.basis.is_some() => {
-            Redirect::to(&history::link(&request.subject)).into_response()
-        }
-        result => respond(&app, &history::undo_page(&request, &result)),
-    }
 }
 
 async fn inject_fault(

@@ -57,7 +57,7 @@ function patch(present, wanted) {
       if (name !== "open" && !wanted.hasAttribute(name)) present.removeAttribute(name);
     }
     for (const { name, value } of wanted.attributes) {
-      if (present.getAttribute(name) !== value) present.setAttribute(name, value);
+      if (name !== "open" && present.getAttribute(name) !== value) present.setAttribute(name, value);
     }
     patchChildren(present, wanted);
   }
@@ -72,6 +72,24 @@ function showConnection(state) {
   document.body.dataset.connection = state;
 }
 
+/**
+ * Strings become text nodes, never markup.
+ * @param {[classes: string, text: string][]} runs
+ */
+export function styled(runs) {
+  return runs.map(([className, textContent]) =>
+    className ? Object.assign(document.createElement("span"), { className, textContent }) : textContent,
+  );
+}
+
+/** @param {string | [string, string][]} line */
+function logLine(line) {
+  if (typeof line === "string") return `${line}\n`;
+  const node = document.createElement("span");
+  node.append(...styled(line), "\n");
+  return node;
+}
+
 function followLog() {
   const box = document.hidden ? null : document.getElementById("log");
   if (box === log?.box) return;
@@ -79,11 +97,10 @@ function followLog() {
   log = undefined;
   if (!box?.dataset.source) return;
   const stream = new EventSource(box.dataset.source);
-  /** @type {string[]} */
+  /** @type {(string | Node)[]} */
   let waiting = [];
   const flush = () => {
     const isAtEnd = box.scrollHeight - box.scrollTop - box.clientHeight < 24;
-    // Strings become text nodes, never markup.
     box.append(...waiting.slice(-LOG_LINES_MAX));
     waiting = [];
     while (box.childNodes.length > LOG_LINES_MAX) box.firstChild?.remove();
@@ -91,7 +108,7 @@ function followLog() {
   };
   stream.onopen = () => box.replaceChildren();
   stream.onmessage = (event) => {
-    if (waiting.push(`${JSON.parse(event.data)}\n`) === 1) requestAnimationFrame(flush);
+    if (waiting.push(logLine(JSON.parse(event.data))) === 1) requestAnimationFrame(flush);
   };
   stream.addEventListener("notice", (event) => {
     box.dataset.notice = JSON.parse(event.data);
@@ -125,7 +142,7 @@ function filter(form) {
 }
 
 main.addEventListener("input", ({ target }) => {
-  const form = target instanceof Element && target.closest("form");
+  const form = target instanceof Element && target.closest("form#filter");
   clearTimeout(typing);
   if (form) typing = setTimeout(filter, TYPING_PAUSE_MS, form);
 });

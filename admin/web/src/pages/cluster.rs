@@ -3,12 +3,13 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
+use kontiki_admin::diagnosis::Name;
 use kontiki_admin::text::size;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::Screen;
 use super::parts::{badge, bar, class, cores, empty, failure, link, memory, search_link, table};
+use super::{Screen, findings};
 use crate::item::{Health, Item, amounts, list, text};
 use crate::model::Shelves;
 
@@ -17,6 +18,7 @@ const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 const USAGE_INTERVAL: Duration = Duration::from_secs(5);
 /// More are only counted. The worst come first.
 const PROBLEMS_MAX: usize = 12;
+const FINDINGS_MAX: usize = 24;
 const NODES_MAX: usize = 48;
 const PODS_PER_NODE_MAX: usize = 60;
 
@@ -40,19 +42,37 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 
 fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
     let reported = list(status, "/report/problems");
-    // A Deployment repeats the failure of its ReplicaSet.
+    let namespace = if shelves.pods().is_narrowed {
+        &*screen.app.namespace
+    } else {
+        ""
+    };
+    let loaded = findings::diagnosis(screen, namespace);
+    let diagnosis = loaded.clone().and_then(Result::ok).unwrap_or_default();
+    let found = Vec::from_iter(diagnosis.findings());
+
+    // The watches know of a failure before the next diagnosis can explain it. A Deployment repeats
+    // the failure of its ReplicaSet.
     let workloads = shelves
         .workloads()
         .filter(|item| item.kind != "ReplicaSet" || item.owner.is_none());
-    let all = shelves
-        .nodes()
-        .items
-        .values()
-        .chain(workloads)
-        .chain(shelves.pods().items.values());
-    let bad = Vec::from_iter(all.filter(|item| item.health == Health::Bad));
+    let is_unexplained = |item: &&Item| {
+        found.is_empty()
+            && diagnosis
+                .about(&Name::new(item.kind, &item.namespace, &item.name))
+                .next()
+                .is_none()
+    };
+    let is_bad = |item: &&Item| item.health == Health::Bad;
+    let others = workloads
+        .chain(shelves.pods().items.values())
+        .filter(is_bad)
+        .filter(is_unexplained);
+    let bad = Vec::from_iter(shelves.nodes().items.values().filter(is_bad).chain(others));
+    let unshown = bad.len().saturating_sub(PROBLEMS_MAX) + found.len().saturating_sub(FINDINGS_MAX);
+
     html! {
-        @if !reported.is_empty() || !bad.is_empty() {
+        @if !reported.is_empty() || !bad.is_empty() || !found.is_empty() {
             ul.problems {
                 @for problem in reported { li {
                     (badge(if problem["severity"] == "critical" { Health::Bad } else { Health::Busy }, "Servers"))
@@ -61,21 +81,20 @@ fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
                 } }
                 @for item in bad.iter().take(PROBLEMS_MAX) { li {
                     (badge(item.health, &item.status))
-                    a href=(link(item)) {
-                        (item.kind) " " @if !item.namespace.is_empty() { (item.namespace) "/" } (item.name)
-                    }
+                    a href=(link(item)) { (Name::new(item.kind, &item.namespace, &item.name)) }
                     span.quiet { (item.message) }
                 } }
-                @if bad.len() > PROBLEMS_MAX {
-                    li { a href="/workloads" { "and " (bad.len() - PROBLEMS_MAX) " more" } }
-                }
+                @for finding in found.iter().take(FINDINGS_MAX) { (findings::line(finding)) }
+                @if unshown > 0 { li { a href="/workloads" { "and " (unshown) " more" } } }
             }
-        } @else if shelves.is_loading() {
+        } @else if shelves.is_loading() || loaded.is_none() {
             (screen.loading())
+        } @else if let Some(Err(why)) = &loaded {
+            (failure(why))
         } @else if matches!(shelves.pods().state, Some(Ok(()))) {
             p.notice.good {
                 strong { "Nothing needs attention" }
-                @if !status["report"].is_object() { " in what this page can see" } "."
+                @if !status["report"].is_object() || !diagnosis.unread.is_empty() { " in what this page can see" } "."
             }
         }
     }
@@ -201,7 +220,7 @@ fn node(node: &Item, used: Option<(i64, i64)>, mut pods: Vec<&Item>) -> Markup {
     };
     html! { article.card id=(node.uid) {
         div.row {
-            h3 { (node.name) }
+            h3 { a href=(link(node)) { (node.name) } }
             (badge(node.health, &node.status)) a.end href=(search_link("", &node.name)) {
                 (pods.len()) @if pods.len() == 1 { " pod" } @else { " pods" }
             }

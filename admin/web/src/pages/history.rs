@@ -1,11 +1,15 @@
 //! The changes of the cluster or of one object, newest first, and the page that asks before an
 //! undo.
 
+use std::collections::BTreeSet;
+
 use http::StatusCode;
-use kontiki_admin::api;
 use kontiki_admin::api::Failure;
 use kontiki_admin::history::{author, local, path, title};
-use kontiki_control::history::{Change, Changes, Point, Subject, Undo, UndoRequest, Verb};
+use kontiki_admin::{api, undo};
+use kontiki_control::history::{
+    Change, Changes, Point, Recovery, Subject, Undo, UndoRequest, Verb,
+};
 use maud::{Markup, html};
 use serde_json::Value;
 
@@ -14,6 +18,7 @@ use super::{Page, Parameters, Screen};
 use crate::item::Health;
 
 const CHANGES_MAX: usize = 200;
+const BY_USERS: &str = "&automatic=false";
 const PERIODS: [(&str, &str); 3] = [("10m", "Last 10 minutes"), ("1h", "Last hour"), ("", "All")];
 const AUTHORS: [(&str, &str); 2] = [("", "By users"), ("all", "By users and controllers")];
 
@@ -61,16 +66,52 @@ pub(crate) fn link(subject: &Subject) -> String {
     link_to("/history", subject, &[("by", "all")])
 }
 
+/// `is_latest` says that no user has changed the object since. Only then can a deletion be undone
+/// with all that it took along.
+pub(super) fn undo_link(
+    Change {
+        version,
+        subject,
+        write,
+        ..
+    }: &Change,
+    is_latest: bool,
+) -> String {
+    match write.verb {
+        Verb::Deleting | Verb::Deleted if is_latest => link_to("/undo", subject, &[]),
+        _ => link_to("/undo", subject, &[("before", &version.to_string())]),
+    }
+}
+
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
     let (subject, since, by) = (
         subject(&screen.given),
         screen.given.get("since"),
         screen.given.get("by"),
     );
-    let (mut path, is_single) = (path(&subject, since, CHANGES_MAX), !subject.name.is_empty());
-    if by.is_empty() {
-        path.push_str("&automatic=false");
+    let authors = if by.is_empty() { BY_USERS } else { "" };
+    html! {
+        h1 { "History" }
+        form #filter role="search" {
+            input name="resource" value=(subject.resource) placeholder="Any kind"
+                aria-label="Kind" aria-keyshortcuts="/";
+            input name="namespace" value=(subject.namespace) placeholder="All namespaces" aria-label="Namespace";
+            input name="name" value=(subject.name) placeholder="Any name" aria-label="Name";
+            (select("since", "Period", since, &PERIODS))
+            (select("by", "Authors", by, &AUTHORS))
+        }
+        section #changes aria-label="Changes" {
+            (timeline(screen, path(&subject, since, CHANGES_MAX) + authors, !subject.name.is_empty()))
+        }
     }
+}
+
+/// Of one object.
+pub(super) fn latest(screen: &Screen<'_>, subject: &Subject, count: usize) -> Markup {
+    timeline(screen, path(subject, "", count), true)
+}
+
+fn timeline(screen: &Screen<'_>, path: String, is_single: bool) -> Markup {
     let timeline = screen.app.feed(&path.clone(), move |app| {
         let path = path.clone();
         async move {
@@ -80,11 +121,13 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
                 revision,
                 is_off,
             } = api::get(&app.client, &path).await?;
-            let entries = changes
-                .iter()
-                .rev()
-                .map(|change| entry(change, is_single))
-                .collect();
+            let mut renewed = BTreeSet::new();
+            let entries = changes.iter().rev().map(|change| {
+                let entry = entry(change, is_single, !renewed.contains(&change.subject));
+                renewed.extend((change.write.verb == Verb::Created).then_some(&change.subject));
+                entry
+            });
+            let entries = entries.collect();
             let next = async move {
                 drop(
                     api::get::<Value>(
@@ -104,40 +147,29 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             ))
         }
     });
-    html! {
-        h1 { "History" }
-        form #filter role="search" {
-            input name="resource" value=(subject.resource) placeholder="Any kind"
-                aria-label="Kind" aria-keyshortcuts="/";
-            input name="namespace" value=(subject.namespace) placeholder="All namespaces" aria-label="Namespace";
-            input name="name" value=(subject.name) placeholder="Any name" aria-label="Name";
-            (select("since", "Period", since, &PERIODS))
-            (select("by", "Authors", by, &AUTHORS))
+
+    screen.show(timeline, |timeline| html! {
+        ol.timeline { @for entry in &timeline.entries { (entry) } }
+        @if timeline.is_off { (empty("The cluster records no changes: its --history-size is 0.")) }
+        @else if timeline.entries.is_empty() { (empty("No changes that you may read.")) }
+        @if timeline.is_truncated {
+            p.quiet { "There are earlier changes." @if !is_single { " Name a kind or an object to see them." } }
         }
-        section #changes aria-label="Changes" { (screen.show(timeline, |timeline| html! {
-            ol.timeline { @for entry in &timeline.entries { (entry) } }
-            @if timeline.is_off { (empty("The cluster records no changes: its --history-size is 0.")) }
-            @else if timeline.entries.is_empty() { (empty("No changes that you may read.")) }
-            @if timeline.is_truncated { p.quiet { "There are earlier changes. Name a kind or an object to see them." } }
-        })) }
-    }
+    })
 }
 
-fn entry(
-    Change {
+fn entry(change: &Change, is_single: bool, is_latest: bool) -> Markup {
+    let Change {
         version,
         time,
         subject,
         write,
-    }: &Change,
-    is_single: bool,
-) -> Markup {
+    } = change;
     let health = match write.verb {
         Verb::Created => Health::Good,
         Verb::Updated => Health::Busy,
         Verb::Deleting | Verb::Deleted => Health::Bad,
     };
-    let undo = link_to("/undo", subject, &[("before", &version.to_string())]);
     html! { li.card id={ "version-" (version) } {
         div.row {
             time.quiet datetime=(time) title=(local(*time, "%F %T %Z")) { (local(*time, "%a %T")) }
@@ -145,8 +177,8 @@ fn entry(
             a href=(link(subject)) { (title(&write.kind, subject)) }
             span.quiet title=(write.user) { "by " (author(&write.user)) }
             a.quiet.end href={ "#version-" (version) } { "version " (version) }
-            @if matches!(write.verb, Verb::Updated | Verb::Deleted) && write.omitted.is_none() {
-                a.button href=(undo) { "Undo…" }
+            @if write.verb != Verb::Created && write.omitted.is_none() {
+                a.button href=(undo_link(change, is_latest)) { "Undo…" }
             }
         }
         @if let Some(why) = &write.omitted {
@@ -176,18 +208,7 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
     let back = html! { a.button href=(link(&request.subject)) { "Back to its history" } };
     let undo = match preview {
         Ok(undo) => undo,
-        Err(why) => {
-            let status = why
-                .code
-                .and_then(|code| StatusCode::from_u16(code).ok())
-                .unwrap_or(StatusCode::BAD_GATEWAY);
-            return Page::fixed(
-                status,
-                "History",
-                "Cannot undo",
-                &html! { p.notice.bad { (why.message) } p { (back) } },
-            );
-        }
+        Err(why) => return Page::refusal("Cannot undo", why, &link(&request.subject)),
     };
     let before = if let Point::Before(version) = request.point {
         version.to_string()
@@ -217,6 +238,48 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
         StatusCode::OK,
         "History",
         &format!("Undo {}", title(&undo.kind, &undo.subject)),
+        &content,
+    )
+}
+
+/// For a deletion that has taken other objects along.
+pub(crate) fn recovery_page(subject: &Subject, recovery: &Recovery) -> Page {
+    let steps = serde_json::json!(Vec::from_iter(recovery.steps.iter().map(|(step, _)| step)));
+    let content = html! {
+        @for left in &recovery.left_out { p.notice.busy { (title(&left.kind, &left.subject)) " is left out: " (left.why) "." } }
+        @if recovery.has_hidden { p.notice.busy { (undo::HIDDEN_NOTE) } }
+        ol.timeline { @for (_, undo) in &recovery.steps { li.card {
+            strong { (title(&undo.kind, &undo.subject)) } " will be " (undo::verb(undo)) "."
+            @for caveat in &undo.caveats { p.quiet { (caveat) } }
+            details { summary { "The diff" } (diff(&undo.present, &undo.restored)) }
+        } } }
+        form.row method="post" action=(link_to("/recover", subject, &[])) {
+            input type="hidden" name="steps" value=(steps);
+            button.primary disabled[recovery.steps.is_empty()] { "Restore " (recovery.steps.len()) " objects" }
+            a.button href=(link(subject)) { "Back to its history" }
+        }
+    };
+    Page::fixed(
+        StatusCode::OK,
+        "History",
+        &format!("Undo the deletion of {}", subject.name),
+        &content,
+    )
+}
+
+pub(crate) fn incomplete_page(
+    subject: &Subject,
+    remaining: usize,
+    failures: &[(Subject, Failure)],
+) -> Page {
+    let content = html! {
+        @for (failed, why) in failures { p.notice.bad { (title(&failed.resource, failed)) ": " (why.message) } }
+        p { a.button href=(link_to("/undo", subject, &[])) { "Try the rest again…" } }
+    };
+    Page::fixed(
+        StatusCode::CONFLICT,
+        "History",
+        &format!("Not restored: {remaining}"),
         &content,
     )
 }

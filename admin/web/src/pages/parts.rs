@@ -1,12 +1,14 @@
 //! Pieces that several pages use.
 
 use kontiki_admin::api::Failure;
+use kontiki_admin::diagnosis::Name;
 use kontiki_admin::diff::Mark;
 use kontiki_admin::{api, diff};
 use maud::{Markup, html};
 use serde_json::Value;
 
 use crate::item::{Health, Item};
+use crate::target::Target;
 
 /// `kontiki history` shows the rest.
 const DIFF_LINES_MAX: usize = 300;
@@ -51,19 +53,12 @@ pub(super) fn bar(health: Health, part: i64, whole: i64) -> Markup {
     }
 }
 
-pub(super) fn pod_link(namespace: &str, name: &str) -> String {
-    format!("/pods/{}/{}", api::encoded(namespace), api::encoded(name))
-}
-
 pub(super) fn search_link(namespace: &str, words: &str) -> String {
     api::with_query("/workloads", &[("namespace", namespace), ("q", words)])
 }
 
 pub(super) fn link(item: &Item) -> String {
-    match item.kind {
-        "Pod" => pod_link(&item.namespace, &item.name),
-        _ => search_link(&item.namespace, &item.name),
-    }
+    Target::of(&Name::new(item.kind, &item.namespace, &item.name)).link()
 }
 
 /// A choice among `options`, each a value and its label. The chosen value is offered even if it is
@@ -82,8 +77,16 @@ pub(super) fn select(name: &str, label: &str, chosen: &str, options: &[(&str, &s
 
 /// A box that scrolls sideways on a narrow screen, also by keyboard.
 pub(super) fn table(label: &str, heads: &[&str], rows: &Markup) -> Markup {
+    table_under(
+        label,
+        &html! { @for head in heads { th scope="col" { (head) } } },
+        rows,
+    )
+}
+
+pub(super) fn table_under(label: &str, heads: &Markup, rows: &Markup) -> Markup {
     html! { div.scroll tabindex="0" role="region" aria-label=(label) { table {
-        thead { tr { @for head in heads { th scope="col" { (head) } } } }
+        thead { tr { (heads) } }
         tbody { (rows) }
     } } }
 }

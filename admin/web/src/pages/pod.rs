@@ -1,80 +1,69 @@
-//! One pod: why it waits, its containers, the way of its start, its log and its Events.
+//! What a pod's page has beyond that of any [object](super::object): why it waits, its containers,
+//! its log, and the way of its start.
 
 use std::time::Duration;
 
-use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::api::encoded;
 use kontiki_admin::trace::Stage;
 use kontiki_admin::{api, trace};
-use kontiki_control::history::Subject;
 use kontiki_scheduler::explain::explain;
 use kontiki_scheduler::io::{read_cluster, read_pod};
+use kontiki_schema::typed::core_v1;
 use maud::{Markup, html};
 use serde_json::Value;
 
-use super::parts::{badge, cores, empty, memory, search_link, table};
-use super::{Screen, history};
+use super::Screen;
+use super::parts::{badge, cores, memory, select, table};
 use crate::feeds::after;
 use crate::item::{Health, Item, amounts, list, text};
+use crate::target::Target;
 
-const JSON: &str = "application/json";
-const EVENTS_MAX: usize = 100;
 const USAGE_INTERVAL: Duration = Duration::from_secs(2);
 /// An explanation reads the whole cluster, and a trace the history. Each is also fetched when the
 /// pod's status changes.
 const EXPLANATION_INTERVAL: Duration = Duration::from_secs(10);
 const TRACE_INTERVAL: Duration = Duration::from_secs(3);
 
-pub(super) fn page(screen: &Screen<'_>, namespace: &str, name: &str) -> Markup {
-    let root = format!("/api/v1/namespaces/{}", encoded(namespace));
-    let pods = screen.app.listed(
-        &format!("{root}/pods"),
-        &format!("metadata.name={name}"),
-        1,
-        JSON,
-    );
-    let selector = format!("involvedObject.kind=Pod,involvedObject.name={name}");
-    let listed = screen
-        .app
-        .listed(&format!("{root}/events"), &selector, EVENTS_MAX, JSON);
-    let subject = Subject {
-        resource: "pods".to_owned(),
-        namespace: namespace.to_owned(),
-        name: name.to_owned(),
-    };
+const RUNS: [(&str, &str); 2] = [("", "This run"), ("true", "Before the last restart")];
+
+fn item(pod: &Value) -> Item {
+    serde_json::from_value(pod.clone())
+        .map(|object| Item::of("Pod", &object))
+        .unwrap_or_default()
+}
+
+pub(super) fn facts(pod: &Value) -> Markup {
+    let item = item(pod);
     html! {
-        div #title .row {
-            h1 { span.quiet { (namespace) "/" } (name) } a.end href=(history::link(&subject)) { "History" }
-        }
-        div #pod { (screen.show(pods, |pods| match list(pods, "/items").first() {
-            Some(pod) => details(screen, pod),
-            None => empty("There is no such pod. If it was deleted, its history says when and by whom."),
-        })) }
-        section #events { h2 { "Events" } (screen.show(listed, |listed| events(screen, listed))) }
+        (badge(item.health, &item.status))
+        @if !item.node.is_empty() { span { "on " a href=(Target::new("v1/nodes", "", &item.node).link()) { (item.node) } } }
+        span.quiet { (text(pod, "/status/podIP")) }
     }
 }
 
-fn details(screen: &Screen<'_>, pod: &Value) -> Markup {
-    let Ok(object) = serde_json::from_value(pod.clone()) else {
-        return empty("The pod cannot be read.");
-    };
-    let item = Item::of("Pod", &object);
-    let owner = &pod["metadata"]["ownerReferences"][0];
+pub(super) fn shell_buttons(pod: &Value) -> Markup {
+    let pod = core_v1::Pod::of(pod);
+    let (metadata, status) = (pod.metadata(), pod.status());
+    let all = [
+        status.container_statuses(),
+        status.init_container_statuses(),
+        status.ephemeral_container_statuses(),
+    ];
+    let running = Vec::from_iter(
+        all.into_iter()
+            .flatten()
+            .filter(|one| one.state().running().is_present()),
+    );
+
+    html! { @for container in &running {
+        @let query = [("namespace", metadata.namespace()), ("pod", metadata.name()), ("container", container.name())];
+        a.button href=(api::with_query("/shell", &query)) { "Shell" @if running.len() > 1 { " in " (container.name()) } "…" }
+    } }
+}
+
+pub(super) fn sections(screen: &Screen<'_>, pod: &Value) -> Markup {
+    let item = item(pod);
     html! {
-        div #facts .row {
-            (badge(item.health, &item.status))
-            @if !item.node.is_empty() { span { "on " a href=(search_link("", &item.node)) { (item.node) } } }
-            @if owner.is_object() {
-                span {
-                    "of " a href=(search_link(&item.namespace, text(owner, "/name"))) {
-                        (text(owner, "/kind")) " " (text(owner, "/name"))
-                    }
-                }
-            }
-            span.quiet { (text(pod, "/status/podIP")) }
-            span.quiet { (screen.age(item.created)) " old" }
-        }
-        @if !item.message.is_empty() { p #message .notice.bad { (item.message) } }
         @if item.node.is_empty() { section #why { h2 { "Why it is pending" } (why(screen, &item)) } }
         section #containers { h2 { "Containers" } (containers(screen, &item, pod)) }
         @if !item.node.is_empty() {
@@ -139,7 +128,7 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         tr {
             th scope="row" { (text(spec, "/name")) }
             td { (state(status)) }
-            td { (status["restartCount"].as_i64().unwrap_or(0)) }
+            td { (status["restartCount"].as_i64().unwrap_or(0)) (last_end(screen, core_v1::ContainerStatus::of(status))) }
             td {
                 (used.map_or("–".to_owned(), |used| cores(used.0))) @if limit.0 > 0 {
                     span.quiet { " of " (cores(limit.0)) }
@@ -158,6 +147,13 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         &["Name", "State", "Restarts", "CPU", "Memory", "Image"],
         &rows,
     )
+}
+
+fn last_end(screen: &Screen<'_>, status: core_v1::ContainerStatus<'_>) -> Markup {
+    html! { @if let Some(end) = status.last_state().terminated().present() { span.quiet title=(end.message()) {
+        ", last after " (end.reason()) " with exit code " (end.exit_code())
+        @if let Some(time) = end.finished_at().and_then(|time| time.parse().ok()) { ", " (screen.age(time)) " ago" }
+    } } }
 }
 
 fn state(status: &Value) -> Markup {
@@ -186,21 +182,23 @@ fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         .find(|name| **name == screen.given.get("container"))
         .or(names.first())
         .unwrap_or(&"");
+    let [previous, filter] = ["previous", "q"].map(|name| screen.given.get(name));
     let source = api::with_query(
         "/log",
         &[
             ("namespace", &item.namespace),
             ("pod", &item.name),
             ("container", chosen),
+            ("previous", previous),
+            ("q", filter),
         ],
     );
     html! {
-        div.row {
-            h2 { "Log" }
-            @if names.len() > 1 { @for name in &names {
-                a href=(api::with_query("", &[("container", name)]))
-                    aria-current=[(name == chosen).then_some("true")] { (name) }
-            } }
+        h2 { "Log" }
+        form #filter role="search" {
+            input type="search" name="q" value=(filter) placeholder="Only lines with" aria-label="Filter" aria-keyshortcuts="/";
+            @if names.len() > 1 { (select("container", "Container", chosen, &Vec::from_iter(names.iter().map(|name| (*name, *name))))) }
+            (select("previous", "Run", previous, &RUNS))
         }
         pre #log data-source=(source) tabindex="0" role="log" aria-live="off" aria-label="Log" {}
     }
@@ -247,32 +245,4 @@ fn waterfall(stages: &[Stage]) -> Markup {
         }
         span.quiet { (format!("{:.1} ms", ms(index))) }
     } } }
-}
-
-fn events(screen: &Screen<'_>, listed: &Value) -> Markup {
-    let time = |event: &Value| {
-        [
-            "/lastTimestamp",
-            "/eventTime",
-            "/metadata/creationTimestamp",
-        ]
-        .iter()
-        .find_map(|field| text(event, field).parse::<Timestamp>().ok())
-    };
-    let mut events = Vec::from_iter(list(listed, "/items"));
-    events.sort_by_key(|event| time(event));
-    let rows = html! { @for event in events.iter().rev() { tr {
-        td.quiet { (time(event).map(|time| screen.age(time)).unwrap_or_default()) }
-        td { (badge(if event["type"] == "Warning" { Health::Busy } else { Health::Done }, text(event, "/reason"))) }
-        td.wrap {
-            (text(event, "/message")) @if let Some(count @ 2..) = event["count"].as_i64() {
-                span.quiet { " ×" (count) }
-            }
-        }
-    } } };
-    if events.is_empty() {
-        empty("No Events in the last hour.")
-    } else {
-        table("Events", &["Age", "Reason", "Message"], &rows)
-    }
 }

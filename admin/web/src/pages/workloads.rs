@@ -15,6 +15,12 @@ const TREES_PER_PAGE: usize = 25;
 /// Of all trees on a page together, and at least so many of each owner. The worst come first.
 const CHILDREN_MAX: usize = 200;
 const CHILDREN_MIN: usize = 8;
+const ORDERS: [(&str, &str); 4] = [
+    ("", "Worst first"),
+    ("name", "By name"),
+    ("age", "Newest first"),
+    ("restarts", "Most restarts"),
+];
 
 struct Forest<'a> {
     screen: &'a Screen<'a>,
@@ -57,7 +63,8 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
         }
     }
     roots.retain(|root| forest.has_match(root));
-    roots.sort_by_cached_key(|root| (!forest.has_trouble(root), &root.namespace, &root.name));
+    let order = screen.given.get("sort");
+    roots.sort_by_cached_key(|root| (forest.rank(root, order), &root.namespace, &root.name));
     let last = roots.len().div_ceil(TREES_PER_PAGE).max(1);
     let number = screen.given.get("page").parse().unwrap_or(1).clamp(1, last);
     let shown = roots
@@ -71,7 +78,12 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
     let to_page = |page: &str| {
         api::with_query(
             "/workloads",
-            &[("namespace", namespace), ("q", query), ("page", page)],
+            &[
+                ("namespace", namespace),
+                ("q", query),
+                ("sort", order),
+                ("page", page),
+            ],
         )
     };
     html! {
@@ -80,6 +92,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             input type="search" name="q" value=(query) placeholder="Name, image, node or status"
                 aria-label="Search" aria-keyshortcuts="/";
             (select("namespace", "Namespace", namespace, &namespaces))
+            (select("sort", "Order", order, &ORDERS))
         }
         @if shelves.pods().is_narrowed {
             p #narrowed .notice.done { "Your kubeconfig shows only the namespace " (screen.app.namespace) "." }
@@ -135,6 +148,21 @@ impl Forest<'_> {
         item.health == Health::Bad || self.below(item).iter().any(|child| self.has_trouble(child))
     }
 
+    fn restarts(&self, item: &Item) -> i64 {
+        let below = self.below(item).iter().map(|child| self.restarts(child));
+        below.fold(item.restarts, i64::saturating_add)
+    }
+
+    /// The lowest comes first in one of the [`ORDERS`].
+    fn rank(&self, root: &Item, order: &str) -> i64 {
+        match order {
+            "name" => 0,
+            "age" => -root.created.as_second(),
+            "restarts" => -self.restarts(root),
+            _ => i64::from(!self.has_trouble(root)),
+        }
+    }
+
     fn root(&self, root: &Item) -> Markup {
         let subject = Subject {
             resource: root.kind.to_lowercase(),
@@ -146,7 +174,7 @@ impl Forest<'_> {
                 span.kind { (root.kind) }
                 h2 {
                     span.quiet { (root.namespace) "/" }
-                    @if root.kind == "Pod" { a href=(link(root)) { (root.name) } } @else { (root.name) }
+                    a href=(link(root)) { (root.name) }
                 }
                 (badge(root.health, &root.status))
                 @if root.kind == "Pod" {
@@ -181,7 +209,7 @@ impl Forest<'_> {
                         span.quiet { (child.node) }
                         @if child.restarts > 0 { span.quiet { "restarts: " (child.restarts) } }
                     } @else {
-                        span.kind { (child.kind) } span { (child.name) } (progress(child)) span.quiet { (child.images) }
+                        span.kind { (child.kind) } a href=(link(child)) { (child.name) } (progress(child)) span.quiet { (child.images) }
                     }
                     span.quiet.end { (self.screen.age(child.created)) }
                 }
