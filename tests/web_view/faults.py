@@ -113,7 +113,8 @@ FAULTS = [
     ),
     Fault(
         "PersistentVolumeClaim/data", "The StorageClass fast does not exist", "deleted StorageClass fast",
-        [thing("storage.k8s.io/v1 StorageClass", "fast", **CLASS), thing("v1 PersistentVolumeClaim", "data", spec=CLAIM)],
+        [thing("storage.k8s.io/v1 StorageClass", "fast", **CLASS),
+         thing("v1 PersistentVolumeClaim", "data", spec=CLAIM)],
         commands=["delete storageclass/fast"],
     ),
     Fault(

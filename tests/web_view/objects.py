@@ -129,7 +129,8 @@ def a_deletion_is_asked_for_and_undone(page: Page, root: str, kubectl: Kubectl) 
 def a_table_is_sorted(page: Page, root: str) -> None:
     page.goto(f"{root}/kinds?kind=v1/namespaces&q=kube-")
     names = page.locator("#objects td:first-child")
-    for expected in [["kube-node-lease", "kube-public", "kube-system"], ["kube-system", "kube-public", "kube-node-lease"]]:
+    ascending = ["kube-node-lease", "kube-public", "kube-system"]
+    for expected in [ascending, ascending[::-1]]:
         page.get_by_role("link", name="Name", exact=True).click()
         expect(names).to_have_text(expected)
 

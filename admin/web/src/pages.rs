@@ -60,7 +60,12 @@ impl Parameters {
     }
 
     pub(super) fn target(&self) -> Target {
-        Target::new(self.get("kind"), self.get("namespace"), self.get("name"))
+        // Any site can make a link, which must not lead to a subresource such as a proxy.
+        let segments = Vec::from_iter(self.get("kind").split('/'));
+        let is_collection =
+            segments.len() <= 3 && !segments.iter().any(|segment| segment.starts_with('.'));
+        let collection = if is_collection { self.get("kind") } else { "" };
+        Target::new(collection, self.get("namespace"), self.get("name"))
     }
 
     /// Empty if it is not given.

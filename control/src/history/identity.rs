@@ -124,7 +124,8 @@ pub(crate) fn prepare_creation(
             fixed("The Job runs again from the start.")
         }
         "deployments.apps" | "daemonsets.apps" => {
-            fixed("Deleted pods are replaced by new ones, and `kubectl rollout undo` has no deleted revision.")
+            fixed("Deleted pods are replaced by new ones, and `kubectl rollout \
+             undo` has no deleted revision.")
         }
         "replicasets.apps" | "replicationcontrollers" => fixed("Deleted pods are replaced by new ones."),
         "statefulsets.apps" => {
@@ -138,7 +139,8 @@ pub(crate) fn prepare_creation(
             fixed("Its agent stays locked out until it joins again.")
         }
         _ if is_custom(resource) => {
-            fixed("Its operator finds a new object without a status. What it removed outside the cluster stays lost.")
+            fixed("Its operator finds a new object without a status. What it \
+             removed outside the cluster stays lost.")
         }
         _ => Vec::new(),
     });
@@ -259,7 +261,8 @@ fn prepare_claim(claim: &mut Value, volume: Volume) -> String {
     });
     if !keeps_name {
         forget(claim, &["/spec/volumeName"]);
-        return "The volume's data does not come back: the claim is bound anew, to a new volume or to any free one that fits."
+        return "The volume's data does not come back: the claim is bound anew, to a new \
+         volume or to any free one that fits."
             .to_owned();
     }
 
@@ -268,7 +271,8 @@ fn prepare_claim(claim: &mut Value, volume: Volume) -> String {
             format!("It is bound to its volume {name} again, with the data that is there.")
         }
         Volume::Retained { may_patch: false } => format!(
-            "It stays Pending until an administrator runs: kubectl patch pv {name} -p '{{\"spec\":{{\"claimRef\":{{\"uid\":null}}}}}}'"
+            "It stays Pending until an administrator runs: kubectl patch pv {name} -p \
+             '{{\"spec\":{{\"claimRef\":{{\"uid\":null}}}}}}'"
         ),
         Volume::Gone => format!(
             "It stays Pending: it names the volume {name}, which is gone or serves another claim."

@@ -237,7 +237,8 @@ impl<'a> DryRun<'a> {
         }
         if let Some(list) = patch::ambiguous_list(&request.body) {
             self.notes.push(format!(
-                "{}: items of {list} share a merge key, which patches mishandle, so the result may differ; server-side apply tells them apart",
+                "{}: items of {list} share a merge key, which patches mishandle, so the \
+                 result may differ; server-side apply tells them apart",
                 title_of(given)
             ));
         }
@@ -335,7 +336,8 @@ impl<'a> DryRun<'a> {
         let migrated = taken_over(first, &request.manager)?;
         let Some(kind) = self.kind(resource).await else {
             self.notes.push(format!(
-                "{}: kubectl also removes the fields that have left the manifest; seeing them needs the right to get its definition",
+                "{}: kubectl also removes the fields that have left the manifest; seeing \
+                 them needs the right to get its definition",
                 title_of(first)
             ));
             return None;

@@ -24,7 +24,11 @@ impl Edit {
         let located = dry_run.locate(self.edited.clone(), "").await?;
         let mut plan = Plan::default();
         if located.live.as_ref().and_then(tool::trace).is_some() {
-            plan.note("A manifest or a chart manages this object. Its next apply may undo this edit, or conflict with it.".to_owned());
+            plan.note(
+                "A manifest or a chart manages this object. Its next apply may \
+             undo this edit, or conflict with it."
+                    .to_owned(),
+            );
         }
 
         let answer = dry_run.submit(located, &self.applier()).await?;

@@ -80,6 +80,14 @@ pub(super) async fn submit_all(
     let answers = Vec::from_iter(answers.into_values().chain(deleted));
     dry_run.notes.into_iter().for_each(|note| plan.note(note));
     note_admission(&answers, plan);
+    let has_flags = options.force_conflicts || options.field_manager.is_some();
+    if has_flags
+        && answers
+            .iter()
+            .all(|answer| matches!(answer.applier, Applier::ClientSide))
+    {
+        plan.note("--force-conflicts and --field-manager need --tool server-side here".to_owned());
+    }
     if answers.iter().any(|answer| {
         matches!(
             (&answer.applier, &answer.result),
@@ -160,12 +168,20 @@ async fn releases(
 fn check_release(release: &Release, plan: &mut Plan) {
     match &release.name {
         Some(ReleaseName { name, .. }) if release.is_pending => {
-            plan.problems.push(format!("Helm would refuse: another operation on {name} is in progress"));
+            plan.problems.push(format!(
+                "Helm would refuse: another operation on {name} is in progress"
+            ));
         }
-        Some(ReleaseName { name, .. }) if release.exists && release.manifest.is_none() => plan.note(format!(
-            "Helm's record of {name} cannot be read, so objects and fields that have left the chart may be missing here"
-        )),
-        None => plan.note("no live object names the Helm release; if it exists, pass --release to see what leaves it".to_owned()),
+        Some(ReleaseName { name, .. }) if release.exists && release.manifest.is_none() => plan
+            .note(format!(
+                "Helm's record of {name} cannot be read, so objects and fields that \
+             have left the chart may be missing here"
+            )),
+        None => plan.note(
+            "no live object names the Helm release; if it exists, pass \
+         --release to see what leaves it"
+                .to_owned(),
+        ),
         Some(_) => {}
     }
 }
@@ -232,7 +248,10 @@ async fn submit(
             if !release.owns(live) && release.last_version(live).is_none() =>
         {
             if is_definition(live) && ReleaseName::of(live).is_none() {
-                plan.note(format!("{title} is in no release: Helm never upgrades it from crds/, and refuses it as a template"));
+                plan.note(format!(
+                    "{title} is in no release: Helm never upgrades it from \
+                 crds/, and refuses it as a template"
+                ));
                 return Ok(None);
             }
             Some(

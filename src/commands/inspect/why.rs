@@ -72,7 +72,8 @@ async fn everything(client: &Client, namespace: &str) -> Result<()> {
 async fn object(client: &Client, kind: &str, namespace: &str, name: &str) -> Result<()> {
     let Some((kind, collection, is_namespaced)) = kind_named(kind) else {
         bail!(
-            "{:?} is no pod, workload, Service, Ingress or claim; `kontiki why` alone also shows stuck finalizers of other kinds",
+            "{:?} is no pod, workload, Service, Ingress or claim; `kontiki why` alone \
+             also shows stuck finalizers of other kinds",
             kind
         );
     };

@@ -15,7 +15,8 @@ pub(crate) fn editor(target: &Target, draft: &Draft, failure: Option<&Failure>) 
     let fields = html! {
         @if let Some(why) = failure { p.notice.bad role="alert" { (why.message) } }
         // HTML drops a first line break.
-        textarea #editor name="text" aria-label="YAML" spellcheck="false" autocapitalize="off" wrap="off" { "\n" (draft.text) }
+        textarea #editor name="text" aria-label="YAML"
+            spellcheck="false" autocapitalize="off" wrap="off" { "\n" (draft.text) }
         div.row {
             button.primary name="step" value="plan" { "Show the plan" }
             a.button href=(target.link()) { "Cancel" }

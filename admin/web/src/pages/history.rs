@@ -246,7 +246,9 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
 pub(crate) fn recovery_page(subject: &Subject, recovery: &Recovery) -> Page {
     let steps = serde_json::json!(Vec::from_iter(recovery.steps.iter().map(|(step, _)| step)));
     let content = html! {
-        @for left in &recovery.left_out { p.notice.busy { (title(&left.kind, &left.subject)) " is left out: " (left.why) "." } }
+        @for left in &recovery.left_out {
+            p.notice.busy { (title(&left.kind, &left.subject)) " is left out: " (left.why) "." }
+        }
         @if recovery.has_hidden { p.notice.busy { (undo::HIDDEN_NOTE) } }
         ol.timeline { @for (_, undo) in &recovery.steps { li.card {
             strong { (title(&undo.kind, &undo.subject)) } " will be " (undo::verb(undo)) "."

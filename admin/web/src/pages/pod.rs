@@ -36,7 +36,9 @@ pub(super) fn facts(pod: &Value) -> Markup {
     let item = item(pod);
     html! {
         (badge(item.health, &item.status))
-        @if !item.node.is_empty() { span { "on " a href=(Target::new("v1/nodes", "", &item.node).link()) { (item.node) } } }
+        @if !item.node.is_empty() {
+            span { "on " a href=(Target::new("v1/nodes", "", &item.node).link()) { (item.node) } }
+        }
         span.quiet { (text(pod, "/status/podIP")) }
     }
 }
@@ -57,7 +59,9 @@ pub(super) fn shell_buttons(pod: &Value) -> Markup {
 
     html! { @for container in &running {
         @let query = [("namespace", metadata.namespace()), ("pod", metadata.name()), ("container", container.name())];
-        a.button href=(api::with_query("/shell", &query)) { "Shell" @if running.len() > 1 { " in " (container.name()) } "…" }
+        a.button href=(api::with_query("/shell", &query)) {
+            "Shell" @if running.len() > 1 { " in " (container.name()) } "…"
+        }
     } }
 }
 
@@ -128,7 +132,8 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         tr {
             th scope="row" { (text(spec, "/name")) }
             td { (state(status)) }
-            td { (status["restartCount"].as_i64().unwrap_or(0)) (last_end(screen, core_v1::ContainerStatus::of(status))) }
+            @let known = core_v1::ContainerStatus::of(status);
+            td { (known.restart_count()) (last_end(screen, known)) }
             td {
                 (used.map_or("–".to_owned(), |used| cores(used.0))) @if limit.0 > 0 {
                     span.quiet { " of " (cores(limit.0)) }
@@ -196,8 +201,12 @@ fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
     html! {
         h2 { "Log" }
         form #filter role="search" {
-            input type="search" name="q" value=(filter) placeholder="Only lines with" aria-label="Filter" aria-keyshortcuts="/";
-            @if names.len() > 1 { (select("container", "Container", chosen, &Vec::from_iter(names.iter().map(|name| (*name, *name))))) }
+            input type="search" name="q" value=(filter) placeholder="Only lines with"
+                aria-label="Filter" aria-keyshortcuts="/";
+            @if names.len() > 1 {
+                @let options = Vec::from_iter(names.iter().map(|name| (*name, *name)));
+                (select("container", "Container", chosen, &options))
+            }
             (select("previous", "Run", previous, &RUNS))
         }
         pre #log data-source=(source) tabindex="0" role="log" aria-live="off" aria-label="Log" {}

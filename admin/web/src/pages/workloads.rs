@@ -209,7 +209,8 @@ impl Forest<'_> {
                         span.quiet { (child.node) }
                         @if child.restarts > 0 { span.quiet { "restarts: " (child.restarts) } }
                     } @else {
-                        span.kind { (child.kind) } a href=(link(child)) { (child.name) } (progress(child)) span.quiet { (child.images) }
+                        span.kind { (child.kind) } a href=(link(child)) { (child.name) }
+                        (progress(child)) span.quiet { (child.images) }
                     }
                     span.quiet.end { (self.screen.age(child.created)) }
                 }

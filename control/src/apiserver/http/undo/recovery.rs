@@ -149,7 +149,8 @@ impl Undoing<'_> {
         let size: usize = listed.iter().map(|listed| listed.record.size).sum();
         if listed.len() > limits::RECOVERY_RECORDS_MAX || size > limits::RECOVERY_SIZE_MAX {
             let why = format!(
-                "{} changes since then are too many to take back at once: name a later time, a namespace, or a version of one object",
+                "{} changes since then are too many to take back at once: name a later time, \
+                 a namespace, or a version of one object",
                 listed.len()
             );
             return Err(ApiError::new(413, "RequestEntityTooLarge", why));
