@@ -197,7 +197,7 @@ fn crash(
         .or(status.last_state().terminated().present())?;
     let is_looping = status.restart_count() >= CRASH_LOOP_RESTARTS
         || state.waiting().reason() == "CrashLoopBackOff";
-    let is_recent = snapshot.seconds_since(end.finished_at()) < CRASH_MEMORY_S;
+    let is_recent = snapshot.seconds_since(state.running().started_at()) < CRASH_MEMORY_S;
     let is_main = pod
         .spec()
         .containers()

@@ -64,10 +64,9 @@ fn a_pod_that_is_starting_needs_attention_only_after_a_while() {
 #[test]
 fn one_restart_is_no_crash_loop() {
     let restarted = |count: i64| {
-        let last = json!({"terminated": {"exitCode": 255, "finishedAt": "2026-01-01T11:59:55Z"}});
-        pod(
-            json!({"name": "web", "restartCount": count, "state": {"running": {}}, "lastState": last}),
-        )
+        let last = json!({"terminated": {"exitCode": 255, "finishedAt": "2026-01-01T11:55:00Z"}});
+        let state = json!({"running": {"startedAt": "2026-01-01T11:59:55Z"}});
+        pod(json!({"name": "web", "restartCount": count, "state": state, "lastState": last}))
     };
 
     assert!(sentences(&[restarted(1)]).is_empty());
