@@ -17,6 +17,9 @@ use serde_json::{Value, json};
 
 use super::target::Target;
 
+/// The status of a busy object changes between the read and the write.
+const SAVE_ATTEMPTS: usize = 4;
+
 #[derive(Clone, Copy, Debug)]
 pub(super) enum Action {
     Scale(u32),
@@ -129,16 +132,25 @@ impl Draft {
         target: &Target,
         planned: &str,
     ) -> Result<(), Failure> {
-        let live: Value = api::get(client, &target.path()).await?;
-        if fingerprint(&live) != planned {
-            return Err(invalid(
-                "it has changed since the plan was made, so nothing was saved; plan again",
-            ));
+        let (edit, mut attempt) = (self.edit()?, 1);
+        loop {
+            let live: Value = api::get(client, &target.path()).await?;
+            if fingerprint(&live) != planned {
+                return Err(invalid(
+                    "it has changed since the plan was made, so nothing was saved; plan again",
+                ));
+            }
+
+            match edit
+                .save(client, typed::metadata(&live).resource_version())
+                .await
+            {
+                Err(kube::Error::Api(status)) if status.code == 409 && attempt < SAVE_ATTEMPTS => {
+                    attempt += 1
+                }
+                saved => return Ok(saved?),
+            }
         }
-        Ok(self
-            .edit()?
-            .save(client, typed::metadata(&live).resource_version())
-            .await?)
     }
 }
 
