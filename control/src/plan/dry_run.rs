@@ -316,7 +316,18 @@ impl<'a> DryRun<'a> {
                             body,
                             manager: request.manager.clone(),
                         };
-                        self.write(resource, given, &merge, "Ignore").await
+                        match self.write(resource, given, &merge, "Ignore").await {
+                            // kubectl only warns, and its first apply stands.
+                            Err(kube::Error::Api(status)) if is_verdict(status.code) => {
+                                self.notes.push(format!(
+                                    "{}: the fields that have left the manifest stay, because \
+                                     their removal is refused",
+                                    title_of(given)
+                                ));
+                                Ok(first)
+                            }
+                            second => second,
+                        }
                     }
                     None => Ok(first),
                 }

@@ -61,7 +61,7 @@ impl<'a> Simulation<'a> {
         }
     }
 
-    /// Deletes a live object, and the pods below it, as the garbage collector would.
+    /// Deletes a live object, and what it owns, as the garbage collector would.
     pub(super) fn delete(&mut self, resource: &Resource, live: &Value) {
         let (metadata, cluster) = (typed::metadata(live), &self.sandbox.cluster);
         let (namespace, uid) = (metadata.namespace(), metadata.uid());
@@ -76,9 +76,19 @@ impl<'a> Simulation<'a> {
             pod.uid() == uid || pod.controller().is_some_and(|owner| is_doomed(&owner.uid))
         });
 
+        // A new workload of the same name and template would collide with these.
+        let revisions = cluster.revisions.in_namespace(namespace);
+        let revisions =
+            revisions.filter(|one| one.controller().is_some_and(|owner| owner.uid == uid));
+        let revisions = Vec::from_iter(revisions.cloned());
+
         for pod in Vec::from_iter(pods.cloned()) {
             self.remove(&pod);
             self.workload(&pod).deleted.push(placement(&pod));
+        }
+        for revision in &revisions {
+            let target = object::target(&Resource::CONTROLLER_REVISION, revision.as_ref());
+            self.sandbox.remove(&target, revision.uid());
         }
         for set in &sets {
             self.sandbox.remove(
