@@ -32,7 +32,11 @@ TOOLS = {
 }
 OTHER_SIDE = {"client-side": "server-side", "server-side": "client-side"}
 BOOKKEEPING = ["resourceVersion", "managedFields", "generation", "uid", "creationTimestamp"]
-DERIVED = ["kubectl.kubernetes.io/last-applied-configuration", "deployment.kubernetes.io/revision"]
+DERIVED = [
+    "kubectl.kubernetes.io/last-applied-configuration",
+    "deployment.kubernetes.io/revision",
+    "deprecated.daemonset.template.generation",
+]
 EDITS = ["s/: one$/: edited/", "s/: two$/: edited/", "s/: red$/: green/", r"s/^  size: .*/  size: 7/"]
 
 

@@ -7,8 +7,12 @@ use kontiki_rules::annotations::TIMELINE;
 use kontiki_schema::apply::LAST_APPLIED;
 use serde_json::{Map, Value};
 
-/// Controllers keep these up to date, as they do a status.
-pub(crate) const DERIVED_ANNOTATIONS: [&str; 2] = ["deployment.kubernetes.io/revision", TIMELINE];
+/// The control plane keeps these up to date, as they do a status.
+pub(crate) const DERIVED_ANNOTATIONS: [&str; 3] = [
+    "deployment.kubernetes.io/revision",
+    "deprecated.daemonset.template.generation",
+    TIMELINE,
+];
 
 type Fields = Map<String, Value>;
 
