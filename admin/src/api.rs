@@ -93,8 +93,18 @@ pub async fn post<T: DeserializeOwned>(
     path: &str,
     body: &impl Serialize,
 ) -> Result<T, Failure> {
+    post_within(TIMEOUT, client, path, body).await
+}
+
+pub async fn post_within<T: DeserializeOwned>(
+    timeout: Duration,
+    client: &Client,
+    path: &str,
+    body: &impl Serialize,
+) -> Result<T, Failure> {
     let request = http::Request::post(path).header(http::header::CONTENT_TYPE, "application/json");
-    send(
+    send_within(
+        timeout,
         client,
         request,
         serde_json::to_vec(body).map_err(Failure::unanswered)?,
@@ -107,8 +117,17 @@ pub async fn send<T: DeserializeOwned>(
     request: http::request::Builder,
     body: Vec<u8>,
 ) -> Result<T, Failure> {
+    send_within(TIMEOUT, client, request, body).await
+}
+
+async fn send_within<T: DeserializeOwned>(
+    timeout: Duration,
+    client: &Client,
+    request: http::request::Builder,
+    body: Vec<u8>,
+) -> Result<T, Failure> {
     let answer = tokio::time::timeout(
-        TIMEOUT,
+        timeout,
         client.request_text(request.body(body).map_err(Failure::unanswered)?),
     );
     let text = answer

@@ -10,12 +10,14 @@ use crate::api::{self, Failure};
 
 const MISTAKE_PATH: &str = "/kontiki/v1/undo/mistake";
 const STEP_PATH: &str = "/kontiki/v1/undo/step";
+/// A preview reads the store a few times for each object, and servers may be far apart.
+const PREVIEW_TIMEOUT: Duration = Duration::from_secs(600);
 /// A step waits so long for a server, or until the definition that was just restored is served.
 const RETRY_TIMEOUT: Duration = Duration::from_secs(10);
 const RETRY_INTERVAL: Duration = Duration::from_millis(100);
 
 pub async fn preview(client: &Client, mistake: &Mistake) -> Result<Recovery, Failure> {
-    api::post(client, MISTAKE_PATH, mistake).await
+    api::post_within(PREVIEW_TIMEOUT, client, MISTAKE_PATH, mistake).await
 }
 
 /// `None` unless the object's deletion has taken others along.
