@@ -110,6 +110,5 @@ pub(crate) fn write(page: &mut Page, certificate: &[u8]) {
 }
 
 fn expiry_s(certificate: &[u8]) -> Option<i64> {
-    let (_, pem) = x509_parser::pem::parse_x509_pem(certificate).ok()?;
-    Some(pem.parse_x509().ok()?.validity().not_after.timestamp())
+    kontiki_tls::x509::read_first(certificate, |certificate| certificate.not_after_s)
 }

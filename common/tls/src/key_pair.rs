@@ -7,9 +7,9 @@ use std::sync::Arc;
 use rustls::pki_types::pem::{self, PemObject as _};
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use rustls::sign::CertifiedKey;
-use x509_parser::parse_x509_certificate;
 
 use crate::provider;
+use crate::x509::Certificate;
 
 #[derive(Debug, thiserror::Error)]
 pub enum KeyPairError {
@@ -33,14 +33,14 @@ pub fn key_pair(
     key: PrivateKeyDer<'static>,
 ) -> Result<Arc<CertifiedKey>, KeyPairError> {
     let first = chain.first().ok_or(KeyPairError::NoCertificate)?;
-    let (_, certificate) = parse_x509_certificate(first)
-        .map_err(|error| KeyPairError::Certificate(error.to_string()))?;
+    let certificate =
+        Certificate::parse(first).map_err(|error| KeyPairError::Certificate(error.to_string()))?;
 
     let loaded = provider().key_provider.load_private_key(key);
     let key = loaded.or(Err(KeyPairError::Algorithm))?;
     if key
         .public_key()
-        .is_some_and(|public| public.as_ref() != certificate.public_key().raw)
+        .is_some_and(|public| public.as_ref() != certificate.key_info())
     {
         return Err(KeyPairError::Mismatch);
     }

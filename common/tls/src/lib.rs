@@ -1,20 +1,24 @@
 //! Decides which certificates Kontiki accepts, in every client and server.
 //!
 //! Go's `crypto/x509` is the specification, because users' certificates were made for etcd and
-//! Kubernetes. webpki builds and validates chains, and AWS-LC does the cryptography. [`Roots`] adds
-//! the rules in which Go differs from webpki. `tests/certificates` compares the result with Go.
+//! Kubernetes. [`x509`] reads certificates and requests as Go does. [`Roots`] has webpki find a path
+//! and AWS-LC verify its signatures, and applies Go's rules to it. The programs `certificates` and
+//! `identities` in `tests/kubernetes/clients/go` compare the result with Go.
 //!
 //! A caller with a rule of its own implements [`verifier::Trust`] or [`verifier::ClientTrust`].
 //! [`unverified`] is the only place that accepts any certificate.
 
 mod files;
 mod key_pair;
-mod leaf;
+mod outline;
 mod owner;
+mod path;
 mod provider;
 mod roots;
 pub mod unverified;
+pub mod user;
 pub mod verifier;
+pub mod x509;
 
 use std::io;
 use std::sync::Arc;
@@ -32,8 +36,9 @@ use tokio_rustls::client::TlsStream;
 pub use self::files::{FileError, client_from_files};
 pub use self::key_pair::{KeyPairError, key_pair, key_pair_from_pem};
 pub use self::owner::Owner;
+pub use self::path::Unsupported;
 pub use self::provider::provider;
-pub use self::roots::{Purpose, Roots, Unsupported};
+pub use self::roots::{Purpose, Roots};
 
 const HAS_VERSIONS: &str = "the provider supports TLS 1.2 and 1.3";
 

@@ -4,8 +4,8 @@ use std::net::IpAddr;
 
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::{CertificateError, CommonState, Error};
-use x509_parser::extensions::GeneralName;
-use x509_parser::prelude::{FromDer, X509Certificate};
+
+use crate::x509::Certificate;
 
 /// The owner of a certificate.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
@@ -18,27 +18,13 @@ pub struct Owner {
 impl Owner {
     /// `None` if the bytes are not a certificate.
     pub fn of(certificate: &CertificateDer<'_>) -> Option<Self> {
-        let (_, parsed) = X509Certificate::from_der(certificate).ok()?;
-        let common_name = parsed
-            .subject()
-            .iter_common_name()
-            .next()
-            .and_then(|name| name.as_str().ok());
-        let mut owner = Self {
-            common_name: common_name.unwrap_or_default().to_owned(),
-            ..Self::default()
-        };
-        let Ok(Some(alternatives)) = parsed.subject_alternative_name() else {
-            return Some(owner);
-        };
-        for name in &alternatives.value.general_names {
-            match name {
-                GeneralName::DNSName(name) => owner.dns_names.push((*name).to_owned()),
-                GeneralName::IPAddress(bytes) => owner.addresses.extend(address(bytes)),
-                _ => {}
-            }
-        }
-        Some(owner)
+        let Certificate { subject, names, .. } = Certificate::parse(certificate).ok()?;
+
+        Some(Self {
+            common_name: subject.common_name().to_owned(),
+            dns_names: names.dns_names,
+            addresses: names.addresses.iter().map(IpAddr::to_canonical).collect(),
+        })
     }
 
     /// `None` if the other end of a connection has presented no certificate.
@@ -50,18 +36,9 @@ impl Owner {
     /// label.
     pub fn is_for(&self, host: &str) -> bool {
         if let Ok(address) = host.parse::<IpAddr>() {
-            return self.addresses.contains(&address);
+            return self.addresses.contains(&address.to_canonical());
         }
-
-        let host = host.strip_suffix('.').unwrap_or(host);
-        self.dns_names
-            .iter()
-            .any(|name| match name.strip_prefix("*.") {
-                Some(parent) => host
-                    .split_once('.')
-                    .is_some_and(|(_, rest)| rest.eq_ignore_ascii_case(parent)),
-                None => name.eq_ignore_ascii_case(host),
-            })
+        self.dns_names.iter().any(|pattern| covers(pattern, host))
     }
 
     /// As in Go, the common name does not count.
@@ -82,7 +59,26 @@ impl Owner {
     }
 }
 
-fn address(bytes: &[u8]) -> Option<IpAddr> {
-    let v4 = <[u8; 4]>::try_from(bytes).map(IpAddr::from);
-    v4.or(<[u8; 16]>::try_from(bytes).map(IpAddr::from)).ok()
+fn covers(pattern: &str, host: &str) -> bool {
+    let relative = host.strip_suffix('.').unwrap_or(host);
+    let parent = pattern.strip_prefix("*.");
+
+    // Anything but two host names has to be equal, so `*.a` is no host that a wildcard covers.
+    if !is_host_name(relative) || !is_host_name(parent.unwrap_or(pattern)) {
+        return !relative.is_empty() && pattern.eq_ignore_ascii_case(host);
+    }
+
+    match (parent, relative.split_once('.')) {
+        (Some(parent), Some((_, rest))) => parent.eq_ignore_ascii_case(rest),
+        _ => pattern.eq_ignore_ascii_case(relative),
+    }
+}
+
+/// Private networks have underscores in their names.
+fn is_host_name(name: &str) -> bool {
+    let is_allowed = |byte: u8| byte.is_ascii_alphanumeric() || matches!(byte, b'-' | b'_');
+    let is_label =
+        |label: &str| !label.is_empty() && !label.starts_with('-') && label.bytes().all(is_allowed);
+
+    name.split('.').all(is_label)
 }

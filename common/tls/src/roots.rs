@@ -1,29 +1,25 @@
 //! Verifies a chain against trusted certificates, by the rules of Go's `Certificate.Verify`.
 //!
-//! webpki finds the path and checks signatures, dates and constraints along it. Go differs in that
-//! a leaf may be a root itself, [may be unusual](crate::leaf), and may have any extended key usage.
-//! It also holds a root to its own dates and constraints, and every issuer to its key usage.
+//! webpki finds the paths to a root and verifies their signatures, on [outlines](crate::outline).
+//! [`crate::path`] then decides whether one of them is valid. As in Go, a leaf may be a root itself.
 
-use std::sync::Arc;
-use std::time::Duration;
+use std::cell::OnceCell;
 
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{
     CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
 };
-use rustls::{CertificateError, DistinguishedName, Error, OtherError};
-use webpki::{EndEntityCert, ExtendedKeyUsageValidator, KeyPurposeIdIter, VerifiedPath};
-use x509_parser::certificate::X509Certificate;
-use x509_parser::extensions::ParsedExtension;
-use x509_parser::public_key::PublicKey;
-use x509_parser::x509::X509Version;
+use rustls::{CertificateError, DistinguishedName, Error};
+use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::leaf::{Normalized, parse};
+use crate::outline::{Outline, OverOriginals};
+use crate::path::{self, Link, other};
 use crate::verifier::{ClientTrust, Trust};
 use crate::{Owner, provider};
 
-/// AWS-LC verifies no signature of a smaller key with all the hashes and paddings of TLS.
-const RSA_BITS_MIN: usize = 2048;
+/// Further intermediates with the same subject are ignored. webpki tries them in every order before
+/// it verifies a signature, which would let a stranger's handshake take seconds.
+const NAMESAKES_MAX: usize = 4;
 
 /// Trusted certificates. As a [`Trust`], it also checks the server's name.
 #[derive(Debug, Default)]
@@ -40,22 +36,6 @@ pub enum Purpose {
     Client,
 }
 
-/// What Go accepts and our libraries cannot. The manual lists each.
-#[derive(thiserror::Error)]
-pub enum Unsupported {
-    #[error("an RSA key of less than {RSA_BITS_MIN} bits is not supported")]
-    SmallRsaKey,
-    #[error("a critical extension is unknown, or is certificatePolicies, which is not supported")]
-    CriticalExtension,
-}
-
-/// rustls shows other errors by `Debug`.
-impl std::fmt::Debug for Unsupported {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        std::fmt::Display::fmt(self, f)
-    }
-}
-
 impl Roots {
     /// # Errors
     /// If one is not a certificate.
@@ -69,34 +49,49 @@ impl Roots {
         Ok(roots)
     }
 
-    /// Skips what is not a certificate, as Go's `AppendCertsFromPEM` does.
+    /// Skips those that cannot be read, as Go's `AppendCertsFromPEM` does.
+    ///
+    /// # Errors
+    /// If nothing is left.
+    pub fn of_readable(
+        certificates: impl IntoIterator<Item = CertificateDer<'static>>,
+    ) -> Result<Self, Error> {
+        let mut roots = Self::default();
+        let mut cause = Error::General("no certificate in PEM format".to_owned());
+        for certificate in certificates {
+            if let Err(error) = roots.add(certificate) {
+                cause = error;
+            }
+        }
+
+        if roots.is_empty() {
+            return Err(cause);
+        }
+        Ok(roots)
+    }
+
+    /// Like [`Self::of_readable`].
     ///
     /// # Errors
     /// If nothing is left.
     pub fn from_pem(pem: &[u8]) -> Result<Self, Error> {
-        let roots = Self::of_valid(CertificateDer::pem_slice_iter(pem).flatten());
-        if roots.is_empty() {
-            return Err(Error::General("no certificate in PEM format".to_owned()));
-        }
-        Ok(roots)
+        Self::of_readable(CertificateDer::pem_slice_iter(pem).flatten())
     }
 
     /// Reads the machine's authorities, of which there may be none.
     #[must_use]
     pub fn of_system() -> Self {
-        Self::of_valid(rustls_native_certs::load_native_certs().certs)
-    }
-
-    fn of_valid(certificates: impl IntoIterator<Item = CertificateDer<'static>>) -> Self {
-        let mut roots = Self::default();
-        for certificate in certificates {
-            let _skipped = roots.add(certificate);
-        }
-        roots
+        Self::of_readable(rustls_native_certs::load_native_certs().certs).unwrap_or_default()
     }
 
     fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
-        let anchor = webpki::anchor_from_trusted_cert(&certificate).map_err(translate)?;
+        let root = Link::parse(&certificate).map_err(other)?.certificate;
+        let anchor = TrustAnchor {
+            subject: root.raw_subject.content.into(),
+            subject_public_key_info: root.raw_key.content.into(),
+            name_constraints: None,
+        };
+
         self.anchors.push(anchor.to_owned());
         self.certificates.push(certificate);
         Ok(())
@@ -123,78 +118,100 @@ impl Roots {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let parsed = parse(leaf).map_err(translate)?;
-        check_key(&parsed)?;
-        check_use(&parsed, purpose, now).map_err(translate)?;
+        let mut chain = vec![Link::parse(leaf).map_err(other)?];
+        for der in intermediates {
+            let link = Link::parse(der).map_err(other)?;
+            let subject = link.certificate.raw_subject.der;
+            let is_namesake = |it: &&Link<'_>| it.certificate.raw_subject.der == subject;
+            if chain[1..].iter().filter(is_namesake).count() < NAMESAKES_MAX {
+                chain.push(link);
+            }
+        }
+
+        chain[0].check_alone(purpose, now)?;
         if self.contains(leaf) {
             return Ok(());
         }
+        self.find_path(&chain, purpose, now)
+    }
 
-        let supported = provider().signature_verification_algorithms.all;
-        let normalized = Normalized::of(leaf, &parsed);
-        let over_original = Vec::from_iter(normalized.iter().flat_map(|normalized| {
-            supported
-                .iter()
-                .map(|algorithm| normalized.verified_by(*algorithm))
-        }));
-        let (leaf, algorithms): (_, Vec<&dyn SignatureVerificationAlgorithm>) = match &normalized {
-            Some(copy) => (&copy.der, over_original.iter().map(|it| it as _).collect()),
-            None => (leaf, supported.to_vec()),
+    /// `chain` starts with the leaf.
+    fn find_path(&self, chain: &[Link<'_>], purpose: Purpose, now: UnixTime) -> Result<(), Error> {
+        let outlines: Vec<Outline<'_>> = chain
+            .iter()
+            .enumerate()
+            .map(|(position, link)| Outline::of(&link.certificate, position))
+            .collect();
+        let ders: Vec<CertificateDer<'_>> = outlines.iter().map(|it| it.der[..].into()).collect();
+
+        let supported = provider().signature_verification_algorithms.all.iter();
+        let algorithms: Vec<OverOriginals<'_>> = supported
+            .map(|&algorithm| OverOriginals {
+                algorithm,
+                outlines: &outlines,
+            })
+            .collect();
+        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
+            algorithms.iter().map(|it| it as _).collect();
+
+        // After a refusal, webpki tries other paths, as to a renewed root with the same key.
+        let refusal = OnceCell::new();
+        let check = |found: &VerifiedPath<'_>| {
+            let root = self.root_of(found);
+            let mut links = vec![&chain[0]];
+            for intermediate in found.intermediate_certificates() {
+                let position = ders.iter().position(|der| *der == intermediate.der());
+                links.push(&chain[position.expect("the path consists of our outlines")]);
+            }
+            links.push(&root);
+
+            path::check(&links, purpose, now).map_err(|error| {
+                refusal.get_or_init(|| error);
+                webpki::Error::UnknownIssuer
+            })
         };
 
-        let check_issuers = |path: &VerifiedPath<'_>| self.check_issuers(path, purpose, now);
-        let leaf = EndEntityCert::try_from(leaf).map_err(translate)?;
-        let verified = leaf.verify_for_usage(
+        // An outline has no extended key usage, so any purpose will do.
+        let usage = KeyUsage::server_auth();
+        let leaf = EndEntityCert::try_from(&ders[0]).map_err(translate)?;
+        let found = leaf.verify_for_usage(
             &algorithms,
             &self.anchors,
-            intermediates,
+            &ders[1..],
             now,
-            CheckedElsewhere,
+            usage,
             None,
-            Some(&check_issuers),
+            Some(&check),
         );
 
-        verified.map(drop).map_err(|error| {
-            self.small_issuer(&parsed, intermediates)
-                .unwrap_or_else(|| translate(error))
+        found.map(drop).map_err(|error| {
+            let cause = refusal.get().cloned().or_else(|| self.unusable_key(chain));
+            cause.unwrap_or_else(|| translate(error))
         })
     }
 
-    /// A failure here makes webpki try other paths, as to a renewed root with the same key.
-    fn check_issuers(
-        &self,
-        path: &VerifiedPath<'_>,
-        purpose: Purpose,
-        now: UnixTime,
-    ) -> Result<(), webpki::Error> {
-        let position = self
-            .anchors
-            .iter()
-            .position(|anchor| std::ptr::eq(anchor, path.anchor()));
+    fn root_of(&self, path: &VerifiedPath<'_>) -> Link<'_> {
+        let mut anchors = self.anchors.iter();
+        let position = anchors.position(|anchor| std::ptr::eq(anchor, path.anchor()));
         let root = &self.certificates[position.expect("the path ends at one of the anchors")];
-        let intermediates = path.intermediate_certificates().map(|issuer| issuer.der());
 
-        for (below, issuer) in intermediates.chain([root.as_ref().into()]).enumerate() {
-            let issuer = parse(&issuer)?;
-            check_use(&issuer, purpose, now)?;
-            check_authority(&issuer, below)?;
-        }
-        Ok(())
+        Link::parse(root).expect("a root was parsed when it was added")
     }
 
-    /// webpki would report a bad signature.
-    fn small_issuer(
-        &self,
-        leaf: &X509Certificate<'_>,
-        intermediates: &[CertificateDer<'_>],
-    ) -> Option<Error> {
-        let intermediates = Vec::from_iter(intermediates.iter().flat_map(|der| parse(der)));
-        let chain = || intermediates.iter().chain([leaf]);
-        let is_named = |root: &X509Certificate<'_>| chain().any(|it| it.issuer() == root.subject());
+    /// For an issuer with such a key, webpki would report a bad signature.
+    fn unusable_key(&self, chain: &[Link<'_>]) -> Option<Error> {
+        let is_named = |anchor: &TrustAnchor<'_>| {
+            let mut issuers = chain.iter().map(|link| link.certificate.raw_issuer.content);
+            issuers.any(|issuer| *issuer == *anchor.subject)
+        };
 
-        let roots = self.certificates.iter().flat_map(|der| parse(der));
-        let of_roots = roots.filter(is_named).map(|root| check_key(&root));
-        of_roots.chain(chain().map(check_key)).find_map(Result::err)
+        let roots = self.anchors.iter().zip(&self.certificates);
+        let named = roots.filter(|(anchor, _)| is_named(anchor));
+        let roots: Vec<Link<'_>> = named.flat_map(|(_, der)| Link::parse(der)).collect();
+        roots
+            .iter()
+            .chain(chain)
+            .find_map(|it| it.check_key().err())
     }
 }
 
@@ -229,106 +246,12 @@ impl ClientTrust for Roots {
     }
 }
 
-fn check_key(certificate: &X509Certificate<'_>) -> Result<(), Error> {
-    let Ok(PublicKey::RSA(key)) = certificate.public_key().parsed() else {
-        return Ok(());
-    };
-
-    let bytes = key.modulus.iter().skip_while(|byte| **byte == 0).count();
-    if bytes * 8 < RSA_BITS_MIN {
-        return Err(other(Unsupported::SmallRsaKey));
-    }
-    Ok(())
-}
-
-/// What Go demands of every certificate of a chain, including the root.
-fn check_use(
-    certificate: &X509Certificate<'_>,
-    purpose: Purpose,
-    time: UnixTime,
-) -> Result<(), webpki::Error> {
-    let validity = certificate.validity();
-    let [not_before, not_after] = [validity.not_before, validity.not_after].map(|date| {
-        let seconds = date.timestamp().try_into().unwrap_or(0);
-        UnixTime::since_unix_epoch(Duration::from_secs(seconds))
-    });
-    if time < not_before {
-        return Err(webpki::Error::CertNotValidYet { time, not_before });
-    }
-    if time > not_after {
-        return Err(webpki::Error::CertExpired { time, not_after });
-    }
-
-    if certificate.extensions().iter().any(|extension| {
-        let parsed = extension.parsed_extension();
-        extension.critical && matches!(parsed, ParsedExtension::UnsupportedExtension { .. })
-    }) {
-        return Err(webpki::Error::UnsupportedCriticalExtension);
-    }
-
-    let usage = certificate.extended_key_usage();
-    let usage = usage.or(Err(webpki::Error::BadDer))?;
-    let is_allowed = usage.is_none_or(|usage| match purpose {
-        Purpose::Server => usage.value.any || usage.value.server_auth,
-        Purpose::Client => usage.value.any || usage.value.client_auth,
-    });
-    if !is_allowed {
-        #[expect(deprecated, reason = "its successor needs webpki's own key purposes")]
-        return Err(webpki::Error::RequiredEkuNotFound);
-    }
-    Ok(())
-}
-
-/// `below` is the number of intermediates between the issuer and the leaf.
-fn check_authority(issuer: &X509Certificate<'_>, below: usize) -> Result<(), webpki::Error> {
-    let constraints = issuer.basic_constraints().or(Err(webpki::Error::BadDer))?;
-    let usage = issuer.key_usage().or(Err(webpki::Error::BadDer))?;
-
-    // A root of version 1 has no extensions to say that it is a CA.
-    let is_ca = issuer.is_ca() || issuer.version() == X509Version::V1;
-    if !is_ca || usage.is_some_and(|usage| !usage.value.key_cert_sign()) {
-        return Err(webpki::Error::EndEntityUsedAsCa);
-    }
-
-    let length_max = constraints.and_then(|constraints| constraints.value.path_len_constraint);
-    if length_max.is_some_and(|length_max| below > length_max as usize) {
-        return Err(webpki::Error::PathLenConstraintViolated);
-    }
-    Ok(())
-}
-
-/// [`check_use`] sees the whole chain, and knows `anyExtendedKeyUsage`.
-struct CheckedElsewhere;
-
-impl ExtendedKeyUsageValidator for CheckedElsewhere {
-    fn validate(&self, purposes: KeyPurposeIdIter<'_, '_>) -> Result<(), webpki::Error> {
-        // webpki expects the extension to be read to its end.
-        purposes.into_iter().try_for_each(|it| it.map(drop))
-    }
-}
-
 /// The variant decides which alert the peer gets.
 fn translate(error: webpki::Error) -> Error {
-    use webpki::Error as Webpki;
-
-    let error = match error {
-        Webpki::BadDer | Webpki::BadDerTime => CertificateError::BadEncoding,
-        Webpki::CertExpired { time, not_after } => {
-            CertificateError::ExpiredContext { time, not_after }
-        }
-        Webpki::CertNotValidYet { time, not_before } => {
-            CertificateError::NotValidYetContext { time, not_before }
-        }
-        Webpki::UnknownIssuer => CertificateError::UnknownIssuer,
-        Webpki::InvalidSignatureForPublicKey => CertificateError::BadSignature,
-        #[expect(deprecated, reason = "from `check_use`")]
-        Webpki::RequiredEkuNotFound => CertificateError::InvalidPurpose,
-        Webpki::UnsupportedCriticalExtension => return other(Unsupported::CriticalExtension),
-        error => return other(error),
-    };
-    error.into()
-}
-
-fn other(error: impl std::error::Error + Send + Sync + 'static) -> Error {
-    CertificateError::Other(OtherError(Arc::new(error))).into()
+    match error {
+        webpki::Error::BadDer => CertificateError::BadEncoding.into(),
+        webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer.into(),
+        webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
+        error => other(error),
+    }
 }

@@ -12,8 +12,9 @@ use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
 use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
 
-use crate::leaf::{Normalized, parse};
+use crate::outline::Outline;
 use crate::provider;
+use crate::x509::Certificate;
 
 /// Decides which certificates a client accepts.
 pub trait Trust: Debug + Send + Sync + 'static {
@@ -90,10 +91,11 @@ struct OfClients<T> {
 
 /// The same certificate, in a form from which webpki can read the key.
 fn readable<'a>(der: &CertificateDer<'a>) -> CertificateDer<'a> {
-    let normalized = parse(der)
-        .ok()
-        .and_then(|leaf| Some(Normalized::of(der, &leaf)?.der));
-    normalized.unwrap_or_else(|| der.clone())
+    match Certificate::parse(der) {
+        Ok(leaf) => Outline::of(&leaf, 0).der,
+        // Only a client that accepts any certificate gets this far.
+        Err(_) => der.clone(),
+    }
 }
 
 /// The methods that both traits of rustls have.

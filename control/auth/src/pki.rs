@@ -25,6 +25,8 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_rules::names;
+use kontiki_tls::user::CLUSTER_CA_NAME;
 use kontiki_tls::verifier::{ClientAuth, of_clients, of_servers};
 use kontiki_tls::{KeyPairError, Roots, key_pair_from_pem};
 use parking_lot::Mutex;
@@ -54,7 +56,6 @@ use crate::authentication::{Authenticator, user};
 /// Cluster IP of `default/kubernetes`, the first of the default range.
 const SERVICE_ADDRESS: IpAddr = IpAddr::V4(Ipv4Addr::new(10, 96, 0, 1));
 const NODE_DOMAIN: &str = ".node.kontiki.internal";
-const CLUSTER_CA_NAME: &str = "kontiki-ca";
 /// A DNS name in every API server's certificate and in no other. Nodes and joining machines verify
 /// it at any address.
 pub const API_SERVER_NAME: &str = "kubernetes.default.svc";
@@ -75,6 +76,8 @@ pub enum PkiError {
     Certificate(#[from] rcgen::Error),
     #[error("invalid certificate")]
     Unreadable,
+    #[error("invalid node name {0:?}: use lower-case letters, digits, '-' and '.'")]
+    NodeName(String),
     #[error("encryption keys: {0}")]
     Encryption(String),
     #[error("pem: {0}")]
@@ -479,6 +482,11 @@ fn as_agent<T>(
     addresses: &[IpAddr],
     sign: impl FnOnce(&Subject<'_>) -> Result<T, PkiError>,
 ) -> Result<T, PkiError> {
+    // The name becomes part of a DNS name, in which `*` or capitals would match other nodes.
+    if names::dns1123_subdomain(node_name).is_some() {
+        return Err(PkiError::NodeName(node_name.to_owned()));
+    }
+
     let usages = &[
         ExtendedKeyUsagePurpose::ClientAuth,
         ExtendedKeyUsagePurpose::ServerAuth,

@@ -18,6 +18,7 @@ use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::certificates::certificate_signing_request::{Subject, subject_of};
+use kontiki_tls::x509;
 use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
@@ -113,8 +114,7 @@ fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
 
 fn certificate_expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     let certificate = &request.status.as_ref()?.certificate.as_ref()?.0;
-    let (_, block) = x509_parser::pem::parse_x509_pem(certificate).ok()?;
-    let ends = block.parse_x509().ok()?.validity().not_after.timestamp();
+    let ends = x509::read_first(certificate, |certificate| certificate.not_after_s)?;
     Timestamp::from_second(ends).ok()
 }
 
@@ -202,13 +202,19 @@ fn approve(
 /// rules.
 fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
     let spec = &request.spec;
-    let Ok(subject) = subject_of(&spec.request.0) else {
-        return Plan::nothing();
-    };
     let target = object::target(&KIND, request);
-    match signers::check(spec, &subject, spec.usages.as_deref().unwrap_or_default()) {
+    let usages = spec.usages.as_deref().unwrap_or_default();
+    let checked = match subject_of(&spec.request.0) {
+        Ok(subject) => {
+            signers::check(spec, &subject, usages).map(|it| it.map(|usages| (subject, usages)))
+        }
+        // An older release has stored it.
+        Err(why) => signers::is_own(&spec.signer_name).then_some(Err(why)),
+    };
+
+    match checked {
         None => Plan::nothing(),
-        Some(Ok(usages)) => {
+        Some(Ok((subject, usages))) => {
             let lifetime = spec
                 .expiration_seconds
                 .and_then(|seconds| u64::try_from(seconds).ok());

@@ -91,7 +91,7 @@ impl ReviewWebhook {
 fn client(config: &kube::Config) -> Result<kube::Client, Box<dyn Error + Send + Sync>> {
     let verifier = match &config.root_cert {
         _ if config.accept_invalid_certs => unverified::verifier(kontiki_tls::provider()),
-        Some(roots) => of_servers(Roots::new(roots.iter().cloned().map(Into::into))?),
+        Some(roots) => of_servers(Roots::of_readable(roots.iter().cloned().map(Into::into))?),
         None => of_servers(Roots::of_system()),
     };
     // Without this, `kube` would insist on the system's authorities even for `http`.

@@ -19,6 +19,8 @@ use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::authentication::v1::UserInfo;
 use kontiki_connections::Place;
+use kontiki_tls::user::{self, User};
+use kontiki_tls::x509::Certificate;
 use rustls_pki_types::CertificateDer;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
@@ -27,10 +29,6 @@ use tokio_util::sync::CancellationToken;
 use crate::limits::{
     CERTIFICATE_REVIEW_INTERVAL, REVIEW_TIMEOUT, REVIEWS_AT_ONCE, TOKEN_BYTES_MAX,
 };
-
-/// Common names of API servers' client certificates: the first of Kontiki and kubeadm, the second
-/// of k3s.
-const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
 
 type Refusal = (StatusCode, String);
 
@@ -84,22 +82,9 @@ impl Guest {
 }
 
 pub(super) fn user_of(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
-    let (_, parsed) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    let name = parsed
-        .subject()
-        .iter_common_name()
-        .next()?
-        .as_str()
-        .ok()?
-        .to_owned();
-    let groups = parsed
-        .subject()
-        .iter_organization()
-        .filter_map(|name| name.as_str().ok());
-    let groups = groups
-        .chain(["system:authenticated"])
-        .map(str::to_owned)
-        .collect();
+    let User { name, mut groups } = User::of(&Certificate::parse(certificate).ok()?).ok()?;
+    groups.push("system:authenticated".to_owned());
+
     Some(UserInfo {
         username: Some(name),
         groups: Some(groups),
@@ -108,9 +93,7 @@ pub(super) fn user_of(certificate: &CertificateDer<'_>) -> Option<UserInfo> {
 }
 
 pub(super) fn is_api_server(user: &UserInfo) -> bool {
-    user.username
-        .as_deref()
-        .is_some_and(|name| API_SERVERS.contains(&name))
+    user.username.as_deref().is_some_and(user::is_api_server)
 }
 
 /// Passes on a guest's request if it is permitted.

@@ -1,5 +1,6 @@
 //! Extracts keys from SubjectPublicKeyInfo and certificates, in the forms that AWS-LC takes.
 
+use kontiki_tls::x509::Certificate;
 use yasna::{ASN1Error, ASN1ErrorKind, ASN1Result, BERReader};
 
 /// The key in a SubjectPublicKeyInfo, in its algorithm's own format.
@@ -15,8 +16,7 @@ pub(super) fn public_key(spki: &[u8]) -> Option<Vec<u8>> {
 
 /// The key in a certificate.
 pub(super) fn certificate_key(certificate: &[u8]) -> Option<Vec<u8>> {
-    let (_, certificate) = x509_parser::parse_x509_certificate(certificate).ok()?;
-    public_key(certificate.public_key().raw)
+    public_key(Certificate::parse(certificate).ok()?.key_info())
 }
 
 /// Reads a bit string without unused bits, because a key is whole bytes.

@@ -8,12 +8,12 @@ use std::path::Path;
 use std::sync::Arc;
 
 use kontiki_tls::verifier::{ClientAuth, ClientTrust, Trust, of_clients};
+use kontiki_tls::x509::Certificate;
 use kontiki_tls::{Owner, Roots};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::ClientCertVerifier;
 use rustls::{CertificateError, DistinguishedName, Error};
 use x509_parser::num_bigint::BigUint;
-use x509_parser::parse_x509_certificate;
 
 use super::settings::TlsSettings;
 use super::{TlsError, files};
@@ -77,8 +77,8 @@ impl Allowed {
     /// As in etcd, by the serial number alone.
     fn is_revoked(&self, certificate: &CertificateDer<'_>) -> bool {
         !self.revoked.is_empty()
-            && parse_x509_certificate(certificate)
-                .is_ok_and(|(_, parsed)| self.revoked.contains(&parsed.serial))
+            && Certificate::parse(certificate)
+                .is_ok_and(|it| self.revoked.contains(&BigUint::from_bytes_be(it.serial)))
     }
 }
 

@@ -3,11 +3,13 @@
 //! A certificate is known by a hash of its key. A hash of the whole would not do: whoever holds an
 //! ECDSA signature can make a second valid one.
 
+use kontiki_tls::user::{NoUser, User};
+use kontiki_tls::x509;
 use rcgen::CustomExtension;
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
+use yasna::models::ObjectIdentifier;
 
 use super::user;
 
@@ -60,6 +62,7 @@ impl Mark {
 pub struct Certificate {
     /// 16 hexadecimal digits.
     pub id: String,
+    /// Empty if it logs nobody in.
     pub user: String,
     pub groups: Vec<String>,
     /// Unix time.
@@ -71,28 +74,28 @@ pub struct Certificate {
 impl Certificate {
     #[must_use]
     pub fn from_der(der: &[u8]) -> Option<Self> {
-        let (_, certificate) = X509Certificate::from_der(der).ok()?;
-        let subject = certificate.subject();
-        let groups = subject
-            .iter_organization()
-            .filter_map(|group| group.as_str().ok());
-        let is_mark = |arcs: &mut dyn Iterator<Item = u64>| arcs.eq(MARK_OID);
-        let mut extensions = certificate.extensions().iter();
-        let mark = extensions.find(|extension| {
-            extension
-                .oid
-                .iter()
-                .is_some_and(|mut arcs| is_mark(&mut arcs))
-        });
+        let certificate = x509::Certificate::parse(der).ok()?;
+        let id: String = Sha256::digest(certificate.key_info())[..8]
+            .iter()
+            .map(|byte| format!("{byte:02x}"))
+            .collect();
+
+        let user = User::of(&certificate);
+        if user == Err(NoUser::Forged) {
+            let groups: Vec<&str> = certificate.subject.organizations().collect();
+            let user = certificate.subject.common_name();
+            tracing::warn!(id, user, ?groups, "refused a forged certificate");
+        }
+        let User { name, groups } = user.unwrap_or_default();
+
+        let mark_oid = ObjectIdentifier::from_slice(&MARK_OID);
+        let mark_oid = yasna::construct_der(|writer| writer.write_oid(&mark_oid));
         Some(Self {
-            id: Sha256::digest(certificate.public_key().raw)[..8]
-                .iter()
-                .map(|byte| format!("{byte:02x}"))
-                .collect(),
-            user: subject.iter_common_name().next()?.as_str().ok()?.to_owned(),
-            groups: groups.map(str::to_owned).collect(),
-            expires_s: u64::try_from(certificate.validity().not_after.timestamp()).unwrap_or(0),
-            mark: mark.and_then(|extension| Mark::from_der(extension.value)),
+            id,
+            user: name,
+            groups,
+            expires_s: u64::try_from(certificate.not_after_s).unwrap_or(0),
+            mark: certificate.extension(&mark_oid).and_then(Mark::from_der),
         })
     }
 

@@ -31,6 +31,13 @@ pub fn is_in(user: &User, group: &str) -> bool {
     user.groups.iter().any(|own| own == group)
 }
 
+/// Whether the name of a user or group reads the same everywhere: in a terminal, where an approver
+/// sees it, and in a header, whose reader trims it.
+#[must_use]
+pub fn is_unambiguous(name: &str) -> bool {
+    kontiki_rules::text::is_plain(name) && name.trim() == name
+}
+
 /// The node whose agent this user is: `system:node:NAME` in group `system:nodes`.
 #[must_use]
 pub fn node_name(user: &User) -> Option<&str> {

@@ -8,16 +8,15 @@ use std::net::IpAddr;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
+use kontiki_tls::x509;
 use parking_lot::RwLock;
 use rcgen::{
-    BasicConstraints, CertificateParams, CertificateSigningRequestParams, DistinguishedName,
-    DnType, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, PublicKeyData,
-    SanType,
+    BasicConstraints, CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, IsCa,
+    Issuer, KeyPair, KeyUsagePurpose, PublicKeyData, SanType,
 };
 use serde::{Deserialize, Serialize};
-use x509_parser::extensions::GeneralName;
-use x509_parser::pem::parse_x509_pem;
 
+use super::requested::RequestedKey;
 use super::signer::CertificateOrder;
 use super::{Identity, PkiError, pem, requested};
 use crate::authentication::certificate::Mark;
@@ -148,8 +147,7 @@ impl CertificateAuthority {
         subject: &Subject<'_>,
         request_pem: &str,
     ) -> Result<String, PkiError> {
-        let request = CertificateSigningRequestParams::from_pem(request_pem)?;
-        self.sign(subject, &request.public_key)
+        self.sign(subject, &RequestedKey::of(request_pem)?)
     }
 
     /// Signs a request with the subject that it names.
@@ -227,33 +225,22 @@ pub fn expiry(cert_pem: &str) -> Result<SystemTime, PkiError> {
 /// Whether the first certificate in a PEM text is valid for this address.
 #[must_use]
 pub fn names_address(cert_pem: &str, address: IpAddr) -> bool {
-    let Ok((_, pem)) = parse_x509_pem(cert_pem.as_bytes()) else {
-        return false;
-    };
-    let Ok(certificate) = pem.parse_x509() else {
-        return false;
-    };
-    let names = certificate.subject_alternative_name().ok().flatten();
-    let octets = kontiki_rules::network::octets(address);
-    names.is_some_and(|names| {
-        names
-            .value
-            .general_names
-            .contains(&GeneralName::IPAddress(&octets))
-    })
+    let addresses = x509::read_first(cert_pem.as_bytes(), |it| it.names.addresses);
+    addresses.is_some_and(|addresses| addresses.contains(&address))
 }
 
 fn validity(cert_pem: &str) -> Result<(SystemTime, SystemTime), PkiError> {
-    let (_, pem) = parse_x509_pem(cert_pem.as_bytes()).map_err(|_| PkiError::Unreadable)?;
-    let certificate = pem.parse_x509().map_err(|_| PkiError::Unreadable)?;
     let time = |seconds: i64| {
         SystemTime::UNIX_EPOCH + Duration::from_secs(u64::try_from(seconds).unwrap_or(0))
     };
-    let validity = certificate.validity();
-    Ok((
-        time(validity.not_before.timestamp()),
-        time(validity.not_after.timestamp()),
-    ))
+
+    x509::read_first(cert_pem.as_bytes(), |certificate| {
+        (
+            time(certificate.not_before_s),
+            time(certificate.not_after_s),
+        )
+    })
+    .ok_or(PkiError::Unreadable)
 }
 
 /// Certificates are backdated to allow for clock skew, but never by more than their lifetime, on

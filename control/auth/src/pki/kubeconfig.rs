@@ -11,7 +11,6 @@ use rustls_pki_types::pem::PemObject as _;
 use serde_json::{Value, json};
 use yasna::Tag;
 
-use super::requested::{elements, sequence};
 use super::{API_SERVER_NAME, Identity, PkiError, pem};
 use crate::authentication::user;
 
@@ -51,6 +50,19 @@ fn as_sec1(key_pem: &str) -> Option<String> {
         fields.insert(CURVE, curve);
     }
     Some(pem::block("EC PRIVATE KEY", &sequence(&fields)))
+}
+
+/// The DER of each element of a `SEQUENCE`.
+fn elements(sequence: &[u8]) -> yasna::ASN1Result<Vec<Vec<u8>>> {
+    yasna::parse_der(sequence, |reader| {
+        reader.collect_sequence_of(|reader| reader.read_der())
+    })
+}
+
+fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
+    yasna::construct_der(|writer| {
+        writer.write_sequence(|writer| writer.next().write_der(&elements.concat()));
+    })
 }
 
 /// A node agent's kubeconfig. It verifies API servers by their common name, so any address works.

@@ -1,13 +1,12 @@
 //! Verifies that a server is the node that an API server wants to reach.
 //!
-//! An agent's certificate has the node's [name in our domain](super::agent_server_name). A
-//! kubelet's has whatever names its machine has, so it is known by its subject: the CA signs a
-//! server certificate for `system:node:NAME` only for that node. Addresses prove nothing, since a
-//! node chooses those in its status.
+//! A node is known by its subject: the CA signs a server certificate for `system:node:NAME` only for
+//! that node. Alternative names prove nothing. A kubelet's are whatever its machine has, a node
+//! chooses the addresses in its status, and DNS names also match by wildcard and in any case.
 
 use kontiki_tls::verifier::Trust;
 use kontiki_tls::{Purpose, Roots};
-use rustls::Error;
+use rustls::{CertificateError, Error};
 use rustls_pki_types::{CertificateDer, ServerName, UnixTime};
 
 use super::node_of_server_name;
@@ -24,14 +23,18 @@ impl Trust for NodeVerifier {
         name: &ServerName<'_>,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let is_subject = |node: &str| {
-            Certificate::from_der(leaf).is_some_and(|leaf| leaf.node_name() == Some(node))
-        };
+        self.0.verify(leaf, intermediates, Purpose::Server, now)?;
 
-        if node_of_server_name(&name.to_str()).is_some_and(is_subject) {
-            self.0.verify(leaf, intermediates, Purpose::Server, now)
-        } else {
-            self.0.check(leaf, intermediates, name, now)
+        let certificate = Certificate::from_der(leaf).ok_or(CertificateError::BadEncoding)?;
+        let holder = certificate.node_name();
+        if holder.is_some() && holder == node_of_server_name(&name.to_str()) {
+            return Ok(());
         }
+
+        Err(CertificateError::NotValidForNameContext {
+            expected: name.to_owned(),
+            presented: vec![certificate.user],
+        }
+        .into())
     }
 }

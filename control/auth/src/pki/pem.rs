@@ -3,11 +3,11 @@
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use kontiki_tls::x509;
 use rcgen::{KeyPair, PublicKeyData as _};
 use rustls_pki_types::CertificateDer;
 use rustls_pki_types::pem::PemObject as _;
 use sha2::{Digest as _, Sha256};
-use x509_parser::pem::parse_x509_pem;
 
 use super::ca::CaKeyPair;
 
@@ -53,11 +53,8 @@ pub(super) fn issuing(keys: &CaKeyPair) -> Option<CaKeyPair> {
     let key = blocks(&keys.key).into_iter().next()?;
     let public = KeyPair::from_pem(&key).ok()?.der_bytes().to_vec();
     let certifies = |block: &String| {
-        let Ok((_, pem)) = parse_x509_pem(block.as_bytes()) else {
-            return false;
-        };
-        pem.parse_x509()
-            .is_ok_and(|certificate| *certificate.public_key().subject_public_key.data == *public)
+        let key = x509::read_first(block.as_bytes(), |certificate| certificate.key());
+        key.flatten().is_some_and(|key| key.bytes == public)
     };
     Some(CaKeyPair {
         cert: blocks(&keys.cert).into_iter().find(certifies)?,

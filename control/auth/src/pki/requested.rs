@@ -1,15 +1,13 @@
-//! Certificates for CertificateSigningRequests, which keep the requested subject and alternative
-//! names.
+//! Certificates for signing requests. They are built from the values that [`Request`] has read, and
+//! so say nothing that the guards before the signer have not seen.
 
 use std::time::{Duration, SystemTime};
 
+use kontiki_tls::x509::{AlternativeNames, Certificate, KeyType, PublicKey, Request, Subject};
 use rcgen::{
-    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose, SanType,
-    SigningKey as _, SubjectPublicKeyInfo,
+    CertificateParams, ExtendedKeyUsagePurpose, IsCa, Issuer, KeyPair, KeyUsagePurpose,
+    PublicKeyData, SanType, SignatureAlgorithm, SigningKey as _,
 };
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::extensions::{GeneralName, ParsedExtension};
-use x509_parser::prelude::FromDer as _;
 
 use super::PkiError;
 use super::ca::expiry;
@@ -29,25 +27,21 @@ pub(super) fn sign(
     issuer: &Issuer<'_, KeyPair>,
     now: SystemTime,
 ) -> Result<String, PkiError> {
-    let (_, block) =
-        x509_parser::pem::parse_x509_pem(&order.request_pem).map_err(|_| unreadable())?;
-    let (_, request) =
-        X509CertificationRequest::from_der(&block.contents).map_err(|_| unreadable())?;
-    request
-        .verify_signature()
-        .map_err(|_| rcgen::Error::InvalidCertificationRequestSignature)?;
-    let info = &request.certification_request_info;
+    let request = read(&order.request_pem)?;
     let ends = if order.lifetime < SHORT_LIFETIME {
         now + order.lifetime
     } else {
         now + order.lifetime - BACKDATING
     };
+
     let mut params = CertificateParams::default();
     params.not_before = (now - BACKDATING).into();
     params.not_after = ends.min(expiry(ca_pem)?).into();
     params.is_ca = IsCa::ExplicitNoCa;
     params.use_authority_key_identifier_extension = true;
     params.custom_extensions.extend(mark.map(Mark::extension));
+    params.subject_alt_names = alternative_names(request.names)?;
+
     for usage in &order.usages {
         match usage {
             Usage::DigitalSignature => params.key_usages.push(KeyUsagePurpose::DigitalSignature),
@@ -60,78 +54,82 @@ pub(super) fn sign(
                 .push(ExtendedKeyUsagePurpose::ServerAuth),
         }
     }
-    for extension in request.requested_extensions().into_iter().flatten() {
-        if let ParsedExtension::SubjectAlternativeName(names) = extension {
-            for name in &names.general_names {
-                params.subject_alt_names.extend(alternative_name(name)?);
-            }
+
+    sign_as(
+        &request.subject,
+        &params,
+        &RequestedKey(request.key),
+        issuer,
+    )
+}
+
+/// Signs with this subject, as PEM. That of `params` would not do: `rcgen` keeps one attribute of
+/// each type, but a user is in as many groups as the subject has organizations.
+pub(super) fn sign_as(
+    subject: &Subject,
+    params: &CertificateParams,
+    key: &impl PublicKeyData,
+    issuer: &Issuer<'_, KeyPair>,
+) -> Result<String, PkiError> {
+    let draft = params.signed_by(key, issuer)?;
+    let draft = Certificate::parse(draft.der()).or(Err(PkiError::Unreadable))?;
+
+    let der = draft.with_subject(subject, |body| issuer.key().sign(body))?;
+    Ok(super::pem::block("CERTIFICATE", &der))
+}
+
+/// The key of a request, for a signer that chooses all the rest.
+pub(super) struct RequestedKey(PublicKey);
+
+impl RequestedKey {
+    pub(super) fn of(request_pem: &str) -> Result<Self, PkiError> {
+        Ok(Self(read(request_pem.as_bytes())?.key))
+    }
+}
+
+impl PublicKeyData for RequestedKey {
+    fn der_bytes(&self) -> &[u8] {
+        &self.0.bytes
+    }
+
+    /// `rcgen` takes only the type of the key from it.
+    fn algorithm(&self) -> &'static SignatureAlgorithm {
+        match self.0.kind {
+            KeyType::Rsa { .. } => &rcgen::PKCS_RSA_SHA256,
+            KeyType::P256 => &rcgen::PKCS_ECDSA_P256_SHA256,
+            KeyType::P384 => &rcgen::PKCS_ECDSA_P384_SHA384,
+            KeyType::P521 => &rcgen::PKCS_ECDSA_P521_SHA512,
+            KeyType::Ed25519 => &rcgen::PKCS_ED25519,
         }
     }
-    let key = SubjectPublicKeyInfo::from_der(info.subject_pki.raw)?;
-    let certificate = params.signed_by(&key, issuer)?;
-    let der = with_subject(certificate.der(), info.subject.as_raw(), issuer.key())?;
-    Ok(pem(&der))
 }
 
-pub(super) fn pem(certificate: &[u8]) -> String {
-    super::pem::block("CERTIFICATE", certificate)
+fn read(request_pem: &[u8]) -> Result<Request, rcgen::Error> {
+    Request::from_pem(request_pem).map_err(|error| rcgen::Error::X509(error.to_string()))
 }
 
-fn unreadable() -> PkiError {
-    rcgen::Error::CouldNotParseCertificationRequest.into()
-}
+fn alternative_names(names: AlternativeNames) -> Result<Vec<SanType>, rcgen::Error> {
+    let AlternativeNames {
+        dns_names,
+        addresses,
+        emails,
+        uris,
+    } = names;
 
-fn alternative_name(name: &GeneralName<'_>) -> Result<Option<SanType>, PkiError> {
-    Ok(match name {
-        GeneralName::DNSName(name) => Some(SanType::DnsName((*name).try_into()?)),
-        GeneralName::RFC822Name(name) => Some(SanType::Rfc822Name((*name).try_into()?)),
-        GeneralName::URI(uri) => Some(SanType::URI((*uri).try_into()?)),
-        GeneralName::IPAddress(octets) => {
-            let v4 = <[u8; 4]>::try_from(*octets).map(Into::into);
-            let address = v4.or_else(|_| <[u8; 16]>::try_from(*octets).map(Into::into));
-            Some(SanType::IpAddress(address.map_err(|_| unreadable())?))
-        }
-        _ => None,
-    })
-}
+    let dns_names = dns_names
+        .into_iter()
+        .map(|it| it.try_into().map(SanType::DnsName));
+    let emails = emails
+        .into_iter()
+        .map(|it| it.try_into().map(SanType::Rfc822Name));
+    let addresses = addresses
+        .into_iter()
+        .map(|it| Ok(SanType::IpAddress(it.to_canonical())));
+    let uris = uris.into_iter().map(|it| it.try_into().map(SanType::URI));
 
-/// Number of the subject among the fields of a certificate, see RFC 5280, section 4.1.
-const SUBJECT: usize = 5;
-const SIGNATURE_ALGORITHM: usize = 2;
-
-/// Replaces the subject of a certificate and signs it again. `rcgen` keeps one attribute of each
-/// type, but a user is in as many groups as the subject has organizations.
-pub(super) fn with_subject(
-    certificate: &[u8],
-    subject: &[u8],
-    key: &KeyPair,
-) -> Result<Vec<u8>, PkiError> {
-    let mut fields = elements(&elements(certificate)?[0])?;
-    subject.clone_into(&mut fields[SUBJECT]);
-    let content = sequence(&fields);
-    let signature = key.sign(&content)?;
-    let signature =
-        yasna::construct_der(|writer| writer.write_bitvec_bytes(&signature, signature.len() * 8));
-    Ok(sequence(&[
-        content,
-        fields[SIGNATURE_ALGORITHM].clone(),
-        signature,
-    ]))
-}
-
-pub(super) fn elements(sequence: &[u8]) -> Result<Vec<Vec<u8>>, PkiError> {
-    yasna::parse_der(sequence, |reader| {
-        reader.collect_sequence_of(|reader| reader.read_der())
-    })
-    .map_err(|_| PkiError::Unreadable)
-}
-
-pub(super) fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
-    yasna::construct_der(|writer| {
-        writer.write_sequence(|writer| {
-            elements
-                .iter()
-                .for_each(|element| writer.next().write_der(element))
-        });
-    })
+    dns_names
+        .chain(emails)
+        .chain(addresses)
+        .chain(uris)
+        .collect()
 }

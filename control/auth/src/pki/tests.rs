@@ -19,6 +19,7 @@ use tonic::codegen::Bytes;
 
 use super::*;
 use crate::limits::CERTIFICATE_LIFETIME;
+use crate::pki::ca::CaKeyPair;
 use crate::pki::signer::{CertificateOrder, Usage};
 
 /// A store that handles only the transactions of [`ClusterPki::open`]: read the keys, or create
@@ -248,6 +249,57 @@ async fn agent_certificates_work_for_servers_and_clients() {
 }
 
 #[tokio::test]
+async fn no_name_passes_for_that_of_another_node() {
+    let folder = tempfile::tempdir().unwrap();
+    let pki = open(&Store::default(), folder.path()).await;
+
+    for node in ["*", "VICTIM"] {
+        assert!(matches!(pki.issue_agent(node), Err(PkiError::NodeName(_))));
+
+        // An older release has issued these.
+        let subject = Subject {
+            name: &user::of_node(node),
+            dns_names: &[agent_server_name(node)],
+            ..Subject::default()
+        };
+        let impostor = serving(&pki, &pki.ca.issue(&subject).unwrap());
+        let client = pki.agent_client_tls().unwrap();
+        assert!(handshake(impostor, client, &agent_server_name("victim")).is_err());
+    }
+}
+
+#[tokio::test]
+async fn a_certificate_that_hides_a_group_from_older_releases_logs_nobody_in() {
+    use rcgen::DnType::{CommonName, CustomDnType, OrganizationName};
+
+    let keys = ClusterKeys::create().unwrap();
+    let CaKeyPair { cert, key } = keys.authority();
+    let ca_key = rcgen::KeyPair::from_pem(&key).unwrap();
+    let issuer = rcgen::Issuer::from_ca_cert_pem(&cert, ca_key).unwrap();
+    let pki = ClusterPki::from_keys(keys, CERTIFICATE_LIFETIME).unwrap();
+
+    let user_of = |name: &str, hidden_group: &str| {
+        let mut params = rcgen::CertificateParams::default();
+        let hidden = rcgen::DnValue::TeletexString(hidden_group.try_into().unwrap());
+        params.distinguished_name.push(CommonName, name);
+        params.distinguished_name.push(OrganizationName, NODES);
+        params
+            .distinguished_name
+            .push(CustomDnType(vec![2, 5, 4, 10]), hidden);
+
+        let key = rcgen::KeyPair::generate().unwrap();
+        let chain = [params.signed_by(&key, &issuer).unwrap().into()];
+        let user = pki
+            .authenticator()
+            .authenticate(&http::HeaderMap::new(), &chain, 0);
+        user.map(|user| user.groups).map_err(|error| error.code)
+    };
+
+    assert_eq!(user_of("system:node:a", MASTERS), Err(401));
+    assert_eq!(user_of("ann", "dev_ops").unwrap()[..2], [NODES, "dev_ops"]);
+}
+
+#[tokio::test]
 async fn kubeconfigs_are_valid_and_private() {
     let folder = tempfile::tempdir().unwrap();
     let pki = open(&Store::default(), folder.path()).await;
@@ -428,24 +480,13 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
         (user.name.as_str(), &user.groups[..2]),
         ("ann", &["dev".to_owned(), "ops".to_owned()][..])
     );
-    let (_, certificate) = x509_parser::parse_x509_certificate(&certificates[0]).unwrap();
+    let certificate = kontiki_tls::x509::Certificate::parse(&certificates[0]).unwrap();
+    assert_eq!(certificate.names.dns_names, ["ann.example"]);
+    assert_eq!(certificate.names.addresses, [IpAddr::from([10, 0, 0, 1])]);
+    let backdating_s = 300;
     assert_eq!(
-        certificate
-            .subject_alternative_name()
-            .unwrap()
-            .unwrap()
-            .value
-            .general_names
-            .len(),
-        2
-    );
-    assert_eq!(
-        certificate
-            .validity()
-            .time_to_expiration()
-            .unwrap()
-            .whole_minutes(),
-        59
+        certificate.not_after_s - certificate.not_before_s,
+        backdating_s + 3600
     );
 
     let mut forged = order;

@@ -1,16 +1,21 @@
 //! The cluster's own signers, and what they accept.
 
 use k8s_openapi::api::certificates::v1::CertificateSigningRequestSpec;
+use kontiki_auth::authentication::user::{NODE_PREFIX, NODES, is_unambiguous};
 use kontiki_auth::pki::signer::Usage;
 use kontiki_auth::pki::{API_SERVER_NAME, agent_server_name, node_of_server_name};
 use kontiki_kinds::catalog::certificates::certificate_signing_request::{AlternativeName, Subject};
+use kontiki_rules::names;
+use kontiki_tls::Owner;
+use kontiki_tls::user::is_api_server;
 
 const CLIENT: &str = "kubernetes.io/kube-apiserver-client";
 pub(crate) const KUBELET_CLIENT: &str = "kubernetes.io/kube-apiserver-client-kubelet";
 const KUBELET_SERVING: &str = "kubernetes.io/kubelet-serving";
 
-/// Common names of API servers' client certificates, which every node agent trusts.
-const API_SERVERS: [&str; 2] = ["kube-apiserver-kubelet-client", "system:kube-apiserver"];
+pub(crate) fn is_own(signer: &str) -> bool {
+    [CLIENT, KUBELET_CLIENT, KUBELET_SERVING].contains(&signer)
+}
 
 /// The usages to certify, or which rule the request breaks. `None` for other signers.
 pub(crate) fn check(
@@ -36,10 +41,17 @@ fn client(subject: &Subject, usages: &[String]) -> Result<(), String> {
     if !usages.iter().any(|usage| usage == "client auth") {
         return Err("missing required usage for client certificate: client auth".to_owned());
     }
-    if API_SERVERS.contains(&subject.common_name.as_str()) {
+    if is_api_server(&subject.common_name) {
         return Err(format!(
             "subject common name {} is reserved for API servers",
             subject.common_name
+        ));
+    }
+
+    let mut names = subject.organizations.iter().chain([&subject.common_name]);
+    if let Some(name) = names.find(|name| !is_unambiguous(name)) {
+        return Err(format!(
+            "subject name {name:?} has control characters or surrounding spaces"
         ));
     }
     Ok(())
@@ -50,7 +62,12 @@ fn kubelet_client(subject: &Subject, usages: &[String]) -> Result<(), String> {
     for (is_kind, kind) in ALTERNATIVE_NAMES {
         refuse(subject, is_kind, kind)?;
     }
-    named_as_node(subject)?;
+
+    // The guards of a running node compare names exactly.
+    let node = node_name(subject)?;
+    if let Some(rule) = names::dns1123_subdomain(node) {
+        return Err(format!("invalid node name {node:?}: {rule}"));
+    }
     exactly(usages, "client auth")
 }
 
@@ -70,20 +87,34 @@ fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
         refuse(subject, is_kind, kind)?;
     }
     exactly(usages, "server auth")?;
-    named_as_node(subject)?;
-    // By this name, agents recognize API servers at any address.
-    if names.contains(&AlternativeName::Dns(API_SERVER_NAME.to_owned())) {
-        return Err(format!(
-            "DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"
-        ));
-    }
+    // Any name will do: operators use this signer for their Services, and such a certificate logs
+    // nobody in.
+    node_name(subject)?;
 
-    // By these, API servers recognize agents.
-    let is_of_agent = |name: &AlternativeName| matches!(name, AlternativeName::Dns(name) if node_of_server_name(&name.to_ascii_lowercase()).is_some());
-    if names.iter().any(is_of_agent) {
+    names.iter().try_for_each(|name| match name {
+        AlternativeName::Dns(name) => check_not_reserved(name),
+        _ => Ok(()),
+    })
+}
+
+fn check_not_reserved(dns_name: &str) -> Result<(), String> {
+    // Other clients than ours also ignore a final dot.
+    let canonical = dns_name.trim_end_matches('.').to_ascii_lowercase();
+    if node_of_server_name(&canonical).is_some() {
         return Err(format!(
             "DNS subjectAltName {} is reserved for node agents",
             agent_server_name("*")
+        ));
+    }
+
+    // By this name, agents recognize API servers at any address.
+    let owner = Owner {
+        dns_names: vec![canonical],
+        ..Owner::default()
+    };
+    if owner.is_for(API_SERVER_NAME) {
+        return Err(format!(
+            "DNS subjectAltName {API_SERVER_NAME} is reserved for API servers"
         ));
     }
     Ok(())
@@ -109,7 +140,7 @@ fn refuse(subject: &Subject, is_kind: IsKind, kind: &str) -> Result<(), String> 
 }
 
 fn in_nodes(subject: &Subject) -> Result<(), String> {
-    let is_node = subject.organizations == ["system:nodes"];
+    let is_node = subject.organizations == [NODES];
     if is_node {
         Ok(())
     } else {
@@ -117,13 +148,9 @@ fn in_nodes(subject: &Subject) -> Result<(), String> {
     }
 }
 
-fn named_as_node(subject: &Subject) -> Result<(), String> {
-    let is_node = subject.common_name.starts_with("system:node:");
-    if is_node {
-        Ok(())
-    } else {
-        Err("subject common name does not begin with system:node:".to_owned())
-    }
+fn node_name(subject: &Subject) -> Result<&str, String> {
+    let name = subject.common_name.strip_prefix(NODE_PREFIX);
+    name.ok_or_else(|| format!("subject common name does not begin with {NODE_PREFIX}"))
 }
 
 /// Requires a digital signature and `purpose`. RSA keys may also encipher keys.
@@ -225,6 +252,32 @@ mod tests {
             subject common name does not begin with system:node:
             usages did not match [client auth digital signature key encipherment]"#]]
         .assert_eq(&results.join("\n"));
+    }
+
+    #[test]
+    fn a_name_that_another_reader_would_take_for_a_protected_one_is_refused() {
+        for node in ["*", "VICTIM", "victim.", ""] {
+            let name = format!("system:node:{node}");
+            let usages = "digital signature, client auth";
+            let refusal = result(KUBELET_CLIENT, &name, "system:nodes", &[], usages);
+            assert!(refusal.starts_with("invalid node name"), "{refusal}");
+        }
+
+        for group in ["system:masters ", "\tsystem:masters", "dev\u{1b}[2K"] {
+            let refusal = result(CLIENT, "ann", group, &[], "client auth");
+            assert!(refusal.ends_with("surrounding spaces"), "{refusal}");
+        }
+
+        for host in [
+            "*.default.svc",
+            "Kubernetes.default.svc",
+            "kubernetes.default.svc.",
+            "*.node.kontiki.internal.",
+        ] {
+            let usages = "digital signature, server auth";
+            let refusal = result(KUBELET_SERVING, "system:node:a", NODES, &[host], usages);
+            assert!(refusal.contains("is reserved"), "{host}: {refusal}");
+        }
     }
 
     #[test]

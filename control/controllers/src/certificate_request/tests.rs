@@ -141,6 +141,10 @@ fn approved_requests_are_signed_or_fail() {
         status Failed SignerValidationFailure: subject organization is not system:nodes
         wake in 24 h"#]]
     .assert_eq(&signed(json!({"request": pem("system:node:a", "dev")})));
+    expect![[r#"
+        status Failed SignerValidationFailure: PEM block type must be CERTIFICATE REQUEST
+        wake in 24 h"#]]
+    .assert_eq(&signed(json!({"request": "YQ=="})));
     assert_eq!(
         signed(json!({"signerName": "example.com/own"})),
         "wake in 24 h"

@@ -252,6 +252,7 @@ impl Joins {
                 PkiError::Certificate(error) => {
                     ApiError::bad_request(format!("invalid signing request: {error}"))
                 }
+                PkiError::NodeName(_) => ApiError::new(422, "Invalid", error.to_string()),
                 error => ApiError::internal(error),
             })?;
         let authority = pki.ca_pem().to_owned();

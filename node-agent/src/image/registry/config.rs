@@ -11,11 +11,11 @@ use std::path::{Path, PathBuf};
 
 use kontiki_encodings::invalid::Invalid;
 use kontiki_tls::key_pair;
+use kontiki_tls::x509::Certificate;
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 use serde::de::{MapAccess, Visitor};
 use serde::{Deserialize, Deserializer};
-use x509_parser::prelude::{FromDer as _, X509Certificate};
 
 use super::tls::Tls;
 use crate::image::mirror::Mirror;
@@ -196,7 +196,7 @@ fn read<T>(
 fn certificates(pem: &[u8]) -> Result<Vec<CertificateDer<'static>>, String> {
     match CertificateDer::pem_slice_iter(pem).collect::<Result<Vec<_>, _>>() {
         Ok(all) if all.is_empty() => Err("no certificate in PEM format".to_owned()),
-        Ok(all) if all.iter().all(|der| X509Certificate::from_der(der).is_ok()) => Ok(all),
+        Ok(all) if all.iter().all(|der| Certificate::parse(der).is_ok()) => Ok(all),
         _ => Err("a certificate is damaged".to_owned()),
     }
 }

@@ -40,7 +40,7 @@ impl Tls {
             unverified::verifier(provider())
         } else {
             // They were checked when the registries file was read.
-            let own = Roots::new(self.authorities.clone()).unwrap_or_default();
+            let own = Roots::of_readable(self.authorities.clone()).unwrap_or_default();
             of_servers(OwnOrSystem(own))
         };
 

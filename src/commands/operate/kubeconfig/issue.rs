@@ -61,7 +61,7 @@ fn user(text: &str) -> Result<String, &'static str> {
         return Err("use --node for a node agent");
     }
     // Nodes let these in without asking, so they could not be revoked.
-    if [pki::AGENT_CLIENT_NAME, "system:kube-apiserver"].contains(&text) {
+    if kontiki_tls::user::is_api_server(text) {
         return Err("this is the name of the API servers");
     }
     name(text)

@@ -4,16 +4,14 @@
 use std::net::IpAddr;
 use std::time::Duration;
 
-use rcgen::{CertificateSigningRequestParams, ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
-use yasna::models::ObjectIdentifier;
+use kontiki_tls::x509;
+use rcgen::{ExtendedKeyUsagePurpose, KeyPair, PublicKeyData};
 
 use super::{CertificateAuthority, Subject, leaf_params};
 use crate::authentication::certificate::Mark;
 use crate::authentication::user::MASTERS;
-use crate::pki::{ClusterPki, Identity, PkiError, as_agent, requested};
-
-const ORGANIZATION: [u64; 4] = [2, 5, 4, 10];
-const COMMON_NAME: [u64; 4] = [2, 5, 4, 3];
+use crate::pki::requested::{RequestedKey, sign_as};
+use crate::pki::{ClusterPki, Identity, PkiError, as_agent};
 
 impl ClusterPki {
     pub fn issue_user(
@@ -58,7 +56,7 @@ impl ClusterPki {
         epoch: u64,
         request_pem: &str,
     ) -> Result<String, PkiError> {
-        let key = CertificateSigningRequestParams::from_pem(request_pem)?.public_key;
+        let key = RequestedKey::of(request_pem)?;
         as_agent(node_name, addresses, |subject| {
             self.ca
                 .sign_holder(subject, Some(Mark::Epoch(epoch)), None, &key)
@@ -98,28 +96,10 @@ impl CertificateAuthority {
     ) -> Result<String, PkiError> {
         let mut params = leaf_params(subject, lifetime.unwrap_or(self.lifetime));
         params.custom_extensions.extend(mark.map(Mark::extension));
-        let current = self.current.read().clone();
-        let signed = params.signed_by(key, &current.issuer)?;
-        let der = requested::with_subject(signed.der(), &name_of(subject), current.issuer.key())?;
-        Ok(requested::pem(&der) + &current.chain_pem + &current.cert_pem)
-    }
-}
 
-/// The distinguished name in DER, with all groups. `rcgen` would keep only the last.
-fn name_of(subject: &Subject<'_>) -> Vec<u8> {
-    let groups = subject.groups.iter().map(|group| (ORGANIZATION, *group));
-    yasna::construct_der(|writer| {
-        writer.write_sequence(|name| {
-            for (oid, value) in groups.chain([(COMMON_NAME, subject.name)]) {
-                name.next().write_set(|set| {
-                    set.next().write_sequence(|attribute| {
-                        attribute
-                            .next()
-                            .write_oid(&ObjectIdentifier::from_slice(&oid));
-                        attribute.next().write_utf8string(value);
-                    });
-                });
-            }
-        });
-    })
+        let current = self.current.read().clone();
+        let name = x509::Subject::new(subject.name, subject.groups);
+        let leaf = sign_as(&name, &params, key, &current.issuer)?;
+        Ok(leaf + &current.chain_pem + &current.cert_pem)
+    }
 }

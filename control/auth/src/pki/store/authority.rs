@@ -1,12 +1,10 @@
 //! Replaces the store's CA in one server's folder. Each step can be repeated, also after a crash in
 //! its middle.
 
-use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use x509_parser::extensions::GeneralName;
-use x509_parser::pem::parse_x509_pem;
+use kontiki_tls::x509;
 
 use super::{StoreFiles, StorePki};
 use crate::pki::ca::CaKeyPair;
@@ -78,8 +76,9 @@ impl StoreAuthority {
         );
         // Each chain ends with its CA.
         if !member.contains(&new.cert) {
-            let (names, addresses) = alternative_names(&member).ok_or(PkiError::Unreadable)?;
-            pki.write_member(&names, &addresses)?;
+            let names = x509::read_first(member.as_bytes(), |certificate| certificate.names);
+            let names = names.ok_or(PkiError::Unreadable)?;
+            pki.write_member(&names.dns_names, &names.addresses)?;
         }
         if !text(&files.client)?.contains(&new.cert) {
             pki.write_client()?;
@@ -120,29 +119,4 @@ impl StoreAuthority {
         }
         write_private(&self.folder.join(file), text)
     }
-}
-
-fn alternative_names(cert_pem: &str) -> Option<(Vec<String>, Vec<IpAddr>)> {
-    let (_, pem) = parse_x509_pem(cert_pem.as_bytes()).ok()?;
-    let certificate = pem.parse_x509().ok()?;
-    let (mut names, mut addresses) = (Vec::new(), Vec::new());
-    for name in &certificate
-        .subject_alternative_name()
-        .ok()??
-        .value
-        .general_names
-    {
-        match name {
-            GeneralName::DNSName(name) => names.push((*name).to_owned()),
-            GeneralName::IPAddress(octets) => {
-                let v4 = <[u8; 4]>::try_from(*octets).map(IpAddr::from);
-                addresses.push(
-                    v4.or_else(|_| <[u8; 16]>::try_from(*octets).map(IpAddr::from))
-                        .ok()?,
-                );
-            }
-            _ => {}
-        }
-    }
-    Some((names, addresses))
 }

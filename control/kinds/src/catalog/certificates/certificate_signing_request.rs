@@ -11,10 +11,8 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, certificates_v1};
+use kontiki_tls::x509::{Certificate, Request, pem};
 use serde_json::{Map, Value, json};
-use x509_parser::certification_request::X509CertificationRequest;
-use x509_parser::extensions::{GeneralName, ParsedExtension};
-use x509_parser::prelude::FromDer as _;
 
 use crate::catalog::json_fields::{items_mut, keep_field, object_mut, or_none, set_default};
 use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
@@ -277,44 +275,21 @@ pub fn subject(spec: &Value) -> Result<Subject, String> {
 /// # Errors
 /// Why it is not a certificate request.
 pub fn subject_of(pem: &[u8]) -> Result<Subject, String> {
-    let wrong_type = || "PEM block type must be CERTIFICATE REQUEST".to_owned();
-    let (_, block) = x509_parser::pem::parse_x509_pem(pem).map_err(|_| wrong_type())?;
-    if block.label != "CERTIFICATE REQUEST" {
-        return Err(wrong_type());
-    }
-    let (_, request) =
-        X509CertificationRequest::from_der(&block.contents).map_err(|error| error.to_string())?;
-    let subject = &request.certification_request_info.subject;
-    let owned = |attribute: &x509_parser::x509::AttributeTypeAndValue<'_>| {
-        attribute.as_str().ok().map(str::to_owned)
-    };
-    let names = request
-        .requested_extensions()
-        .into_iter()
-        .flatten()
-        .filter_map(|extension| match extension {
-            ParsedExtension::SubjectAlternativeName(names) => Some(&names.general_names),
-            _ => None,
-        });
-    Ok(Subject {
-        common_name: subject
-            .iter_common_name()
-            .find_map(owned)
-            .unwrap_or_default(),
-        organizations: subject.iter_organization().filter_map(owned).collect(),
-        alternative_names: names.flatten().filter_map(alternative_name).collect(),
-    })
-}
+    let Request { subject, names, .. } = Request::from_pem(pem).map_err(|it| it.to_string())?;
 
-/// Other forms than these never get into a certificate.
-fn alternative_name(name: &GeneralName<'_>) -> Option<AlternativeName> {
-    match name {
-        GeneralName::DNSName(name) => Some(AlternativeName::Dns((*name).to_owned())),
-        GeneralName::IPAddress(_) => Some(AlternativeName::Address),
-        GeneralName::RFC822Name(_) => Some(AlternativeName::Email),
-        GeneralName::URI(_) => Some(AlternativeName::Uri),
-        _ => None,
-    }
+    let dns_names = names.dns_names.into_iter().map(AlternativeName::Dns);
+    let addresses = names.addresses.iter().map(|_| AlternativeName::Address);
+    let emails = names.emails.iter().map(|_| AlternativeName::Email);
+    let uris = names.uris.iter().map(|_| AlternativeName::Uri);
+    Ok(Subject {
+        common_name: subject.common_name().to_owned(),
+        organizations: subject.organizations().map(str::to_owned).collect(),
+        alternative_names: dns_names
+            .chain(addresses)
+            .chain(emails)
+            .chain(uris)
+            .collect(),
+    })
 }
 
 /// Why the signer's answer is not a chain of certificates, if so.
@@ -322,19 +297,22 @@ fn certificate_error(encoded: &str) -> Option<String> {
     if encoded.is_empty() {
         return None;
     }
-    let Ok(pem) = STANDARD.decode(encoded) else {
+    let Ok(text) = STANDARD.decode(encoded) else {
         return Some("illegal base64 data".to_owned());
     };
     let mut count = 0;
-    for block in x509_parser::pem::Pem::iter_from_buffer(&pem) {
-        let Ok(block) = block else { break };
+    for block in pem::blocks(&text) {
+        let block = match block {
+            Ok(block) => block,
+            Err(malformed) => return Some(malformed.to_string()),
+        };
         if block.label != "CERTIFICATE" {
             return Some(format!(
                 "only CERTIFICATE PEM blocks are allowed, found {:?}",
                 block.label
             ));
         }
-        if let Err(error) = block.parse_x509() {
+        if let Err(error) = Certificate::parse(&block.der).and_then(|it| it.is_ca()) {
             return Some(error.to_string());
         }
         count += 1;

@@ -5,8 +5,8 @@ use std::borrow::Cow;
 use kontiki_rules::names;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::certificates_v1;
+use kontiki_tls::x509::{Certificate, pem};
 use serde_json::{Value, json};
-use x509_parser::pem::Pem;
 
 use crate::catalog::json_fields::or_none;
 use crate::catalog::{Column, Strategy, checks, name_cell, published};
@@ -103,24 +103,26 @@ fn name_error(name: &str, signer: &str) -> Option<String> {
 
 fn bundle_errors(bundle: &str) -> Vec<String> {
     let (mut errors, mut seen) = (Vec::new(), Vec::new());
-    for (index, block) in Pem::iter_from_buffer(bundle.as_bytes())
-        .map_while(Result::ok)
-        .enumerate()
-    {
+    for (index, block) in pem::blocks(bundle.as_bytes()).into_iter().enumerate() {
+        // A pod's reader might take it for a trust anchor.
+        let Ok(block) = block else {
+            errors.push(format!("entry {index} is no valid PEM block"));
+            continue;
+        };
         if block.label != "CERTIFICATE" {
             errors.push(format!("entry {index} has bad block type: {}", block.label));
             continue;
         }
-        match block.parse_x509() {
+        match Certificate::parse(&block.der).and_then(|it| it.is_ca()) {
             Err(_) => errors.push(format!("entry {index} does not parse as X.509")),
-            Ok(certificate) if !certificate.is_ca() => {
+            Ok(false) => {
                 errors.push(format!("entry {index} does not have the CA bit set"));
             }
-            Ok(_) => match seen.iter().position(|other| *other == block.contents) {
+            Ok(true) => match seen.iter().position(|other| *other == block.der) {
                 Some(first) => errors.push(format!(
                     "duplicate trust anchor (indices [{first} {index}])"
                 )),
-                None => seen.push(block.contents.clone()),
+                None => seen.push(block.der.clone()),
             },
         }
     }
@@ -143,6 +145,15 @@ mod tests {
         assert_eq!(name_error("a", ""), None);
         assert_eq!(name_error("a.b:c:v1", "a.b/c"), None);
         assert!(name_error("a:b", "").is_some() && name_error("v1", "a.b/c").is_some());
+    }
+
+    #[test]
+    fn a_block_that_cannot_be_read_is_not_skipped() {
+        let with_header = "-----BEGIN CERTIFICATE-----\nA: b\n\nYQ==\n-----END CERTIFICATE-----\n";
+        assert_eq!(
+            super::bundle_errors(with_header),
+            ["entry 0 is no valid PEM block"]
+        );
     }
 
     #[test]

@@ -3,6 +3,7 @@
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use http::StatusCode;
+use kontiki_auth::authentication::Credentials;
 use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::authentication::user;
 use kontiki_encodings::metrics::{Metric, Page};
@@ -110,7 +111,10 @@ impl Gate {
         let certificate = der.and_then(|der| Certificate::from_der(&der));
         let certificate =
             certificate.ok_or_else(|| ApiError::bad_request("the review has no certificate"))?;
-        let refusal = self.revocations.check(&certificate, clock::unix_s()).err();
+
+        let refusal = Credentials::of_certificate(Some(&certificate))
+            .and_then(|_| self.revocations.check(&certificate, clock::unix_s()))
+            .err();
         Ok(respond::json(
             StatusCode::OK,
             &json!({"refusal": refusal.map(|error| error.message)}),

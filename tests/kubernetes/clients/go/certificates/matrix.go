@@ -16,16 +16,14 @@ import (
 	"maps"
 	"math/big"
 	"net"
+	"net/url"
 	"slices"
 	"strings"
 	"time"
 )
 
 // What Kontiki's errors say about the certificates that the manual lists as unsupported.
-const (
-	smallKey = "2048 bits"
-	policies = "certificatePolicies"
-)
+const smallKey = "2048 bits"
 
 var hosts = []string{"localhost", "aggregated.default.svc"}
 
@@ -182,7 +180,16 @@ func matrix() []sample {
 
 	add("leaf with critical policies", 2, func(r *recipe) {
 		critical(asn1.ObjectIdentifier{2, 5, 29, 32}, [][]asn1.ObjectIdentifier{{{1, 2, 3}}})(r.leaf())
-		r.unsupported = policies
+	})
+	add("valid since Go's zero time", 3, func(r *recipe) {
+		for _, l := range r.links {
+			l.NotBefore = time.Time{}
+		}
+	})
+	add("root that permits the SPIFFE ID and the e-mail address", 3, func(r *recipe) {
+		r.root().PermittedURIDomains, r.root().PermittedEmailAddresses = []string{"example.org"}, []string{"example.org"}
+		r.leaf().URIs = []*url.URL{{Scheme: "spiffe", Host: "example.org", Path: "/a"}}
+		r.leaf().EmailAddresses = []string{"ann@example.org"}
 	})
 	return samples
 }
