@@ -13,7 +13,8 @@ use std::sync::Arc;
 
 use axum::body::Body;
 use http::Request;
-use http::header::{AUTHORIZATION, HeaderMap, HeaderName, HeaderValue};
+use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue, UPGRADE};
+use kontiki_auth::authentication::user::is_unambiguous;
 use kontiki_encodings::metrics::{Metric, Page};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{flag, text};
@@ -144,7 +145,7 @@ impl Aggregator {
             .map_err(ApiError::internal)?;
         *request.headers_mut() = call.headers;
         request.headers_mut().remove(AUTHORIZATION);
-        name_user(request.headers_mut(), &call.user);
+        name_user(request.headers_mut(), &call.user)?;
         let destination = service.destination().map_err(unavailable)?;
         Ok(self
             .backends
@@ -156,7 +157,11 @@ impl Aggregator {
 }
 
 /// Replaces the headers that name the user. A client must not choose them.
-fn name_user(headers: &mut HeaderMap, user: &User) {
+///
+/// # Errors
+/// 403 if a header cannot carry the name. Without one, the other server would take the request for
+/// our own, and we are an administrator.
+fn name_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
     let is_ours = |name: &HeaderName| {
         ["x-remote-", "impersonate-"]
             .iter()
@@ -168,16 +173,25 @@ fn name_user(headers: &mut HeaderMap, user: &User) {
         .cloned()
         .collect();
     sent.iter().for_each(|name| drop(headers.remove(name)));
-    if let Ok(name) = HeaderValue::from_str(&user.name) {
-        headers.insert("x-remote-user", name);
+
+    // A proxy in front of the other server would remove the headers that this one lists.
+    headers.remove(CONNECTION);
+    if headers.contains_key(UPGRADE) {
+        headers.insert(CONNECTION, HeaderValue::from_static("Upgrade"));
     }
-    for group in user
-        .groups
-        .iter()
-        .filter_map(|group| HeaderValue::from_str(group).ok())
-    {
+
+    let Some(name) = exact_header(&user.name).filter(|name| !name.is_empty()) else {
+        let why = format!(
+            "the user name {:?} cannot be passed to an aggregated API server",
+            user.name
+        );
+        return Err(ApiError::new(403, "Forbidden", why));
+    };
+    headers.insert("x-remote-user", name);
+    for group in user.groups.iter().filter_map(|group| exact_header(group)) {
         headers.append("x-remote-group", group);
     }
+
     for (key, values) in &user.extra {
         let name = format!(
             "x-remote-extra-{}",
@@ -186,13 +200,16 @@ fn name_user(headers: &mut HeaderMap, user: &User) {
         let Ok(name) = HeaderName::try_from(name) else {
             continue;
         };
-        for value in values
-            .iter()
-            .filter_map(|value| HeaderValue::from_str(value).ok())
-        {
+        for value in values.iter().filter_map(|value| exact_header(value)) {
             headers.append(&name, value);
         }
     }
+    Ok(())
+}
+
+/// `None` for a text such as `"system:masters "`, which would arrive as another.
+fn exact_header(text: &str) -> Option<HeaderValue> {
+    is_unambiguous(text).then(|| HeaderValue::from_str(text).ok())?
 }
 
 #[cfg(test)]
@@ -204,7 +221,9 @@ mod tests {
         let mut headers = HeaderMap::new();
         headers.insert("x-remote-user", HeaderValue::from_static("root"));
         headers.insert("x-remote-extra-a", HeaderValue::from_static("b"));
-        name_user(&mut headers, &User::new("ann", vec!["dev".to_owned()]));
+        headers.insert(CONNECTION, HeaderValue::from_static("x-remote-user"));
+        let groups = vec!["system:masters ".to_owned(), "dev".to_owned()];
+        name_user(&mut headers, &User::new("ann", groups)).unwrap();
         assert_eq!(
             (
                 headers.len(),
@@ -217,5 +236,13 @@ mod tests {
                 &HeaderValue::from_static("dev")
             )
         );
+    }
+
+    #[test]
+    fn a_user_whom_no_header_can_name_is_refused() {
+        for name in ["", "ann\n", " system:kube-scheduler"] {
+            let refusal = name_user(&mut HeaderMap::new(), &User::new(name, Vec::new()));
+            assert_eq!(refusal.unwrap_err().code, 403, "{name:?}");
+        }
     }
 }

@@ -170,10 +170,9 @@ impl Aggregator {
         let mut request = Request::get(path)
             .body(Body::empty())
             .map_err(|error| error.to_string())?;
-        name_user(
-            request.headers_mut(),
-            &User::new(APISERVER, vec![MASTERS.to_owned()]),
-        );
+        let own = User::new(APISERVER, vec![MASTERS.to_owned()]);
+        name_user(request.headers_mut(), &own).map_err(|error| error.message)?;
+
         let fetching = async {
             let response = self
                 .backends
