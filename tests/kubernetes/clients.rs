@@ -17,6 +17,8 @@ fn clients() -> PathBuf {
 mod go {
     #[path = "../csi.rs"]
     mod csi;
+    #[path = "../identities.rs"]
+    mod identities;
     #[path = "../openapi.rs"]
     mod openapi;
     #[path = "../operators.rs"]

@@ -11,9 +11,10 @@ use crate::process::{Failure, cache, create_dir, on_path, output, run, step, wor
 use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 14] = [
+const GO_PROGRAMS: [(&str, &str); 15] = [
     ("everyday", "./everyday"),
     ("certificates", "./certificates"),
+    ("identities", "./identities"),
     ("operator", "./operator"),
     ("envtest", "./envtest"),
     ("kubectl", "./kubectl"),

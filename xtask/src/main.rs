@@ -25,6 +25,7 @@ mod figures;
 #[cfg(test)]
 mod first_build;
 mod fixtures;
+mod identities;
 mod layers;
 mod limits;
 mod oracle;
@@ -70,6 +71,8 @@ cargo xtask <command>
   pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
   plan-test [--count N] [--seed N]  compare `kontiki plan` with what kubectl and Helm then do, in 500 generated cases
                    (needs Go)
+  identity-test [--minutes M | --seed N]  compare generated certificates with Go, and generated signing requests with
+                   Kubernetes, for an hour (needs Go and micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
   add-ons [--only NAME]  run cert-manager, Argo CD's engine, the Prometheus operator, MetalLB, Traefik, CoreDNS and
                    CloudNativePG; compare DNS with CoreDNS and Ingresses with nginx (needs Go and micromamba)
@@ -118,6 +121,7 @@ fn main() -> ExitCode {
         "test" => test::command(&rest),
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
+        "identity-test" => identities::command(&rest),
         "pod-test" => pods::test(&rest),
         "plan-test" => pods::test_plans(&rest),
         "program-test" => pods::test_programs(&rest),

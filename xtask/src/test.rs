@@ -128,6 +128,12 @@ impl Selection {
                 pinned::from_conda_forge(pinned::KUBELET, "kubelet")?,
             ));
         }
+        if has(tiers::IDENTITIES) && on_path("go").is_some() {
+            variables.push((
+                "KONTIKI_KUBERNETES",
+                pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?,
+            ));
+        }
         let clients = (has(tiers::CLIENTS) || has(tiers::KUBELET))
             .then(clients::prepare)
             .transpose()?;

@@ -12,6 +12,8 @@ pub const ETCD_CLIENT: &str = "e2e store::etcd_client_suite::";
 pub const PYTHON: &str = "e2e program::python_clients::";
 /// Tests that need Go or Node.js.
 pub const CLIENTS: &str = "e2e kubernetes::clients::";
+/// The generated comparisons with Go, and with Kubernetes' API server and controller manager.
+pub const IDENTITIES: &str = "e2e kubernetes::clients::go::identities::";
 /// Tests that need Chromium.
 pub const BROWSER: &str = "e2e kubernetes::web_view::";
 /// Tests that need etcd 3.7, which has to be built first.
