@@ -30,6 +30,7 @@ use axum::routing::{any, delete, get};
 use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
+use kontiki_connections::strangers::{Account, MeteredIo};
 use kontiki_connections::{Gate, Place, Timeouts};
 use kontiki_tls::verifier::{ClientAuth, of_clients};
 use kontiki_tls::{Roots, key_pair_from_pem};
@@ -175,8 +176,9 @@ async fn serve_one(
     reviewer: Arc<Reviewer>,
     guests: Arc<Gate>,
 ) {
+    let account = handshake.account().clone();
     let accepted = tokio::select! {
-        accepted = acceptor.accept(stream) => accepted,
+        accepted = acceptor.accept(account.below_tls(stream)) => accepted,
         () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
     };
     let Ok(stream) = accepted else { return };
@@ -188,7 +190,8 @@ async fn serve_one(
     let user = certificate.as_ref().and_then(access::user_of);
     // Anyone can connect, but nobody may crowd out the API servers.
     if user.as_ref().is_some_and(access::is_api_server) {
-        return serve_http(Either::Left(stream), router, None).await;
+        account.trust();
+        return serve_http(Either::Left(stream), router, &account, None).await;
     }
     let Some(place) = guests.enter(Some(peer.ip().to_canonical())) else {
         return;
@@ -200,7 +203,7 @@ async fn serve_one(
     let (near, far) = tokio::io::duplex(GUEST_BUFFER_BYTES as usize);
     let serving = async {
         tokio::select! {
-            () = serve_http(Either::Right(far), router, Some(GUEST_BUFFER_BYTES)) => {}
+            () = serve_http(Either::Right(far), router, &account, Some(GUEST_BUFFER_BYTES)) => {}
             () = place.clone().must_close(GUEST_TIMEOUTS) => return,
         }
         // Only a permitted upgrade goes on. Any other client has a moment to read the last
@@ -217,13 +220,15 @@ async fn serve_one(
         () = serving => {}
         () = relay(stream, near) => {}
         () = guest.revoked() => {}
+        () = account.evicted() => {}
     }
 }
 
 /// `buffer_bytes` is a guest's.
 async fn serve_http(
-    stream: Either<TlsStream<TcpStream>, DuplexStream>,
+    stream: Either<TlsStream<MeteredIo<TcpStream>>, DuplexStream>,
     router: Router,
+    account: &Arc<Account>,
     buffer_bytes: Option<u32>,
 ) {
     let mut server = kontiki_connections::http_server();
@@ -237,9 +242,10 @@ async fn serve_http(
             .max_concurrent_streams(GUEST_STREAMS_MAX)
             .initial_connection_window_size(bytes);
     }
-    let serving = server
-        .serve_connection_with_upgrades(TokioIo::new(stream), TowerToHyperService::new(router));
-    if let Err(error) = serving.await {
+    let stream = TokioIo::new(account.below_http(stream));
+    let service = account.above_http(TowerToHyperService::new(router));
+    let serving = server.serve_connection_with_upgrades(stream, service);
+    if let Some(Err(error)) = account.run(serving).await {
         tracing::debug!(%error, "a connection to the agent's server failed");
     }
 }

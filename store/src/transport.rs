@@ -26,6 +26,7 @@ pub(crate) mod frame;
 mod handshake;
 pub mod keys;
 pub mod server;
+mod slots;
 mod status_pages;
 #[cfg(test)]
 mod tests;

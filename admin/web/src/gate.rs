@@ -5,13 +5,13 @@
 //! redeemed the token. `Host` stops DNS rebinding, and `Origin` and `Sec-Fetch-Site` stop requests
 //! from pages on other ports.
 
-use axum::extract::connect_info::Connected;
-use axum::serve::IncomingStream;
+use std::net::SocketAddr;
+
 use http::{HeaderMap, Method, header};
 use kontiki_admin::net;
 use parking_lot::Mutex;
 use subtle::ConstantTimeEq as _;
-use tokio::net::TcpListener;
+use tokio::net::TcpStream;
 
 /// The oldest session ends beyond this.
 const SESSIONS_MAX: usize = 64;
@@ -20,18 +20,10 @@ const SESSIONS_MAX: usize = 64;
 #[derive(Clone, Copy, Debug)]
 pub(super) struct Caller(Option<u32>);
 
-impl Connected<IncomingStream<'_, TcpListener>> for Caller {
-    fn connect_info(stream: IncomingStream<'_, TcpListener>) -> Self {
-        // The only place where axum shows a new connection. An update must not wait for the last
-        // one's ACK.
-        let _ = stream.io().set_nodelay(true);
-        Self(
-            stream
-                .io()
-                .local_addr()
-                .ok()
-                .and_then(|own| net::owner_of_connection(*stream.remote_addr(), own)),
-        )
+impl Caller {
+    pub(super) fn of(stream: &TcpStream, peer: SocketAddr) -> Self {
+        let own = stream.local_addr().ok();
+        Self(own.and_then(|own| net::owner_of_connection(peer, own)))
     }
 }
 

@@ -15,6 +15,7 @@ mod feeds;
 mod forms;
 mod gate;
 mod item;
+mod listener;
 mod log;
 mod model;
 mod pages;
@@ -98,10 +99,6 @@ impl View {
     }
 
     pub async fn serve(self) -> Result<()> {
-        let service =
-            routes::router(self.app).into_make_service_with_connect_info::<gate::Caller>();
-        axum::serve(self.listener, service)
-            .await
-            .context("cannot serve the web view")
+        match listener::serve(self.listener, routes::router(self.app)).await {}
     }
 }

@@ -4,7 +4,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
-use axum::extract::{ConnectInfo, DefaultBodyLimit, Query, Request, State};
+use axum::extract::{DefaultBodyLimit, Extension, Query, Request, State};
 use axum::middleware::{self, Next};
 use axum::response::sse::{Event, KeepAlive, Sse};
 use axum::response::{Html, IntoResponse, Redirect, Response};
@@ -12,6 +12,7 @@ use axum::routing::{get, post};
 use futures::StreamExt as _;
 use http::header::{self, HeaderValue};
 use http::{StatusCode, Uri};
+use kontiki_connections::strangers::Account;
 use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::gate::{Caller, Verdict};
@@ -83,7 +84,7 @@ pub(super) fn router(app: Arc<App>) -> Router {
 
 async fn guard(
     State(app): State<Arc<App>>,
-    ConnectInfo(caller): ConnectInfo<Caller>,
+    Extension(caller): Extension<Caller>,
     request: Request,
     next: Next,
 ) -> Response {
@@ -92,11 +93,16 @@ async fn guard(
     let asset = ASSETS
         .iter()
         .find(|(path, ..)| *path == request.uri().path());
-    let mut response = match (
-        app.gate
-            .check(request.method(), request.headers(), token, caller),
-        asset,
-    ) {
+    let verdict = app
+        .gate
+        .check(request.method(), request.headers(), token, caller);
+    if verdict == Verdict::Admitted
+        && let Some(account) = request.extensions().get::<Arc<Account>>()
+    {
+        account.trust();
+    }
+
+    let mut response = match (verdict, asset) {
         (Verdict::Foreign, _) => (
             StatusCode::FORBIDDEN,
             "this request comes from another site\n",

@@ -14,8 +14,9 @@ use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 use tokio_util::sync::CancellationToken;
 
-use crate::limits::{LINGER, Limits};
+use crate::limits::{LINGER, Limits, STRANGER_BYTES_MAX};
 use crate::on_wake::OnWake;
+use crate::strangers::{Account, Budget, Charge};
 use crate::table::{Activity, Entered, Table};
 
 /// Admits connections to a port.
@@ -24,6 +25,7 @@ pub struct Gate {
     /// Bytes buffered for clients.
     buffered: AtomicUsize,
     buffered_max: usize,
+    strangers: Arc<Budget>,
     opened: Instant,
 }
 
@@ -45,6 +47,7 @@ impl Gate {
             table: Mutex::new(Table::new(limits)),
             buffered: AtomicUsize::new(0),
             buffered_max: limits.buffered_max,
+            strangers: Budget::new(STRANGER_BYTES_MAX),
             opened: Instant::now(),
         })
     }
@@ -100,6 +103,15 @@ impl Drop for Place {
 }
 
 impl Place {
+    /// What the connection is charged until its client has authenticated. Once a port has asked for
+    /// it, requests protect the connection from eviction only after that.
+    #[must_use]
+    pub fn account(&self) -> &Arc<Account> {
+        self.activity
+            .account
+            .get_or_init(|| self.gate.strangers.account())
+    }
+
     /// Whether this connection may do more than health checks.
     #[must_use]
     pub fn may_work(&self) -> bool {
@@ -145,8 +157,16 @@ impl Place {
         shutdown: CancellationToken,
         drain: Duration,
     ) -> End {
+        let account = self.activity.account.get().cloned();
+        let too_expensive = async move {
+            match account {
+                Some(account) => account.evicted().await,
+                None => std::future::pending().await,
+            }
+        };
         End::new(Box::pin(async move {
             tokio::select! {
+                () = too_expensive => Duration::ZERO,
                 () = self.must_close(timeouts) => LINGER,
                 () = shutdown.cancelled() => drain,
             }
@@ -202,6 +222,7 @@ impl Place {
         Driven {
             connection,
             shut_down,
+            account: self.activity.account.get().cloned(),
             must_end: Some(self.closing(timeouts, shutdown, drain)),
             cut: None,
         }
@@ -217,6 +238,7 @@ pin_project! {
         #[pin]
         connection: C,
         shut_down: fn(Pin<&mut C>),
+        account: Option<Arc<Account>>,
         must_end: Option<End>,
         // Elapses when the time for a graceful shutdown is over.
         cut: Option<Pin<Box<tokio::time::Sleep>>>,
@@ -237,6 +259,9 @@ impl<C: Future<Output = Result<(), E>>, E> Future for Driven<C> {
         }
         if let Poll::Ready(ended) = this.connection.poll(context) {
             return Poll::Ready(ended);
+        }
+        if let Some(account) = this.account {
+            account.settle();
         }
         match this.cut {
             Some(cut) => cut.as_mut().poll(context).map(Ok),
@@ -271,6 +296,12 @@ impl RequestGuard {
             place: self.place.clone(),
             size: 0,
         }
+    }
+
+    /// An empty charge, if the client is a stranger.
+    pub(crate) fn charge(&self) -> Option<Charge> {
+        let account = self.place.activity.account.get()?;
+        account.is_stranger().then(|| Charge::new(account, 0))
     }
 }
 

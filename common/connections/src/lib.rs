@@ -13,6 +13,8 @@
 //! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the
 //! store's client ports use this crate.
 //!
+//! [`strangers`] limits what clients occupy before they have authenticated.
+//!
 //! [`ports`] finds ports for child processes.
 
 mod gate;
@@ -23,6 +25,7 @@ pub mod ports;
 mod request_body;
 mod response_body;
 pub mod semaphores;
+pub mod strangers;
 mod streams;
 pub mod table;
 

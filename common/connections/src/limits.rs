@@ -33,6 +33,18 @@ pub const PIECE_SIZE: usize = 64 << 10;
 const BUFFERED_MAX: usize = 512 << 20;
 /// A client with buffered data cannot be evicted for its memory before this time has passed.
 pub const BUFFERED_MS_MIN: u64 = 5000;
+/// What the clients of a port may occupy before they have authenticated. Above it, the most
+/// expensive ones are disconnected.
+pub const STRANGER_BYTES_MAX: usize = 256 << 20;
+/// Between these ages, a connection is the more likely to be disconnected the older it is.
+pub(crate) const STRANGER_AGE_MS_MIN: u64 = 100;
+pub(crate) const STRANGER_AGE_MS_MAX: u64 = 1000;
+/// What a connection with an ordinary request occupies. It is not charged on a port that serves
+/// everybody, where the number of connections limits it.
+pub const VISITOR_BYTES_FREE: usize = 96 << 10;
+/// The declared length of a stranger's gRPC message is charged up to this size. Servers refuse a
+/// larger one at once, unless they are configured for it.
+pub(crate) const DECLARED_SIZE_MAX: usize = 10 << 20;
 /// Grace period for a connection to shut down before it is dropped.
 pub const LINGER: Duration = Duration::from_secs(1);
 

@@ -11,13 +11,16 @@ use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
 
 use crate::gate::{Memory, NoMemory, RequestGuard};
-use crate::limits::PIECE_SIZE;
+use crate::limits::{DECLARED_SIZE_MAX, PIECE_SIZE};
+use crate::strangers::Charge;
 
 /// A request body.
 pub struct RequestBody<B> {
     body: B,
     message: Message,
     memory: Memory,
+    /// For the rest of a stranger's message, which tonic reserves as soon as it knows the length.
+    reserved: Option<Charge>,
 }
 
 impl<B> RequestBody<B> {
@@ -36,11 +39,16 @@ impl<B> RequestBody<B> {
             body,
             message,
             memory: request.memory(),
+            reserved: request.charge(),
         }
     }
 
     fn count(&mut self, data: &Bytes) -> Result<(), NoMemory> {
         self.message.take(data.clone());
+        if let (Some(reserved), Message::Grpc { left, .. }) = (&self.reserved, &self.message) {
+            reserved.resize(|_| DECLARED_SIZE_MAX.min(*left));
+        }
+
         let (buffered, counted) = (self.message.size(), self.memory.size());
         if buffered <= PIECE_SIZE || buffered < counted {
             self.memory.shrink(counted);

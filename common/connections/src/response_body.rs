@@ -11,12 +11,15 @@ use http_body::{Body, Frame, SizeHint};
 
 use crate::gate::{Memory, NoMemory, RequestGuard};
 use crate::limits::PIECE_SIZE;
+use crate::strangers::Charge;
 
 /// A response body.
 pub struct ResponseBody<B: Body> {
     body: B,
     _request: RequestGuard,
     memory: Memory,
+    /// For the last large frame of a stranger, who must not take the memory of other responses.
+    charge: Option<Charge>,
     /// The first frame, if it is small.
     first: Option<Result<Frame<Bytes>, B::Error>>,
     /// The unsent part of a large frame.
@@ -37,10 +40,12 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
     ) -> Result<Self, NoMemory> {
         let polled = Pin::new(&mut body).poll_frame(context);
         let memory = request.memory();
+        let charge = request.charge();
         let mut counted = Self {
             body,
             _request: request,
             memory,
+            charge,
             first: None,
             rest: Bytes::new(),
             is_over: false,
@@ -64,6 +69,9 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
             return Ok(Some(frame));
         }
         self.memory.grow(size)?;
+        if let Some(charge) = &self.charge {
+            charge.resize(|_| size);
+        }
         self.rest = frame
             .ok()
             .and_then(|frame| frame.into_data().ok())

@@ -2,16 +2,20 @@
 
 use std::collections::HashMap;
 use std::net::IpAddr;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicU64, AtomicUsize, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use tokio::sync::Notify;
 
 use crate::limits::{BUFFERED_MS_MIN, IDLE_MS_MIN, Limits};
+use crate::strangers::Account;
 
 /// A connection's activity, updated by its requests without the table's lock.
 #[derive(Debug, Default)]
 pub struct Activity {
+    opened_ms: u64,
+    /// Set on a port that charges strangers.
+    pub(crate) account: OnceLock<Arc<Account>>,
     requests: AtomicUsize,
     /// When the last request ended or the connection was opened.
     idle_since_ms: AtomicU64,
@@ -29,6 +33,7 @@ pub struct Activity {
 impl Activity {
     fn new(now_ms: u64) -> Arc<Self> {
         Arc::new(Self {
+            opened_ms: now_ms,
             idle_since_ms: AtomicU64::new(now_ms),
             ..Self::default()
         })
@@ -73,6 +78,15 @@ impl Activity {
     #[must_use]
     pub fn was_used(&self) -> bool {
         self.was_used.load(Ordering::Relaxed)
+    }
+
+    /// Whether it was used and since when it is idle; `None` while it is busy. A stranger's
+    /// requests do not count, or unfinished ones could take all places.
+    fn idleness(&self) -> Option<(bool, u64)> {
+        match self.account.get() {
+            Some(account) if account.is_stranger() => Some((false, self.opened_ms)),
+            _ => Some((self.was_used(), self.idle_since_ms()?)),
+        }
     }
 }
 
@@ -252,11 +266,8 @@ impl Table {
             .filter(|(_, open)| !open.is_evicted && may_go(open));
         let mut idle: Vec<(bool, u64, u64)> = idle
             .filter_map(|(id, open)| {
-                Some((
-                    open.activity.was_used(),
-                    open.activity.idle_since_ms()?,
-                    *id,
-                ))
+                let (was_used, since_ms) = open.activity.idleness()?;
+                Some((was_used, since_ms, *id))
             })
             .filter(|(_, since_ms, _)| since_ms + IDLE_MS_MIN <= now_ms)
             .collect();
@@ -370,6 +381,20 @@ mod tests {
         // Closed connections make room for waiting ones.
         open[..3].iter().for_each(|entered| table.leave(entered.id));
         assert!(has_room_for(&mut table, &spare[1]));
+    }
+
+    #[test]
+    fn busy_strangers_make_room() {
+        let (mut table, open) = filled(8);
+        let budget = crate::strangers::Budget::new(0);
+        for entered in &open[2..4] {
+            entered.activity.account.set(budget.account()).unwrap();
+        }
+        open[2].activity.account.get().unwrap().trust();
+
+        let (newcomer, evicted) = table.enter(address(100), LATER);
+        assert!(evicted.len() == 1 && Arc::ptr_eq(&evicted[0], &open[3].activity));
+        assert!(has_room_for(&mut table, &newcomer.unwrap()));
     }
 
     /// None of the others is idle yet when it arrives, so it is admitted a moment later.

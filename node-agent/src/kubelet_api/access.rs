@@ -19,6 +19,7 @@ use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::authentication::v1::UserInfo;
 use kontiki_connections::Place;
+use kontiki_connections::strangers::Account;
 use kontiki_tls::user::{self, User};
 use kontiki_tls::x509::Certificate;
 use rustls_pki_types::CertificateDer;
@@ -110,6 +111,9 @@ pub(super) async fn check(
     .await;
     if let Err(refusal) = verdict.unwrap_or_else(|_| Err(unavailable())) {
         return refusal.into_response();
+    }
+    if let Some(account) = head.extensions.get::<Arc<Account>>() {
+        account.trust();
     }
     if permission(&head.method, head.uri.path()).1 == ["proxy"] {
         guest.streaming.cancel();

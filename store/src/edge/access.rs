@@ -12,10 +12,12 @@
 use std::convert::Infallible;
 use std::future::{Future, Ready, ready};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll};
 
 use futures::future::{Either, FutureExt, TryFutureExt as _};
 use kontiki_api::etcdserverpb::alarm_request::AlarmAction;
+use kontiki_connections::strangers::Account;
 use tonic::body::Body;
 use tonic::metadata::MetadataMap;
 use tonic::server::NamedService;
@@ -151,6 +153,13 @@ impl Sender {
         Request::from_parts(self.metadata.clone(), self.extensions.clone(), message)
     }
 
+    /// The sender may use the store, so its connection is no longer a stranger's.
+    fn trust(&self) {
+        if let Some(account) = self.extensions.get::<Arc<Account>>() {
+            account.trust();
+        }
+    }
+
     fn token(&self) -> Option<&str> {
         let value = self
             .metadata
@@ -186,10 +195,15 @@ impl Edge {
         }
         let reader = self.member.reader();
         if !reader.auth_enabled() {
+            sender.trust();
             return Ok(Caller::Anonymous);
         }
         if let Some(token) = sender.token() {
-            return self.member.identify(token).await;
+            let caller = self.member.identify(token).await?;
+            if matches!(caller, Caller::User { .. }) {
+                sender.trust();
+            }
+            return Ok(caller);
         }
         let revision = reader.auth().revision();
         let named = sender.common_name().map(|name| Caller::User {

@@ -18,11 +18,13 @@ use std::sync::Arc;
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Request, State};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, Method};
 use axum::response::Response;
 use axum::routing::any;
 use bytes::Bytes;
 use http_body_util::BodyExt;
+use kontiki_connections::strangers::Account;
 use tokio::sync::Semaphore;
 use tonic::Status;
 use tonic::client::Grpc;
@@ -80,20 +82,15 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     }
     let (parts, body) = request.into_parts();
     let served = if call.streams_in || call.streams_out {
-        stream::over_http(&gateway, &call, &parts.headers, body).await
+        stream::over_http(&gateway, &call, &parts, body).await
     } else {
-        gateway.unary(&call, &parts.headers, body).await
+        gateway.unary(&call, &parts, body).await
     };
     served.unwrap_or_else(|status| answer::failure(&status))
 }
 
 impl Gateway {
-    async fn unary(
-        &self,
-        call: &Call,
-        headers: &HeaderMap,
-        body: Body,
-    ) -> Result<Response, Status> {
+    async fn unary(&self, call: &Call, head: &Parts, body: Body) -> Result<Response, Status> {
         let message = self.read_one(call, body).await?;
         let _stream = self
             .streams
@@ -105,7 +102,7 @@ impl Gateway {
             .ready()
             .await
             .map_err(|error| Status::unknown(error.to_string()))?;
-        let request = self.request(headers, message);
+        let request = self.request(head, message);
         // As a stream of one, because receiving the message copies it.
         let (_, mut reply, extensions) = client
             .server_streaming(request, call.path.clone(), Encoded)
@@ -150,9 +147,12 @@ impl Gateway {
         Grpc::new(self.grpc.clone()).max_decoding_message_size(usize::MAX)
     }
 
-    fn request<T>(&self, headers: &HeaderMap, message: T) -> tonic::Request<T> {
+    fn request<T>(&self, head: &Parts, message: T) -> tonic::Request<T> {
         let mut request = tonic::Request::new(message);
-        *request.metadata_mut() = metadata(headers);
+        *request.metadata_mut() = metadata(&head.headers);
+        if let Some(account) = head.extensions.get::<Arc<Account>>() {
+            request.extensions_mut().insert(account.clone());
+        }
         request
     }
 }

@@ -18,6 +18,7 @@ use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
+use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{Gate, GuardedIo, Place, Timeouts};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
@@ -87,7 +88,8 @@ struct Client {
 
 impl Client {
     fn new(stream: impl Stream, peer: String, place: Arc<Place>) -> Self {
-        let stream = Box::new(GuardedIo::new(stream, place.clone()));
+        let stream = GuardedIo::new(stream, place.clone());
+        let stream = Box::new(place.account().below_tls(stream));
         Self {
             stream,
             peer,
@@ -149,7 +151,7 @@ pub async fn serve<S, B>(
 
 type Failure = Box<dyn Error + Send + Sync>;
 /// The body of a request on a client port.
-pub type Received = kontiki_connections::RequestBody<Incoming>;
+pub type Received = kontiki_connections::RequestBody<Inbound<Incoming>>;
 
 async fn connection<S, B>(
     client: Client,
@@ -179,6 +181,10 @@ async fn connection<S, B>(
         }
         None => return,
     };
+
+    if secure.as_ref().is_some_and(|tls| tls.common_name.is_some()) {
+        place.account().trust();
+    }
 
     // All requests of a connection have the same TLS identity.
     let service = service.map_request(move |mut request: http::Request<Received>| {
@@ -227,11 +233,12 @@ where
     B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
 {
     let builder = builder(options);
-    let stream = TokioIo::new(super::authority::UrlAuthority::new(stream));
-    let service = TowerToHyperService::new(Placed {
+    let account = place.account().clone();
+    let stream = TokioIo::new(account.below_http(super::authority::UrlAuthority::new(stream)));
+    let service = account.above_http(TowerToHyperService::new(Placed {
         service,
         place: place.clone(),
-    });
+    }));
     // A builder restricted to one HTTP version cannot support upgrades.
     if options.http2_only {
         let connection = builder

@@ -14,15 +14,17 @@ use std::sync::{Arc, OnceLock};
 
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
-use tokio::sync::{OwnedSemaphorePermit, Semaphore};
+use tokio::sync::Semaphore;
+use tokio_util::sync::CancellationToken;
 
 use super::dial::Dialer;
 use super::handshake::{Caller, Refusal};
 use super::keys::{KeyStatus, Keyring, PublicKey};
+use super::slots::{Slot, Slots};
 use super::{ANY_MEMBER, Identity, Service};
 use crate::cluster::versions::Versions;
 use crate::io::time::timeout;
-use crate::limits::{PEER_HANDSHAKES_MAX, PEER_KEY_LOOKUP_TIMEOUT, PEER_KEY_LOOKUPS_MAX};
+use crate::limits::{PEER_KEY_LOOKUP_TIMEOUT, PEER_KEY_LOOKUPS_MAX};
 
 /// Admission to the peer port. Presents this member's key from the start, but admits callers only
 /// once [`Admission::open`].
@@ -30,7 +32,7 @@ pub struct Admission {
     dialer: Dialer,
     endpoint: OnceLock<Endpoint>,
     key_lookups: Semaphore,
-    handshakes: Arc<Semaphore>,
+    handshakes: Arc<Slots>,
 }
 
 /// What admitted callers reach.
@@ -47,14 +49,13 @@ impl Admission {
             dialer,
             endpoint: OnceLock::new(),
             key_lookups: Semaphore::new(PEER_KEY_LOOKUPS_MAX),
-            handshakes: Arc::new(Semaphore::new(PEER_HANDSHAKES_MAX)),
+            handshakes: Arc::default(),
         })
     }
 
-    /// Reserves a slot for a connection that is not admitted yet; `None` if there are too many,
-    /// which would use up the file descriptors that members need.
-    pub(super) fn begin_handshake(&self) -> Option<OwnedSemaphorePermit> {
-        self.handshakes.clone().try_acquire_owned().ok()
+    /// Reserves a slot for a connection that is not admitted yet, as [`Slots::take`] does.
+    pub(super) fn begin_handshake(&self, from: &str, close: CancellationToken) -> Option<Slot> {
+        self.handshakes.take(from, close)
     }
 
     /// Admits members from now on.

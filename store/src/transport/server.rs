@@ -9,13 +9,16 @@ use std::task::{Context, Poll, ready};
 use futures::StreamExt;
 use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
+use kontiki_connections::limits::STRANGER_BYTES_MAX;
+use kontiki_connections::strangers::Budget;
 use prometheus::IntCounter;
-use tokio::sync::{OwnedSemaphorePermit, mpsc};
+use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 use super::admission::Admission;
 use super::connection::{DONE, REFUSED};
 use super::frame::{Frame, FrameReader, write_frames};
+use super::slots::Slot;
 use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
 use crate::io::network::{Listener, Stream};
 use crate::io::task::spawn;
@@ -32,6 +35,7 @@ pub async fn serve(
     stop: CancellationToken,
 ) {
     let is_certified = listener.is_certified();
+    let strangers = Budget::new(STRANGER_BYTES_MAX);
     loop {
         let accepted = tokio::select! {
             biased;
@@ -40,19 +44,21 @@ pub async fn serve(
         };
         match accepted {
             Ok((stream, from)) => {
-                let Some(slot) = admission.begin_handshake() else {
+                let close = stop.child_token();
+                let Some(slot) = admission.begin_handshake(&from, close.clone()) else {
                     tracing::debug!(
                         from,
                         "peer connection closed: too many handshakes in progress"
                     );
                     continue;
                 };
-                let (admission, stop) = (admission.clone(), stop.clone());
+                let admission = admission.clone();
+                let strangers = strangers.clone();
                 spawn(async move {
                     tokio::select! {
                         biased;
-                        () = stop.cancelled() => {}
-                        () = receive(stream, &from, &admission, slot, is_certified) => {}
+                        () = close.cancelled() => {}
+                        () = receive(stream, &from, &admission, slot, &strangers, is_certified) => {}
                     }
                 });
             }
@@ -74,7 +80,8 @@ async fn receive(
     mut stream: Box<dyn Stream>,
     from: &str,
     admission: &Admission,
-    handshake_slot: OwnedSemaphorePermit,
+    handshake_slot: Slot,
+    strangers: &Arc<Budget>,
     is_certified: bool,
 ) {
     let introduction = async {
@@ -97,6 +104,7 @@ async fn receive(
                     stream,
                     from,
                     endpoint.service.clone(),
+                    strangers.account(),
                     is_certified,
                 )
                 .await;

@@ -5,15 +5,18 @@
 //! others require a member's certificate. [`Service`] provides the contents.
 
 use std::convert::Infallible;
+use std::future::ready;
 use std::io::Cursor;
 use std::sync::Arc;
 
+use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use hyper_util::server::conn::auto;
+use kontiki_connections::strangers::{Account, Inbound};
 use tokio::io::AsyncReadExt;
 
 use super::Service;
@@ -34,24 +37,45 @@ pub(super) async fn serve(
     stream: Box<dyn Stream>,
     from: &str,
     service: Arc<dyn Service>,
+    account: Arc<Account>,
     is_certified: bool,
 ) {
     let (read, write) = tokio::io::split(stream);
-    let stream = TokioIo::new(tokio::io::join(Cursor::new(opening).chain(read), write));
-    let answer = service_fn(move |request: Request<Incoming>| {
-        let answer = answer(&request, &*service, is_certified);
-        async move { Ok::<_, Infallible>(answer) }
-    });
-    let builder = auto::Builder::new(TokioExecutor::new());
-    match timeout(PEER_PAGES_TIME, builder.serve_connection(stream, answer)).await {
-        Ok(Ok(())) => {}
-        Ok(Err(error)) => tracing::debug!(from, error, "HTTP connection to the peer port failed"),
+    let stream = tokio::io::join(Cursor::new(opening).chain(read), write);
+    let connection = connection(Box::new(stream), service, &account, is_certified);
+    match timeout(PEER_PAGES_TIME, account.run(connection)).await {
+        Ok(None | Some(Ok(()))) => {}
+        Ok(Some(Err(error))) => {
+            tracing::debug!(from, error, "HTTP connection to the peer port failed");
+        }
         Err(_) => tracing::debug!(from, "HTTP connection to the peer port timed out"),
     }
 }
 
+/// Boxed, because the compiler cannot prove that a future which holds hyper's is `Send`.
+fn connection(
+    stream: Box<dyn Stream>,
+    service: Arc<dyn Service>,
+    account: &Arc<Account>,
+    is_certified: bool,
+) -> BoxFuture<'static, Result<(), String>> {
+    let answer = service_fn(move |request: Request<Inbound<Incoming>>| {
+        ready(Ok::<_, Infallible>(answer(
+            &request,
+            &*service,
+            is_certified,
+        )))
+    });
+    let stream = TokioIo::new(account.below_http(stream));
+    auto::Builder::new(TokioExecutor::new())
+        .serve_connection(stream, account.above_http(answer))
+        .into_owned()
+        .map_err(|error| error.to_string())
+        .boxed()
+}
+
 fn answer(
-    request: &Request<Incoming>,
+    request: &Request<Inbound<Incoming>>,
     service: &dyn Service,
     is_certified: bool,
 ) -> Response<String> {

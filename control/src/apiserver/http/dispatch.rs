@@ -9,8 +9,9 @@ use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use kontiki_auth::authentication::Credentials;
-use kontiki_auth::authentication::user::{AUTHENTICATED, is_in};
+use kontiki_auth::authentication::user::{ANONYMOUS, AUTHENTICATED, is_in};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_connections::strangers::Account;
 use kontiki_encodings::duration;
 use kontiki_informers::panics::contained_async;
 use kontiki_kinds::admission::{AuditAnnotations, Warnings};
@@ -276,6 +277,12 @@ impl HttpServer {
         let trail = trail.map(|trail| exchange.trail.get_or_init(|| trail));
 
         let (caller, credentials) = authenticated?;
+        if let Some(account) = parts.extensions.remove::<Arc<Account>>()
+            && caller.name != ANONYMOUS
+        {
+            account.trust();
+        }
+
         let impersonated = self.inner.gate.impersonate(&caller, &parts.headers).await?;
         if let (Some(trail), Some(user)) = (trail, &impersonated) {
             trail.impersonates(user);

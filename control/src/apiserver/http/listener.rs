@@ -16,6 +16,7 @@ use hyper_util::server::conn::auto;
 use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
+use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
@@ -81,7 +82,8 @@ async fn connection(
     upgrades: Upgrades,
 ) {
     let shutdown = upgrades.shutdown.clone();
-    let stream = GuardedIo::new(stream, place.clone());
+    let account = place.account().clone();
+    let stream = account.below_tls(GuardedIo::new(stream, place.clone()));
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
         () = place.clone().must_close(TIMEOUTS) => return,
@@ -120,8 +122,9 @@ async fn connection(
             async move { Ok::<_, Infallible>(response.await) }
         })
     };
+    let stream = TokioIo::new(account.below_http(stream));
     let connection = builder()
-        .serve_connection_with_upgrades(TokioIo::new(stream), service)
+        .serve_connection_with_upgrades(stream, account.above_http(service))
         .into_owned();
     let shut_down = auto::UpgradeableConnection::graceful_shutdown;
     tokio::select! {
@@ -142,7 +145,7 @@ async fn handle(
     peer: Peer,
     place: Arc<Place>,
     upgrades: Upgrades,
-    mut request: Request<Incoming>,
+    mut request: Request<Inbound<Incoming>>,
 ) -> Response<ResponseBody<Body>> {
     let counted = place.request();
     let is_http2 = request.version() == Version::HTTP_2;
@@ -158,6 +161,8 @@ async fn handle(
         false => overloaded(is_http2),
     };
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+        // Also an anonymous user has been authorized, and what follows has limits of its own.
+        place.account().trust();
         // The body keeps the request open in the audit log and the metrics, also where it is empty.
         let body = std::mem::take(response.body_mut());
         let (running, body) = match Framing::of(&response) {

@@ -138,6 +138,7 @@ async fn connection(
     let Some(tls) = tls else {
         return requests(stream, client, proxy, place).await;
     };
+    let stream = place.account().below_tls(stream);
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)) => handshake,
         () = place.clone().must_close(TIMEOUTS) => return,
@@ -175,8 +176,10 @@ where
         .timer(TokioTimer::new())
         .keep_alive_interval(INGRESS_KEEP_ALIVE)
         .keep_alive_timeout(INGRESS_KEEP_ALIVE);
+    let account = place.account().clone();
+    let stream = TokioIo::new(account.below_http(Escaping::new(stream)));
     let connection = builder
-        .serve_connection_with_upgrades(TokioIo::new(Escaping::new(stream)), service)
+        .serve_connection_with_upgrades(stream, account.above_http(service))
         .into_owned();
     let shut_down = auto::UpgradeableConnection::graceful_shutdown;
     if let Err(error) = place

@@ -4,7 +4,8 @@
 //! response. When the client disconnects, the body is dropped and the RPC with it.
 
 use axum::body::Body;
-use axum::http::{HeaderMap, StatusCode};
+use axum::http::StatusCode;
+use axum::http::request::Parts;
 use axum::response::Response;
 use bytes::Bytes;
 use futures::stream::{BoxStream, unfold};
@@ -23,14 +24,14 @@ pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
 pub(super) async fn over_http(
     gateway: &Gateway,
     call: &Call,
-    headers: &HeaderMap,
+    head: &Parts,
     body: Body,
 ) -> Result<Response, Status> {
     let pieces = body
         .into_data_stream()
         .map_err(|error| Status::invalid_argument(error.to_string()))
         .boxed();
-    let mut answers = match open(gateway, call, headers, pieces).await {
+    let mut answers = match open(gateway, call, head, pieces).await {
         Ok(answers) => answers,
         Err(status) => return Ok(failed(&status)),
     };
@@ -65,7 +66,7 @@ fn failed(status: &Status) -> Response {
 pub(super) async fn open(
     gateway: &Gateway,
     call: &Call,
-    headers: &HeaderMap,
+    head: &Parts,
     pieces: Pieces,
 ) -> Result<Answers, Status> {
     let mut requests = Requests {
@@ -84,12 +85,12 @@ pub(super) async fn open(
     let (broken, failure) = oneshot::channel();
     let path = call.path.clone();
     let stream = if call.streams_in {
-        let request = gateway.request(headers, requests.stream(first, broken));
+        let request = gateway.request(head, requests.stream(first, broken));
         client.streaming(request, path, Encoded).await?.into_inner()
     } else {
         let message = first.unwrap_or_default();
         client
-            .server_streaming(gateway.request(headers, message), path, Encoded)
+            .server_streaming(gateway.request(head, message), path, Encoded)
             .await?
             .into_inner()
     };

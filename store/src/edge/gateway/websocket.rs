@@ -6,11 +6,13 @@ use std::sync::Arc;
 use axum::extract::ws::{Message, WebSocket, WebSocketUpgrade};
 use axum::extract::{FromRequestParts, Request};
 use axum::http::header::{AUTHORIZATION, SEC_WEBSOCKET_PROTOCOL, UPGRADE};
+use axum::http::request::Parts;
 use axum::http::{HeaderMap, HeaderValue};
 use axum::response::{IntoResponse, Response};
 use bytes::Bytes;
 use futures::stream::{SplitSink, SplitStream};
 use futures::{SinkExt, StreamExt};
+use kontiki_connections::strangers::{Account, Charge, request_cost};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::Status;
@@ -29,29 +31,40 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, call: Call, request: Request)
     let upgrade = match WebSocketUpgrade::from_request_parts(&mut parts, &()).await {
         Ok(upgrade) => upgrade
             .protocols(["Bearer"])
+            .max_frame_size(gateway.request_bytes_max)
             .max_message_size(gateway.request_bytes_max),
         Err(rejection) => return rejection.into_response(),
     };
-    let mut headers = parts.headers;
     // Browsers cannot set headers on a WebSocket and send `Sec-WebSocket-Protocol: Bearer, <token>`
     // instead.
-    let token = headers
+    let token = parts
+        .headers
         .get(SEC_WEBSOCKET_PROTOCOL)
         .and_then(|value| value.to_str().ok()?.strip_prefix("Bearer, "));
     if let Some(token) =
         token.and_then(|token| HeaderValue::from_str(&format!("Bearer {token}")).ok())
     {
-        headers.insert(AUTHORIZATION, token);
+        parts.headers.insert(AUTHORIZATION, token);
     }
-    upgrade.on_upgrade(move |socket| run(gateway, call, headers, socket))
+
+    // The head outlives its request, and the library reserves the declared length of a frame.
+    let account = parts.extensions.get::<Arc<Account>>();
+    let charge = account.map(|account| {
+        let head = request_cost(&parts.uri, &parts.headers);
+        Charge::new(account, head + gateway.request_bytes_max)
+    });
+    upgrade.on_upgrade(move |socket| async move {
+        run(gateway, call, parts, socket).await;
+        drop(charge);
+    })
 }
 
-async fn run(gateway: Arc<Gateway>, call: Call, headers: HeaderMap, socket: WebSocket) {
+async fn run(gateway: Arc<Gateway>, call: Call, head: Parts, socket: WebSocket) {
     let (mut sink, source) = socket.split();
     let (requests, pieces) = mpsc::channel(1);
     let serving = async {
         let pieces = ReceiverStream::new(pieces).map(Ok).boxed();
-        let mut answers = match stream::open(&gateway, &call, &headers, pieces).await {
+        let mut answers = match stream::open(&gateway, &call, &head, pieces).await {
             Ok(answers) => answers,
             Err(status) => return failed(&mut sink, &status).await,
         };

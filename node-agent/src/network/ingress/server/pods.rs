@@ -23,6 +23,7 @@ use hyper::body::Incoming;
 use hyper::client::conn::{http1, http2};
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
 use kontiki_connections::limits::HEADERS_MAX;
+use kontiki_connections::strangers::Inbound;
 use parking_lot::Mutex;
 
 use super::link::Link;
@@ -32,7 +33,7 @@ use crate::limits::{
 };
 use crate::network::ingress::endpoints::Protocol;
 
-pub(crate) type RequestBody = Either<Limited<Incoming>, Empty<Bytes>>;
+pub(crate) type RequestBody = Either<Limited<Inbound<Incoming>>, Empty<Bytes>>;
 
 type Key = (SocketAddr, Link);
 

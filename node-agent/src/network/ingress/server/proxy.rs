@@ -21,6 +21,7 @@ use hyper::body::Incoming;
 use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_connections::limits::Limits;
+use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{Gate, NoMemory, Place, RequestGuard, ResponseBody};
 use kontiki_rules::ingress::Upstream;
 use tokio::sync::watch;
@@ -44,7 +45,7 @@ pub(crate) enum Rules {
 /// A request as it has arrived.
 pub(super) struct Arrival {
     pub request: Parts,
-    pub body: Incoming,
+    pub body: Inbound<Incoming>,
     pub authority: Option<Authority>,
     pub client: Client,
 }
@@ -79,10 +80,11 @@ impl Proxy {
 
     pub(super) async fn answer(
         self: Arc<Self>,
-        request: Request<Incoming>,
+        request: Request<Inbound<Incoming>>,
         client: Client,
         place: Arc<Place>,
     ) -> Response<ResponseBody<Body>> {
+        place.account().welcome();
         let counted = place.request();
         let is_http1 = request.version() < Version::HTTP_2;
         let response = match place.may_work() {
@@ -116,7 +118,7 @@ impl Proxy {
 
     async fn forward(
         &self,
-        mut request: Request<Incoming>,
+        mut request: Request<Inbound<Incoming>>,
         client: Client,
         place: &Arc<Place>,
     ) -> Result<Response<Body>, Reply> {
@@ -142,6 +144,8 @@ impl Proxy {
             Rules::Gateway(port) => self.answer_for_gateway(port, arrival).await?,
         };
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
+            // From here on, bytes are only copied.
+            place.account().trust();
             let copying = copy(
                 upgraded_client,
                 hyper::upgrade::on(&mut response),

@@ -1,0 +1,62 @@
+//! Accepts the connections of browsers, with the limits of every other port: any user of the
+//! machine can connect.
+
+use std::convert::Infallible;
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Router;
+use http::Request;
+use hyper::body::Incoming;
+use hyper::service::{Service as _, service_fn};
+use hyper_util::rt::TokioIo;
+use hyper_util::server::conn::auto;
+use hyper_util::service::TowerToHyperService;
+use kontiki_connections::limits::Limits;
+use kontiki_connections::strangers::Inbound;
+use kontiki_connections::{Gate, GuardedIo, Place, Timeouts};
+use tokio::net::{TcpListener, TcpStream};
+use tokio_util::sync::CancellationToken;
+
+use super::gate::Caller;
+
+/// None: browsers open connections before they need them.
+const TIMEOUTS: Timeouts = Timeouts {
+    first_request: Duration::MAX,
+    idle: None,
+    unread: None,
+};
+
+pub(super) async fn serve(listener: TcpListener, router: Router) -> Infallible {
+    let gate = Gate::new(Limits::of_process());
+    loop {
+        let (stream, peer, place) = gate.accept(&listener, |_| false).await;
+        let caller = Caller::of(&stream, peer);
+        tokio::spawn(connection(stream, caller, place, router.clone()));
+    }
+}
+
+async fn connection(stream: TcpStream, caller: Caller, place: Arc<Place>, router: Router) {
+    let router = TowerToHyperService::new(router);
+    // Only strangers are replaced when the port is full.
+    let _busy = place.request();
+    let service = service_fn(move |mut request: Request<Inbound<Incoming>>| {
+        request.extensions_mut().insert(caller);
+        router.call(request)
+    });
+
+    let account = place.account().clone();
+    let stream = TokioIo::new(account.below_http(GuardedIo::new(stream, place.clone())));
+    let mut builder = kontiki_connections::http_server();
+    builder.http1().header_read_timeout(None);
+    let connection = builder
+        .serve_connection_with_upgrades(stream, account.above_http(service))
+        .into_owned();
+
+    let shut_down = auto::UpgradeableConnection::graceful_shutdown;
+    let never = CancellationToken::new();
+    // A failed connection is the browser's to report.
+    let _ = place
+        .drive_by(connection, shut_down, TIMEOUTS, never, Duration::ZERO)
+        .await;
+}
