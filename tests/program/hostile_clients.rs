@@ -4,6 +4,7 @@
 mod api;
 mod kinds;
 mod store;
+mod strangers;
 
 use std::process::Command;
 use std::time::{Duration, Instant};

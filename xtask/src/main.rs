@@ -25,6 +25,7 @@ mod figures;
 #[cfg(test)]
 mod first_build;
 mod fixtures;
+mod flood;
 mod identities;
 mod layers;
 mod limits;
@@ -86,6 +87,8 @@ cargo xtask <command>
            and --planted shows that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, and --program with another program or commit
+  flood    flood every port of a cluster as a client without credentials, for 10 minutes or for --minutes M, and check
+           its memory and that its users are served
   soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource
            grows; with --program, against that program
   screenshot       take README's picture of the web view
@@ -134,6 +137,7 @@ fn main() -> ExitCode {
         "conformance" => conformance::test(&rest),
         "simulate" => simulate::command(&rest),
         "drill" => drill::command(&rest),
+        "flood" => flood::command(&rest),
         "soak" => soak::command(&rest),
         "screenshot" => web_view::screenshot(),
         "view-speed" => web_view::speed(&rest),
