@@ -22,10 +22,11 @@ use serde_json::Value;
 pub use self::create::{
     NamespaceState, check_namespace, check_unversioned, create, finish_create, prepare_create,
 };
-pub use self::delete::{DeleteOptions, Deletion, delete};
+pub use self::delete::{DeleteOptions, Deletion, check_preconditions, delete};
 pub use self::update::{Update, check_patched_uid, finish_update, prepare_update, update};
 use crate::catalog::Kind;
 pub use crate::catalog::json_fields::{meta, set_meta};
+pub use crate::catalog::metadata::{check_path, check_uid};
 pub use crate::catalog::{Target, group_version, selector};
 
 /// Removes `null` members and empty values, which Go does not tell from absent ones. Those of

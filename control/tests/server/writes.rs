@@ -308,3 +308,116 @@ async fn an_object_too_deep_for_a_list_is_refused() {
     );
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_scale_is_written_only_to_the_object_that_it_names() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let deployments = "/apis/apps/v1/namespaces/default/deployments";
+    let labels = json!({"a": "b"});
+    let template = json!({"metadata": {"labels": labels}, "spec": {"containers": [{"name": "c", "image": "i"}]}});
+    let spec = json!({"replicas": 0, "selector": {"matchLabels": labels}, "template": template});
+    let made = create(
+        admin,
+        deployments,
+        json!({"metadata": {"name": "a"}, "spec": spec}),
+    )
+    .await;
+
+    let path = format!("{deployments}/a/scale");
+    for (metadata, code, replicas) in [
+        (json!({"uid": "another"}), 409, 0),
+        (json!({"resourceVersion": "1"}), 409, 0),
+        (json!({"name": "another"}), 400, 0),
+        (json!({"namespace": "another"}), 400, 0),
+        (
+            json!({"uid": made["metadata"]["uid"], "resourceVersion": "0"}),
+            200,
+            1,
+        ),
+    ] {
+        let scale = json!({"apiVersion": "autoscaling/v1", "kind": "Scale", "metadata": metadata, "spec": {"replicas": 1}});
+        let codes = [
+            call(admin, "PUT", &path, scale.clone()).await.0,
+            call(admin, "PATCH", &path, scale.clone()).await.0,
+            apply(admin, &format!("{path}?fieldManager=m&force=true"), &scale)
+                .await
+                .0,
+        ];
+        assert_eq!(codes, [code; 3], "{metadata}");
+
+        let (_, scale) = call(admin, "GET", &path, Value::Null).await;
+        assert_eq!(scale["spec"]["replicas"].as_i64().unwrap_or(0), replicas);
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn preconditions_hold_for_bindings_tokens_evictions_and_a_put_that_would_create() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let core = "/api/v1/namespaces/default";
+    create(
+        admin,
+        &format!("{core}/serviceaccounts"),
+        json!({"metadata": {"name": "a"}}),
+    )
+    .await;
+    let spec = json!({"serviceAccountName": "a", "schedulerName": "none", "containers": [{"name": "c", "image": "i"}]});
+    create(
+        admin,
+        &format!("{core}/pods"),
+        json!({"metadata": {"name": "a"}, "spec": spec}),
+    )
+    .await;
+
+    let named = |field: &str, value: &str| {
+        let mut body = json!({"metadata": {"name": "a"}});
+        body["metadata"][field] = value.into();
+        body
+    };
+    let binding = |field: &str, value: &str| {
+        let mut body = named(field, value);
+        body["target"] = json!({"name": "node"});
+        body
+    };
+    for (method, path, body, code) in [
+        (
+            "POST",
+            "pods/a/binding",
+            binding("resourceVersion", "1"),
+            409,
+        ),
+        ("POST", "pods/a/binding", binding("name", "another"), 400),
+        (
+            "POST",
+            "pods/a/eviction",
+            named("namespace", "another"),
+            400,
+        ),
+        (
+            "POST",
+            "serviceaccounts/a/token",
+            named("uid", "another"),
+            409,
+        ),
+        (
+            "DELETE",
+            "pods/a",
+            json!({"preconditions": {"uid": ""}}),
+            409,
+        ),
+        ("PUT", "endpoints/a", named("uid", "deleted"), 409),
+        ("PUT", "endpoints/a", named("resourceVersion", "1"), 201),
+        ("POST", "pods/a/binding", binding("uid", ""), 201),
+    ] {
+        let (found, answer) = call(admin, method, &format!("{core}/{path}"), body.clone()).await;
+        assert_eq!(found, code, "{path} {body}: {answer}");
+    }
+
+    let status = "/api/v1/namespaces/default/status";
+    let misplaced = json!({"metadata": {"namespace": "another"}});
+    let (code, answer) = call(admin, "PATCH", status, misplaced).await;
+    assert_eq!((code, answer["metadata"].get("namespace")), (200, None));
+    world.stop().await;
+}

@@ -54,27 +54,10 @@ pub(crate) fn for_update(
     new: &mut Value,
     old: &Value,
 ) -> Result<(), ApiError> {
-    check_namespace_matches(kind, namespace, new)?;
     let old = typed::metadata(old);
-    let name = old.name().to_owned();
-    match typed::metadata(new).name() {
-        "" => set_meta(new, "name", Some(name.clone().into())),
-        other if other != name => {
-            let why = format!(
-                "the name of the object ({other}) does not match the name on the URL ({name})"
-            );
-            return Err(ApiError::bad_request(why));
-        }
-        _ => {}
-    }
-    let uid = typed::metadata(new).uid();
-    if !uid.is_empty() && uid != old.uid() {
-        let why = format!(
-            "Precondition failed: UID in precondition: {uid}, UID in object meta: {}",
-            old.uid()
-        );
-        return Err(ApiError::conflict(&kind.group, &kind.resource, &name, &why));
-    }
+    check_path(kind, namespace, old.name(), new)?;
+    check_uid(kind, old.name(), new, old.uid())?;
+
     let kept = [
         "uid",
         "creationTimestamp",
@@ -91,6 +74,44 @@ pub(crate) fn for_update(
     Ok(())
 }
 
+/// Gives a body the name and the namespace of its path.
+///
+/// # Errors
+/// 400 if it has others.
+pub fn check_path(
+    kind: &Kind,
+    namespace: Option<&str>,
+    name: &str,
+    body: &mut Value,
+) -> Result<(), ApiError> {
+    check_namespace_matches(kind, namespace, body)?;
+    match typed::metadata(body).name() {
+        "" => set_meta(body, "name", Some(name.into())),
+        other if other != name => {
+            let why = format!(
+                "the name of the object ({other}) does not match the name on the URL ({name})"
+            );
+            return Err(ApiError::bad_request(why));
+        }
+        _ => {}
+    }
+    Ok(())
+}
+
+/// A body with a UID is only about that one object. `stored` is empty if there is no object.
+///
+/// # Errors
+/// 409 for another UID.
+pub fn check_uid(kind: &Kind, name: &str, body: &Value, stored: &str) -> Result<(), ApiError> {
+    let uid = typed::metadata(body).uid();
+    if uid.is_empty() || uid == stored {
+        return Ok(());
+    }
+    let why =
+        format!("Precondition failed: UID in precondition: {uid}, UID in object meta: {stored}");
+    Err(ApiError::conflict(&kind.group, &kind.resource, name, &why))
+}
+
 fn check_namespace_matches(
     kind: &Kind,
     namespace: Option<&str>,
@@ -103,7 +124,11 @@ fn check_namespace_matches(
             Ok(())
         }
         (true, Some(namespace)) if given == namespace => Ok(()),
-        (false, _) if given.is_empty() => Ok(()),
+        // Templates give every object a namespace.
+        (false, _) => {
+            set_meta(object, "namespace", None);
+            Ok(())
+        }
         _ => {
             let why = "the namespace of the provided object does not match the namespace sent on the request";
             Err(ApiError::bad_request(why))

@@ -40,8 +40,9 @@ impl DeleteOptions {
         let text = |value: Option<&str>| value.filter(|text| !text.is_empty()).map(str::to_owned);
         let mut options = Self {
             grace_period_s: body.grace_period_seconds(),
-            uid: text(body.preconditions().uid()),
-            resource_version: text(body.preconditions().resource_version()),
+            // An empty one, as from a script's unset variable, matches no object.
+            uid: body.preconditions().uid().map(str::to_owned),
+            resource_version: body.preconditions().resource_version().map(str::to_owned),
             propagation: text(body.propagation_policy()),
             dry_run: body.dry_run().contains("All"),
         };
@@ -175,7 +176,13 @@ pub fn delete(
     })
 }
 
-fn check_preconditions(kind: &Kind, old: &Value, options: &DeleteOptions) -> Result<(), ApiError> {
+/// # Errors
+/// 409 if `old` is not the object, or not the version, that the options name.
+pub fn check_preconditions(
+    kind: &Kind,
+    old: &Value,
+    options: &DeleteOptions,
+) -> Result<(), ApiError> {
     let name = typed::metadata(old).name();
     let (uid, version) = (
         typed::metadata(old).uid(),

@@ -3,10 +3,9 @@
 use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::admission::Operation;
-use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
-use kontiki_kinds::verbs::DeleteOptions;
+use kontiki_kinds::verbs::{DeleteOptions, check_preconditions};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
@@ -35,6 +34,8 @@ impl Resources {
             .cache(catalog::kind("policy", "poddisruptionbudgets"));
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let pod = self.api.get(key, false).await?;
+            // Before a budget is spent on a pod that is not meant.
+            check_preconditions(key.kind, &pod, &options)?;
             cache.wait_for_latest().await?;
             let budgets: Vec<Value> = cache
                 .within(key.namespace, None)
@@ -54,12 +55,8 @@ impl Resources {
                         .await?
                 }
             }
-            // A conflict with the client's own preconditions is final.
-            let may_retry = attempt.resource_version != options.resource_version
-                && options
-                    .uid
-                    .as_deref()
-                    .is_none_or(|uid| uid == typed::metadata(&pod).uid());
+            // A conflict with the client's own version is final.
+            let may_retry = attempt.resource_version != options.resource_version;
             match self.delete_evicted(&write, key, attempt).await {
                 // The pod may have become healthy, so that its budget counts now.
                 Err(error) if error.code == 409 && may_retry => {}
@@ -102,14 +99,7 @@ impl Resources {
     ) -> Result<(), ApiError> {
         if !options.dry_run {
             let edit = |old: &Value, ctx: &Context| {
-                let differs = |wanted: &Option<String>, field| {
-                    wanted.as_ref().is_some_and(|w| w != meta(old, field))
-                };
-                if differs(&options.uid, "uid")
-                    || differs(&options.resource_version, "resourceVersion")
-                {
-                    return Err(ApiError::stale("", "pods", key.name));
-                }
+                check_preconditions(key.kind, old, &options)?;
                 Ok(with_condition(old, &ctx.now))
             };
             let status = WriteOptions {

@@ -7,9 +7,9 @@ use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
-use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
+use kontiki_kinds::verbs::{DeleteOptions, check_uid, set_meta};
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed;
 use serde_json::{Value, json};
@@ -239,8 +239,13 @@ impl Resources {
         }
 
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
-            self.modify_or_create(call, key, &options, &|_, _| Ok(object.clone()))
-                .await?
+            let edit = |old: Option<&Value>, _: &Context| {
+                if old.is_none() {
+                    check_uid(kind, key.name, &object, "")?;
+                }
+                Ok(object.clone())
+            };
+            self.modify_or_create(call, key, &options, &edit).await?
         } else {
             (
                 StatusCode::OK,
@@ -272,7 +277,9 @@ impl Resources {
             }
 
             self.authorize_create(call, key).await?;
-            let new = edit(None, &clock::context(&call.user))?;
+            let mut new = edit(None, &clock::context(&call.user))?;
+            // As upstream: only a UID ties the request to an object that is gone.
+            set_meta(&mut new, "resourceVersion", None);
             match self.api.create(key.kind, key.namespace, new, options).await {
                 Err(error) if error.reason == "AlreadyExists" => {}
                 made => return Ok((StatusCode::CREATED, made?)),

@@ -5,8 +5,8 @@ use http::StatusCode;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Kind, Target};
-use kontiki_kinds::verbs::check_type_of;
 use kontiki_kinds::verbs::list::flag;
+use kontiki_kinds::verbs::{check_path, check_type_of, check_uid};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
@@ -80,9 +80,15 @@ impl Resources {
                 )?,
             };
             check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
-            if !["", typed::metadata(&object).resource_version()]
-                .contains(&typed::metadata(&wanted).resource_version())
-            {
+            check_path(key.kind, key.namespace, key.name, &mut wanted)?;
+            let stored = typed::metadata(&object);
+            check_uid(key.kind, key.name, &wanted, stored.uid())?;
+            let is_current = match typed::metadata(&wanted).resource_version() {
+                "" => true,
+                "0" => key.kind.strategy.allows_unconditional_update(),
+                version => version == stored.resource_version(),
+            };
+            if !is_current {
                 break;
             }
             let options = self
@@ -151,8 +157,10 @@ fn merge(
         .strategy
         .scale(&merged)
         .map_or(json!(0), |new| new["spec"]["replicas"].clone());
-    if let Some(version) = applied["metadata"].get("resourceVersion") {
-        set_meta(&mut scale, "resourceVersion", Some(version.clone()));
+    for field in ["namespace", "uid", "resourceVersion"] {
+        if let Some(given) = applied["metadata"].get(field) {
+            set_meta(&mut scale, field, Some(given.clone()));
+        }
     }
     Ok(scale)
 }

@@ -7,7 +7,8 @@ use kontiki_auth::authentication::token_request;
 use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::{Context, Target, group_version};
-use kontiki_schema::status::ApiError;
+use kontiki_kinds::verbs::{check_path, check_uid};
+use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
@@ -96,11 +97,9 @@ impl Resources {
             "apiVersion".to_owned(),
             group_version(&served.group, &served.version).into(),
         );
-        if operation != Operation::Connect
-            && let Value::Object(metadata) = fields.entry("metadata").or_insert(json!({}))
-        {
-            metadata.entry("name").or_insert(key.name.into());
-            metadata.insert("namespace".to_owned(), key.namespace.into());
+        if operation != Operation::Connect {
+            fields.entry("metadata").or_insert(json!({}));
+            check_path(key.kind, key.namespace, key.name, request)?;
         }
         let options = match operation {
             // The query is for the container or the proxied server, so `dryRun` means nothing here.
@@ -128,6 +127,11 @@ impl Resources {
             namespace,
             name,
         };
+        if !["", key.name].contains(&typed::metadata(&binding).name()) {
+            return Err(ApiError::bad_request(
+                "name in URL does not match name in Binding object",
+            ));
+        }
         let options = self
             .admit_request(call, Operation::Create, key, "binding", &mut binding)
             .await?;
@@ -139,6 +143,17 @@ impl Resources {
 
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut request = body::plain(&call.headers, &body::read(call, body).await?)?;
+        let name = typed::metadata(&request).name();
+        if !["", key.name].contains(&name) {
+            let why = "must match the service account name if specified";
+            let error = FieldError::invalid("metadata.name", &name.into(), why);
+            return Err(ApiError::invalid(
+                "authentication.k8s.io",
+                "TokenRequest",
+                key.name,
+                &[error],
+            ));
+        }
         self.admit_request(call, Operation::Create, key, "token", &mut request)
             .await?;
         let namespace = key.namespace.unwrap_or_default();
@@ -148,6 +163,12 @@ impl Resources {
             self.bound_object(namespace, reference)
         );
         let (account, bound) = (account?, bound?);
+        check_uid(
+            key.kind,
+            key.name,
+            &request,
+            typed::metadata(&account).uid(),
+        )?;
         let node = bound.as_ref().and_then(|pod| {
             self.api
                 .cached("nodes", "", pod["spec"]["nodeName"].as_str()?)

@@ -29,12 +29,21 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
         return Err(ApiError::new(500, "", message));
     }
     let conflict = |why: &str| Err(ApiError::conflict("", "pods/binding", name, why));
-    let wanted_uid = binding.metadata().uid();
-    let uid = pod.metadata().uid();
-    if !wanted_uid.is_empty() && wanted_uid != uid {
-        return conflict(&format!(
-            "Precondition failed: UID in precondition: {wanted_uid}, UID in object meta: {uid}"
-        ));
+    let wanted = binding.metadata();
+    let stored = pod.metadata();
+    for (what, wanted, stored) in [
+        ("UID", wanted.uid(), stored.uid()),
+        (
+            "ResourceVersion",
+            wanted.resource_version(),
+            stored.resource_version(),
+        ),
+    ] {
+        if !wanted.is_empty() && wanted != stored {
+            return conflict(&format!(
+                "Precondition failed: {what} in precondition: {wanted}, {what} in object meta: {stored}"
+            ));
+        }
     }
     if pod.metadata().deletion_timestamp().is_some() {
         return conflict(&format!(
