@@ -6,8 +6,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::support::dev::{Dev, Kubectl};
-use crate::support::text;
+use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::{Process, text, wait_for};
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
@@ -33,6 +33,7 @@ fn every_kubectl_reaches_running_containers() {
         proxies(&kubectl, &pod);
         if n == 0 {
             without_kubectl(&dev, &kubectl, &pod);
+            a_deleted_account_loses_its_streams(&dev, &pod);
         }
         run_interactively(&kubectl, n);
         // Older ones use an API that Kubernetes has removed.
@@ -42,6 +43,63 @@ fn every_kubectl_reaches_running_containers() {
         kubectl.run(&["delete", "pod", &pod, "--now"]);
     }
     dev.stop();
+}
+
+fn a_deleted_account_loses_its_streams(dev: &Dev, pod: &str) {
+    let kubectl = dev.kubectl();
+    kubectl.run(&["create", "serviceaccount", "guest"]);
+    kubectl.run(&[
+        "create",
+        "rolebinding",
+        "guest",
+        "--clusterrole=admin",
+        "--serviceaccount=default:guest",
+    ]);
+    let mut file = kube::config::Kubeconfig::read_from(dev.kubeconfig()).unwrap();
+    let token = kubectl.run(&["create", "token", "guest"]);
+    for user in &mut file.auth_infos {
+        user.auth_info = Some(kube::config::AuthInfo {
+            token: Some(token.trim().into()),
+            ..Default::default()
+        });
+    }
+    let file = kubectl.manifest(&serde_json::to_string(&file).unwrap());
+
+    let start = |name: &str, arguments: &[&str]| {
+        let log = dev.dir.path().join(name);
+        let mut command = kubectl.command(&["--kubeconfig", file.path().to_str().unwrap()]);
+        let process = Process::spawn(name, command.args(arguments), &log);
+        wait_for(name, TIMEOUT, || {
+            std::fs::read_to_string(&log)
+                .unwrap()
+                .contains("tick")
+                .then_some(())
+        });
+        process
+    };
+    let script = "while echo tick | tee /proc/1/fd/1; do sleep 0.1; done";
+    let mut streams = [
+        start(
+            "exec",
+            &["exec", pod, "-c", "web", "--", "sh", "-c", script],
+        ),
+        start("logs", &["logs", "-f", pod, "-c", "web"]),
+    ];
+
+    kubectl.run(&["delete", "serviceaccount", "guest"]);
+    kubectl.run(&[
+        "exec",
+        pod,
+        "-c",
+        "web",
+        "--",
+        "sh",
+        "-c",
+        "echo more > /proc/1/fd/1",
+    ]);
+    for stream in &mut streams {
+        stream.exited(TIMEOUT);
+    }
 }
 
 /// A pod with a web server, and a container that answers its standard input.

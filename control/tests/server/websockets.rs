@@ -200,3 +200,34 @@ async fn a_browsers_token_works_until_it_is_revoked() {
     assert_closed(&mut socket).await;
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_watch_of_a_join_token_ends_with_the_token() {
+    let (world, admin) = with_two_maps().await;
+    let secrets = "/api/v1/namespaces/kube-system/secrets";
+    let secret = json!({
+        "metadata": {"name": "bootstrap-token-abcdef"}, "type": "bootstrap.kubernetes.io/token",
+        "stringData": {"token-id": "abcdef", "token-secret": "0123456789abcdef", "usage-bootstrap-authentication": "true"},
+    });
+    create(&admin, secrets, secret).await;
+    let binding = json!({
+        "metadata": {"name": "joiner"}, "roleRef": {"kind": "ClusterRole", "name": "cluster-admin"},
+        "subjects": [{"kind": "User", "name": "system:bootstrap:abcdef"}],
+    });
+    let bindings = "/apis/rbac.authorization.k8s.io/v1/namespaces/w/rolebindings";
+    create(&admin, bindings, binding).await;
+
+    let joiner = world.anonymous(0).await;
+    let watch = format!("{MAPS}?watch=true&fieldSelector=metadata.name=a");
+    let bearer = [("authorization", "Bearer abcdef.0123456789abcdef")];
+    let (mut socket, _) = open(&joiner, &watch, &bearer).await.unwrap();
+    assert_eq!(event(&mut socket).await["type"], "ADDED");
+
+    let token = format!("{secrets}/bootstrap-token-abcdef");
+    call(&admin, "DELETE", &token, Value::Null).await;
+    // A list waits until the cache has heard of the deletion.
+    call(&admin, "GET", secrets, Value::Null).await;
+    call(&admin, "DELETE", &format!("{MAPS}/a"), Value::Null).await;
+    assert_closed(&mut socket).await;
+    world.stop().await;
+}

@@ -21,6 +21,7 @@ use kontiki_kinds::verbs::list::{Query as _, flag};
 use kontiki_schema::status::ApiError;
 
 use super::audit::Trail;
+use super::gate::session::Session;
 use super::metrics::Labels;
 use super::route::{ResourcePath, Route, route, verb};
 use super::undo::Undoing;
@@ -212,7 +213,12 @@ impl HttpServer {
             received_us,
             restoration: extensions.remove(),
         };
-        running.answered(self.run_in_time(call, &found, &attributes, body).await)
+        let session = Session::of(&self.inner.gate, &call, &attributes, &exchange.peer).await?;
+        let answer = self.run_in_time(call, &found, &attributes, body).await;
+        running.answered(match session {
+            Some(session) => answer.map(|response| session.attach(response)),
+            None => answer,
+        })
     }
 
     /// The paths of `kontiki history`, `undo` and `ui`. The first two authorize by the objects that

@@ -6,6 +6,7 @@ pub(super) mod certificates;
 mod ingress_secrets;
 pub(super) mod providers;
 mod reviews;
+pub(super) mod session;
 mod storage_access;
 
 use std::sync::Arc;

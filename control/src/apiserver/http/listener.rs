@@ -25,6 +25,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
+use super::gate::session::Session;
 use super::resources::connect;
 use super::websocket::{self, Framing};
 use super::{HttpServer, Peer, respond, route};
@@ -171,8 +172,13 @@ async fn handle(
                 None,
             ),
             None => (
-                connect::splice(client, hyper::upgrade::on(&mut response), upgrades.shutdown)
-                    .boxed(),
+                connect::splice(
+                    client,
+                    hyper::upgrade::on(&mut response),
+                    Session::ended(&response),
+                    upgrades.shutdown,
+                )
+                .boxed(),
                 Some(body),
             ),
         };

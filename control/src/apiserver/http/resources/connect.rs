@@ -186,8 +186,14 @@ fn agent_query(options: &Value) -> String {
         .join("&")
 }
 
-/// Copies between two upgraded connections until either side ends, or until `shutdown`.
-pub(crate) async fn splice(client: OnUpgrade, agent: OnUpgrade, shutdown: CancellationToken) {
+/// Copies between two upgraded connections until either side ends, the client's token is
+/// `revoked`, or `shutdown`.
+pub(crate) async fn splice(
+    client: OnUpgrade,
+    agent: OnUpgrade,
+    revoked: impl Future<Output = ()>,
+    shutdown: CancellationToken,
+) {
     let copying = async {
         let (client, agent) = tokio::try_join!(client, agent).map_err(std::io::Error::other)?;
         tokio::io::copy_bidirectional(&mut TokioIo::new(client), &mut TokioIo::new(agent)).await
@@ -196,6 +202,7 @@ pub(crate) async fn splice(client: OnUpgrade, agent: OnUpgrade, shutdown: Cancel
         copied = copying => if let Err(error) = copied {
             tracing::debug!(%error, "an upgraded connection failed");
         },
+        () = revoked => {}
         () = shutdown.cancelled() => {}
     }
 }

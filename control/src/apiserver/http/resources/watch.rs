@@ -9,7 +9,6 @@ use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Response, StatusCode};
-use kontiki_auth::authentication::Credentials;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::list::WatchOptions;
 use kontiki_kinds::verbs::table;
@@ -20,7 +19,6 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::Resources;
 use super::objects::{response_format, watch_options};
-use crate::apiserver::http::gate::Gate;
 use crate::apiserver::http::negotiate::Format;
 use crate::apiserver::http::protobuf::IsWatch;
 use crate::apiserver::http::websocket::Handshake;
@@ -44,8 +42,6 @@ struct WatchResponse {
     /// Both are kept between events: registering them again takes locks that all watches share.
     ends: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
-    /// Set for token credentials, which may be revoked during the watch.
-    token: Option<(Arc<Gate>, Credentials)>,
     /// Column definitions are only sent with the first Table.
     columns_sent: bool,
     done: bool,
@@ -97,10 +93,6 @@ impl Resources {
             interval.reset();
             interval
         });
-        let token = call
-            .credentials
-            .clone()
-            .filter(|credentials| credentials.token.is_some());
         let response = WatchResponse {
             kind: kind.clone(),
             format,
@@ -111,7 +103,6 @@ impl Resources {
             last_bookmark: 0,
             ends: Box::pin(tokio::time::sleep(timeout(&options))),
             shutdown: Box::pin(self.shutdown.clone().cancelled_owned()),
-            token: token.map(|credentials| (self.gate.clone(), credentials)),
             columns_sent: false,
             done: false,
         };
@@ -144,18 +135,11 @@ fn streamed(body: Body) -> Response<Body> {
 fn chunks(response: WatchResponse) -> impl Stream<Item = Result<Bytes, std::convert::Infallible>> {
     futures::stream::unfold(Box::new(response), |mut response| async move {
         let chunk = response.next_chunk().await?;
-        // Checked before each chunk, so that no events are sent after the token is revoked.
-        response.is_authenticated().then_some((Ok(chunk), response))
+        Some((Ok(chunk), response))
     })
 }
 
 impl WatchResponse {
-    fn is_authenticated(&self) -> bool {
-        self.token
-            .as_ref()
-            .is_none_or(|(gate, credentials)| gate.cached_user(credentials).is_some())
-    }
-
     /// Encodes the next events. `None` at the end of the watch.
     async fn next_chunk(&mut self) -> Option<Bytes> {
         if self.done {
