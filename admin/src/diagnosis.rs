@@ -9,6 +9,7 @@ mod culprit;
 mod deletions;
 mod network;
 mod pods;
+pub mod secrets;
 mod snapshot;
 mod survey;
 #[cfg(test)]

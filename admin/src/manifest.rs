@@ -171,6 +171,9 @@ impl Object {
             .await
         {
             Ok(_) => Ok(()),
+            Err(kube::Error::Api(status)) if self.kind.kind == "Secret" => Err(
+                kontiki_control::secrets::redacted(&status.message, &[&self.value]),
+            ),
             Err(kube::Error::Api(status)) => Err(status.message),
             Err(error) => Err(error.to_string()),
         }

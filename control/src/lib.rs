@@ -34,6 +34,7 @@ pub mod limits;
 pub mod local_member;
 pub mod plan;
 pub mod rotation;
+pub mod secrets;
 pub mod server;
 pub mod storage;
 mod tasks;

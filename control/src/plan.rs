@@ -8,7 +8,6 @@
 mod dry_run;
 mod edit;
 pub(crate) mod helm;
-mod redaction;
 mod request;
 mod sandbox;
 mod simulation;
@@ -33,8 +32,8 @@ pub use self::edit::Edit;
 use self::sandbox::{Sandbox, built_in};
 use self::simulation::Simulation;
 pub use self::tool::Tool;
-use crate::clock;
 use crate::history::delta::{essence, mask};
+use crate::{clock, secrets};
 
 /// How the objects will be applied.
 #[derive(Clone, Debug, Default)]
@@ -138,7 +137,13 @@ pub fn plan_with(
     // with the program.
     Box::pin(async move {
         let mut plan = Plan::default();
-        let answers = submission::submit_all(client, objects, &options, &mut plan).await?;
+        let given: Vec<Value> = objects
+            .iter()
+            .filter(|object| is_secret(object))
+            .cloned()
+            .collect();
+        let answers = submission::submit_all(client, objects, &options, &mut plan).await;
+        let answers = answers.map_err(|error| without_values(error, &given))?;
         forecast(client, answers, plan).await
     })
 }
@@ -172,7 +177,50 @@ async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube
             .for_each(|(resource, live)| simulation.delete(resource, live));
         simulation.run(&mut plan);
     }
+
+    hide_values(&mut plan, &answers);
     Ok(plan)
+}
+
+/// The last step of every plan, so that it does not matter who has written a message.
+fn hide_values(plan: &mut Plan, answers: &[Answer]) {
+    let (hidden, public): (Vec<&Answer>, Vec<&Answer>) =
+        answers.iter().partition(|answer| answer.is_of_secret());
+    let public: String = public
+        .iter()
+        .map(|answer| answer.given.to_string())
+        .chain(hidden.iter().map(|answer| title_of(&answer.given)))
+        .collect();
+    let versions = hidden
+        .iter()
+        .flat_map(|answer| answer.live.iter().chain([&answer.given]));
+    let values = secrets::Values::distinct(versions, public);
+
+    for message in plan
+        .problems
+        .iter_mut()
+        .chain(&mut plan.notes)
+        .chain(&mut plan.failure)
+    {
+        *message = values.hidden_in(message);
+    }
+}
+
+/// A webhook chooses the code of its refusal, which may be one that ends the plan.
+fn without_values(error: kube::Error, given: &[Value]) -> kube::Error {
+    match error {
+        kube::Error::Api(mut status) if !given.is_empty() => {
+            let given: Vec<&Value> = given.iter().collect();
+            status.message = secrets::redacted(&status.message, &given);
+            status.details = None;
+            kube::Error::Api(status)
+        }
+        other => other,
+    }
+}
+
+fn is_secret(object: &Value) -> bool {
+    object["kind"] == "Secret"
 }
 
 impl Answer {
@@ -184,7 +232,7 @@ impl Answer {
     }
 
     fn is_of_secret(&self) -> bool {
-        self.given["kind"] == "Secret"
+        is_secret(&self.given)
     }
 }
 
@@ -214,7 +262,7 @@ fn planned(answer: &Answer, result: &Value) -> Planned {
 fn problem(answer: &Answer, why: &str) -> String {
     let versions = [&answer.given, answer.live.as_ref().unwrap_or(&Value::Null)];
     let why = match answer.is_of_secret() {
-        true => &redaction::redacted(why, &versions),
+        true => &secrets::redacted(why, &versions),
         false => why,
     };
     format!("{} would be refused: {why}", title_of(&answer.given))

@@ -12,7 +12,7 @@ use kube::Client;
 use serde_json::Value;
 
 use super::snapshot::Snapshot;
-use super::{Cause, Diagnosis, network, pods};
+use super::{Cause, Diagnosis, network, pods, secrets};
 use crate::api::{self, Failure};
 use crate::history;
 
@@ -136,7 +136,7 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
 
     snapshot.now = Timestamp::now();
     snapshot.scope = BTreeSet::from([namespace.to_owned()]);
-    let diagnosis = Diagnosis::of(&snapshot);
+    let diagnosis = conclude(client, &snapshot).await;
     if namespace.is_empty()
         || diagnosis
             .findings()
@@ -162,11 +162,17 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
             snapshot.scope.insert(other);
         }
     }
-    let mut diagnosis = Diagnosis::of(&snapshot);
+    let mut diagnosis = conclude(client, &snapshot).await;
     for finding in &mut diagnosis.findings {
         finding.is_quiet |= !["", namespace].contains(&&*finding.object.namespace);
     }
     Ok(diagnosis)
+}
+
+async fn conclude(client: &Client, snapshot: &Snapshot) -> Diagnosis {
+    let mut diagnosis = Diagnosis::of(snapshot);
+    secrets::hide(client, snapshot, &mut diagnosis.findings).await;
+    diagnosis
 }
 
 async fn read(

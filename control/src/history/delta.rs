@@ -7,6 +7,8 @@ use kontiki_rules::annotations::TIMELINE;
 use kontiki_schema::apply::LAST_APPLIED;
 use serde_json::{Map, Value};
 
+use crate::secrets;
+
 /// The control plane keeps these up to date, as they do a status.
 pub(crate) const DERIVED_ANNOTATIONS: [&str; 3] = [
     "deployment.kubernetes.io/revision",
@@ -150,7 +152,7 @@ pub fn mask(is_secret: bool, before: &mut Value, after: &mut Value) {
         }
     }
     if is_secret {
-        mask_values(before, after);
+        secrets::mask(before, after);
     }
     for parent in ["/metadata/annotations", "/metadata"] {
         let is_empty = |object: &Value| {
@@ -162,35 +164,6 @@ pub fn mask(is_secret: bool, before: &mut Value, after: &mut Value) {
         if is_empty(before) && is_empty(after) {
             remove(before, parent);
             remove(after, parent);
-        }
-    }
-}
-
-/// Tools also keep copies or hashes of the values in annotations, so those are hidden too.
-fn mask_values(before: &mut Value, after: &mut Value) {
-    for place in ["/data", "/stringData", "/metadata/annotations"] {
-        let old = before.pointer(place).cloned().unwrap_or_default();
-        for (key, value) in after
-            .pointer_mut(place)
-            .and_then(Value::as_object_mut)
-            .into_iter()
-            .flatten()
-        {
-            let has_changed = old.get(key).is_some_and(|old| old != value);
-            *value = if has_changed {
-                "(hidden, changed)"
-            } else {
-                "(hidden)"
-            }
-            .into();
-        }
-        for (_, value) in before
-            .pointer_mut(place)
-            .and_then(Value::as_object_mut)
-            .into_iter()
-            .flatten()
-        {
-            *value = "(hidden)".into();
         }
     }
 }

@@ -1,10 +1,14 @@
 //! Any one object: what is wrong with it, what can be done to it, its owners, Events, history and
 //! YAML.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::api;
-use kontiki_admin::diagnosis::Name;
+use kontiki_admin::diagnosis::{Name, secrets};
 use kontiki_control::history::delta::mask;
+use kontiki_control::secrets::Values;
 use kontiki_rules::text::escaped;
 use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::typed::{self, apps_v1, core_v1};
@@ -14,12 +18,14 @@ use serde_json::Value;
 use super::discovery::{self, Kind};
 use super::parts::{badge, empty, search_link, table};
 use super::{Screen, findings, history, pod};
+use crate::feeds::{Loaded, after};
 use crate::item::{Health, list};
 use crate::target::{PODS, Target};
 
 const JSON: &str = "application/json";
 const EVENTS_MAX: usize = 100;
 const CHANGES_MAX: usize = 10;
+const SECRETS_INTERVAL: Duration = Duration::from_secs(10);
 /// Their controllers replace pods when the template changes.
 const RESTARTABLE: [&str; 3] = [
     "apps/v1/deployments",
@@ -37,6 +43,11 @@ pub(super) fn page(screen: &Screen<'_>, target: &Target) -> Markup {
         JSON,
     );
 
+    let hidden = listed.as_ref().and_then(|listed| {
+        let object = listed.as_ref().ok().and_then(|listed| find(listed, target));
+        hidden_values(screen, object.unwrap_or(&Value::Null))
+    });
+
     screen.show(discovery::kinds(screen), |kinds| {
         let Some(kind) = kinds.iter().find(|kind| kind.id == target.collection) else {
             return empty("The cluster has no such kind.");
@@ -47,18 +58,69 @@ pub(super) fn page(screen: &Screen<'_>, target: &Target) -> Markup {
                 h1 { @if kind.is_namespaced { span.quiet { (target.namespace) "/" } } (target.name) }
             }
             div #object { (screen.show(listed, |listed| {
-                match list(listed, "/items").iter().find(|one| typed::metadata(one).name() == target.name) {
-                    Some(object) => details(screen, target, kind, kinds, object),
+                match find(listed, target) {
+                    Some(object) => screen.show(hidden.clone(), |hidden| {
+                        let mut object = object.clone();
+                        object.get_mut("status").into_iter().for_each(|status| hide_in_messages(status, hidden));
+                        details(screen, target, kind, kinds, &object)
+                    }),
                     None => empty("It does not exist. If it was deleted, its history says when and by whom."),
                 }
             })) }
-            section #events { h2 { "Events" } (events(screen, target, kind)) }
+            section #events { h2 { "Events" } (events(screen, target, kind, hidden)) }
             section #changes {
                 div.row { h2 { "History" } a.end href=(history::link(&target.subject())) { "All changes" } }
                 (history::latest(screen, &target.subject(), CHANGES_MAX))
             }
         }
     })
+}
+
+fn find<'a>(listed: &'a Value, target: &Target) -> Option<&'a Value> {
+    list(listed, "/items")
+        .iter()
+        .find(|one| typed::metadata(one).name() == target.name)
+}
+
+/// Those of the object's Secrets, which its status and its Events may quote.
+fn hidden_values(screen: &Screen<'_>, object: &Value) -> Loaded<Values> {
+    // All are asked for, before the first that is still loading ends the search.
+    let asked: Vec<Loaded<Value>> = secrets::paths(object)
+        .iter()
+        .map(|path| secret(screen, path))
+        .collect();
+    let answers: Vec<_> = asked.into_iter().collect::<Option<_>>()?;
+    let readable = answers.iter().flatten().map(Arc::as_ref);
+    Some(Ok(Arc::new(secrets::values(object, readable))))
+}
+
+/// `null` if it is missing or forbidden, which is no reason to ask again sooner.
+fn secret(screen: &Screen<'_>, path: &str) -> Loaded<Value> {
+    let own = path.to_owned();
+    screen.app.feed(&format!("secret {path}"), move |app| {
+        let path = own.clone();
+        async move {
+            let secret: Value = api::get(&app.client, &path).await.unwrap_or_default();
+            Ok((secret, after(SECRETS_INTERVAL)))
+        }
+    })
+}
+
+fn hide_in_messages(status: &mut Value, hidden: &Values) {
+    match status {
+        Value::Array(items) => items
+            .iter_mut()
+            .for_each(|item| hide_in_messages(item, hidden)),
+        Value::Object(fields) => {
+            for (name, field) in fields {
+                match field {
+                    Value::String(text) if name == "message" => *text = hidden.hidden_in(text),
+                    _ => hide_in_messages(field, hidden),
+                }
+            }
+        }
+        _ => {}
+    }
 }
 
 fn selector_value(name: &str) -> String {
@@ -156,7 +218,7 @@ fn yaml(kind: &Kind, object: &Value) -> String {
         .collect()
 }
 
-fn events(screen: &Screen<'_>, target: &Target, kind: &Kind) -> Markup {
+fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Values>) -> Markup {
     let selector = format!(
         "involvedObject.kind={},involvedObject.name={}",
         kind.name,
@@ -176,13 +238,16 @@ fn events(screen: &Screen<'_>, target: &Target, kind: &Kind) -> Markup {
         latest?.parse::<Timestamp>().ok()
     };
 
+    let Some(Ok(hidden)) = hidden else {
+        return screen.loading();
+    };
     screen.show(listed, |listed| {
         let mut events = Vec::from_iter(list(listed, "/items").iter().map(core_v1::Event::of));
         events.sort_by_key(time);
         let rows = html! { @for event in events.iter().rev() { tr {
             td.quiet { (time(event).map(|time| screen.age(time)).unwrap_or_default()) }
             td { (badge(if event.type_() == "Warning" { Health::Busy } else { Health::Done }, event.reason())) }
-            td.wrap { (event.message()) @if event.count() > 1 { span.quiet { " ×" (event.count()) } } }
+            td.wrap { (hidden.hidden_in(event.message())) @if event.count() > 1 { span.quiet { " ×" (event.count()) } } }
         } } };
 
         match events.is_empty() {

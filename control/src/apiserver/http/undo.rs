@@ -16,12 +16,13 @@ use kontiki_auth::authorization::Attributes;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
 use serde::de::DeserializeOwned;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::writes::{Goal, Prepared};
 use super::history::{newest, unknown_kind};
 use super::{HandlerResult, HttpServer, Peer, respond};
 use crate::history::{Change, Step, Subject, UndoRequest};
+use crate::{limits, secrets};
 
 /// The status of a busy object changes between the read and the write.
 const ATTEMPTS: usize = 4;
@@ -143,7 +144,7 @@ impl<'a> Undoing<'a> {
         for write in &prepared.writes {
             let response = self.as_user(write.request(is_dry)?).await;
             if !response.status().is_success() {
-                return Ok(Some(response));
+                return Ok(Some(without_values(response, &prepared.secrets).await));
             }
         }
         Ok(None)
@@ -157,6 +158,22 @@ impl<'a> Undoing<'a> {
                 .handle(request, Peer::InProcess(self.user.clone())),
         )
     }
+}
+
+/// A webhook may quote a Secret's past values, which the caller has never seen.
+async fn without_values(refusal: Response<Body>, versions: &[Value]) -> Response<Body> {
+    if versions.is_empty() {
+        return refusal;
+    }
+    let code = refusal.status();
+    let body = axum::body::to_bytes(refusal.into_body(), limits::RECORDS_ANSWER_SIZE_MAX).await;
+    let status: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();
+
+    let versions: Vec<&Value> = versions.iter().collect();
+    let message = secrets::redacted(status["message"].as_str().unwrap_or_default(), &versions);
+    let mut shown = ApiError::new(code.as_u16(), "", message).to_status();
+    shown["reason"] = status["reason"].as_str().unwrap_or_default().into();
+    respond::json(code, &shown)
 }
 
 fn decode<T: DeserializeOwned>(body: &[u8]) -> Result<T, ApiError> {

@@ -39,6 +39,8 @@ pub(super) struct Prepared {
     pub undo: Undo,
     /// Empty if nothing changes, or if the kind is not served yet.
     pub writes: Vec<Write>,
+    /// The versions of a Secret that a refusal may quote. Empty for other kinds.
+    pub secrets: Vec<Value>,
 }
 
 pub(super) struct Write {
@@ -143,7 +145,8 @@ impl Undoing<'_> {
 
         let (mut present, mut shown) = (present.unwrap_or_default(), essence(&restored));
         let has_changes = present != shown;
-        mask(subject.resource == "secrets", &mut present, &mut shown);
+        let is_secret = subject.resource == "secrets";
+        mask(is_secret, &mut present, &mut shown);
         if let Some(kind) = kind.filter(|_| has_changes) {
             writes.push(main_write(
                 kind,
@@ -163,7 +166,16 @@ impl Undoing<'_> {
             caveats,
             basis: *version,
         };
-        Ok(Ok(Prepared { undo, writes }))
+        let secrets = live
+            .into_iter()
+            .chain([restored])
+            .filter(|_| is_secret)
+            .collect();
+        Ok(Ok(Prepared {
+            undo,
+            writes,
+            secrets,
+        }))
     }
 
     /// Also returns the write that frees a claim's volume for it.
