@@ -3,6 +3,8 @@
 //! `kube` applies `HTTPS_PROXY` to every kubeconfig. On a node, that variable is meant for pulls: a
 //! proxy rarely reaches the cluster, and its outage must not become the cluster's.
 
+use std::path::Path;
+
 use kube::config::{KubeConfigOptions, Kubeconfig, KubeconfigError};
 
 /// Keeps `kube` from parsing the environment, whose value it may refuse.
@@ -14,6 +16,21 @@ pub enum Error {
     Invalid(#[from] KubeconfigError),
     #[error("proxy-url is not supported: Kontiki connects to servers directly")]
     Proxy,
+}
+
+/// Unlike `kube`, it does not quote the lines around a mistake, which may hold a key or a token.
+///
+/// # Errors
+/// If the file cannot be read or parsed.
+pub fn read(path: impl AsRef<Path>) -> Result<Kubeconfig, std::io::Error> {
+    Kubeconfig::read_from(path).map_err(|error| match error {
+        KubeconfigError::ReadConfig(error, _) => error,
+        KubeconfigError::Parse(error) => {
+            let line = error.location().map(|at| format!(" in line {}", at.line()));
+            std::io::Error::other(format!("invalid kubeconfig{}", line.unwrap_or_default()))
+        }
+        other => std::io::Error::other(other),
+    })
 }
 
 /// # Errors

@@ -15,7 +15,7 @@ use kontiki_rules::backoff::Backoff;
 use kontiki_tls::verifier::of_servers;
 use kontiki_tls::{Roots, unverified};
 use kube::client::ConfigExt as _;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 use serde_json::Value;
 
 use crate::http_client::to_outside;
@@ -36,7 +36,7 @@ impl ReviewWebhook {
     }
 
     async fn read(kubeconfig: &Path) -> Result<Self, Box<dyn Error + Send + Sync>> {
-        let file = Kubeconfig::read_from(kubeconfig)?;
+        let file = kontiki_kubeconfig::read(kubeconfig)?;
         let mut config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await?;
         if !matches!(config.cluster_url.scheme_str(), Some("http" | "https")) {
             return Err("server: must start with https:// or http://".into());

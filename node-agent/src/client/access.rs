@@ -5,7 +5,7 @@
 use std::path::Path;
 
 use base64::Engine as _;
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 
 use crate::error::AgentError;
 
@@ -28,7 +28,7 @@ impl ClusterAccess {
         let invalid = |what: String| AgentError::Config {
             what: format!("{}: {what}", path.display()),
         };
-        let file = Kubeconfig::read_from(path).map_err(|error| invalid(error.to_string()))?;
+        let file = kontiki_kubeconfig::read(path).map_err(|error| invalid(error.to_string()))?;
         let context_name = file.current_context.clone();
         let context = file
             .contexts

@@ -10,7 +10,7 @@ use anyhow::{Context, Result, bail};
 use k8s_openapi::api::core::v1::Node;
 use kontiki_admin::net;
 use kube::api::{Api, ListParams};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -50,7 +50,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 /// The number of ready nodes, as seen by the API server that sees the fewest. Fails unless all
 /// `servers` are ready.
 pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
-    let file = Kubeconfig::read_from(path).context("cannot read the kubeconfig")?;
+    let file = kontiki_kubeconfig::read(path).context("cannot read the kubeconfig")?;
     if file.contexts.len() < servers {
         bail!(
             "{} has {} API servers, expected {servers}",

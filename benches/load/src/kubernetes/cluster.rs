@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use kube::config::KubeConfigOptions;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde_json::Value;
@@ -124,7 +124,7 @@ impl Cluster {
 
 async fn read(kubeconfig: &Path) -> Result<kube::Config> {
     let context = || format!("cannot use the kubeconfig {}", kubeconfig.display());
-    let file = Kubeconfig::read_from(kubeconfig).with_context(context)?;
+    let file = kontiki_kubeconfig::read(kubeconfig).with_context(context)?;
     kontiki_kubeconfig::direct(file, &KubeConfigOptions::default())
         .await
         .with_context(context)

@@ -15,7 +15,6 @@ use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_data_dir::identity::{self, ClusterIdentity};
 use kontiki_node_agent::agent::ClusterAccess;
 use kontiki_rules::backoff::Backoff;
-use kube::config::Kubeconfig;
 use tokio::sync::watch;
 
 use super::front::Front;
@@ -187,7 +186,7 @@ server, or --kubeconfig",
 
     async fn read(file: &Path) -> Result<Self> {
         let access = ClusterAccess::from_kubeconfig(file).await?;
-        let user = Kubeconfig::read_from(file)?
+        let user = kontiki_kubeconfig::read(file)?
             .auth_infos
             .into_iter()
             .next()
