@@ -7,6 +7,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "the program is an edge")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "`kontiki_output` has guarded ones"
+)]
+
+#[macro_use]
+extern crate kontiki_output;
 
 mod commands;
 mod help;
@@ -161,7 +169,17 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         }
     };
 
-    let result = match Arguments::parse_from(arguments).command {
+    let command = match Arguments::try_parse_from(arguments) {
+        Ok(arguments) => arguments.command,
+        // It may quote a token.
+        Err(error) if error.use_stderr() => {
+            eprint!("{}", error.render());
+            return ExitCode::from(2);
+        }
+        Err(help) => help.exit(),
+    };
+
+    let result = match command {
         Command::Up(arguments) => up::run(&arguments),
         Command::Status(arguments) => return status::run(&arguments),
         Command::Member(arguments) => member::run(&arguments),
@@ -219,12 +237,7 @@ fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
 fn print_error(error: &anyhow::Error) {
     // After the log lines that led to it.
     logging::flush();
-    // An error may quote what a server, a registry or an archive has said.
-    let text = format!("{error:#}");
-    eprintln!(
-        "kontiki: {}",
-        Vec::from_iter(text.lines().map(kontiki_rules::text::escaped)).join("\n")
-    );
+    eprintln!("kontiki: {error:#}");
 }
 
 #[cfg(test)]

@@ -15,7 +15,7 @@ pub struct Confirm {
 impl Confirm {
     /// Prints what the command is about to do, and fails unless the user agrees.
     pub fn ask(self, plan: &str) -> Result<()> {
-        println!("{}", plan.trim_end());
+        crate::diff::print(format_args!("{}\n", plan.trim_end()));
         if self.yes {
             return Ok(());
         }

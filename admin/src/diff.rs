@@ -1,8 +1,8 @@
 //! The difference between two objects, as lines of YAML under the keys that lead to them.
 
-use std::io::IsTerminal as _;
 use std::time::Duration;
 
+use kontiki_output::{Style, print_styled};
 use kontiki_rules::text::escaped;
 use serde_json::Value;
 use similar::{ChangeTag, TextDiff};
@@ -105,16 +105,19 @@ fn yaml(object: &Value) -> String {
         .collect()
 }
 
-/// For standard output: indented, and coloured on a terminal.
+/// For [`print`](fn@print): indented.
 pub fn text(before: &Value, after: &Value) -> String {
-    let has_colour = std::io::stdout().is_terminal()
-        && std::env::var_os("NO_COLOR").is_none_or(|value| value.is_empty());
-    let shown = |Line { mark, text }: Line| match mark {
-        Mark::Removed if has_colour => format!("  \x1b[31m- {text}\x1b[0m\n"),
-        Mark::Added if has_colour => format!("  \x1b[32m+ {text}\x1b[0m\n"),
-        _ => format!("  {} {text}\n", mark.sign()),
-    };
+    let shown = |Line { mark, text }: Line| format!("  {} {text}\n", mark.sign());
     lines(before, after).into_iter().map(shown).collect()
+}
+
+/// Prints text with diffs in it, which a terminal shows in colours.
+pub fn print(text: impl std::fmt::Display) {
+    print_styled(text, |line| match line.get(..4) {
+        Some("  - ") => Style::Red,
+        Some("  + ") => Style::Green,
+        _ => Style::Plain,
+    });
 }
 
 #[cfg(test)]

@@ -5,6 +5,14 @@
 //! and [`confirm`] talk to a person.
 
 #![allow(clippy::disallowed_methods, reason = "commands are an edge")]
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "`kontiki_output` has guarded ones"
+)]
+
+#[macro_use]
+extern crate kontiki_output;
 
 pub mod api;
 pub mod ballast;

@@ -1,10 +1,11 @@
 //! Figures and tables for people.
 
+use kontiki_output::{Style, print_styled};
 use kontiki_rules::text::escaped;
 
 /// Like `print!`, but goes on if the reader has left, as `head` does.
 pub fn print(text: impl std::fmt::Display) {
-    let _ = std::io::Write::write_fmt(&mut std::io::stdout(), format_args!("{text}"));
+    print_styled(text, |_| Style::Plain);
 }
 
 /// `20 kB`, `1.5 MB`: decimal units, at least two digits.

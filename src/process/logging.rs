@@ -14,7 +14,6 @@ mod rotation;
 use std::fmt;
 
 use anyhow::Result;
-use kontiki_rules::text::escaped;
 use kontiki_store::config::logs::{LogFormat, LogLevel, LogOutput, LogSettings};
 use kontiki_store::io::FATAL;
 use serde_json::{Map, Value};
@@ -26,7 +25,7 @@ use tracing_subscriber::fmt::format::Writer;
 use tracing_subscriber::fmt::{FmtContext, FormatEvent, FormatFields};
 use tracing_subscriber::registry::LookupSpan;
 
-use self::escaping::EscapedFields;
+use self::escaping::{EscapedFields, one_line};
 use self::queue::Queue;
 pub use self::queue::flush;
 pub use self::rotation::LogFile;
@@ -166,14 +165,16 @@ impl Line {
                     line.insert(name.to_owned(), value.into());
                 }
                 line.extend(self.fields);
-                escaped(&Value::Object(line).to_string()).into_owned()
+                one_line(&Value::Object(line).to_string())
             }
             LogFormat::Console => {
-                let mut text =
-                    format!("{timestamp}\t{level}\t{caller}\t{}", escaped(&self.message));
+                let mut text = format!(
+                    "{timestamp}\t{level}\t{caller}\t{}",
+                    one_line(&self.message)
+                );
                 if !self.fields.is_empty() {
                     text.push('\t');
-                    text.push_str(&escaped(&Value::Object(self.fields).to_string()));
+                    text.push_str(&one_line(&Value::Object(self.fields).to_string()));
                 }
                 text
             }

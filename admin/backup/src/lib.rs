@@ -6,6 +6,14 @@
 //! [`settings`] that the server records there.
 
 #![allow(clippy::disallowed_methods, reason = "backups are files")]
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "`kontiki_output` has guarded ones"
+)]
+
+#[macro_use]
+extern crate kontiki_output;
 
 mod catalog;
 mod chunks;

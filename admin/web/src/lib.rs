@@ -7,6 +7,14 @@
 //! [`drill`] adds faults.
 
 #![allow(clippy::disallowed_methods, reason = "a server is an edge")]
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "`kontiki_output` has guarded ones"
+)]
+
+#[macro_use]
+extern crate kontiki_output;
 
 mod actions;
 mod colours;

@@ -8,6 +8,14 @@
 //! speed, and [`live`] a fail-over of the user's own cluster.
 
 #![allow(clippy::disallowed_methods, reason = "a load generator does I/O")]
+#![deny(
+    clippy::print_stdout,
+    clippy::print_stderr,
+    reason = "`kontiki_output` has guarded ones"
+)]
+
+#[macro_use]
+extern crate kontiki_output;
 
 pub mod access;
 mod clean_up;
@@ -530,13 +538,13 @@ impl Progress {
 
     fn show(&self, text: &str) {
         if self.0 {
-            eprint!("\r\x1b[K{text}");
+            kontiki_output::show_progress(text);
         }
     }
 
     fn end(&self) {
         if self.0 {
-            eprint!("\r\x1b[K");
+            kontiki_output::show_progress("");
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Prints results as text.
 
-use std::io::IsTerminal as _;
+use kontiki_output::{Style, print_styled};
 
 use crate::compare::{Comparison, Row, Verdict, median};
 use crate::failover::Trial;
@@ -77,7 +77,6 @@ pub(crate) fn print_comparison(comparison: &Comparison) {
         "  {:<16} {:>12} {:>12}   ratio (95 %)",
         "", comparison.first, comparison.second
     );
-    let colour = std::io::stdout().is_terminal();
     for Row {
         measure,
         unit,
@@ -89,21 +88,19 @@ pub(crate) fn print_comparison(comparison: &Comparison) {
         verdict,
     } in &comparison.rows
     {
-        let (start, end) = match (colour, verdict) {
-            (true, Verdict::Better) => ("\x1b[32m", "\x1b[0m"),
-            (true, Verdict::Worse) => ("\x1b[31m", "\x1b[0m"),
-            _ => ("", ""),
-        };
-        let text = match verdict {
-            Verdict::Better => "better",
-            Verdict::Worse => "worse",
-            Verdict::NotShown => "no difference shown",
+        let (style, text) = match verdict {
+            Verdict::Better => (Style::Green, "better"),
+            Verdict::Worse => (Style::Red, "worse"),
+            Verdict::NotShown => (Style::Plain, "no difference shown"),
         };
         let name = format!("{measure} {unit}");
         let (first, second) = (number(*first), number(*second));
-        println!(
-            "  {name:<16} {first:>12} {second:>12}   {start}{ratio:.2} ({low:.2}–{high:.2})  {text}{end}"
+        print!("  {name:<16} {first:>12} {second:>12}   ");
+        print_styled(
+            format_args!("{ratio:.2} ({low:.2}–{high:.2})  {text}"),
+            |_| style,
         );
+        println!();
     }
 }
 

@@ -1,8 +1,8 @@
 //! `kontiki history`: who changed what and when.
 
 use anyhow::{Result, bail};
+use kontiki_admin::diff::print;
 use kontiki_admin::history::{author, local, path, title};
-use kontiki_admin::text::print;
 use kontiki_admin::{api, diff, net};
 use kontiki_control::history::{Change, Changes, Subject, Verb};
 use kontiki_control::limits::RECORDS_CHANGES_MAX;
@@ -55,7 +55,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         anyhow::Ok((subject, found))
     })?;
     if matches!(arguments.output, Format::Json) {
-        print(format!("{}\n", escaped(&serde_json::to_string(&found)?)));
+        print(serde_json::to_string(&found)? + "\n");
         return Ok(());
     }
     if found.is_off {

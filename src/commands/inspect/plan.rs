@@ -3,8 +3,8 @@
 use std::process::ExitCode;
 
 use anyhow::{Result, bail, ensure};
+use kontiki_admin::diff::print;
 use kontiki_admin::plan::{pods, summary, verb};
-use kontiki_admin::text::print;
 use kontiki_admin::{api, diff, net, sources};
 use kontiki_control::plan::{self, Options, Plan, plan_with};
 use kontiki_rules::text::escaped;
@@ -75,7 +75,7 @@ fn show(arguments: &Arguments) -> Result<ExitCode> {
     let plan = net::current_thread()?.block_on(make(arguments))?;
     match arguments.output {
         Format::Text => print(text(&plan)),
-        Format::Json => print(format!("{}\n", escaped(&serde_json::to_string(&plan)?))),
+        Format::Json => print(serde_json::to_string(&plan)? + "\n"),
     }
 
     if let Some(failure) = &plan.failure {

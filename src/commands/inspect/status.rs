@@ -16,8 +16,8 @@ use std::process::ExitCode;
 
 use anyhow::Result;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_admin::diff::print;
 use kontiki_admin::net;
-use kontiki_admin::text::print;
 use kontiki_backup;
 
 use self::report::{Report, Severity};

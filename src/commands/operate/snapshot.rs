@@ -221,8 +221,12 @@ impl Progress {
             return;
         }
         self.last_shown = Instant::now();
-        let end = if self.terminal { "\r" } else { "\n" };
-        eprint!("{} of {} received{end}", size(done), size(all));
+        let text = format!("{} of {} received", size(done), size(all));
+        if self.terminal {
+            kontiki_output::show_progress(text);
+        } else {
+            eprintln!("{text}");
+        }
     }
 }
 

@@ -73,10 +73,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                     Some(url) => url,
                     None => server(&client, is_here(&config.cluster_url)).await?,
                 };
-                println!(
-                    "{}",
-                    command(&url, &token, role, kontiki_admin::layout::up_runs_here())
-                );
+                let command = command(&url, &token, role, kontiki_admin::layout::up_runs_here());
+                kontiki_output::reveal(command + "\n");
             }
             Command::List => print!("{}", table(&kept(&client).await?, Timestamp::now())),
             Command::Delete { id } => {

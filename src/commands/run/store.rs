@@ -48,7 +48,11 @@ pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
         Err(error) => {
             print(
                 std::io::stderr(),
-                &format!("{error}\n{}", help::usage(program)),
+                &format!(
+                    "{}\n{}",
+                    kontiki_output::guarded(&error),
+                    help::usage(program)
+                ),
             );
             return ExitCode::from(2);
         }

@@ -22,8 +22,13 @@ impl<'writer> FormatFields<'writer> for EscapedFields {
     ) -> fmt::Result {
         let mut text = String::new();
         DefaultFields::new().format_fields(Writer::new(&mut text), fields)?;
-        writer.write_str(&escaped(&text))
+        writer.write_str(&one_line(&text))
     }
+}
+
+/// Without control characters and credentials.
+pub fn one_line(text: &str) -> String {
+    kontiki_output::guarded(escaped(text))
 }
 
 /// The messages of panics go to the same place as the log, and may quote the text that has caused

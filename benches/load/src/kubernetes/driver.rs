@@ -67,7 +67,12 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
 impl Driver<'_> {
     async fn clean_up_all(&self) -> Result<()> {
         for kubeconfig in self.common.kubeconfig.iter().chain(&self.common.vs) {
-            clean_up::run(&Cluster::at("A", kubeconfig, &[]).await?.client, None).await?;
+            let cluster = Cluster::at("A", kubeconfig, &[]).await?;
+            eprintln!(
+                "{} loses all objects with the label {LABEL}",
+                cluster.description.endpoints[0]
+            );
+            clean_up::run(&cluster.client, None).await?;
         }
         Ok(())
     }
@@ -242,6 +247,7 @@ impl Driver<'_> {
         if !self.is_printing() {
             // Not `println`, which would panic on a closed pipe before the cleaning up.
             let text = serde_json::to_string_pretty(&self.results)? + "\n";
+            let text = kontiki_output::guarded(text);
             std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes())?;
         }
         Ok(())

@@ -3,9 +3,9 @@
 //! It reads no key and no object's contents. Logs and the configuration may quote credentials, so
 //! everything passes [`redacted`]. A part that cannot be collected holds the reason instead.
 
-use std::fs::{self, File};
+use std::fs::{self, File, Permissions};
 use std::io::{self, Read as _, Seek as _, SeekFrom};
-use std::os::unix::fs::OpenOptionsExt as _;
+use std::os::unix::fs::{OpenOptionsExt as _, PermissionsExt as _};
 use std::path::Path;
 use std::process::Stdio;
 use std::sync::LazyLock;
@@ -48,14 +48,11 @@ const COMMANDS: [(&str, &str); 7] = [
     ("routes.txt", "ip route"),
 ];
 
-/// Their groups stay, before and after the credential.
+/// Guesses that would garble other output, for a file that goes to strangers. Their groups stay,
+/// before and after the credential.
 static CREDENTIALS: LazyLock<Vec<Regex>> = LazyLock::new(|| {
     let patterns = [
-        // Join tokens, JSON Web Tokens and private keys.
-        r"()K1[0-9a-f]{64}[0-9a-z.]*",
-        r"()eyJ[0-9A-Za-z_-]+\.[0-9A-Za-z_.-]+",
-        r"(?s)()-----BEGIN [A-Z ]*PRIVATE KEY-----.*?-----END [A-Z ]*PRIVATE KEY-----",
-        // The user and the password in a URL.
+        // The user in a URL may be a token.
         r"(://)[^/@ \n]+(@)",
         r#"((?i:token|password|passphrase|secret)"?[:=] *"?)[^ \n"]+"#,
     ];
@@ -114,6 +111,10 @@ fn pack(file: &Path, parts: Vec<(String, Result<String>)>) -> io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(file)?;
+    // A file that exists keeps its mode. A pipe or a terminal has to.
+    if file.metadata()?.is_file() {
+        file.set_permissions(Permissions::from_mode(0o600))?;
+    }
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
 
     for (name, text) in parts {
@@ -128,9 +129,12 @@ fn pack(file: &Path, parts: Vec<(String, Result<String>)>) -> io::Result<()> {
 }
 
 fn redacted(text: String) -> String {
-    CREDENTIALS.iter().fold(text, |text, pattern| {
-        pattern.replace_all(&text, "${1}REDACTED${2}").into_owned()
-    })
+    let text = text.replace("\r\n", "\n").replace('\t', " ");
+    CREDENTIALS
+        .iter()
+        .fold(kontiki_output::guarded(text), |text, pattern| {
+            pattern.replace_all(&text, "${1}REDACTED${2}").into_owned()
+        })
 }
 
 async fn in_time(part: impl Future<Output = Result<String>>) -> Result<String> {
@@ -228,6 +232,22 @@ fn redirected_log(dir: &Path) -> Result<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_bundle_is_private_and_guarded_also_in_a_file_that_exists() {
+        let file = tempfile::NamedTempFile::new().unwrap();
+        fs::set_permissions(&file, Permissions::from_mode(0o644)).unwrap();
+        let text = "# abcdef.0123456789abcdef\x1b[2J\n".to_owned();
+        pack(file.path(), vec![("config.yaml".to_owned(), Ok(text))]).unwrap();
+
+        let mut archive = tar::Archive::new(flate2::read::GzDecoder::new(file.as_file()));
+        let entry = archive.entries().unwrap().next().unwrap().unwrap();
+        assert_eq!(io::read_to_string(entry).unwrap(), "# REDACTED\\u001b[2J\n");
+        assert_eq!(
+            fs::metadata(&file).unwrap().permissions().mode() & 0o777,
+            0o600
+        );
+    }
 
     #[test]
     fn credentials_are_redacted_and_the_rest_stays() {

@@ -163,7 +163,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             write_private(path, &text).with_context(|| format!("cannot write {}", path.display()))
         }
         None => {
-            print!("{text}");
+            kontiki_output::reveal(text);
             Ok(())
         }
     }

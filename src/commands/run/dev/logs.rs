@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use anyhow::{Context, Result, ensure};
-use kontiki_rules::text::escaped;
 
 use super::{control, named};
 
@@ -82,7 +81,11 @@ fn print_from(path: &Path, offset: &mut u64, prefix: &str) -> io::Result<()> {
     while log.read_until(b'\n', &mut line)? > 0
         && let Some(text) = line.strip_suffix(b"\n")
     {
-        writeln!(out, "{prefix}{}", escaped(&String::from_utf8_lossy(text)))?;
+        writeln!(
+            out,
+            "{prefix}{}",
+            kontiki_output::guarded(String::from_utf8_lossy(text))
+        )?;
         *offset += line.len() as u64;
         line.clear();
     }

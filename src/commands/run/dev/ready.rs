@@ -1,9 +1,9 @@
 //! What a user needs to know of a cluster that is ready, as text or JSON.
 
-use std::io::IsTerminal as _;
 use std::path::PathBuf;
 
 use kontiki_admin::text::print;
+use kontiki_output::{Style, guarded, print_styled};
 use serde::{Deserialize, Serialize};
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
@@ -61,7 +61,13 @@ impl Ready {
         self.print_notes();
         match output {
             Output::Json => print(format_args!("{}\n", serde_json::json!(self))),
-            Output::Text => print(format_args!("{}\n{last}\n", self.lines(kubectl).join("\n"))),
+            Output::Text => print_styled(
+                format_args!("{}\n{last}\n", self.lines(kubectl).join("\n")),
+                |line| match line.get(..6) {
+                    Some("Try:  " | "      ") => Style::Bold,
+                    _ => Style::Plain,
+                },
+            ),
         }
     }
 
@@ -96,27 +102,17 @@ impl Ready {
                 .map(|process| format!("  {:<11} pid {}", process.name, process.pid)),
         );
 
-        let bold = |text: String| {
-            if std::io::stdout().is_terminal() {
-                format!("\x1b[1m{text}\x1b[0m")
-            } else {
-                text
-            }
-        };
         let etcdctl = self.etcdctl.environment.display();
-        lines.push(format!(
-            "\nTry:  {}",
-            bold(format!("{kubectl} get nodes -o wide"))
-        ));
-        lines.push(format!(
-            "      {}",
-            bold(format!(". {etcdctl}; etcdctl endpoint status"))
-        ));
+        lines.push(format!("\nTry:  {kubectl} get nodes -o wide"));
+        lines.push(format!("      . {etcdctl}; etcdctl endpoint status"));
         lines
     }
 }
 
 /// Writes a line to standard error. Unlike `eprintln!`, it does not panic once the terminal is closed.
 pub fn say(message: impl std::fmt::Display) {
-    let _ = std::io::Write::write_fmt(&mut std::io::stderr(), format_args!("kontiki: {message}\n"));
+    let _ = std::io::Write::write_fmt(
+        &mut std::io::stderr(),
+        format_args!("kontiki: {}\n", guarded(message)),
+    );
 }

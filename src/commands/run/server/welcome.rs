@@ -40,7 +40,8 @@ pub async fn print(control: &Running, kubeconfig: &Path, servers_run_pods: bool)
             "first start",
         )
         .await?;
-        println!("  {}", token::command(&url, &token, role, servers_run_pods));
+        let command = token::command(&url, &token, role, servers_run_pods);
+        kontiki_output::reveal(format_args!("  {command}\n"));
     }
     println!("\n`kontiki token create` creates further tokens. To use the cluster:\n");
     println!("  export KUBECONFIG={}", kubeconfig.display());
