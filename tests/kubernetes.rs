@@ -9,6 +9,7 @@ mod dev;
 mod devices;
 mod disabled_parts;
 mod failover;
+mod guards;
 mod history;
 mod host_network;
 mod ingress;

@@ -49,6 +49,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::dev::",
     "e2e kubernetes::devices::",
     "e2e kubernetes::disabled_parts::",
+    "e2e kubernetes::guards::",
     "e2e kubernetes::history::",
     "e2e kubernetes::host_network::",
     "e2e kubernetes::ingress::",

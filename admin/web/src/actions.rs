@@ -33,11 +33,10 @@ pub(super) async fn act(
     uid: &str,
     action: Action,
 ) -> Result<(), Failure> {
+    let path = target.path()?;
+    let uid = Some(uid).filter(|uid| !uid.is_empty());
     let patch = |subresource: &str| {
-        let request = http::Request::patch(format!(
-            "{}{subresource}?fieldManager=kontiki-ui",
-            target.path()
-        ));
+        let request = http::Request::patch(format!("{path}{subresource}?fieldManager=kontiki-ui"));
         request.header(CONTENT_TYPE, "application/merge-patch+json")
     };
 
@@ -57,7 +56,7 @@ pub(super) async fn act(
             )
         }
         Action::Delete => (
-            http::Request::delete(target.path()).header(CONTENT_TYPE, "application/json"),
+            http::Request::delete(&path).header(CONTENT_TYPE, "application/json"),
             json!({"preconditions": {"uid": uid}, "propagationPolicy": "Background"}),
         ),
     };
@@ -78,6 +77,8 @@ pub(super) struct Draft {
     /// The JSON with which it was opened.
     pub shown: String,
     pub text: String,
+    /// Of the object that was opened.
+    pub uid: String,
 }
 
 impl Draft {
@@ -86,6 +87,7 @@ impl Draft {
         Self {
             text: kontiki_schema::yaml::to_string(&shown),
             shown: shown.to_string(),
+            uid: typed::metadata(live).uid().to_owned(),
         }
     }
 
@@ -122,7 +124,7 @@ impl Draft {
         client: &Client,
         target: &Target,
     ) -> Result<(Plan, String), Failure> {
-        let live: Value = api::get(client, &target.path()).await?;
+        let live = target.get(client, &self.uid).await?;
         Ok((self.edit()?.plan(client).await?, fingerprint(&live)))
     }
 
@@ -134,7 +136,7 @@ impl Draft {
     ) -> Result<(), Failure> {
         let (edit, mut attempt) = (self.edit()?, 1);
         loop {
-            let live: Value = api::get(client, &target.path()).await?;
+            let live = target.get(client, &self.uid).await?;
             if fingerprint(&live) != planned {
                 return Err(invalid(
                     "it has changed since the plan was made, so nothing was saved; plan again",

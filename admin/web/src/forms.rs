@@ -9,7 +9,6 @@ use http::Uri;
 use kontiki_admin::history::UNDO_PATH;
 use kontiki_admin::{api, undo};
 use kontiki_control::history::{Point, Step};
-use serde_json::Value;
 
 use super::actions::{self, Action, Draft};
 use super::pages::{self, Page, Parameters, edit, history, respond};
@@ -44,7 +43,7 @@ pub(super) async fn act(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> R
 
 pub(super) async fn open_editor(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let target = Parameters::of(&uri).target();
-    let page = match api::get::<Value>(&app.client, &target.path()).await {
+    let page = match target.get(&app.client, "").await {
         Ok(live) => edit::editor(&target, &Draft::of(&live), None),
         Err(why) => Page::refusal("Cannot edit", &why, &target.link()),
     };
@@ -57,6 +56,7 @@ pub(super) async fn submit_editor(State(app): State<Arc<App>>, uri: Uri, body: B
     let draft = Draft {
         shown: form.get("shown").to_owned(),
         text: form.get("text").to_owned(),
+        uid: form.get("uid").to_owned(),
     };
 
     let page = match form.get("step") {
@@ -145,6 +145,6 @@ pub(super) async fn open_shell(
     upgrade: WebSocketUpgrade,
 ) -> Response {
     let given = Parameters::of(&uri);
-    let container = ["namespace", "pod", "container"].map(|name| given.get(name).to_owned());
+    let container = ["namespace", "pod", "uid", "container"].map(|name| given.get(name).to_owned());
     upgrade.on_upgrade(move |page| shell::serve(app.client.clone(), page, container))
 }

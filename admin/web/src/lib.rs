@@ -22,6 +22,7 @@ pub mod drill;
 mod feeds;
 mod forms;
 mod gate;
+mod guard;
 mod item;
 mod listener;
 mod log;
@@ -45,6 +46,8 @@ pub const DEFAULT_PORT: u16 = 6440;
 /// What all pages share.
 struct App {
     client: kube::Client,
+    /// Every page names it.
+    cluster: String,
     /// Of the kubeconfig's context.
     namespace: String,
     gate: gate::Gate,
@@ -63,6 +66,16 @@ pub struct View {
 
 impl View {
     pub async fn bind(
+        port: u16,
+        config: kube::Config,
+        drill: Option<drill::Drill>,
+    ) -> Result<Self> {
+        Self::bind_named(config.cluster_url.to_string(), port, config, drill).await
+    }
+
+    /// For a `config` whose URL does not tell the `cluster`, such as that of a proxy.
+    pub async fn bind_named(
+        cluster: String,
         port: u16,
         mut config: kube::Config,
         drill: Option<drill::Drill>,
@@ -85,6 +98,7 @@ impl View {
             listener,
             app: Arc::new(App {
                 client,
+                cluster,
                 namespace,
                 gate,
                 model,

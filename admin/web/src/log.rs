@@ -2,7 +2,7 @@
 
 use std::time::Duration;
 
-use futures::{AsyncBufReadExt as _, AsyncReadExt as _, Stream};
+use futures::{AsyncBufRead, AsyncBufReadExt as _, AsyncReadExt as _, Stream};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::api;
 use kontiki_admin::api::Failure;
@@ -13,7 +13,7 @@ use super::colours::{self, Run};
 const TAIL_LINES: &str = "500";
 /// A filter searches further back.
 const FILTERED_TAIL_LINES: &str = "20000";
-/// A longer line is cut.
+/// A longer line is cut, and says so.
 const LINE_SIZE_MAX: u64 = 16 << 10;
 const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
@@ -70,9 +70,9 @@ pub(super) fn follow(client: Client, source: Source) -> impl Stream<Item = Entry
                 Err(error) => yield Entry::Notice(Failure::from(error).message),
                 Ok(stream) => {
                     yield Entry::Notice(String::new());
-                    let (mut stream, mut bytes, shown) = (Box::pin(stream), Vec::new(), last);
-                    while let Ok(1..) = (&mut stream).take(LINE_SIZE_MAX).read_until(b'\n', &mut bytes).await {
-                        let line = String::from_utf8_lossy(&std::mem::take(&mut bytes)).into_owned();
+                    let mut stream = Box::pin(stream);
+                    let shown = last;
+                    while let Some(line) = next_line(&mut stream).await {
                         if let Some((time, runs)) = parse(&line).filter(|(time, _)| Some(*time) > shown) {
                             last = Some(time);
                             if contains(&runs, &source.filter) {
@@ -87,6 +87,32 @@ pub(super) fn follow(client: Client, source: Source) -> impl Stream<Item = Entry
     }
 }
 
+/// `None` at the end of the stream, or after a failure.
+async fn next_line(stream: &mut (impl AsyncBufRead + Unpin)) -> Option<String> {
+    let mut line = next_part(stream).await?;
+    let mut is_complete = line.ends_with(b"\n");
+    let mut left_out = 0;
+    while !is_complete && let Some(rest) = next_part(stream).await {
+        is_complete = rest.ends_with(b"\n");
+        left_out += rest.len() - usize::from(is_complete);
+    }
+
+    if left_out > 0 {
+        line.extend(format!(" … [{left_out} more bytes: see kubectl logs]").bytes());
+    }
+    Some(String::from_utf8_lossy(&line).into_owned())
+}
+
+async fn next_part(stream: &mut (impl AsyncBufRead + Unpin)) -> Option<Vec<u8>> {
+    let mut part = Vec::new();
+    let size = stream
+        .take(LINE_SIZE_MAX)
+        .read_until(b'\n', &mut part)
+        .await
+        .ok()?;
+    (size > 0).then_some(part)
+}
+
 fn parse(line: &str) -> Option<(Timestamp, Vec<Run>)> {
     let (time, text) = line.split_once(' ')?;
     Some((
@@ -98,4 +124,21 @@ fn parse(line: &str) -> Option<(Timestamp, Vec<Run>)> {
 fn contains(runs: &[Run], filter: &str) -> bool {
     filter.is_empty()
         || String::from_iter(runs.iter().map(|(_, text)| text.to_lowercase())).contains(filter)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_line_that_is_cut_says_so_and_its_rest_is_no_line() {
+        let full = "a".repeat(LINE_SIZE_MAX as usize);
+        let text = format!("{full}{full}bc\n{full}\nlast");
+        let mut stream = text.as_bytes();
+
+        let cut = format!("{full} … [16386 more bytes: see kubectl logs]");
+        for expected in [Some(cut.as_str()), Some(full.as_str()), Some("last"), None] {
+            assert_eq!(next_line(&mut stream).await.as_deref(), expected);
+        }
+    }
 }

@@ -25,9 +25,9 @@ use maud::{DOCTYPE, Markup, html};
 use percent_encoding::percent_decode_str;
 
 use self::parts::{empty, failure};
-use super::App;
 use super::feeds::Loaded;
 use super::target::{PODS, Target};
+use super::{App, guard};
 
 const SECTIONS: [(&str, &str); 5] = [
     ("Cluster", "/"),
@@ -199,7 +199,7 @@ impl Page {
 }
 
 pub(super) fn respond(app: &App, page: &Page) -> Response {
-    (page.status, Html(document(app, page).into_string())).into_response()
+    (page.status, Html(guard::html(document(app, page)))).into_response()
 }
 
 fn document(app: &App, page: &Page) -> Markup {
@@ -214,6 +214,7 @@ fn document(app: &App, page: &Page) -> Markup {
                     a href=(path) aria-current=[(*name == page.section).then_some("page")] { (name) }
                 }
             }
+            span #cluster .quiet title="The cluster that this view shows and changes" { (app.cluster) }
             @if page.is_live { span #connection role="status" {} }
         },
         &html! { main #content tabindex="-1" data-live[page.is_live] { (page.content) } },

@@ -152,7 +152,7 @@ async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
         let (mut changed, mut last) = (app.changed.subscribe(), String::new());
         loop {
             let started = Instant::now();
-            let content = pages::render(&app, &shown).content.into_string();
+            let content = super::guard::html(pages::render(&app, &shown).content);
             let pause = FRAME.max(4 * started.elapsed());
             if content != last {
                 // As JSON, because an event cannot carry a carriage return.
@@ -183,7 +183,9 @@ async fn follow_log(State(app): State<Arc<App>>, uri: Uri) -> Response {
             [(classes, text)] if classes.is_empty() => Event::default().json_data(text),
             coloured => Event::default().json_data(coloured),
         },
-        log::Entry::Notice(text) => Event::default().event("notice").json_data(text),
+        log::Entry::Notice(text) => Event::default()
+            .event("notice")
+            .json_data(kontiki_output::guarded(text)),
     });
     Sse::new(events)
         .keep_alive(KeepAlive::new().interval(2 * TICK))

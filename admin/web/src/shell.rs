@@ -16,6 +16,7 @@ use tokio_tungstenite::tungstenite::Message;
 use tokio_tungstenite::tungstenite::handshake::client::generate_key;
 use tokio_tungstenite::tungstenite::protocol::Role;
 
+use super::target::{PODS, Target};
 use super::terminal::{Input, Terminal};
 
 const PROTOCOL: &str = "v4.channel.k8s.io";
@@ -35,7 +36,7 @@ type Exec = WebSocketStream<TokioIo<Upgraded>>;
 pub(super) async fn serve(
     client: Client,
     mut page: WebSocket,
-    [namespace, pod, container]: [String; 3],
+    [namespace, pod, uid, container]: [String; 4],
 ) {
     let path = api::object_path("v1/pods", &namespace, &pod) + "/exec";
     let command = [("command", "sh"), ("command", "-c"), ("command", SCRIPT)];
@@ -46,19 +47,26 @@ pub(super) async fn serve(
         ("tty", "true"),
     ];
 
-    let end = match connect(
-        &client,
-        &api::with_query(&path, &[&command[..], &options].concat()),
-    )
-    .await
-    {
+    let start = async {
+        // `exec` takes no precondition, so this is as close as it gets.
+        if !uid.is_empty() {
+            Target::new(PODS, &namespace, &pod)
+                .get(&client, &uid)
+                .await?;
+        }
+        let query = [&command[..], &options].concat();
+        connect(&client, &api::with_query(&path, &query)).await
+    };
+    let end = match start.await {
         Ok(exec) => relay(&mut page, exec)
             .await
             .unwrap_or_else(|| "The connection has ended.".to_owned()),
         Err(why) => why.message,
     };
     let _ = page
-        .send(PageMessage::text(json!({"end": end}).to_string()))
+        .send(PageMessage::text(
+            json!({"end": kontiki_output::guarded(end)}).to_string(),
+        ))
         .await;
 }
 

@@ -66,6 +66,7 @@ pub(crate) fn plan(target: &Target, draft: &Draft, plan: &Plan, planned: &str) -
 fn form(target: &Target, draft: &Draft, fields: &Markup) -> Markup {
     html! { form method="post" action=(target.link_to("/edit", &[])) {
         input type="hidden" name="shown" value=(draft.shown);
+        input type="hidden" name="uid" value=(draft.uid);
         (fields)
     } }
 }

@@ -58,7 +58,7 @@ pub(super) fn shell_buttons(pod: &Value) -> Markup {
     );
 
     html! { @for container in &running {
-        @let query = [("namespace", metadata.namespace()), ("pod", metadata.name()), ("container", container.name())];
+        @let query = [("namespace", metadata.namespace()), ("pod", metadata.name()), ("container", container.name()), ("uid", metadata.uid())];
         a.button href=(api::with_query("/shell", &query)) {
             "Shell" @if running.len() > 1 { " in " (container.name()) } "…"
         }

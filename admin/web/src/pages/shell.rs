@@ -8,9 +8,9 @@ use super::{Page, Parameters};
 use crate::target::{PODS, Target};
 
 pub(crate) fn page(given: &Parameters) -> Page {
-    let [namespace, pod, container] =
-        ["namespace", "pod", "container"].map(|name| (name, given.get(name)));
-    let socket = api::with_query("/terminal", &[namespace, pod, container]);
+    let [namespace, pod, uid, container] =
+        ["namespace", "pod", "uid", "container"].map(|name| (name, given.get(name)));
+    let socket = api::with_query("/terminal", &[namespace, pod, uid, container]);
 
     let content = html! {
         div.row {
