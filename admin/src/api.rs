@@ -9,7 +9,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 
-use crate::kubeconfig;
+use crate::kubeconfig::{self, Chosen};
 
 /// Longer than a server holds a request for the next change.
 const TIMEOUT: Duration = Duration::from_secs(30);
@@ -28,7 +28,15 @@ pub struct Access {
 impl Access {
     /// A client, and the namespace.
     pub async fn connect(&self) -> Result<(Client, String)> {
-        let config = self.cluster.load().await?;
+        self.connect_to(&self.choose()?).await
+    }
+
+    pub fn choose(&self) -> Result<Chosen> {
+        self.cluster.choose()
+    }
+
+    pub async fn connect_to(&self, cluster: &Chosen) -> Result<(Client, String)> {
+        let config = cluster.config().await?;
         let namespace = self
             .namespace
             .clone()

@@ -1,12 +1,14 @@
 //! Finds and reads the kubeconfig of a command.
 //!
-//! The order is kubectl's, with one more place before `~/.kube/config`: the kubeconfig of a server
-//! on this machine.
+//! The choice is kubectl's. Only where kubectl has no cluster at all does the kubeconfig of a server
+//! on this machine stand in.
 
+use std::fmt;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail};
-use kube::config::{KubeConfigOptions, Kubeconfig};
+use anyhow::{Context, Result, ensure};
+use kontiki_rules::text::escaped;
+use kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
 
 use crate::layout::SERVER_DIR;
 
@@ -14,8 +16,8 @@ use crate::layout::SERVER_DIR;
 #[derive(clap::Args, Clone, Debug, Default)]
 #[group(skip)]
 pub struct Source {
-    /// The kubeconfig [default: KUBECONFIG, else that of a server on this machine, else
-    /// ~/.kube/config].
+    /// The kubeconfig [default: KUBECONFIG, else ~/.kube/config, else that of a server on this
+    /// machine].
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// The kubeconfig's context [default: its current one].
@@ -23,53 +25,86 @@ pub struct Source {
     context: Option<String>,
 }
 
+/// A kubeconfig whose current context is the chosen one. It displays as the name of its cluster.
+pub struct Chosen {
+    pub file: Kubeconfig,
+    /// Where it is from.
+    origin: String,
+}
+
+/// Where a kubeconfig may be, other than in a flag.
+struct Places {
+    /// In `KUBECONFIG`.
+    listed: Vec<PathBuf>,
+    home: Option<PathBuf>,
+    server: PathBuf,
+}
+
 impl Source {
     pub async fn load(&self) -> Result<kube::Config> {
-        let file = self.read()?;
-        kontiki_kubeconfig::direct(file, &KubeConfigOptions::default())
-            .await
-            .context("invalid kubeconfig")
+        self.choose()?.config().await
     }
 
     /// The file, with the chosen context as its current one.
     pub fn read(&self) -> Result<Kubeconfig> {
-        let mut file = self.find()?;
-        if !self.has_context(&file) {
-            let names = Vec::from_iter(file.contexts.iter().map(|context| context.name.as_str()));
-            bail!(
-                "--context: the kubeconfig has no such context, only: {}",
-                names.join(", ")
-            );
-        }
-
-        file.current_context = self.context.clone().or(file.current_context);
-        Ok(file)
+        Ok(self.select(&Places::of_process())?.file)
     }
 
-    fn find(&self) -> Result<Kubeconfig> {
+    /// A command that connects several times chooses once: the current context may be switched
+    /// while it waits for an answer.
+    pub fn choose(&self) -> Result<Chosen> {
+        self.choose_among(&Places::of_process())
+    }
+
+    fn choose_among(&self, places: &Places) -> Result<Chosen> {
+        let chosen = self.select(places)?;
+        ensure!(
+            chosen.file.current_context.is_some(),
+            "{} has no current context: pass --kubeconfig, or --context with one of [{}]",
+            chosen.origin,
+            context_names(&chosen.file)
+        );
+        Ok(chosen)
+    }
+
+    fn select(&self, places: &Places) -> Result<Chosen> {
+        let Chosen { mut file, origin } = self.find(places)?;
+        ensure!(
+            self.has_context(&file),
+            "--context: the kubeconfig has no such context, only: {}",
+            context_names(&file)
+        );
+
+        file.current_context = self.context.clone().or(file.current_context);
+        Ok(Chosen { file, origin })
+    }
+
+    fn find(&self, places: &Places) -> Result<Chosen> {
         if let Some(path) = &self.kubeconfig {
-            return Kubeconfig::read_from(path)
-                .with_context(|| format!("--kubeconfig {}", path.display()));
+            return Chosen::merged([path]).context("--kubeconfig");
         }
-        if let Some(file) = Kubeconfig::from_env().context("KUBECONFIG")? {
-            return Ok(file);
+        if !places.listed.is_empty() {
+            // kubectl skips those that are missing.
+            let mut present: Vec<&PathBuf> =
+                places.listed.iter().filter(|path| path.exists()).collect();
+            if present.is_empty() {
+                present.extend(&places.listed);
+            }
+            return Chosen::merged(present).context("KUBECONFIG");
         }
 
-        let own = Path::new(SERVER_DIR).join("admin.kubeconfig");
-        let home = std::env::home_dir().map(|home| home.join(".kube/config"));
-        match (
-            Kubeconfig::read_from(&own),
-            home.filter(|home| home.exists()),
-        ) {
-            (Ok(file), home) if home.is_none() || self.has_context(&file) => Ok(file),
-            (_, Some(home)) => Kubeconfig::read_from(&home)
-                .with_context(|| format!("cannot read {}", home.display())),
-            (found, None) => found.with_context(|| {
-                format!(
-                    "cannot read {} or ~/.kube/config; set --kubeconfig or KUBECONFIG",
-                    own.display()
-                )
-            }),
+        let home = places.home.as_ref().filter(|home| home.exists());
+        let home = home.map(|home| Chosen::merged([home])).transpose()?;
+        let own = Chosen::merged([&places.server]);
+        match home.filter(|home| !home.file.contexts.is_empty()) {
+            Some(home) if self.has_context(&home.file) => Ok(home),
+            Some(home) => Ok(own
+                .ok()
+                .filter(|own| self.has_context(&own.file))
+                .unwrap_or(home)),
+            None => own.context(
+                "no cluster in ~/.kube/config or on this machine; set --kubeconfig or KUBECONFIG",
+            ),
         }
     }
 
@@ -86,6 +121,114 @@ impl Source {
     }
 }
 
+impl Places {
+    fn of_process() -> Self {
+        let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
+        Self {
+            listed: std::env::split_paths(&listed)
+                .filter(|path| !path.as_os_str().is_empty())
+                .collect(),
+            home: std::env::home_dir().map(|home| home.join(".kube/config")),
+            server: Path::new(SERVER_DIR).join("admin.kubeconfig"),
+        }
+    }
+}
+
+impl Chosen {
+    fn merged<'a>(paths: impl IntoIterator<Item = &'a PathBuf>) -> Result<Self> {
+        let mut file = Kubeconfig::default();
+        let mut origins = Vec::new();
+        for path in paths {
+            let mut next = kontiki_kubeconfig::read(path)
+                .with_context(|| format!("cannot read {}", path.display()))?;
+            // kubectl writes an empty one for none, and takes that of the next file.
+            next.current_context.take_if(|name| name.is_empty());
+            file = file.merge(next)?;
+            origins.push(path.display().to_string());
+        }
+        Ok(Self {
+            file,
+            origin: origins.join(":"),
+        })
+    }
+
+    pub async fn config(&self) -> Result<kube::Config> {
+        kontiki_kubeconfig::direct(self.file.clone(), &KubeConfigOptions::default())
+            .await
+            .context("invalid kubeconfig")
+    }
+
+    pub async fn client(&self) -> Result<kube::Client> {
+        kube::Client::try_from(self.config().await?).context("invalid kubeconfig")
+    }
+
+    /// For a command that is about to change the cluster.
+    pub fn announce(&self) {
+        announce(format_args!("{self} in {}", self.origin));
+    }
+
+    /// Whether a server with this kubeconfig belongs to the cluster. Copies that were made before
+    /// a rotation have another CA, and those for other machines another URL.
+    pub(crate) fn has_server(&self, own: &Kubeconfig) -> bool {
+        let Some(chosen) = self.cluster() else {
+            return false;
+        };
+        let mut own = own
+            .clusters
+            .iter()
+            .filter_map(|named| named.cluster.as_ref());
+        own.any(|own| {
+            own.server == chosen.server
+                || authority(own).is_some_and(|own| Some(own) == authority(chosen))
+        })
+    }
+
+    fn cluster(&self) -> Option<&Cluster> {
+        let current = self.file.current_context.as_ref()?;
+        let context = self
+            .file
+            .contexts
+            .iter()
+            .find(|named| named.name == *current)?;
+        let name = &context.context.as_ref()?.cluster;
+        self.file
+            .clusters
+            .iter()
+            .find(|named| named.name == *name)?
+            .cluster
+            .as_ref()
+    }
+}
+
+impl fmt::Display for Chosen {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let url = self.cluster().and_then(|cluster| cluster.server.as_deref());
+        let context = self.file.current_context.as_deref().unwrap_or_default();
+        write!(f, "{}, context {context}", url.unwrap_or("none"))
+    }
+}
+
+fn context_names(file: &Kubeconfig) -> String {
+    let names: Vec<&str> = file
+        .contexts
+        .iter()
+        .map(|context| context.name.as_str())
+        .collect();
+    names.join(", ")
+}
+
+/// In base64.
+fn authority(cluster: &Cluster) -> Option<String> {
+    let from_file = || std::fs::read(cluster.certificate_authority.as_ref()?).ok();
+    let data = cluster.certificate_authority_data.clone();
+    data.or_else(|| Some(kontiki_encodings::bytes::encode(&from_file()?)))
+}
+
+/// Names the cluster that a command is about to change. Standard output stays as programs know it.
+pub fn announce(cluster: impl fmt::Display) {
+    eprintln!("Cluster: {}", escaped(&cluster.to_string()));
+}
+
 /// The current context of the file that [`read`] finds.
 pub async fn load(path: Option<&Path>) -> Result<kube::Config> {
     Source::at(path).load().await
@@ -94,4 +237,77 @@ pub async fn load(path: Option<&Path>) -> Result<kube::Config> {
 /// Reads `path`, or else the kubeconfig in the usual places.
 pub fn read(path: Option<&Path>) -> Result<Kubeconfig> {
     Source::at(path).read()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// `files` are the variable's, the user's and the server's: each a context, then the current one.
+    fn chosen(files: [&str; 3], context: Option<&str>) -> String {
+        let dir = tempfile::tempdir().unwrap();
+        let write = |place: &str, file: &str| {
+            let path = dir.path().join(place);
+            let text = match file.split_once(':') {
+                Some((name, current)) => {
+                    format!("{{contexts: [{{name: {name}}}], current-context: '{current}'}}")
+                }
+                None => file.to_owned(),
+            };
+            if file != "missing" {
+                std::fs::write(&path, text).unwrap();
+            }
+            path
+        };
+        let places = Places {
+            listed: files[0]
+                .split_whitespace()
+                .enumerate()
+                .map(|(at, file)| write(&at.to_string(), file))
+                .collect(),
+            home: Some(write("home", files[1])),
+            server: write("server", files[2]),
+        };
+
+        let source = Source {
+            kubeconfig: None,
+            context: context.map(str::to_owned),
+        };
+        let chosen = source.choose_among(&places);
+        chosen.map_or_else(
+            |error| format!("{error:#}"),
+            |chosen| chosen.file.current_context.unwrap(),
+        )
+    }
+
+    #[test]
+    fn a_servers_kubeconfig_is_used_only_where_kubectl_has_no_cluster() {
+        for (files, context, expected) in [
+            (["", "dev:dev", "real:real"], None, "dev"),
+            (["", "missing", "real:real"], None, "real"),
+            (["", "{}", "real:real"], None, "real"),
+            (["", "dev:dev", "real:real"], Some("real"), "real"),
+            (["missing a: b:b", "dev:dev", "real:real"], None, "b"),
+        ] {
+            assert_eq!(chosen(files, context), expected, "{files:?}");
+        }
+    }
+
+    #[test]
+    fn an_unclear_choice_is_refused_and_a_broken_file_is_not_quoted() {
+        for (files, expected) in [
+            (["", "dev:", "real:real"], "has no current context"),
+            (
+                ["missing", "missing", "real:real"],
+                "KUBECONFIG: cannot read",
+            ),
+            (["", "[horse", "real:real"], "invalid kubeconfig in line 1"),
+        ] {
+            let error = chosen(files, None);
+            assert!(
+                error.contains(expected) && !error.contains("horse"),
+                "{error}"
+            );
+        }
+    }
 }

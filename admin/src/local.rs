@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use clap::parser::ValueSource;
 use kontiki_auth::pki::store::StoreFiles;
 use kontiki_control::encryption;
 use kontiki_data_dir::{durable, format};
@@ -36,6 +37,57 @@ pub struct Server {
     pub data_dir: PathBuf,
 }
 
+/// Beside the flags of a [`Server`]: whether they name it, or leave it at the default.
+#[derive(Clone, Copy, Debug)]
+pub struct Intent {
+    is_named: bool,
+}
+
+impl Intent {
+    /// For a command that is about to change the server's whole cluster: names it.
+    ///
+    /// # Errors
+    /// If the server is only the default, and kubectl uses another cluster.
+    pub fn check(self, server: &Server) -> Result<()> {
+        if !self.is_named
+            && let Ok(own) = kubeconfig::read(Some(&server.data_dir.join(KUBECONFIG)))
+            && let Ok(chosen) = kubeconfig::Source::default().choose()
+            && !chosen.has_server(&own)
+        {
+            bail!(
+                "this command changes the cluster of the server on this machine, but kubectl uses another \
+                 ({chosen}): pass --data-dir {} if you mean this one",
+                server.data_dir.display()
+            );
+        }
+        server.announce();
+        Ok(())
+    }
+}
+
+impl clap::FromArgMatches for Intent {
+    fn from_arg_matches(matches: &clap::ArgMatches) -> Result<Self, clap::Error> {
+        let is_named = matches.value_source("data_dir") == Some(ValueSource::CommandLine);
+        Ok(Self { is_named })
+    }
+
+    fn update_from_arg_matches(&mut self, matches: &clap::ArgMatches) -> Result<(), clap::Error> {
+        *self = Self::from_arg_matches(matches)?;
+        Ok(())
+    }
+}
+
+/// It has no flags. It has to come before the [`Server`], which takes its own out of the matches.
+impl clap::Args for Intent {
+    fn augment_args(command: clap::Command) -> clap::Command {
+        command
+    }
+
+    fn augment_args_for_update(command: clap::Command) -> clap::Command {
+        command
+    }
+}
+
 /// `kontiki up` keeps its server in a subdirectory.
 fn server_dir(text: &str) -> Result<PathBuf, std::convert::Infallible> {
     let below = Path::new(text).join("server");
@@ -54,6 +106,17 @@ impl Server {
         Self {
             data_dir: SERVER_DIR.into(),
         }
+    }
+
+    /// Names the cluster that a command is about to change.
+    pub fn announce(&self) {
+        let file = kubeconfig::read(Some(&self.data_dir.join(KUBECONFIG))).ok();
+        let url = file.and_then(|file| file.clusters.into_iter().next()?.cluster?.server);
+        let url = url.map(|url| url + ", ").unwrap_or_default();
+        kubeconfig::announce(format_args!(
+            "{url}the server in {}",
+            self.data_dir.display()
+        ));
     }
 
     /// Connects to the server's member.

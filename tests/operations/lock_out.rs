@@ -38,6 +38,7 @@ fn a_user_a_server_and_a_node_lose_their_access() {
     first.apply(POD);
     first.kubectl("wait --for=condition=Ready pod/db --timeout=60s");
 
+    nobody_is_locked_out_of_a_cluster_that_was_not_meant(first);
     a_revoked_administrator_loses_the_api_and_the_nodes(first, second);
     an_outage_is_two_lines(first, second);
     a_deleted_node_stops_its_pods_and_joins_again(first, second, &lines[1]);
@@ -49,6 +50,36 @@ fn await_refusal(machine: &Machine, line: &str, why: &str) {
     wait_for(&format!("{line}: {why}"), TIMEOUT, || {
         text(&machine.run(line).stderr).contains(why).then_some(())
     });
+}
+
+fn nobody_is_locked_out_of_a_cluster_that_was_not_meant(server: &Machine) {
+    server.succeed(
+        "kubectl config set-cluster other --server https://127.0.0.1:1 && \
+         kubectl config set-context other --cluster other && kubectl config use-context other",
+    );
+    let errors = |line: &str| text(&server.run(&format!("kontiki {line}")).stderr);
+
+    for line in ["token delete abcdef", "undo pod/db --yes"] {
+        let errors = errors(line);
+        assert!(
+            errors.starts_with("Cluster: https://127.0.0.1:1, context other in "),
+            "{errors}"
+        );
+    }
+    for line in [
+        "kubeconfig revoke --user nobody",
+        "member remove nobody",
+        "rotate",
+    ] {
+        let unclear = errors(line);
+        assert!(unclear.contains("but kubectl uses another"), "{unclear}");
+        let meant = errors(&format!("{line} --data-dir /var/lib/kontiki/server"));
+        assert!(
+            meant.contains(", the server in /var/lib/kontiki/server\n"),
+            "{meant}"
+        );
+    }
+    server.succeed("rm ~/.kube/config");
 }
 
 fn a_revoked_administrator_loses_the_api_and_the_nodes(server: &Machine, node: &Machine) {

@@ -174,6 +174,7 @@ pub fn run(arguments: &Arguments, is_foreign: impl IsForeign) -> Result<()> {
         Command::List(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
         Command::Verify(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
         Command::Restore(arguments) => {
+            server.announce();
             runtime.block_on(arguments.run(&server.data_dir, is_foreign))
         }
     }

@@ -21,6 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(250);
 #[group(skip)]
 pub struct Arguments {
     #[command(flatten)]
+    intent: local::Intent,
+    #[command(flatten)]
     access: Access,
     #[command(subcommand)]
     command: Command,
@@ -44,6 +46,10 @@ enum Command {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
+    if matches!(arguments.command, Command::Remove { .. }) {
+        arguments.intent.check(&arguments.access.server)?;
+    }
+
     net::current_thread()?.block_on(async {
         let members = Member::all(&arguments.access.members().await?);
         match &arguments.command {

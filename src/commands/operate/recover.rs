@@ -43,6 +43,7 @@ pub struct Arguments {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let stopped = Stopped::lock(&arguments.server.data_dir, arguments.wal_dir.as_deref())?;
+    arguments.server.announce();
     eprintln!("Reading the server's data");
     // In a runtime of its own, whose end releases the state database.
     let agreed = net::current_thread()?.block_on(async {

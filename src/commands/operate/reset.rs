@@ -134,6 +134,9 @@ impl Arguments {
             Some(dir) if !self.keep_data => Leaving::prepare(dir, node).await?,
             _ => None,
         };
+        if let Some(data_dir) = found.server.clone() {
+            local::Server { data_dir }.announce();
+        }
         self.confirm.ask(&self.plan(found, leaving.as_ref()))?;
         if let Some(leaving) = &leaving {
             leaving.leave().await?;

@@ -33,6 +33,8 @@ pub struct Arguments {
     #[command(flatten)]
     confirm: Confirm,
     #[command(flatten)]
+    intent: local::Intent,
+    #[command(flatten)]
     server: local::Server,
 }
 
@@ -44,6 +46,7 @@ fn target(name: String) -> Target {
 }
 
 pub fn run(arguments: &Arguments) -> Result<()> {
+    arguments.intent.check(&arguments.server)?;
     net::current_thread()?.block_on(arguments.rotate())
 }
 

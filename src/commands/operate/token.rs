@@ -54,7 +54,12 @@ enum Command {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
-        let config = arguments.cluster.load().await?;
+        let cluster = arguments.cluster.choose()?;
+        if !matches!(arguments.command, Command::List) {
+            cluster.announce();
+        }
+
+        let config = cluster.config().await?;
         let client = kube::Client::try_from(config.clone()).context("invalid kubeconfig")?;
         match &arguments.command {
             Command::Create {

@@ -4,6 +4,7 @@
 use anyhow::{Context, Result, bail};
 use k8s_openapi::jiff::{RoundMode, Timestamp, TimestampRound, Unit};
 use kontiki_admin::confirm::Confirm;
+use kontiki_admin::kubeconfig::Chosen;
 use kontiki_admin::text::print;
 use kontiki_admin::{api, diff, history, net, undo};
 use kontiki_control::history::{Mistake, Point, Recovery, Step, Subject, Undo, UndoRequest};
@@ -58,14 +59,23 @@ fn parse_since(text: &str) -> Result<Timestamp, String> {
 
 pub fn run(arguments: &Arguments) -> Result<()> {
     let runtime = net::current_thread()?;
+    let cluster = arguments.access.choose()?;
+    cluster.announce();
+
     match arguments.user.as_ref().zip(arguments.since) {
-        Some((user, since)) => undo_user(arguments, &runtime, user, since),
-        None => undo_object(arguments, &runtime),
+        Some((user, since)) => undo_user(arguments, &runtime, &cluster, user, since),
+        None => undo_object(arguments, &runtime, &cluster),
     }
 }
 
-fn undo_user(arguments: &Arguments, runtime: &Runtime, user: &str, since: Timestamp) -> Result<()> {
-    let (client, namespace) = runtime.block_on(arguments.access.connect())?;
+fn undo_user(
+    arguments: &Arguments,
+    runtime: &Runtime,
+    cluster: &Chosen,
+    user: &str,
+    since: Timestamp,
+) -> Result<()> {
+    let (client, namespace) = runtime.block_on(arguments.access.connect_to(cluster))?;
     let (namespace, place) = match arguments.all_namespaces {
         true => (String::new(), "the cluster".to_owned()),
         false => (namespace.clone(), format!("the namespace {namespace}")),
@@ -84,10 +94,10 @@ fn undo_user(arguments: &Arguments, runtime: &Runtime, user: &str, since: Timest
             "The changes of {user} in {place}, --since {since}:"
         ))
     ));
-    recover(arguments, runtime, &recovery)
+    recover(arguments, runtime, cluster, &recovery)
 }
 
-fn undo_object(arguments: &Arguments, runtime: &Runtime) -> Result<()> {
+fn undo_object(arguments: &Arguments, runtime: &Runtime, cluster: &Chosen) -> Result<()> {
     let parts = arguments
         .object
         .as_deref()
@@ -101,7 +111,7 @@ fn undo_object(arguments: &Arguments, runtime: &Runtime) -> Result<()> {
         .or(arguments.before.map(Point::Before))
         .unwrap_or_default();
 
-    let (client, namespace) = runtime.block_on(arguments.access.connect())?;
+    let (client, namespace) = runtime.block_on(arguments.access.connect_to(cluster))?;
     let subject = Subject {
         resource: resource.to_owned(),
         namespace,
@@ -110,7 +120,7 @@ fn undo_object(arguments: &Arguments, runtime: &Runtime) -> Result<()> {
     if point == Point::Previous
         && let Some(recovery) = runtime.block_on(undo::preview_deletion(&client, &subject))?
     {
-        return recover(arguments, runtime, &recovery);
+        return recover(arguments, runtime, cluster, &recovery);
     }
 
     let mut request = UndoRequest {
@@ -127,13 +137,18 @@ fn undo_object(arguments: &Arguments, runtime: &Runtime) -> Result<()> {
 
     request.basis = Some(preview.basis);
     // The server may have closed the first connection while the user was thinking.
-    let (client, _) = runtime.block_on(arguments.access.connect())?;
+    let client = runtime.block_on(cluster.client())?;
     let _: Undo = runtime.block_on(api::post(&client, history::UNDO_PATH, &request))?;
     print(format!("{} is restored.\n", title(&preview)));
     Ok(())
 }
 
-fn recover(arguments: &Arguments, runtime: &Runtime, recovery: &Recovery) -> Result<()> {
+fn recover(
+    arguments: &Arguments,
+    runtime: &Runtime,
+    cluster: &Chosen,
+    recovery: &Recovery,
+) -> Result<()> {
     let mut plan = String::from_iter(recovery.steps.iter().map(|(_, undo)| text(undo) + "\n"));
     for left in &recovery.left_out {
         let line = format!(
@@ -156,7 +171,7 @@ fn recover(arguments: &Arguments, runtime: &Runtime, recovery: &Recovery) -> Res
         .confirm
         .ask(&format!("{plan}{count} to restore, {left_out} left out."))?;
 
-    let (client, _) = runtime.block_on(arguments.access.connect())?;
+    let client = runtime.block_on(cluster.client())?;
     let (steps, undos): (Vec<Step>, Vec<Undo>) = recovery.steps.iter().cloned().unzip();
     let mut titles = undos.iter().map(title);
     let remaining = runtime.block_on(undo::carry_out(&client, &steps, |_, result| {

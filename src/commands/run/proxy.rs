@@ -23,7 +23,10 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     logging::text("info")?;
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
-        let failover = Failover::bind(arguments.listen, arguments.cluster.read()?).await?;
+        let cluster = arguments.cluster.choose()?;
+        cluster.announce();
+
+        let failover = Failover::bind(arguments.listen, cluster.file).await?;
         println!(
             "Use the cluster with: kubectl --server https://{}",
             failover.address()

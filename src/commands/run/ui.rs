@@ -23,13 +23,16 @@ pub struct Arguments {
 pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
-        let file = arguments.cluster.read()?;
+        let cluster = arguments.cluster.choose()?;
+        cluster.announce();
+
         // The view outlives the server that the kubeconfig names.
-        let failover = Failover::bind((Ipv4Addr::LOCALHOST, 0).into(), file).await?;
-        let mut config = arguments.cluster.load().await?;
+        let failover =
+            Failover::bind((Ipv4Addr::LOCALHOST, 0).into(), cluster.file.clone()).await?;
+        let mut config = cluster.config().await?;
         config.cluster_url = format!("https://{}", failover.address()).parse()?;
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
-        let view = View::bind(arguments.port, config, None).await?;
+        let view = View::bind_named(cluster.to_string(), arguments.port, config, None).await?;
         println!("Open {}", view.link());
         tokio::select! {
             () = shutdown.cancelled() => Ok(()),

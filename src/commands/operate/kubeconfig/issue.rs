@@ -105,6 +105,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
         bail!("--user and --node exclude each other");
     }
     let keys = cluster.keys().await?;
+    cluster.announce();
     let authority = keys.ca_pem();
     let servers = match arguments.servers.as_slice() {
         [] => vec![

@@ -73,6 +73,7 @@ fn table(issued: &[Certificate], state: impl Fn(&Certificate) -> &'static str) -
 }
 
 pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
+    cluster.check_intent()?;
     let from_file = arguments.file.as_deref().map(certificate_in).transpose()?;
     let store = cluster.store().await?;
     let chosen = match from_file {

@@ -6,7 +6,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_admin::etcd::Access;
 use kontiki_admin::layout::SERVER_DIR;
-use kontiki_admin::local;
+use kontiki_admin::{kubeconfig, local};
 use kontiki_auth::limits::CERTIFICATE_LIFETIME;
 use kontiki_auth::pki::ClusterPki;
 use kontiki_control::storage::{Storage, StoreFailure};
@@ -23,6 +23,8 @@ const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 #[command(mut_arg("password", |password| password.requires(clap::builder::Resettable::Reset)))]
 pub struct Cluster {
     #[command(flatten)]
+    intent: local::Intent,
+    #[command(flatten)]
     pub server: local::Server,
     /// Use the store at these comma-separated client URLs instead. The cluster's keys are not
     /// written to this machine.
@@ -33,6 +35,24 @@ pub struct Cluster {
 }
 
 impl Cluster {
+    /// Names the cluster that a command is about to change.
+    pub fn announce(&self) {
+        match &self.etcd_servers[..] {
+            _ if !self.is_remote() => self.server.announce(),
+            [] => kubeconfig::announce(format_args!("the store at {LOCAL_STORE}")),
+            given => kubeconfig::announce(format_args!("the store at {}", given.join(","))),
+        }
+    }
+
+    /// Like [`Self::announce`], but fails if the user may mean kubectl's cluster instead.
+    pub fn check_intent(&self) -> Result<()> {
+        if !self.is_remote() {
+            return self.intent.check(&self.server);
+        }
+        self.announce();
+        Ok(())
+    }
+
     /// The keys on a server's disk, which are there even while the cluster is down, or else those
     /// in the store.
     pub async fn keys(&self) -> Result<ClusterPki> {
