@@ -2,13 +2,13 @@
 //! caller says.
 
 use std::io;
-use std::pin::Pin;
+use std::pin::{Pin, pin};
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::Duration;
 
 use futures::TryFutureExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, Either, select};
 use http::header::{HOST, PROXY_AUTHORIZATION};
 use http::{Request, Uri};
 use hyper_util::client::legacy::connect::proxy::SocksV5;
@@ -19,6 +19,7 @@ use kontiki_tls::verifier::of_servers;
 use kontiki_tls::{Roots, unverified};
 use rustls::ClientConfig;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::net::TcpStream;
 use tower::ServiceExt as _;
 use tower::util::BoxService;
 
@@ -30,8 +31,12 @@ use crate::{BoxError, basic, chain, send_once};
 /// registry.
 pub const CONNECT_TIMEOUT: Duration = Duration::from_secs(25);
 
-/// Leaves a webhook most of its default timeout of 10 s.
+/// For a proxy to accept the connection, before the server is tried directly too. Leaves a webhook
+/// most of its default timeout of 10 s.
 const FALLBACK_AFTER: Duration = Duration::from_secs(3);
+
+/// For a proxy that has accepted the connection to open a tunnel, as in Go.
+const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
 
 pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
@@ -110,7 +115,8 @@ impl Connector {
         self
     }
 
-    /// Connects directly where the proxy opens no tunnel, or its variable is invalid.
+    /// Connects directly where the proxy cannot be reached, or its variable is invalid. A proxy that
+    /// accepts the connection decides, however late: its refusal may be an egress policy.
     #[must_use]
     pub fn falling_back(mut self) -> Self {
         self.falls_back = true;
@@ -132,10 +138,7 @@ impl Connector {
         let target = Endpoint::of(&url);
         let target = target.ok_or_else(|| format!("unsupported protocol scheme {scheme:?}"))?;
 
-        let mut link = match self.open(&target).await? {
-            Some(link) => link,
-            None => Link::direct(tcp(&target).await?),
-        };
+        let mut link = self.open(&target).await?;
         if target.is_tls {
             let name = self.server_name.as_deref();
             let name = name.unwrap_or(target.host_without_brackets());
@@ -144,49 +147,60 @@ impl Connector {
         Ok(link)
     }
 
-    /// `None` if the server is to be reached directly.
-    async fn open(&self, target: &Endpoint) -> Result<Option<Link>, BoxError> {
+    async fn open(&self, target: &Endpoint) -> Result<Link, BoxError> {
         if let Some(dial) = &self.dial {
-            return Ok(Some(Link::direct(dial.dial().await?)));
+            return Ok(Link::direct(dial.dial().await?));
         }
 
-        let proxied = async {
-            let Some(proxy) = self.proxies.towards(target)? else {
-                return Ok(None);
-            };
-            let io = self.through(&proxy, target).await.map_err(|error| {
-                format!("proxy {}: {}", proxy.endpoint.authority(), chain(&*error))
-            })?;
-            let is_forwarded = proxy.forwards(target);
-            Ok::<_, String>(Some(Link { io, is_forwarded }))
+        let proxy = match self.proxies.towards(target) {
+            Ok(proxy) => proxy,
+            Err(error) if self.falls_back => {
+                warn_of_fallback(target, &error);
+                None
+            }
+            Err(error) => return Err(error.into()),
         };
-        if !self.falls_back {
-            return Ok(proxied.await?);
-        }
+        let Some(proxy) = proxy else {
+            return Ok(Link::direct(Box::new(tcp(target).await?)));
+        };
 
-        let proxied = tokio::time::timeout(FALLBACK_AFTER, proxied).await;
-        let proxied = proxied.unwrap_or_else(|_| Err("the proxy does not answer".to_owned()));
-        Ok(proxied.unwrap_or_else(|error| {
-            let server = target.authority();
-            tracing::warn!(
-                server,
-                error,
-                "connecting without the proxy: add the server to NO_PROXY"
-            );
-            None
-        }))
+        let named = |error: String| format!("proxy {}: {error}", proxy.endpoint.authority());
+        let to_proxy = tcp(&proxy.endpoint).map_err(named);
+        let is_forwarded = proxy.forwards(target);
+        // A forwarded request has the proxy's password in a header, which the server must not see.
+        let has_password = is_forwarded && proxy.login.is_some();
+        let stream = if self.falls_back && !has_password {
+            match reach(to_proxy, tcp(target), FALLBACK_AFTER).await? {
+                Reached::Proxy(stream) => stream,
+                Reached::Server(stream, why) => {
+                    let why = why.unwrap_or_else(|| named("no connection yet".to_owned()));
+                    warn_of_fallback(target, &why);
+                    return Ok(Link::direct(Box::new(stream)));
+                }
+            }
+        } else {
+            to_proxy.await?
+        };
+
+        let io = tokio::time::timeout(TUNNEL_TIMEOUT, self.through(stream, &proxy, target))
+            .await
+            .map_err(|_| named(format!("no answer within {} s", TUNNEL_TIMEOUT.as_secs())))?
+            .map_err(|error| named(chain(&*error)))?;
+        Ok(Link { io, is_forwarded })
     }
 
-    async fn through(&self, proxy: &Proxy, target: &Endpoint) -> Result<Box<dyn Io>, BoxError> {
+    /// `stream` leads to the proxy.
+    async fn through(
+        &self,
+        stream: TcpStream,
+        proxy: &Proxy,
+        target: &Endpoint,
+    ) -> Result<Box<dyn Io>, BoxError> {
         if proxy.is_socks {
-            let mut socks = SocksV5::new(address(&proxy.endpoint)?, tcp_connector());
-            if let Some((username, password)) = proxy.login.clone() {
-                socks = socks.with_auth(username, password);
-            }
-            let destination = address(target)?;
-            return Ok(Box::new(socks.oneshot(destination).await?.into_inner()));
+            return socks_tunnel(stream, proxy, target).await;
         }
-        let mut io = tcp(&proxy.endpoint).await?;
+
+        let mut io: Box<dyn Io> = Box::new(stream);
         if proxy.endpoint.is_tls {
             let name = proxy.endpoint.host_without_brackets();
             io = Box::new(kontiki_tls::connect(self.proxy_tls.clone(), name, io).await?);
@@ -197,6 +211,54 @@ impl Connector {
             tunnel(io, proxy, target).await
         }
     }
+}
+
+/// Who has accepted a connection.
+#[derive(Debug, PartialEq)]
+enum Reached<T> {
+    Proxy(T),
+    /// With the proxy's error, unless it is merely silent.
+    Server(T, Option<String>),
+}
+
+/// Tries the server once the proxy has failed, or has used up its head start. The proxy stays in the
+/// race, because it may be the only way.
+async fn reach<T>(
+    to_proxy: impl Future<Output = Result<T, String>>,
+    to_server: impl Future<Output = Result<T, String>>,
+    head_start: Duration,
+) -> Result<Reached<T>, String> {
+    let mut to_proxy = pin!(to_proxy);
+    let mut to_server = pin!(to_server);
+    let neither = |of_proxy, of_server| format!("{of_proxy}; without the proxy: {of_server}");
+
+    let proxied = match tokio::time::timeout(head_start, &mut to_proxy).await {
+        Ok(proxied) => proxied,
+        Err(_) => match select(&mut to_proxy, &mut to_server).await {
+            Either::Left((proxied, _)) => proxied,
+            Either::Right((Ok(stream), _)) => return Ok(Reached::Server(stream, None)),
+            Either::Right((Err(of_server), to_proxy)) => {
+                let proxied = to_proxy.await.map(Reached::Proxy);
+                return proxied.map_err(|of_proxy| neither(of_proxy, of_server));
+            }
+        },
+    };
+
+    match proxied {
+        Ok(stream) => Ok(Reached::Proxy(stream)),
+        Err(of_proxy) => match to_server.await {
+            Ok(stream) => Ok(Reached::Server(stream, Some(of_proxy))),
+            Err(of_server) => Err(neither(of_proxy, of_server)),
+        },
+    }
+}
+
+fn warn_of_fallback(target: &Endpoint, error: &str) {
+    tracing::warn!(
+        server = target.authority(),
+        error,
+        "connecting without the proxy: add the server to NO_PROXY"
+    );
 }
 
 /// Connects tonic to `url`. Its endpoint must be `http`, so that it adds no TLS of its own.
@@ -228,23 +290,39 @@ fn address(endpoint: &Endpoint) -> Result<Uri, http::uri::InvalidUri> {
     format!("http://{}", endpoint.authority()).parse()
 }
 
-fn tcp_connector() -> HttpConnector {
+async fn tcp(endpoint: &Endpoint) -> Result<TcpStream, String> {
     let mut connector = HttpConnector::new();
     connector.set_nodelay(true);
     connector.set_connect_timeout(Some(CONNECT_TIMEOUT));
-    connector
+    let address = address(endpoint).map_err(|error| error.to_string())?;
+
+    let stream =
+        connector.oneshot(address).await.map_err(|error| {
+            match std::error::Error::source(&error).and_then(|cause| cause.downcast_ref()) {
+                Some(cause) => dial_error(&endpoint.authority(), cause),
+                None => chain(&error),
+            }
+        })?;
+    Ok(stream.into_inner())
 }
 
-async fn tcp(endpoint: &Endpoint) -> Result<Box<dyn Io>, BoxError> {
-    let connected = tcp_connector().oneshot(address(endpoint)?).await;
+async fn socks_tunnel(
+    stream: TcpStream,
+    proxy: &Proxy,
+    target: &Endpoint,
+) -> Result<Box<dyn Io>, BoxError> {
+    // hyper-util wants to connect by itself, and does so once.
+    let mut stream = Some(TokioIo::new(stream));
+    let connected = tower::service_fn(move |_: Uri| {
+        std::future::ready(stream.take().ok_or(io::ErrorKind::NotConnected))
+    });
 
-    let stream = connected.map_err(|error| {
-        match std::error::Error::source(&error).and_then(|cause| cause.downcast_ref()) {
-            Some(cause) => dial_error(&endpoint.authority(), cause),
-            None => chain(&error),
-        }
-    })?;
-    Ok(Box::new(stream.into_inner()))
+    let mut socks = SocksV5::new(address(&proxy.endpoint)?, connected);
+    if let Some((username, password)) = proxy.login.clone() {
+        socks = socks.with_auth(username, password);
+    }
+    let destination = address(target)?;
+    Ok(Box::new(socks.oneshot(destination).await?.into_inner()))
 }
 
 async fn tunnel(
@@ -301,34 +379,108 @@ impl AsyncWrite for Link {
 
 #[cfg(test)]
 mod tests {
-    use tokio::net::TcpListener;
+    use std::future::{pending, ready};
+
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpSocket};
 
     use super::*;
 
+    /// Leads to the loopback interface, but is not exempt from proxies.
+    const SERVER: &str = "0.0.0.0";
+
+    fn connector(proxy: &str) -> Connector {
+        let proxies = Proxies::new(|name| name.starts_with("HTTP").then(|| proxy.to_owned()));
+        let tls = Arc::new(unverified::client_config());
+        Connector::new(tls.clone(), tls, proxies.into())
+    }
+
+    async fn server(scheme: &str) -> (TcpListener, Endpoint) {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        let url = format!("{scheme}://{SERVER}:{port}").parse().unwrap();
+        (listener, Endpoint::of(&url).unwrap())
+    }
+
+    /// Holds an address that refuses connections.
+    fn closed_port() -> (TcpSocket, String) {
+        let socket = TcpSocket::new_v4().unwrap();
+        socket.bind(([127, 0, 0, 1], 0).into()).unwrap();
+        let address = socket.local_addr().unwrap().to_string();
+        (socket, address)
+    }
+
     #[tokio::test]
-    async fn only_a_connector_that_falls_back_goes_around_an_unusable_proxy() {
-        let refusing = TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let address = refusing.local_addr().unwrap().to_string();
-        let target = Endpoint::of(&"https://hook.invalid".parse().unwrap()).unwrap();
-        let hang_up = async { while refusing.accept().await.is_ok() {} };
+    async fn only_a_connector_that_falls_back_goes_around_an_unreachable_proxy() {
+        let (_server, target) = server("https").await;
+        let (_held, closed) = closed_port();
 
-        let check = async {
-            for proxy in [address.as_str(), "no URL"] {
-                let proxies =
-                    Proxies::new(|name| (name == "HTTPS_PROXY").then(|| proxy.to_owned()));
-                let tls = Arc::new(unverified::client_config());
-                let connector = Connector::new(tls.clone(), tls, proxies.into());
-
-                assert!(connector.open(&target).await.is_err(), "{proxy}");
-                assert!(
-                    matches!(connector.falling_back().open(&target).await, Ok(None)),
-                    "{proxy}"
-                );
-            }
-        };
-        tokio::select! {
-            () = hang_up => unreachable!("the listener stays open"),
-            () = check => {}
+        for proxy in [closed.as_str(), &format!("socks5://{closed}"), "no URL"] {
+            assert!(connector(proxy).open(&target).await.is_err(), "{proxy}");
+            let around = connector(proxy).falling_back().open(&target).await;
+            assert!(around.is_ok(), "{proxy}");
         }
+    }
+
+    #[tokio::test]
+    async fn a_proxy_that_answers_is_obeyed_and_named() {
+        let (_server, target) = server("https").await;
+        let proxy = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = proxy.local_addr().unwrap();
+
+        for (scheme, answer, expected) in [
+            ("http", &b"HTTP/1.1 403 No\r\n\r\n"[..], "403 Forbidden"),
+            ("http", b"HTTP/1.1 407 No\r\n\r\n", "407 Proxy"),
+            ("http", b"HTTP/1.1 502 No\r\n\r\n", "502 Bad Gateway"),
+            ("http", b"", "connection closed"),
+            ("socks5", b"\x05\xff", "SOCKS error"),
+        ] {
+            let answering = async {
+                let (mut client, _) = proxy.accept().await.unwrap();
+                assert_ne!(client.read(&mut [0; 1024]).await.unwrap(), 0);
+                client.write_all(answer).await.unwrap();
+            };
+            let connector = connector(&format!("{scheme}://{address}")).falling_back();
+
+            let (opened, ()) = tokio::join!(connector.open(&target), answering);
+            let error = opened.err().expect(expected).to_string();
+            let start = format!("proxy {address}: {expected}");
+            assert!(error.starts_with(&start), "{error}");
+        }
+    }
+
+    #[tokio::test]
+    async fn a_request_with_the_password_of_the_proxy_never_goes_around_it() {
+        let (_server, target) = server("http").await;
+        let (_held, closed) = closed_port();
+
+        let anonymous = connector(&closed).falling_back();
+        assert!(anonymous.open(&target).await.is_ok());
+        let with_login = connector(&format!("user:password@{closed}")).falling_back();
+        assert!(with_login.open(&target).await.is_err());
+    }
+
+    #[tokio::test]
+    async fn a_proxy_that_accepts_late_is_used_unless_the_server_is_faster() {
+        let refused = |who: &str| ready(Err::<(), _>(format!("{who} refuses")));
+        let (failed, has_failed) = tokio::sync::oneshot::channel();
+        let late_proxy = has_failed.map_err(|error| error.to_string());
+        let failing_server = async {
+            failed.send(()).unwrap();
+            refused("server").await
+        };
+
+        assert_eq!(
+            reach(late_proxy, failing_server, Duration::ZERO).await,
+            Ok(Reached::Proxy(()))
+        );
+        assert_eq!(
+            reach(pending(), ready(Ok(())), Duration::ZERO).await,
+            Ok(Reached::Server((), None))
+        );
+        assert_eq!(
+            reach(refused("proxy"), refused("server"), Duration::ZERO).await,
+            Err("proxy refuses; without the proxy: server refuses".to_owned())
+        );
     }
 }

@@ -6,6 +6,7 @@
 use std::fmt;
 use std::net::IpAddr;
 
+use http::Uri;
 use http::uri::Authority;
 use kontiki_rules::network::Network;
 use percent_encoding::percent_decode_str;
@@ -75,6 +76,16 @@ impl Proxies {
             .iter()
             .chain(&self.https)
             .filter_map(|proxy| proxy.as_ref().err())
+    }
+
+    /// ` (proxy HOST:PORT)` if a proxy applies to the URL, else nothing. A caller that gives up
+    /// waiting appends it to its error, because the proxy may be the silent one.
+    #[must_use]
+    pub fn mention(&self, url: &Uri) -> String {
+        let proxy = Endpoint::of(url).and_then(|target| self.towards(&target).ok()?);
+        proxy.map_or_else(String::new, |proxy| {
+            format!(" (proxy {})", proxy.endpoint.authority())
+        })
     }
 
     pub(crate) fn towards(&self, target: &Endpoint) -> Result<Option<Proxy>, String> {
@@ -244,5 +255,14 @@ mod tests {
                 "{error}"
             );
         }
+    }
+
+    #[test]
+    fn a_proxy_is_mentioned_where_it_applies_and_without_its_password() {
+        let proxies = Proxies::new(|name| (name == "HTTPS_PROXY").then(|| "u:p@a:1".to_owned()));
+        let mention = |url: &str| proxies.mention(&url.parse().unwrap());
+
+        assert_eq!(mention("https://r.example"), " (proxy a:1)");
+        assert_eq!(mention("https://localhost"), "");
     }
 }

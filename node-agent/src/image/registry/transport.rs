@@ -30,6 +30,7 @@ pub(super) struct Transport {
     /// By [`host_key`].
     clients: BTreeMap<String, Clients>,
     is_plain: BTreeMap<String, bool>,
+    proxies: Arc<Proxies>,
 }
 
 #[derive(Debug)]
@@ -63,6 +64,7 @@ impl Transport {
             default: client(&Tls::default()),
             clients,
             is_plain,
+            proxies,
         }
     }
 
@@ -116,7 +118,11 @@ impl Transport {
                     Some(remedy) => format!("{error} ({remedy} in the registries file)"),
                     None => error.to_string(),
                 },
-                Err(_) => format!("no response within {} s", RESPONSE_TIMEOUT.as_secs()),
+                Err(_) => format!(
+                    "no response within {} s{}",
+                    RESPONSE_TIMEOUT.as_secs(),
+                    self.proxies.mention(url)
+                ),
             };
         Err(PullError::Unreachable(format!("{}: {what}", redacted(url))))
     }

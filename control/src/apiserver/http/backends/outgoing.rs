@@ -35,7 +35,7 @@ use super::Backends;
 use super::pool::{Backend, Clients, Pool, Remote, Trust};
 use super::services::Server;
 use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
-use crate::http_client::to_outside;
+use crate::http_client::{PROXIES, to_outside};
 use crate::limits;
 
 const HTTPS_PORT: u16 = 443;
@@ -321,9 +321,15 @@ impl Backends {
             let response = sent.map_err(|error| format!("Post {url:?}: {error}"))?;
             json_of(response, answer_size_max).await
         };
-        tokio::time::timeout(timeout, exchange)
-            .await
-            .unwrap_or_else(|_| Err(format!("Post {url:?}: context deadline exceeded")))
+        if let Ok(answer) = tokio::time::timeout(timeout, exchange).await {
+            return answer;
+        }
+
+        let proxy = match destination.service {
+            Some(_) => String::new(),
+            None => PROXIES.mention(&parse(&url)?),
+        };
+        Err(format!("Post {url:?}: context deadline exceeded{proxy}"))
     }
 }
 
