@@ -68,6 +68,7 @@ fn probes() -> Vec<Probe> {
         refused("kcmp", libc::SYS_kcmp, &[Number(1), Number(1), ZERO, ZERO, ZERO]),
         refused("move-pages", libc::SYS_move_pages, &[ZERO, ZERO, ZERO, ZERO, ZERO, ZERO]),
         probe("unknown-call", 1000, &[], [libc::ENOSYS; 2]),
+        probe("skipped-call", -1, &[], [libc::ENOSYS; 2]),
         // The x32 ABI has different numbers. The program is killed, which the shell reports as
         // 128 + SIGSYS.
         probe("x32-call", 0x4000_0000 + libc::SYS_getpid, &[], [128 + libc::SIGSYS; 2]),

@@ -65,7 +65,8 @@ pub(super) fn program(plan: &ContainerPlan) -> Result<Option<Vec<libc::sock_filt
 
 fn default_program(capabilities: CapabilitySet) -> Vec<libc::sock_filter> {
     let actions = actions(capabilities);
-    by_abi(ABIS.iter().map(|abi| (abi, search(&ranges(abi, &actions)))))
+    let codes = ABIS.iter().map(|abi| (abi, search(&ranges(abi, &actions))));
+    by_abi(codes, libc::SECCOMP_RET_KILL_PROCESS)
 }
 
 /// The action for each system call that the profile knows, by name.
@@ -131,6 +132,8 @@ const SECOND_ARGUMENT: u32 = 24;
 
 /// Set in system call numbers of the x32 ABI.
 const X32_BIT: u32 = 0x4000_0000;
+/// No ABI has a call with a negative number. Tracers skip a call by changing its number to -1.
+const SIGN_BIT: u32 = 0x8000_0000;
 
 fn instruction(code: u16, k: u32, jt: u8, jf: u8) -> libc::sock_filter {
     libc::sock_filter { code, jt, jf, k }
@@ -141,25 +144,29 @@ fn skip(instructions: usize) -> libc::sock_filter {
 }
 
 /// Runs the code for the caller's ABI, with the number of the system call loaded. That code must
-/// return.
+/// return. Calls of the x32 ABI, which have no rules here, get the verdict `for_x32`.
 fn by_abi<'a>(
     codes: impl Iterator<Item = (&'a Abi, Vec<libc::sock_filter>)>,
+    for_x32: u32,
 ) -> Vec<libc::sock_filter> {
-    let kill = instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0);
-    let start = [
-        instruction(LOAD, NUMBER, 0, 0),
-        instruction(JUMP_AT_LEAST, X32_BIT, 0, 1),
-        kill,
-    ];
     let mut program = vec![instruction(LOAD, ARCHITECTURE, 0, 0)];
     for (abi, code) in codes {
+        let mut start = vec![instruction(LOAD, NUMBER, 0, 0)];
+        if abi.has_x32 {
+            start.extend([
+                instruction(JUMP_AT_LEAST, X32_BIT, 0, 2),
+                instruction(JUMP_AT_LEAST, SIGN_BIT, 1, 0),
+                instruction(RETURN, for_x32, 0, 0),
+            ]);
+        }
+
         program.extend([
             instruction(JUMP_EQUAL, abi.audit_arch, 1, 0),
             skip(start.len() + code.len()),
         ]);
         program.extend(start.into_iter().chain(code));
     }
-    program.push(kill);
+    program.push(instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0));
     program
 }
 
@@ -231,7 +238,7 @@ fn one_of(
 mod tests {
     use super::*;
 
-    /// Interprets the instructions that [`default_program`] emits.
+    /// Interprets the instructions of the default profile, and of others without conditions.
     fn run(program: &[libc::sock_filter], number: u32, architecture: u32, argument: u32) -> u32 {
         // `argument` stands for both the first and the second one.
         let (mut at, mut accumulator) = (0usize, 0u32);
@@ -257,6 +264,7 @@ mod tests {
                 JUMP => at += instruction.k as usize,
                 JUMP_EQUAL => at += jump(accumulator == instruction.k),
                 JUMP_AT_LEAST => at += jump(accumulator >= instruction.k),
+                custom::JUMP_ABOVE => at += jump(accumulator > instruction.k),
                 JUMP_ANY_BIT => at += jump(accumulator & instruction.k != 0),
                 RETURN => return instruction.k,
                 other => panic!("code {other}"),
@@ -335,15 +343,50 @@ mod tests {
         check(set, "ioctl", libc::TIOCSTI as u32, EPERM);
     }
 
+    fn compiled(default_action: &str, architectures: &[&str]) -> Vec<libc::sock_filter> {
+        let profile = serde_json::json!({
+            "defaultAction": format!("SCMP_ACT_{default_action}"),
+            "architectures": architectures,
+            "syscalls": [{"names": ["read"], "action": "SCMP_ACT_ALLOW"}],
+        });
+        custom::compile(&profile.to_string()).unwrap()
+    }
+
+    #[test]
+    fn a_skipped_call_kills_nobody() {
+        let names = ABIS.map(|abi| abi.name);
+        for (program, expected) in [
+            (default_program(CapabilitySet::default()), ENOSYS),
+            (compiled("ERRNO", &names), ENOSYS),
+            (compiled("KILL_PROCESS", &names), ENOSYS),
+            (compiled("ALLOW", &names), ALLOW),
+        ] {
+            for abi in &ABIS {
+                for number in [-1, -2, i32::MIN] {
+                    let verdict = run(&program, number.cast_unsigned(), abi.audit_arch, 0);
+                    assert_eq!(verdict, expected, "{} {number}", abi.name);
+                }
+            }
+            assert_eq!(run(&program, X32_BIT, ABIS[1].audit_arch, 0), expected);
+        }
+    }
+
+    #[test]
+    #[cfg(target_arch = "x86_64")]
+    fn calls_of_x32_never_run_and_kill_unless_the_profile_names_it() {
+        let verdict = |program: &[_]| run(program, X32_BIT | 1, ABIS[0].audit_arch, 0);
+        let kill = libc::SECCOMP_RET_KILL_PROCESS;
+
+        assert_eq!(verdict(&default_program(CapabilitySet::all())), kill);
+        assert_eq!(verdict(&compiled("ALLOW", &[])), kill);
+        assert_eq!(verdict(&compiled("ALLOW", &["SCMP_ARCH_X32"])), ENOSYS);
+    }
+
     #[test]
     fn calls_of_other_abis_kill_the_process() {
         let program = default_program(CapabilitySet::all());
         assert_eq!(
             run(&program, 0, 0x8000_0016, 0),
-            libc::SECCOMP_RET_KILL_PROCESS
-        );
-        assert_eq!(
-            run(&program, X32_BIT | 1, ABIS[0].audit_arch, 0),
             libc::SECCOMP_RET_KILL_PROCESS
         );
     }

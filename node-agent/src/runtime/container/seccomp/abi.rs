@@ -7,6 +7,8 @@ pub(super) struct Abi {
     pub(super) name: &'static str,
     /// The `AUDIT_ARCH_…` value that a filter sees.
     pub(super) audit_arch: u32,
+    /// Whether calls of the x32 ABI come with the same `audit_arch`.
+    pub(super) has_x32: bool,
     /// Numbers and names, in ascending order.
     pub(super) calls: fn() -> Vec<(u32, &'static str)>,
 }
@@ -26,11 +28,13 @@ pub(super) const ABIS: [Abi; 2] = [
     Abi {
         name: "SCMP_ARCH_X86_64",
         audit_arch: 0xc000_003e,
+        has_x32: true,
         calls: || calls!(x86_64).collect(),
     },
     Abi {
         name: "SCMP_ARCH_X86",
         audit_arch: 0x4000_0003,
+        has_x32: false,
         calls: || calls!(x86).collect(),
     },
 ];
@@ -41,11 +45,13 @@ pub(super) const ABIS: [Abi; 2] = [
     Abi {
         name: "SCMP_ARCH_AARCH64",
         audit_arch: 0xc000_00b7,
+        has_x32: false,
         calls: || calls!(aarch64).map(by_usual_name).collect(),
     },
     Abi {
         name: "SCMP_ARCH_ARM",
         audit_arch: 0x4000_0028,
+        has_x32: false,
         calls: || calls!(arm).chain(ARM_PRIVATE).collect(),
     },
 ];

@@ -30,7 +30,7 @@ pub(super) enum ProfileError {
     TooLarge,
 }
 
-const JUMP_ABOVE: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
+pub(super) const JUMP_ABOVE: u16 = (libc::BPF_JMP | libc::BPF_JGT | libc::BPF_K) as u16;
 const AND: u16 = (libc::BPF_ALU | libc::BPF_AND | libc::BPF_K) as u16;
 const ARGUMENTS: u32 = 6;
 
@@ -77,21 +77,28 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, ProfileError> {
     {
         return Err(ProfileError::Flag(flag.clone()));
     }
-    let is_named = |abi: &&Abi| {
+    let is_named = |abi: &str| {
         profile
             .architectures
             .iter()
             .flatten()
-            .any(|name| name == abi.name)
+            .any(|name| name == abi)
     };
     let abis = ABIS
         .iter()
         .take(1)
-        .chain(ABIS.iter().skip(1).filter(is_named));
+        .chain(ABIS.iter().skip(1).filter(|abi| is_named(abi.name)));
     let codes = abis
         .map(|abi| Ok((abi, profile.compile(abi)?)))
         .collect::<Result<Vec<_>, ProfileError>>()?;
-    let program = by_abi(codes.into_iter());
+
+    // As on a kernel without that ABI, which is the usual kind.
+    let for_x32 = if is_named("SCMP_ARCH_X32") {
+        libc::SECCOMP_RET_ERRNO | libc::ENOSYS.cast_unsigned()
+    } else {
+        libc::SECCOMP_RET_KILL_PROCESS
+    };
+    let program = by_abi(codes.into_iter(), for_x32);
     if program.len() > libc::BPF_MAXINSNS as usize {
         return Err(ProfileError::TooLarge);
     }
@@ -125,7 +132,11 @@ impl Profile {
         }
         // As in runc: libc has a fallback for calls that are newer than the profile, but only uses
         // it after ENOSYS.
-        if let Some(newest) = newest.filter(|_| self.default_action == "SCMP_ACT_ERRNO") {
+        let is_permissive = matches!(
+            self.default_action.as_str(),
+            "SCMP_ACT_ALLOW" | "SCMP_ACT_LOG" | "SCMP_ACT_TRACE"
+        );
+        if let Some(newest) = newest.filter(|_| !is_permissive) {
             let unknown = verdict("SCMP_ACT_ERRNO", Some(libc::ENOSYS as u16))?;
             program.extend([instruction(JUMP_ABOVE, newest, 0, 1), unknown]);
         }
