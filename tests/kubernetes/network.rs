@@ -272,8 +272,10 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
             .contains("has no configuration")
             .then_some(())
     });
+    node.kubectl("annotate pod client kubernetes.io/ingress-bandwidth=10M");
     let ipam = json!({"type": "host-local", "routes": [{"dst": "0.0.0.0/0"}]});
-    let plugins = json!([{"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}}, {"type": "tuning", "mtu": 1300}]);
+    let plugins = json!([{"type": "ptp", "ipam": ipam, "capabilities": {"ipRanges": true}}, {"type": "tuning", "mtu": 1300},
+        {"type": "bandwidth", "capabilities": {"bandwidth": true}}]);
     let configuration = json!({"cniVersion": "0.4.0", "name": "pods", "plugins": plugins});
     std::fs::write(dir.path().join("pods.conflist"), configuration.to_string()).unwrap();
     node.await_node("node");
@@ -284,6 +286,9 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
         },
         "web\n1300\n",
     );
+    let queues = node.succeed("tc qdisc");
+    assert_eq!(queues.matches("rate 10Mbit").count(), 1, "{queues}");
+
     let leases = || {
         node.succeed("ls /var/lib/cni/networks/pods")
             .matches("10.244.")

@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::annotated::{Hook, Moment, PortMapping};
+pub(crate) use self::annotated::{BANDWIDTH_ANNOTATIONS, Hook, Moment, PortMapping};
 pub use super::capability::CapabilitySet;
 
 /// What the containers of a pod share: network, IPC and UTS namespaces, `/dev/shm` and a cgroup.

@@ -11,8 +11,10 @@ use kube::ResourceExt as _;
 
 use super::context::Context;
 use crate::client::api_backoff::retry;
-use crate::io::machine;
-use crate::runtime::plan::{CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan};
+use crate::io::{id_map, machine};
+use crate::runtime::plan::{
+    BANDWIDTH_ANNOTATIONS, CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
+};
 use crate::spec::{containers_of, name_resolution, resources, spec_of};
 use crate::volume::disk::empty_dir_mode;
 
@@ -110,7 +112,11 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         sysctls: sysctls
             .map(|sysctl| (sysctl.name.clone(), sysctl.value.clone()))
             .collect(),
-        annotations: Default::default(),
+        annotations: BANDWIDTH_ANNOTATIONS
+            .iter()
+            .filter_map(|(_, key)| pod.annotations().get_key_value(*key))
+            .map(|(key, value)| (key.clone(), value.clone()))
+            .collect(),
         namespace,
         name,
     }

@@ -8,13 +8,16 @@
     reason = "starts processes and uses the disk"
 )]
 
+use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
+use std::ops::RangeInclusive;
 use std::path::{Path, PathBuf};
 use std::process::Stdio;
 
 use kontiki_data_dir::durable;
 use kontiki_rules::network::Networks;
+use kontiki_rules::quantity::Quantity;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 use tokio::io::AsyncWriteExt as _;
@@ -22,7 +25,10 @@ use tokio::process::Command;
 
 use super::POD_INTERFACE;
 use crate::runtime::limits::CNI_TIMEOUT;
-use crate::runtime::plan::{PortMapping, SandboxPlan};
+use crate::runtime::plan::{BANDWIDTH_ANNOTATIONS, SandboxPlan};
+
+/// From `1k` to `1P`, as in containerd.
+const BITS_PER_S: RangeInclusive<i64> = 1_000..=1_000_000_000_000_000;
 
 #[derive(Debug, Clone)]
 pub struct Cni {
@@ -62,7 +68,7 @@ impl Cni {
             bin_dir: self.bin_dir.clone(),
             pod_uid: pod_uid.clone(),
             arguments: format!("IgnoreUnknown=1;{names};K8S_POD_INFRA_CONTAINER_ID={pod_uid}"),
-            plugins: plugins(&self.configuration()?, ranges, &plan.port_mappings()),
+            plugins: plugins(&self.configuration()?, &capabilities(plan, ranges)?),
             result: None,
         };
 
@@ -141,16 +147,42 @@ impl Cni {
     }
 }
 
-/// The input of each plugin of a list, or of a single one.
-fn plugins(configuration: &Value, ranges: Networks, ports: &[PortMapping]) -> Vec<Value> {
+/// What a plugin gets as `runtimeConfig`, if it declares a capability of that name.
+fn capabilities(plan: &SandboxPlan, ranges: Networks) -> io::Result<Vec<(&'static str, Value)>> {
     let ranges = ranges
         .iter()
         .map(|range| json!([{"subnet": range.to_string()}]));
-    let offered = [
-        ("ipRanges", Value::from_iter(ranges)),
-        ("portMappings", json!(ports)),
+    let mut offered = vec![
+        ("ipRanges", ranges.collect()),
+        ("portMappings", json!(plan.port_mappings())),
     ];
+    offered.extend(bandwidth(&plan.annotations)?.map(|limits| ("bandwidth", limits)));
+    Ok(offered)
+}
 
+/// `None` if the pod asks for no limit.
+fn bandwidth(annotations: &BTreeMap<String, String>) -> io::Result<Option<Value>> {
+    let mut limits = serde_json::Map::new();
+    for (direction, annotation) in BANDWIDTH_ANNOTATIONS {
+        let Some(text) = annotations.get(annotation) else {
+            continue;
+        };
+        let rate = Quantity::parse(text).ok().map(Quantity::units);
+        let rate = rate.filter(|rate| BITS_PER_S.contains(rate)).ok_or_else(|| {
+            io::Error::other(format!(
+                "the annotation {annotation} must be a quantity from 1k to 1P, in bits per second"
+            ))
+        })?;
+
+        limits.insert(format!("{direction}Rate"), rate.into());
+        // Plugins need a burst, and pods cannot give one. This is containerd's.
+        limits.insert(format!("{direction}Burst"), u32::MAX.into());
+    }
+    Ok((!limits.is_empty()).then(|| limits.into()))
+}
+
+/// The input of each plugin of a list, or of a single one.
+fn plugins(configuration: &Value, offered: &[(&str, Value)]) -> Vec<Value> {
     let mut plugins = configuration["plugins"]
         .as_array()
         .cloned()
@@ -231,5 +263,33 @@ impl Attachment {
         Err(error["msg"]
             .as_str()
             .map_or_else(|| failed(&output.status), |message| failed(&message)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn limits(direction: &str, text: &str) -> io::Result<Option<Value>> {
+        let annotation = format!("kubernetes.io/{direction}-bandwidth");
+        bandwidth(&[(annotation, text.to_owned())].into())
+    }
+
+    #[test]
+    fn a_bandwidth_is_a_quantity_within_bounds() {
+        assert_eq!(limits("other", "1M").unwrap(), None);
+        assert_eq!(
+            limits("ingress", "1.5M").unwrap(),
+            Some(json!({"ingressRate": 1_500_000, "ingressBurst": u32::MAX}))
+        );
+        assert_eq!(
+            limits("egress", "1Ki").unwrap().unwrap()["egressRate"],
+            1024
+        );
+
+        for text in ["", "10Mbit", "999", "-1M", "2P"] {
+            let error = limits("egress", text).unwrap_err().to_string();
+            assert!(error.contains("egress-bandwidth"), "{text}: {error}");
+        }
     }
 }

@@ -12,6 +12,12 @@ use super::{ContainerPlan, SandboxPlan};
 const HOOKS: &str = "kontiki/hooks";
 const PORT_MAPPINGS: &str = "kontiki/port-mappings";
 
+/// By direction. A sandbox has them as its pod does, and only CNI plugins act on them.
+pub(crate) const BANDWIDTH_ANNOTATIONS: [(&str, &str); 2] = [
+    ("ingress", "kubernetes.io/ingress-bandwidth"),
+    ("egress", "kubernetes.io/egress-bandwidth"),
+];
+
 /// A program of the node that runs while a container is created. Its JSON is that of CDI and OCI.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Hook {
