@@ -7,9 +7,15 @@ use std::path::Path;
 use std::sync::Arc;
 
 use anyhow::{Context, Result, anyhow, ensure};
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
+use http::{HeaderValue, Method};
 use http_body_util::{BodyExt as _, Limited};
 use kontiki_http_client::{Client, Connector, Pooling, Proxies};
-use object_store::aws::{AmazonS3, AmazonS3Builder, AwsCredential, Checksum};
+use md5::{Digest as _, Md5};
+use object_store::aws::{
+    AmazonS3, AmazonS3Builder, AwsAuthorizer, AwsCredential, AwsCredentialProvider,
+};
 use object_store::client::{
     HttpClient, HttpConnector, HttpError, HttpErrorKind, HttpRequest, HttpRequestBody,
     HttpResponse, HttpService,
@@ -25,6 +31,8 @@ use super::limits::{S3_PART_BYTES, S3_REQUEST_TIMEOUT, S3_RESPONSE_BYTES_MAX, S3
 
 pub(crate) const UNENCRYPTED: &str = "backups go to S3 unencrypted, so whoever can read the bucket has the cluster's keys \
                                and Secrets: set --backup-passphrase-file";
+
+const DEFAULT_REGION: &str = "us-east-1";
 
 /// The bucket and the prefix of `s3://BUCKET/PREFIX`.
 fn split(url: &str) -> Result<(&str, Key)> {
@@ -92,24 +100,23 @@ impl Bucket {
         credential: AwsCredential,
     ) -> Result<Self> {
         let (bucket, prefix) = split(url)?;
+        let region = region.unwrap_or_else(|| DEFAULT_REGION.to_owned());
+        ensure!(is_label(&region), "{region:?} is not a region");
+        let credentials = Arc::new(StaticCredentialProvider::new(credential));
+
         let mut builder = AmazonS3Builder::new()
             .with_bucket_name(bucket)
-            .with_credentials(Arc::new(StaticCredentialProvider::new(credential)))
-            .with_http_connector(Http::new())
+            .with_region(&region)
+            .with_credentials(credentials.clone())
+            .with_http_connector(Http::new(credentials, region))
             .with_retry(RetryConfig {
                 max_retries: S3_RETRIES_MAX,
                 ..RetryConfig::default()
             })
-            // A bucket with Object Lock refuses uploads without one.
-            .with_checksum_algorithm(Checksum::SHA256)
             // Not every server has it.
             .with_disable_bulk_delete(true);
         if let Some(endpoint) = endpoint {
             builder = builder.with_endpoint(endpoint);
-        }
-        if let Some(region) = region {
-            ensure!(is_label(&region), "{region:?} is not a region");
-            builder = builder.with_region(region);
         }
         Ok(Self {
             store: builder.build().map_err(flat)?,
@@ -233,16 +240,47 @@ fn flat(error: impl std::fmt::Display) -> anyhow::Error {
 }
 
 #[derive(Clone, Debug)]
-struct Http(Client<HttpRequestBody>);
+struct Http {
+    client: Client<HttpRequestBody>,
+    credentials: AwsCredentialProvider,
+    region: String,
+}
 
 impl Http {
-    fn new() -> Self {
+    fn new(credentials: AwsCredentialProvider, region: String) -> Self {
         let connector = Connector::trusting_the_system(Proxies::from_environment());
-        Self(Client::new(connector, Pooling::default()))
+        Self {
+            client: Client::new(connector, Pooling::default()),
+            credentials,
+            region,
+        }
     }
 
-    async fn exchange(&self, request: HttpRequest) -> Result<HttpResponse, HttpError> {
-        let response = self.0.send(request).await.map_err(|error| {
+    /// A bucket with Object Lock refuses uploads without a checksum. `object_store` only offers the
+    /// `x-amz-checksum-` headers, which some servers refuse. All know `Content-MD5`.
+    async fn with_md5(&self, request: HttpRequest) -> Result<HttpRequest, HttpError> {
+        let (mut head, body) = request.into_parts();
+        let body = body.collect().await?.to_bytes();
+        let md5 = HeaderValue::try_from(STANDARD.encode(Md5::digest(&body)));
+        let md5 = md5.expect("invariant: base64 is plain text");
+        head.headers.insert("content-md5", md5);
+        let mut request = HttpRequest::from_parts(head, body.into());
+
+        // The signature has to cover the new header.
+        let unsigned = |error| HttpError::new(HttpErrorKind::Unknown, error);
+        let credential = self.credentials.get_credential().await.map_err(unsigned)?;
+        AwsAuthorizer::new(&credential, "s3", &self.region)
+            .try_authorize(&mut request, None)
+            .map_err(unsigned)?;
+        Ok(request)
+    }
+
+    async fn exchange(&self, mut request: HttpRequest) -> Result<HttpResponse, HttpError> {
+        if request.method() == Method::PUT {
+            request = self.with_md5(request).await?;
+        }
+
+        let response = self.client.send(request).await.map_err(|error| {
             let kind = if error.is_connect() {
                 HttpErrorKind::Connect
             } else {
@@ -273,7 +311,46 @@ impl HttpService for Http {
 
 #[cfg(test)]
 mod tests {
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::TcpListener;
+
     use super::*;
+
+    #[tokio::test]
+    async fn an_upload_has_a_signed_md5_and_no_newer_checksum() {
+        let server = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let endpoint = format!("http://{}", server.local_addr().unwrap());
+        let credential = AwsCredential {
+            key_id: "id".to_owned(),
+            secret_key: "key".to_owned(),
+            token: None,
+        };
+        let bucket = Bucket::new("s3://b", Some(endpoint), None, credential).unwrap();
+        let file = tempfile::NamedTempFile::new().unwrap();
+        std::fs::write(&file, "abc").unwrap();
+
+        let serve = async {
+            let (mut client, _) = server.accept().await.unwrap();
+            let mut request = Vec::new();
+            while !request.ends_with(b"\r\n\r\nabc") {
+                request.push(client.read_u8().await.unwrap());
+            }
+            let answer = b"HTTP/1.1 200 OK\r\nETag: 1\r\nContent-Length: 0\r\n\r\n";
+            client.write_all(answer).await.unwrap();
+            String::from_utf8(request).unwrap()
+        };
+        let upload = bucket.upload(file.path(), "a", Progress::shown());
+        let (uploaded, request) = tokio::join!(upload, serve);
+
+        uploaded.unwrap();
+        for part in [
+            "content-md5: kAFQmDzST7DWlj99KOF/cg==",
+            "SignedHeaders=content-md5;",
+        ] {
+            assert!(request.contains(part), "{request}");
+        }
+        assert!(!request.contains("x-amz-checksum"), "{request}");
+    }
 
     #[test]
     fn malformed_locations_are_refused() {
