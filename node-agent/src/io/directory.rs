@@ -17,7 +17,7 @@ use std::path::{Component, Path};
 use rustix::fs::{AtFlags, CWD, FileType, Gid, Mode, OFlags, RawDir, ResolveFlags, Uid};
 use rustix::io::Errno;
 
-use super::id_map::usable;
+use super::id_map::{GROUPS, USERS};
 
 const DIRECTORY: OFlags = OFlags::RDONLY
     .union(OFlags::DIRECTORY)
@@ -176,8 +176,8 @@ impl Directory {
         // Before `fchmod`, because `fchown` clears the set-user-id and set-group-id bits.
         rustix::fs::fchown(
             &file,
-            owner.map(usable).map(Uid::from_raw),
-            group.map(usable).map(Gid::from_raw),
+            owner.map(|id| Uid::from_raw(USERS.usable(id))),
+            group.map(|id| Gid::from_raw(GROUPS.usable(id))),
         )?;
         Ok(rustix::fs::fchmod(&file, Mode::from_raw_mode(mode))?)
     }
@@ -210,7 +210,7 @@ impl Directory {
         Ok(rustix::fs::fchown(
             &self.fd,
             None,
-            group.map(usable).map(Gid::from_raw),
+            group.map(|id| Gid::from_raw(GROUPS.usable(id))),
         )?)
     }
 
@@ -225,7 +225,7 @@ impl Directory {
             &entry,
             "",
             None,
-            Some(Gid::from_raw(usable(group))),
+            Some(Gid::from_raw(GROUPS.usable(group))),
             AtFlags::EMPTY_PATH,
         )?;
         let added = match FileType::from_raw_mode(mode) {

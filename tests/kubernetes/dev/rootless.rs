@@ -98,12 +98,22 @@ fn subordinate_ids_and_a_way_out_are_used() {
     desk.start("--servers=1 --agents=1");
     run_as(&desk, 1000);
     desk.await_kubectl("logs id", "1000\n");
+
+    desk.kubectl("delete pod id");
+    run_as(&desk, 1_000_650_000);
+    let waiting = "get pod id -ojsonpath={.status.containerStatuses[0].state.waiting";
+    desk.await_kubectl(&format!("{waiting}.reason}}"), "CreateContainerConfigError");
+    let message = desk.kubectl(&format!("{waiting}.message}}"));
+    assert!(message.contains("has no user 1000650000"), "{message}");
+
     desk.serve("web", "node-1");
     await_eq(|| desk.reaches("web", &url).to_string(), "true");
 
     // Its files stay, and only a user namespace can remove them.
     succeed(&mut desk.at_home("tar", "-C busybox --owner=1000 -cf app.tar ."));
     desk.kontiki("dev load app.tar --name=app");
+    succeed(&mut desk.at_home("tar", "-C busybox --owner=1000650000 -cf app.tar ."));
+    desk.kontiki("dev load app.tar --name=beyond");
     desk.kontiki("dev delete");
     let left = fs::read_dir(desk.path(".local/state/kontiki/dev")).unwrap();
     assert!(left.flatten().all(|entry| entry.path().is_file()));

@@ -16,7 +16,8 @@ pub(crate) const PAX_XATTR_PREFIX: &str = "SCHILY.xattr.";
 /// Sets the owner first, because `chown` clears set-user-id bits and capabilities. As in
 /// containerd, the mode overrides an ACL.
 pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::Result<()> {
-    let (uid, gid) = (Uid::from_raw(id(entry.uid)?), Gid::from_raw(id(entry.gid)?));
+    let uid = Uid::from_raw(id_map::USERS.usable(id(entry.uid)?));
+    let gid = Gid::from_raw(id_map::GROUPS.usable(id(entry.gid)?));
     rustix::fs::chownat(
         parent,
         name,
@@ -39,8 +40,7 @@ pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::
 /// Rejects 4294967295, which `chown` takes as "unchanged": the file would stay root's.
 fn id(value: i64) -> io::Result<u32> {
     let id = u32::try_from(value).ok().filter(|id| *id != u32::MAX);
-    id.map(id_map::usable)
-        .ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
+    id.ok_or_else(|| io::Error::other(format!("{value} is not a user or group id")))
 }
 
 pub(super) fn set_time(

@@ -67,7 +67,7 @@ pub(crate) async fn remove(context: &Context, uid: &str) {
 fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
     let spec = spec_of(pod);
     let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
-    let group = super::volumes::fs_group(pod);
+    let group = super::volumes::fs_group(pod).map(|id| id_map::GROUPS.usable(id));
     let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
         let source = volume
             .empty_dir

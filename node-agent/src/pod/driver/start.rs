@@ -23,12 +23,13 @@ use crate::image::Image;
 use crate::io::blocking;
 use crate::io::directory::Directory;
 use crate::io::files::write_text;
+use crate::io::id_map::{GROUPS, MissingId, USERS};
 use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
 use crate::network::services::objects::cluster_dns;
 use crate::pod::argv;
 use crate::pod::machine::Input;
 use crate::runtime::plan::{
-    ContainerPlan, Mount, MountSource, Propagation, TerminationLog, default_masked_paths,
+    ContainerPlan, Mount, MountSource, Propagation, TerminationLog, UserPlan, default_masked_paths,
     default_read_only_paths,
 };
 use crate::runtime::raw_bytes;
@@ -139,6 +140,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         context.files.seccomp_profile(name)
     })
     .map_err(|error| config(error.to_string()))?;
+    check_ids(&privileges.user).map_err(|error| config(error.to_string()))?;
 
     let (short, full) = name_resolution::names(spec, &pod.name_any(), &namespace, &context.names);
     let facts = context.facts(&start.ips);
@@ -258,6 +260,13 @@ async fn env_files(
         files.insert(key, blocking(read).await?);
     }
     Ok(files)
+}
+
+fn check_ids(user: &UserPlan) -> Result<(), MissingId> {
+    USERS.check(user.uid)?;
+    user.groups
+        .iter()
+        .try_for_each(|group| GROUPS.check(*group))
 }
 
 /// Looks up the pod's `runAsUser`, or else the image's `USER`, in the image's files.

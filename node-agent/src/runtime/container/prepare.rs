@@ -181,7 +181,7 @@ fn groups(plan: &ContainerPlan) -> Vec<Gid> {
 fn terminals(users: Option<&UserNamespace>) -> io::Result<OwnedFd> {
     let group = users
         .and_then(|users| users.on_node(TTY_GROUP))
-        .unwrap_or(id_map::usable(TTY_GROUP));
+        .unwrap_or(id_map::GROUPS.usable(TTY_GROUP));
     let group = CString::new(group.to_string())?;
     Ok(new_mount(
         c"devpts",

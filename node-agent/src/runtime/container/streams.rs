@@ -107,7 +107,7 @@ impl ProcessStreams {
         streams.try_for_each(|stream| {
             rustix::fs::fchown(
                 stream,
-                Some(Uid::from_raw(id_map::usable(owner))),
+                Some(Uid::from_raw(id_map::USERS.usable(owner))),
                 None::<Gid>,
             )
         })
