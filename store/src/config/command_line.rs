@@ -52,7 +52,7 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
                 "flag provided but not defined: -{name}"
             )));
         };
-        let value = match value {
+        let mut value = match value {
             Some(value) => value.to_owned(),
             None if takes_no_word(flag) => "true".to_owned(),
             None => match words.next() {
@@ -60,6 +60,10 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
                 None => return Err(UsageError(format!("flag needs an argument: -{name}"))),
             },
         };
+        // The only flag of etcd that adds to its earlier value. Its lists replace theirs.
+        if flag.name == "feature-gates" && line.values.is_given(flag.name) {
+            value = format!("{},{value}", line.values.text(flag.name));
+        }
         line.values
             .set(flag, &value, Origin::CommandLine)
             .map_err(|error| {
@@ -122,6 +126,15 @@ mod tests {
                 .text("name"),
             "c"
         );
+    }
+
+    #[test]
+    fn repeated_feature_gates_add_up() {
+        let line = "--feature-gates=CompactHashCheck=true,FastLeaseKeepAlive=false \
+                    --feature-gates=CompactHashCheck=false --feature-gates=CompactHashCheck=true";
+        let gates = crate::gates::FeatureGates::from_values(&parsed(line).unwrap().values).unwrap();
+
+        assert!(gates.is_enabled("CompactHashCheck") && !gates.is_enabled("FastLeaseKeepAlive"));
     }
 
     #[test]

@@ -12,7 +12,9 @@ impl FeatureGates {
     /// An unknown gate, or a value that is not a boolean.
     pub fn from_values(values: &Values) -> Result<Self, ConfigError> {
         let mut set = BTreeMap::new();
-        for setting in values.list("feature-gates") {
+        // With repetitions, of which the last one counts.
+        let settings = values.text("feature-gates").split(',').map(str::trim);
+        for setting in settings.filter(|setting| !setting.is_empty()) {
             let Some((name, value)) = setting.split_once('=') else {
                 return Err(ConfigError(format!("missing bool value for {setting}")));
             };
