@@ -8,6 +8,7 @@ mod dead_nodes;
 mod dev;
 mod devices;
 mod disabled_parts;
+mod envtest;
 mod failover;
 mod guards;
 mod history;

@@ -29,7 +29,7 @@ use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use crate::apiserver::api::Api;
+use crate::apiserver::api::{Api, Plugins};
 use crate::apiserver::audit::AuditLog;
 use crate::apiserver::bootstrap::Registration;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
@@ -174,19 +174,34 @@ impl ControlPlane {
     ///
     /// # Errors
     /// When the port is in use or the keys cannot be opened.
-    #[inline(never)]
     pub fn start(
         config: ControlConfig,
         storage: Storage,
         leadership: watch::Receiver<bool>,
     ) -> BoxFuture<'static, Result<Running, StartError>> {
+        Self::start_with_plugins(config, Vec::new(), storage, leadership)
+    }
+
+    /// Like [`Self::start`]. Also runs the [optional admission
+    /// plugins](kontiki_auth::admission::OPTIONAL_PLUGINS) of these names.
+    ///
+    /// # Errors
+    /// Likewise.
+    #[inline(never)]
+    pub fn start_with_plugins(
+        config: ControlConfig,
+        enabled_plugins: Vec<String>,
+        storage: Storage,
+        leadership: watch::Receiver<bool>,
+    ) -> BoxFuture<'static, Result<Running, StartError>> {
         // An `async fn` is compiled in the crate that awaits it, which would get its own copy of
         // the API server.
-        Box::pin(Self::launch(config, storage, leadership))
+        Box::pin(Self::launch(config, enabled_plugins, storage, leadership))
     }
 
     async fn launch(
         config: ControlConfig,
+        enabled_plugins: Vec<String>,
         storage: Storage,
         leadership: watch::Receiver<bool>,
     ) -> Result<Running, StartError> {
@@ -240,7 +255,7 @@ impl ControlPlane {
             storage.clone(),
             config.ranges.clone(),
             pod_security,
-            &config.disabled_plugins,
+            Plugins::new(&enabled_plugins, &config.disabled_plugins),
             history_size_max(&config),
             config.history_retention,
             tasks.clone(),

@@ -2,6 +2,7 @@
 
 mod certificate_signers;
 pub mod node_restriction;
+mod owner_references;
 
 use kontiki_kinds::admission::Plugin;
 use kontiki_kinds::admission::certificate_subject_restriction::CertificateSubjectRestriction;
@@ -25,6 +26,7 @@ use kontiki_kinds::admission::unserved::Unserved;
 use self::certificate_signers::{
     CertificateApproval, CertificateSigning, ClusterTrustBundleAttest,
 };
+use self::owner_references::OwnerReferencesPermissionEnforcement;
 use crate::authorization::RoleEscalation;
 
 /// In the order of upstream's chain. Policies and webhooks follow, and `ResourceQuota` runs when
@@ -53,3 +55,6 @@ pub static PLUGINS: &[&dyn Plugin] = &[
     &Unserved,
     &IngressWarnings,
 ];
+
+/// Off by default, as upstream. Those that are enabled follow [`PLUGINS`].
+pub static OPTIONAL_PLUGINS: &[&dyn Plugin] = &[&OwnerReferencesPermissionEnforcement];

@@ -157,10 +157,25 @@ pub trait View: Sync {
             .find(|known| known.group == group && known.kind == kind)?;
         Some((found.resource.clone(), found.namespaced))
     }
+    /// A kind at one version. As in client-go's discovery, its name may also be in lower case.
+    fn served_kind(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
+        find_kind(catalog::kinds(), group, version, kind)
+    }
     /// The cluster's defaults and exemptions, if it has any.
     fn pod_security(&self) -> Option<&pod_security::Settings> {
         None
     }
+}
+
+/// [`View::served_kind`] among these `kinds`.
+#[must_use]
+pub fn find_kind(kinds: &[Arc<Kind>], group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
+    let mut served = kinds
+        .iter()
+        .filter(|known| known.group == group && known.version == version);
+    served
+        .find(|known| known.kind == kind || known.kind.to_lowercase() == kind)
+        .cloned()
 }
 
 /// A built-in admission plugin.

@@ -35,6 +35,7 @@ use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
 use self::admission::Admission;
+pub(crate) use self::admission::Plugins;
 use self::caches::Caches;
 pub(crate) use self::definitions::definition_kind;
 use self::journal::Journal;
@@ -107,19 +108,14 @@ impl Api {
         storage: Storage,
         ranges: Ranges,
         pod_security: pod_security::Settings,
-        disabled_plugins: &[String],
+        plugins: Plugins,
         history_size_max: usize,
         history_retention: Duration,
         tasks: Tasks,
     ) -> Self {
         let converter = Converter::new(storage.encryption().clone());
         let caches = Arc::new(Caches::start(storage.clone(), converter.clone(), tasks));
-        let admission = Admission::new(
-            caches.clone(),
-            converter.clone(),
-            pod_security,
-            disabled_plugins,
-        );
+        let admission = Admission::new(caches.clone(), converter.clone(), pod_security, plugins);
         let journal = Arc::new(Journal {
             storage: storage.clone(),
             caches: caches.clone(),

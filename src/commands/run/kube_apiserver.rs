@@ -7,9 +7,9 @@ use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result, bail, ensure};
+use anyhow::{Context, Result, ensure};
 use clap::Parser;
-use kontiki_auth::admission::PLUGINS;
+use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
 use kontiki_auth::pki::GivenTls;
 use kontiki_control::server::{ControlConfig, ControlPlane};
 use kontiki_control::storage::Storage;
@@ -32,9 +32,31 @@ const ALWAYS_ON: [&str; 6] = [
     "ValidatingAdmissionPolicy",
 ];
 
+/// Upstream's other plugins. A suite may disable them, but not count on them.
+const ABSENT: [&str; 14] = [
+    "AlwaysAdmit",
+    "AlwaysDeny",
+    "AlwaysPullImages",
+    "DenyServiceExternalIPs",
+    "EventRateLimit",
+    "ExtendedResourceToleration",
+    "ImagePolicyWebhook",
+    "LimitPodHardAntiAffinityTopology",
+    "NamespaceAutoProvision",
+    "NamespaceExists",
+    "NodeDeclaredFeatureValidator",
+    "PodGroupProtection",
+    "PodNodeSelector",
+    "PodTolerationRestriction",
+];
+
+/// Go's spellings.
+const TRUE: [&str; 6] = ["true", "True", "TRUE", "t", "T", "1"];
+
 /// Kontiki's API server for envtest, without controllers. See `kontiki dev envtest`.
 #[derive(Parser, Debug)]
-#[command(name = NAME, version)]
+// As in pflag, the last value of a flag counts, and lists add up.
+#[command(name = NAME, version, args_override_self = true)]
 struct Arguments {
     /// Comma-separated client URLs of the store.
     #[arg(long, value_delimiter = ',', required = true)]
@@ -53,12 +75,13 @@ struct Arguments {
     service_cluster_ip_range: Option<Networks>,
     #[arg(long, value_delimiter = ',')]
     disable_admission_plugins: Vec<String>,
-    /// Only those that are on anyway.
+    /// OwnerReferencesPermissionEnforcement, and those that are on anyway.
     #[arg(long, value_delimiter = ',')]
     enable_admission_plugins: Vec<String>,
     #[arg(long, value_delimiter = ',', value_parser = ["Node", "RBAC"])]
     authorization_mode: Vec<String>,
-    #[arg(long, value_parser = ["true"], num_args = 0..=1, require_equals = true, default_missing_value = "true")]
+    /// Only true.
+    #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_privileged: Option<String>,
     /// The address of the Service `kubernetes`.
     #[arg(long)]
@@ -84,8 +107,9 @@ pub fn is_called(arguments: &[OsString]) -> bool {
 }
 
 pub fn run(words: Vec<OsString>) -> Result<()> {
-    let arguments = Arguments::parse_from(words);
+    let arguments = Arguments::parse_from(words.into_iter().map(with_dashes));
     logging::text(if arguments.v < 4 { "info" } else { "debug" })?;
+    arguments.check()?;
     let config = arguments.config()?;
     kontiki_data_dir::format::open(&config.data_dir)?;
 
@@ -101,10 +125,9 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
                 Storage::connect_by(&arguments.etcd_servers, tls).context("--etcd-servers")?;
 
             let (_always, leads) = watch::channel(true);
-            let Some(running) = shutdown
-                .run_until_cancelled(ControlPlane::start(config, storage, leads))
-                .await
-            else {
+            let plugins = arguments.enable_admission_plugins.clone();
+            let starting = ControlPlane::start_with_plugins(config, plugins, storage, leads);
+            let Some(running) = shutdown.run_until_cancelled(starting).await else {
                 return Ok(());
             };
             control::serve(
@@ -116,7 +139,62 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
         })
 }
 
+/// Upstream also takes underscores in the name of a flag.
+fn with_dashes(word: OsString) -> OsString {
+    let Some(flag) = word.to_str().filter(|word| word.starts_with("--")) else {
+        return word;
+    };
+    let (name, value) = flag.split_at(flag.find('=').unwrap_or(flag.len()));
+    (name.replace('_', "-") + value).into()
+}
+
 impl Arguments {
+    /// Refuses what upstream refuses, and what would have no effect.
+    fn check(&self) -> Result<()> {
+        let privileged = self.allow_privileged.as_deref();
+        ensure!(
+            privileged.is_none_or(|value| TRUE.contains(&value)),
+            "--allow-privileged: only true is supported"
+        );
+
+        // An empty value is an empty list.
+        let is_given = |name: &&String| !name.is_empty();
+        let enabled = self.enable_admission_plugins.iter().filter(is_given);
+        let disabled = self.disable_admission_plugins.iter().filter(is_given);
+        let is_known = |name: &str| {
+            let mut plugins = PLUGINS.iter().chain(OPTIONAL_PLUGINS);
+            plugins.any(|plugin| plugin.name() == name)
+                || ALWAYS_ON.contains(&name)
+                || ABSENT.contains(&name)
+        };
+
+        for name in enabled {
+            ensure!(
+                is_known(name),
+                "--enable-admission-plugins: plugin {name:?} is unknown"
+            );
+            ensure!(
+                !ABSENT.contains(&name.as_str()),
+                "--enable-admission-plugins: Kontiki has no plugin {name}"
+            );
+            ensure!(
+                !self.disable_admission_plugins.contains(name),
+                "{name} is in both --enable-admission-plugins and --disable-admission-plugins"
+            );
+        }
+        for name in disabled {
+            ensure!(
+                is_known(name),
+                "--disable-admission-plugins: plugin {name:?} is unknown"
+            );
+            ensure!(
+                !ALWAYS_ON.contains(&name.as_str()),
+                "--disable-admission-plugins: {name} is always on"
+            );
+        }
+        Ok(())
+    }
+
     fn config(&self) -> Result<ControlConfig> {
         let listen = SocketAddr::new(self.bind_address, self.secure_port);
         let mut config = ControlConfig::new(listen, self.cert_dir.join("kontiki"));
@@ -135,21 +213,6 @@ impl Arguments {
             .service_cluster_ip_range
             .unwrap_or(config.ranges.services);
 
-        let is_plugin = |name: &str| PLUGINS.iter().any(|plugin| plugin.name() == name);
-        let is_on = |name: &&String| is_plugin(name) || ALWAYS_ON.contains(&name.as_str());
-        if let Some(name) = self
-            .enable_admission_plugins
-            .iter()
-            .find(|name| !is_on(name))
-        {
-            bail!("--enable-admission-plugins: there is no plugin {name}");
-        }
-        for name in &self.disable_admission_plugins {
-            ensure!(
-                !ALWAYS_ON.contains(&name.as_str()),
-                "--disable-admission-plugins: {name} is always on"
-            );
-        }
         config
             .disabled_plugins
             .clone_from(&self.disable_admission_plugins);
@@ -170,5 +233,52 @@ impl Arguments {
                 .transpose()?
                 .unwrap_or_default(),
         })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(flags: &str) -> Result<Arguments> {
+        let line = format!("{NAME} --etcd-servers=a --cert-dir=a {flags}");
+        let words = line.split_whitespace().map(OsString::from);
+        let arguments = Arguments::try_parse_from(words.map(with_dashes))?;
+        arguments.check()?;
+        Ok(arguments)
+    }
+
+    #[test]
+    fn the_last_value_counts_and_lists_add_up() {
+        let arguments = parse(
+            "--service-cluster-ip-range=10.0.0.0/24 --service-cluster-ip-range 10.217.0.0/16 \
+             --cert_dir=b_c --etcd-servers=b,c --allow-privileged=false --allow-privileged=1 \
+             --v=2 -v 4 --enable-admission-plugins= --disable-admission-plugins=AlwaysPullImages",
+        )
+        .unwrap();
+
+        let range = arguments.service_cluster_ip_range.unwrap();
+        assert_eq!(range.ipv4.to_string(), "10.217.0.0/16");
+        assert_eq!(arguments.cert_dir, Path::new("b_c"));
+        assert_eq!(arguments.etcd_servers, ["a", "b", "c"]);
+        assert_eq!(arguments.v, 4);
+    }
+
+    #[test]
+    fn a_setting_that_would_be_ignored_is_refused() {
+        for (flags, expected) in [
+            ("--disable-admission-plugins=ServiceAcount", "is unknown"),
+            ("--enable-admission-plugins=priority", "is unknown"),
+            ("--enable-admission-plugins=AlwaysDeny", "has no plugin"),
+            ("--disable-admission-plugins=ResourceQuota", "is always on"),
+            (
+                "--disable-admission-plugins=Priority --enable-admission-plugins=Priority",
+                "in both",
+            ),
+            ("--allow-privileged --allow-privileged=false", "only true"),
+        ] {
+            let error = parse(flags).unwrap_err().to_string();
+            assert!(error.contains(expected), "{flags}: {error}");
+        }
     }
 }

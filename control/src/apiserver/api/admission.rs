@@ -1,16 +1,17 @@
 //! Runs the admission chain, with the watch caches as its view of the cluster.
 
 use std::any::Any;
+use std::fmt;
 use std::sync::{Arc, OnceLock};
 
-use kontiki_auth::admission::PLUGINS;
+use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
 use kontiki_auth::authentication::user;
 use kontiki_auth::authorization;
 use kontiki_auth::authorization::node::NoPods;
 use kontiki_auth::authorization::rbac::Roles;
 use kontiki_auth::authorization::{Attributes as Request, ResourceRequest, authorize};
-use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, pod_security};
-use kontiki_kinds::catalog::{self, Claim, User};
+use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, find_kind, pod_security};
+use kontiki_kinds::catalog::{self, Claim, Kind, User};
 use kontiki_kinds::verbs::{NamespaceState, check_namespace};
 use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
@@ -28,14 +29,34 @@ pub(super) struct Phases {
     validating: Phase,
 }
 
+/// The plugins that run, in their order.
+pub(crate) struct Plugins(Vec<&'static dyn Plugin>);
+
+impl Plugins {
+    pub(crate) fn new(enabled: &[String], disabled: &[String]) -> Self {
+        let is_in = |names: &[String], name: &str| names.iter().any(|listed| listed == name);
+        let usual = PLUGINS.iter().filter(|it| !is_in(disabled, it.name()));
+        let optional = OPTIONAL_PLUGINS
+            .iter()
+            .filter(|it| is_in(enabled, it.name()));
+        Self(usual.chain(optional).copied().collect())
+    }
+}
+
+impl fmt::Debug for Plugins {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let names = self.0.iter().map(|plugin| plugin.name());
+        f.debug_list().entries(names).finish()
+    }
+}
+
 /// Decides whether a write may happen, and completes its object.
 #[derive(Debug)]
 pub(crate) struct Admission {
     pub(super) caches: Arc<Caches>,
     pub(super) converter: Converter,
     pod_security: pod_security::Settings,
-    /// Which of [`PLUGINS`] run.
-    is_enabled: Vec<bool>,
+    plugins: Plugins,
     pub(super) roles: OnceLock<Arc<dyn Roles>>,
     pub(super) default_roles: Arc<roles::Defaults>,
     /// Set once all caches that admission reads are filled.
@@ -47,17 +68,14 @@ impl Admission {
         caches: Arc<Caches>,
         converter: Converter,
         pod_security: pod_security::Settings,
-        disabled_plugins: &[String],
+        plugins: Plugins,
     ) -> Self {
         let (roles, default_roles, phases) = Default::default();
         Self {
             caches,
             converter,
             pod_security,
-            is_enabled: PLUGINS
-                .iter()
-                .map(|plugin| disabled_plugins.iter().all(|name| name != plugin.name()))
-                .collect(),
+            plugins,
             roles,
             default_roles,
             phases,
@@ -153,8 +171,8 @@ impl Admission {
         &self,
         run: &mut (dyn FnMut(&dyn Plugin) -> Result<(), ApiError> + Send),
     ) -> Result<(), ApiError> {
-        for (plugin, is_enabled) in PLUGINS.iter().zip(&self.is_enabled) {
-            if !is_enabled || run(*plugin).is_ok() {
+        for plugin in &self.plugins.0 {
+            if run(*plugin).is_ok() {
                 continue;
             }
             for (group, resource) in plugin.reads() {
@@ -363,6 +381,10 @@ impl View for Admission {
             .iter()
             .find(|served| served.kind == kind && served.group == group)?;
         Some((found.resource.clone(), found.namespaced))
+    }
+
+    fn served_kind(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
+        find_kind(self.caches.catalog().kinds(), group, version, kind)
     }
 }
 
