@@ -5,13 +5,15 @@
 //! not.
 
 use std::fs::{self, File};
-use std::io::{ErrorKind, Write as _};
-use std::os::unix::fs::MetadataExt as _;
+use std::io::{self, ErrorKind, Write as _};
+use std::os::unix::fs::OpenOptionsExt as _;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use kontiki_encodings::yaml;
+use rustix::fs::FallocateFlags;
+use rustix::io::Errno;
 use serde_json::{Value, json};
 
 use super::{caller, control};
@@ -97,11 +99,7 @@ fn without(file: &mut Value, name: &str) {
 
 fn edit(path: &Path, change: impl FnOnce(&mut Value)) -> Result<()> {
     let lock = lock(path)?;
-    // Dotfiles are often links into a repository.
-    let edited = rewrite(
-        &fs::canonicalize(path).unwrap_or_else(|_| path.to_owned()),
-        change,
-    );
+    let edited = rewrite(path, change);
     let _ = fs::remove_file(lock);
     edited.with_context(|| format!("cannot change {}", path.display()))
 }
@@ -150,23 +148,41 @@ fn rewrite(path: &Path, change: impl FnOnce(&mut Value)) -> Result<()> {
     }
     change(&mut file);
 
-    let mut next = tempfile::NamedTempFile::new_in(path.parent().unwrap_or(path))?;
-    next.write_all(kontiki_schema::yaml::to_string(&file).as_bytes())?;
+    overwrite(path, kontiki_schema::yaml::to_string(&file).into_bytes())?;
     match found {
-        Some(found) => {
-            next.as_file().set_permissions(found.permissions())?;
-            // Only root can keep another owner.
-            let _ = std::os::unix::fs::fchown(next.as_file(), Some(found.uid()), Some(found.gid()));
-        }
-        None => caller::give(next.path())?,
+        Some(_) => Ok(()),
+        None => caller::give(&fs::canonicalize(path)?),
     }
-    next.as_file().sync_all()?;
-    next.persist(path)?;
-    Ok(())
+}
+
+/// Writes in place, as kubectl does. A rename would fail on a mount point, and would cut the file off
+/// from its links and from the containers that have mounted it.
+fn overwrite(path: &Path, mut text: Vec<u8>) -> io::Result<()> {
+    let mut file = File::options()
+        .write(true)
+        .create(true)
+        .truncate(false)
+        .mode(0o600)
+        .open(path)?;
+    let length = text.len() as u64;
+
+    // Neither a full disk nor an interruption may cost the user's other contexts. So the space comes
+    // first, and blank lines cover the end of a longer file until it is cut off.
+    let reserved = rustix::fs::fallocate(&file, FallocateFlags::KEEP_SIZE, 0, length);
+    if let Err(full @ (Errno::NOSPC | Errno::DQUOT)) = reserved {
+        return Err(full.into());
+    }
+    text.resize(length.max(file.metadata()?.len()) as usize, b'\n');
+
+    file.write_all(&text)?;
+    file.set_len(length)?;
+    file.sync_all()
 }
 
 #[cfg(test)]
 mod tests {
+    use std::os::unix::fs::MetadataExt as _;
+
     use super::*;
 
     const OWN: &str =
@@ -203,6 +219,24 @@ mod tests {
         remove(&link, "ours").unwrap();
         assert_eq!(read(&real), before);
         assert!(link.is_symlink());
+    }
+
+    #[test]
+    fn a_file_is_written_in_place_also_behind_a_link_without_a_target() {
+        let dir = tempfile::tempdir().unwrap();
+        let [own, real, link, same] =
+            ["own", "real", "link", "same"].map(|name| dir.path().join(name));
+        fs::write(&own, OWN).unwrap();
+        std::os::unix::fs::symlink("real", &link).unwrap();
+
+        add(&link, &own, "first").unwrap();
+        assert!(link.is_symlink());
+        assert_eq!(fs::metadata(&real).unwrap().mode() & 0o777, 0o600);
+
+        // Like a bind mount, a hard link sticks to the inode.
+        fs::hard_link(&real, &same).unwrap();
+        add(&link, &own, "second").unwrap();
+        assert_eq!(read(&same)[CURRENT], "second");
     }
 
     #[test]
