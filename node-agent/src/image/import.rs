@@ -20,7 +20,7 @@ use super::digest::{self, Digest};
 use super::layer::clean;
 use super::layer::reader::{Entry, Reader};
 use super::limits::DOCUMENT_BYTES_MAX;
-use super::oci::{Descriptor, Index, Manifest, arch, parse_config};
+use super::oci::{Descriptor, Index, Manifest, arch, foreign_platform, parse_config};
 use super::reference::Reference;
 use super::store::{ImageStore, Record, Staging};
 use super::{Access, Image, ImageConfig, Origin};
@@ -46,6 +46,20 @@ pub fn import(
     path: &Path,
     name: Option<&str>,
 ) -> Result<Vec<Image>, ImportError> {
+    import_with_warnings(store, path, name, &|_| {})
+}
+
+/// Like [`import`]. Calls `warn` for an image of another platform, which is imported anyway, because
+/// the machine may have an emulator.
+///
+/// # Errors
+/// Likewise.
+pub fn import_with_warnings(
+    store: &ImageStore,
+    path: &Path,
+    name: Option<&str>,
+    warn: &dyn Fn(String),
+) -> Result<Vec<Image>, ImportError> {
     let name = name.map(parse_name).transpose()?;
     if let Some(name) = name.as_ref().filter(|name| name.digest.is_some()) {
         let what = "an import takes a tag, not a digest".to_owned();
@@ -69,8 +83,10 @@ pub fn import(
         path,
         file,
         name,
+        warn,
     };
     if path.is_dir() {
+        check_format(path).map_err(read)?;
         return importer.layout(path);
     }
     match importer.detect_format()? {
@@ -84,6 +100,26 @@ pub fn import(
             }
         }
     }
+}
+
+/// Checks that a directory is a layout, or that a regular file begins like an archive.
+///
+/// # Errors
+/// What it is instead.
+pub fn check_format(path: &Path) -> io::Result<()> {
+    if !path.is_dir() {
+        let plain = decompressed(File::open(path)?, Budget::default())?;
+        let first = Reader::new(plain).next_entry()?;
+        return first
+            .map(drop)
+            .ok_or_else(|| io::Error::other("the archive is empty"));
+    }
+    if !path.join("index.json").try_exists()? {
+        return Err(io::Error::other(
+            "the directory is no OCI layout: it has no index.json",
+        ));
+    }
+    Ok(())
 }
 
 /// Copies what a pipe delivers, because an archive is read twice.
@@ -112,6 +148,7 @@ struct Importer<'a> {
     /// What is read: the same, or its copy.
     file: &'a Path,
     name: Option<Reference>,
+    warn: &'a dyn Fn(String),
 }
 
 /// An entry of `manifest.json` in a docker archive.
@@ -389,9 +426,17 @@ impl Importer<'_> {
             access: Access::Everyone,
             signers: BTreeSet::new(),
         };
-        self.store
-            .insert(&digest::of(config), record, names)
-            .map_err(|source| self.read(source))
+        let stored = self.store.insert(&digest::of(config), record, names);
+        let image = stored.map_err(|source| self.read(source))?;
+
+        if let (Some(platform), Some(name)) = (foreign_platform(config), names.first()) {
+            let own = arch();
+            (self.warn)(format!(
+                "{name} is for {platform}, which this machine runs only with an emulator: build or \
+                 pull it with --platform linux/{own}"
+            ));
+        }
+        Ok(image)
     }
 
     fn names<'a>(

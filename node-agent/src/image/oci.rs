@@ -52,6 +52,14 @@ pub(super) fn arch() -> &'static str {
     }
 }
 
+/// The platform in an image's configuration, if it names one that this machine does not run.
+pub(super) fn foreign_platform(config: &[u8]) -> Option<String> {
+    let platform: Platform = serde_json::from_slice(config).ok()?;
+    Machine::this()
+        .is_foreign(&platform)
+        .then(|| platform.to_string())
+}
+
 #[derive(Deserialize)]
 struct Configuration {
     rootfs: RootFs,

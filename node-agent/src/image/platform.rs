@@ -66,6 +66,11 @@ impl Machine {
         self.rank(platform).is_some() && platform.normalized().0 == self.architecture
     }
 
+    /// Whether the platform is given, and needs an emulator or another CPU.
+    pub(super) fn is_foreign(self, platform: &Platform) -> bool {
+        !platform.architecture.is_empty() && self.rank(platform).is_none()
+    }
+
     /// Lower is better; `None` does not run here.
     fn rank(self, platform: &Platform) -> Option<usize> {
         let mut wanted = vec![(self.architecture, "")];

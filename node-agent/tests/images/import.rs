@@ -1,8 +1,9 @@
 //! Imports from files.
 
+use std::cell::RefCell;
 use std::path::PathBuf;
 
-use kontiki_node_agent::image::import::{ImportError, import};
+use kontiki_node_agent::image::import::{ImportError, import, import_with_warnings};
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::store::ImageStore;
 use kontiki_node_agent::image::{Image, Origin};
@@ -434,4 +435,32 @@ fn an_oversized_file_name_is_rejected() {
         "{error}"
     );
     fixture.assert_nothing_kept();
+}
+
+#[test]
+fn an_image_of_another_platform_is_imported_with_a_warning() {
+    for (os, architecture, is_foreign) in [
+        ("linux", arch(), false),
+        ("", "", false),
+        ("linux", "s390x", true),
+        ("windows", arch(), true),
+    ] {
+        let fixture = fixture();
+        let mut image = Artifact::new(&[]);
+        let config = json!({"os": os, "architecture": architecture, "rootfs": {"diff_ids": []}});
+        image.config = config.to_string().into_bytes();
+        let path = fixture.file(&docker_archive(&image, &["app:1"]));
+
+        let warnings = RefCell::new(String::new());
+        let warn = |text: String| warnings.borrow_mut().push_str(&text);
+        import_with_warnings(&fixture.store, &path, None, &warn).unwrap();
+
+        assert!(fixture.find("app:1").is_some());
+        let expected = format!("app:1 is for {os}/{architecture},");
+        assert_eq!(
+            warnings.borrow().contains(&expected),
+            is_foreign,
+            "{warnings:?}"
+        );
+    }
 }

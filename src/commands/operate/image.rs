@@ -8,7 +8,7 @@ use std::time::Duration;
 use anyhow::{Context, Result};
 use kontiki_admin::text::titled_table;
 use kontiki_node_agent::image::export::export;
-use kontiki_node_agent::image::import::import;
+use kontiki_node_agent::image::import::import_with_warnings;
 use kontiki_node_agent::image::pull::PullingStore;
 use kontiki_node_agent::image::reference::Reference;
 use kontiki_node_agent::image::store::ImageStore;
@@ -86,7 +86,8 @@ pub fn import_argument(data_dir: &Path, argument: &str) -> Result<()> {
     let reference = parse(name).context("--image")?;
     let store = open(data_dir)?;
     if store.find(&reference)?.is_none() {
-        import(&store, Path::new(path), Some(name)).context("--image")?;
+        let warn = |warning| tracing::warn!("--image: {warning}");
+        import_with_warnings(&store, Path::new(path), Some(name), &warn).context("--image")?;
     }
     Ok(())
 }
@@ -161,7 +162,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             } else {
                 path
             };
-            for image in import(&store, path, name.as_deref())? {
+            let warn =
+                |warning: String| eprintln!("warning: {}", kontiki_rules::text::escaped(&warning));
+            for image in import_with_warnings(&store, path, name.as_deref(), &warn)? {
                 println!("{} {}", image.repo_tags.join(","), image.id);
             }
             let is_default = arguments.data_dir == Path::new(kontiki_admin::layout::AGENT_DIR);

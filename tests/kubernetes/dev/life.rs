@@ -112,7 +112,10 @@ fn a_loaded_image_replaces_the_earlier_one_on_all_nodes() {
     fs::create_dir(desk.path("bin")).unwrap();
     for (engine, script) in [
         ("docker", "echo No such image >&2; exit 1"),
-        ("podman", r#"[ "$*" = "save app:1" ] && /bin/cat app.tar"#),
+        (
+            "podman",
+            r#"case $* in "save app:1" | "save "*:latest) /bin/cat app.tar ;; *) exit 1 ;; esac"#,
+        ),
     ] {
         fs::write(
             desk.path("bin").join(engine),
@@ -127,6 +130,20 @@ fn a_loaded_image_replaces_the_earlier_one_on_all_nodes() {
     }
     succeed(desk.command("dev load app:1").env("PATH", desk.path("bin")));
     runs("podman");
+
+    // These are named like a directory that is no layout, and like a file that is no archive.
+    fs::write(desk.path("program"), "#!/bin/sh\n").unwrap();
+    let loaded = succeed(
+        desk.command("dev load bin program")
+            .env("PATH", desk.path("bin")),
+    );
+    for name in ["/bin:latest", "/program:latest"] {
+        assert!(text(&loaded.stdout).contains(name), "{loaded:?}");
+    }
+    assert!(
+        desk.refused("dev load --input=bin")
+            .contains("no OCI layout")
+    );
 
     let missing = desk
         .command("dev load other:1")
