@@ -104,7 +104,7 @@ fn connect(budget: &Arc<Budget>) -> (DuplexStream, Arc<Account>) {
 fn post(stream: u32, path: &str, flags: u8, fields: &[u8]) -> Vec<u8> {
     let length = u8::try_from(path.len()).unwrap();
     let start = [b"\x83\x86\x01\x01a\x04", &[length][..], path.as_bytes()].concat();
-    frame(1, flags, stream, &[&start, fields].concat())
+    frame(1, flags, stream, &[&start[..], fields].concat())
 }
 
 #[tokio::test]
