@@ -25,8 +25,7 @@ mod figures;
 #[cfg(test)]
 mod first_build;
 mod fixtures;
-mod flood;
-mod identities;
+mod generators;
 mod layers;
 mod limits;
 mod oracle;
@@ -87,8 +86,8 @@ cargo xtask <command>
            and --planted shows that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, and --program with another program or commit
-  flood    flood every port of a cluster as a client without credentials, for 10 minutes or for --minutes M, and check
-           its memory and that its users are served
+  flood [--minutes M | --seed N]  flood every port of a cluster as a client without credentials, for an hour, and check
+                   its memory and that its users are served
   soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource
            grows; with --program, against that program
   screenshot       take README's picture of the web view
@@ -124,7 +123,7 @@ fn main() -> ExitCode {
         "test" => test::command(&rest),
         "clients" => test::command(&[tiers::CLIENTS, "e2e clients::"].map(str::to_owned)),
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
-        "identity-test" => identities::command(&rest),
+        "identity-test" => generators::identities(&rest),
         "pod-test" => pods::test(&rest),
         "plan-test" => pods::test_plans(&rest),
         "program-test" => pods::test_programs(&rest),
@@ -137,7 +136,7 @@ fn main() -> ExitCode {
         "conformance" => conformance::test(&rest),
         "simulate" => simulate::command(&rest),
         "drill" => drill::command(&rest),
-        "flood" => flood::command(&rest),
+        "flood" => generators::floods(&rest),
         "soak" => soak::command(&rest),
         "screenshot" => web_view::screenshot(),
         "view-speed" => web_view::speed(&rest),

@@ -1,7 +1,7 @@
 //! Generated floods of clients without credentials, against each port of a cluster: no process
 //! grows beyond a port's budget, and its users are still served.
 //!
-//! Each round has a seed, which `KONTIKI_SEED` makes the first one. With `KONTIKI_FLOOD_MINUTES`,
+//! Each round has a seed, which `KONTIKI_SEED` makes the first one. With `KONTIKI_MINUTES`,
 //! rounds are longer and go on for that time; `cargo xtask flood` sets it.
 
 mod attacks;
@@ -60,8 +60,8 @@ async fn strangers_stay_within_the_budget_of_every_port() {
             .ok()
             .map(|text| text.parse::<u64>().unwrap())
     };
-    let first_seed = number("KONTIKI_SEED").unwrap_or_else(|| rand::random::<u32>().into());
-    let minutes = number("KONTIKI_FLOOD_MINUTES");
+    let first_seed = number("KONTIKI_SEED").unwrap_or(0);
+    let minutes = number("KONTIKI_MINUTES");
 
     kontiki_connections::raise_descriptor_limit();
     let cluster = Cluster::start().await;
@@ -86,7 +86,10 @@ async fn strangers_stay_within_the_budget_of_every_port() {
     let started = Instant::now();
     for seed in first_seed.. {
         let (is_over, size) = match minutes {
-            Some(minutes) => (started.elapsed().as_secs() >= 60 * minutes, LONG),
+            Some(minutes) => {
+                let is_late = started.elapsed().as_secs() >= 60 * minutes;
+                (is_late && seed > first_seed, LONG)
+            }
             None => (seed - first_seed == cluster.ports.len() as u64, SAMPLE),
         };
         if is_over {
