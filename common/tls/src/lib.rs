@@ -1,8 +1,8 @@
 //! Decides which certificates Kontiki accepts, in every client and server.
 //!
 //! Go's `crypto/x509` is the specification, because users' certificates were made for etcd and
-//! Kubernetes. [`x509`] reads certificates and requests as Go does. [`Roots`] has webpki find a path
-//! and AWS-LC verify its signatures, and applies Go's rules to it. The programs `certificates` and
+//! Kubernetes. [`x509`] reads certificates and requests as Go does. [`Roots`] applies Go's rules to a
+//! chain, whose signatures webpki and AWS-LC verify. The programs `certificates` and
 //! `identities` in `tests/kubernetes/clients/go` compare the result with Go.
 //!
 //! A caller with a rule of its own implements [`verifier::Trust`] or [`verifier::ClientTrust`].
@@ -10,7 +10,6 @@
 
 mod files;
 mod key_pair;
-mod outline;
 mod owner;
 mod path;
 mod provider;

@@ -1,4 +1,4 @@
-//! What Go's `Certificate.Verify` demands of a path from a leaf to a root, besides its signatures.
+//! What Go's `Certificate.Verify` demands of a path from a leaf to a root.
 //!
 //! Unlike the Web PKI, it holds the root to its own dates and constraints too.
 
@@ -8,9 +8,9 @@ use std::time::Duration;
 use rustls::pki_types::UnixTime;
 use rustls::{CertificateError, Error, OtherError};
 
-use crate::Purpose;
 use crate::x509::constraints::{Constraints, policies_allow};
 use crate::x509::{Certificate, KeyType, Malformed};
+use crate::{Purpose, provider};
 
 /// AWS-LC verifies no signature of a smaller key with all the hashes and paddings of TLS.
 const RSA_BITS_MIN: usize = 2048;
@@ -35,6 +35,8 @@ pub enum Unsupported {
 enum Violation {
     #[error("a key is not P-256, P-384, P-521, Ed25519 or RSA")]
     KeyType,
+    #[error("a signature's algorithm is insecure, as with SHA-1, or is not supported")]
+    SignatureAlgorithm,
     #[error("an issuer lacks CA:TRUE, or the key usage keyCertSign")]
     NotAnAuthority,
     #[error("the chain is longer than an issuer's path length allows")]
@@ -79,7 +81,24 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    pub(crate) fn check_key(&self) -> Result<(), Error> {
+    pub(crate) fn check_signature_of(&self, child: &Link<'_>) -> Result<(), Error> {
+        self.check_key()?;
+
+        let signed = child.certificate.signed;
+        let supported = provider().signature_verification_algorithms.all.iter();
+        let algorithms: Vec<_> = supported
+            .copied()
+            .filter(|it| *it.signature_alg_id() == *signed.algorithm.content)
+            .collect();
+        if algorithms.is_empty() {
+            return Err(other(Violation::SignatureAlgorithm));
+        }
+
+        self.certificate
+            .check_signature(&algorithms, signed.body.der, signed.signature)
+    }
+
+    fn check_key(&self) -> Result<(), Error> {
         match self.certificate.key().map(|key| key.kind) {
             Some(KeyType::Rsa { bits }) if bits.next_multiple_of(8) < RSA_BITS_MIN => {
                 Err(other(Unsupported::SmallRsaKey))
@@ -111,7 +130,7 @@ impl<'a> Link<'a> {
         Ok(())
     }
 
-    fn is_same_holder(&self, other: &Link<'_>) -> bool {
+    pub(crate) fn is_same_holder(&self, other: &Link<'_>) -> bool {
         let (own, other) = (&self.certificate, &other.certificate);
         own.raw_subject.der == other.raw_subject.der
             && own.raw_key.der == other.raw_key.der
@@ -123,17 +142,12 @@ impl<'a> Link<'a> {
     }
 }
 
-/// `path` starts with the leaf, which has been checked alone, and ends with the root.
+/// `path` starts with the leaf, which has been checked alone, and ends with the root. Each has signed
+/// the one before.
 pub(crate) fn check(path: &[&Link<'_>], purpose: Purpose, now: UnixTime) -> Result<(), Error> {
-    let [leaf, intermediates @ .., root] = path else {
+    let [leaf, intermediates @ .., _root] = path else {
         unreachable!("a path has a leaf and a root");
     };
-
-    // webpki also goes through the copy of a root that a peer has sent along. That is a loop.
-    let mut below_root = intermediates.iter().chain([leaf]);
-    if below_root.any(|link| link.is_same_holder(root)) {
-        return Err(CertificateError::UnknownIssuer.into());
-    }
 
     for (index, issuer) in path.iter().enumerate().skip(1) {
         let is_root = index == path.len() - 1;

@@ -1,32 +1,25 @@
 //! Verifies a chain against trusted certificates, by the rules of Go's `Certificate.Verify`.
 //!
-//! webpki finds the paths to a root and verifies their signatures, on [outlines](crate::outline).
-//! [`crate::path`] then decides whether one of them is valid. As in Go, a leaf may be a root itself.
-
-use std::cell::OnceCell;
+//! This file searches for a path to a root, and [`crate::path`] judges each one. As in Go, a leaf may
+//! be a root itself.
 
 use rustls::pki_types::pem::PemObject as _;
-use rustls::pki_types::{
-    CertificateDer, ServerName, SignatureVerificationAlgorithm, TrustAnchor, UnixTime,
-};
+use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::{CertificateError, DistinguishedName, Error};
-use webpki::{EndEntityCert, KeyUsage, VerifiedPath};
 
-use crate::outline::{Outline, OverOriginals};
+use crate::Owner;
 use crate::path::{self, Link, other};
 use crate::verifier::{ClientTrust, Trust};
-use crate::{Owner, provider};
 
-/// Further intermediates with the same subject are ignored. webpki tries them in every order before
-/// it verifies a signature, which would let a stranger's handshake take seconds.
-const NAMESAKES_MAX: usize = 4;
+/// As in Go. Certificates that sign each other could otherwise make a handshake take hours.
+const CANDIDATES_MAX: usize = 100;
 
 /// Trusted certificates. As a [`Trust`], it also checks the server's name.
 #[derive(Debug, Default)]
 pub struct Roots {
     certificates: Vec<CertificateDer<'static>>,
     /// In the same order.
-    anchors: Vec<TrustAnchor<'static>>,
+    subjects: Vec<DistinguishedName>,
 }
 
 /// The side that presents a certificate.
@@ -86,13 +79,7 @@ impl Roots {
 
     fn add(&mut self, certificate: CertificateDer<'static>) -> Result<(), Error> {
         let root = Link::parse(&certificate).map_err(other)?.certificate;
-        let anchor = TrustAnchor {
-            subject: root.raw_subject.content.into(),
-            subject_public_key_info: root.raw_key.content.into(),
-            name_constraints: None,
-        };
-
-        self.anchors.push(anchor.to_owned());
+        self.subjects.push(root.raw_subject.der.to_vec().into());
         self.certificates.push(certificate);
         Ok(())
     }
@@ -118,100 +105,82 @@ impl Roots {
         purpose: Purpose,
         now: UnixTime,
     ) -> Result<(), Error> {
-        let mut chain = vec![Link::parse(leaf).map_err(other)?];
-        for der in intermediates {
-            let link = Link::parse(der).map_err(other)?;
-            let subject = link.certificate.raw_subject.der;
-            let is_namesake = |it: &&Link<'_>| it.certificate.raw_subject.der == subject;
-            if chain[1..].iter().filter(is_namesake).count() < NAMESAKES_MAX {
-                chain.push(link);
-            }
-        }
+        let is_root = self.contains(leaf);
+        let leaf = Link::parse(leaf).map_err(other)?;
+        let intermediates: Result<Vec<Link<'_>>, _> =
+            intermediates.iter().map(|der| Link::parse(der)).collect();
+        let intermediates = intermediates.map_err(other)?;
 
-        chain[0].check_alone(purpose, now)?;
-        if self.contains(leaf) {
+        leaf.check_alone(purpose, now)?;
+        let mut search = Search {
+            roots: self,
+            intermediates: &intermediates,
+            purpose,
+            now,
+            candidates: 0,
+            refusal: None,
+        };
+        if is_root || search.completes(&[&leaf]) {
             return Ok(());
         }
-        self.find_path(&chain, purpose, now)
+
+        Err(search
+            .refusal
+            .unwrap_or(CertificateError::UnknownIssuer.into()))
     }
 
-    /// `chain` starts with the leaf.
-    fn find_path(&self, chain: &[Link<'_>], purpose: Purpose, now: UnixTime) -> Result<(), Error> {
-        let outlines: Vec<Outline<'_>> = chain
-            .iter()
-            .enumerate()
-            .map(|(position, link)| Outline::of(&link.certificate, position))
-            .collect();
-        let ders: Vec<CertificateDer<'_>> = outlines.iter().map(|it| it.der[..].into()).collect();
+    fn named(&self, subject: &[u8]) -> impl Iterator<Item = Link<'_>> {
+        let all = self.subjects.iter().zip(&self.certificates);
+        all.filter(move |(own, _)| own.as_ref() == subject)
+            .map(|(_, der)| Link::parse(der).expect("a root was parsed when it was added"))
+    }
+}
 
-        let supported = provider().signature_verification_algorithms.all.iter();
-        let algorithms: Vec<OverOriginals<'_>> = supported
-            .map(|&algorithm| OverOriginals {
-                algorithm,
-                outlines: &outlines,
-            })
-            .collect();
-        let algorithms: Vec<&dyn SignatureVerificationAlgorithm> =
-            algorithms.iter().map(|it| it as _).collect();
+/// Depth first, from the leaf up. There may be several paths, as to a renewed root with the same key.
+struct Search<'a> {
+    roots: &'a Roots,
+    intermediates: &'a [Link<'a>],
+    purpose: Purpose,
+    now: UnixTime,
+    candidates: usize,
+    /// Why the last complete path is invalid, or else why the first candidate is no issuer.
+    refusal: Option<Error>,
+}
 
-        // After a refusal, webpki tries other paths, as to a renewed root with the same key.
-        let refusal = OnceCell::new();
-        let check = |found: &VerifiedPath<'_>| {
-            let root = self.root_of(found);
-            let mut links = vec![&chain[0]];
-            for intermediate in found.intermediate_certificates() {
-                let position = ders.iter().position(|der| *der == intermediate.der());
-                links.push(&chain[position.expect("the path consists of our outlines")]);
+impl Search<'_> {
+    /// Whether a valid path starts with these certificates.
+    fn completes(&mut self, start: &[&Link<'_>]) -> bool {
+        let issuer = start[start.len() - 1].certificate.raw_issuer.der;
+
+        let roots = self.roots;
+        for root in roots.named(issuer) {
+            if self.continues(start, &root) {
+                match path::check(&[start, &[&root]].concat(), self.purpose, self.now) {
+                    Ok(()) => return true,
+                    Err(refusal) => self.refusal = Some(refusal),
+                }
             }
-            links.push(&root);
+        }
 
-            path::check(&links, purpose, now).map_err(|error| {
-                refusal.get_or_init(|| error);
-                webpki::Error::UnknownIssuer
-            })
-        };
-
-        // An outline has no extended key usage, so any purpose will do.
-        let usage = KeyUsage::server_auth();
-        let leaf = EndEntityCert::try_from(&ders[0]).map_err(translate)?;
-        let found = leaf.verify_for_usage(
-            &algorithms,
-            &self.anchors,
-            &ders[1..],
-            now,
-            usage,
-            None,
-            Some(&check),
-        );
-
-        found.map(drop).map_err(|error| {
-            let cause = refusal.get().cloned().or_else(|| self.unusable_key(chain));
-            cause.unwrap_or_else(|| translate(error))
-        })
+        let intermediates = self.intermediates.iter();
+        intermediates
+            .filter(|link| link.certificate.raw_subject.der == issuer)
+            .any(|link| self.continues(start, link) && self.completes(&[start, &[link]].concat()))
     }
 
-    fn root_of(&self, path: &VerifiedPath<'_>) -> Link<'_> {
-        let mut anchors = self.anchors.iter();
-        let position = anchors.position(|anchor| std::ptr::eq(anchor, path.anchor()));
-        let root = &self.certificates[position.expect("the path ends at one of the anchors")];
+    /// Whether the candidate has signed the last certificate, and closes no loop.
+    fn continues(&mut self, start: &[&Link<'_>], candidate: &Link<'_>) -> bool {
+        self.candidates += 1;
+        let is_loop = || start.iter().any(|link| link.is_same_holder(candidate));
+        if self.candidates > CANDIDATES_MAX || is_loop() {
+            return false;
+        }
 
-        Link::parse(root).expect("a root was parsed when it was added")
-    }
-
-    /// For an issuer with such a key, webpki would report a bad signature.
-    fn unusable_key(&self, chain: &[Link<'_>]) -> Option<Error> {
-        let is_named = |anchor: &TrustAnchor<'_>| {
-            let mut issuers = chain.iter().map(|link| link.certificate.raw_issuer.content);
-            issuers.any(|issuer| *issuer == *anchor.subject)
+        let Err(refusal) = candidate.check_signature_of(start[start.len() - 1]) else {
+            return true;
         };
-
-        let roots = self.anchors.iter().zip(&self.certificates);
-        let named = roots.filter(|(anchor, _)| is_named(anchor));
-        let roots: Vec<Link<'_>> = named.flat_map(|(_, der)| Link::parse(der)).collect();
-        roots
-            .iter()
-            .chain(chain)
-            .find_map(|it| it.check_key().err())
+        self.refusal.get_or_insert(refusal);
+        false
     }
 }
 
@@ -241,17 +210,6 @@ impl ClientTrust for Roots {
     }
 
     fn issuers(&self) -> Vec<DistinguishedName> {
-        let subjects = self.anchors.iter().map(|anchor| &anchor.subject);
-        Vec::from_iter(subjects.map(|subject| DistinguishedName::in_sequence(subject)))
-    }
-}
-
-/// The variant decides which alert the peer gets.
-fn translate(error: webpki::Error) -> Error {
-    match error {
-        webpki::Error::BadDer => CertificateError::BadEncoding.into(),
-        webpki::Error::UnknownIssuer => CertificateError::UnknownIssuer.into(),
-        webpki::Error::InvalidSignatureForPublicKey => CertificateError::BadSignature.into(),
-        error => other(error),
+        self.subjects.clone()
     }
 }

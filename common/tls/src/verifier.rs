@@ -7,12 +7,14 @@ use std::fmt::Debug;
 use std::sync::Arc;
 
 use rustls::client::danger::{HandshakeSignatureValid, ServerCertVerified, ServerCertVerifier};
-use rustls::crypto::{WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature};
+use rustls::crypto::{
+    WebPkiSupportedAlgorithms, verify_tls12_signature, verify_tls13_signature,
+    verify_tls13_signature_with_raw_key,
+};
 use rustls::pki_types::{CertificateDer, ServerName, UnixTime};
 use rustls::server::danger::{ClientCertVerified, ClientCertVerifier};
-use rustls::{DigitallySignedStruct, DistinguishedName, Error, SignatureScheme};
+use rustls::{DigitallySignedStruct, DistinguishedName, Error, PeerMisbehaved, SignatureScheme};
 
-use crate::outline::Outline;
 use crate::provider;
 use crate::x509::Certificate;
 
@@ -89,13 +91,39 @@ struct OfClients<T> {
     algorithms: WebPkiSupportedAlgorithms,
 }
 
-/// The same certificate, in a form from which webpki can read the key.
-fn readable<'a>(der: &CertificateDer<'a>) -> CertificateDer<'a> {
-    match Certificate::parse(der) {
-        Ok(leaf) => Outline::of(&leaf, 0).der,
-        // Only a client that accepts any certificate gets this far.
-        Err(_) => der.clone(),
-    }
+// rustls would have webpki parse the certificate, which refuses much that Go accepts. Where our
+// parser fails instead, only a client that accepts any certificate has got this far.
+
+fn check_tls12(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Ok(leaf) = Certificate::parse(certificate) else {
+        return verify_tls12_signature(message, certificate, signed, algorithms);
+    };
+
+    // In this version, a scheme does not name the curve.
+    let mut schemes = algorithms.mapping.iter();
+    let (_, candidates) = schemes
+        .find(|(scheme, _)| *scheme == signed.scheme)
+        .ok_or(PeerMisbehaved::SignedHandshakeWithUnadvertisedSigScheme)?;
+
+    leaf.check_signature(candidates, message, signed.signature())?;
+    Ok(HandshakeSignatureValid::assertion())
+}
+
+fn check_tls13(
+    message: &[u8],
+    certificate: &CertificateDer<'_>,
+    signed: &DigitallySignedStruct,
+    algorithms: &WebPkiSupportedAlgorithms,
+) -> Result<HandshakeSignatureValid, Error> {
+    let Ok(leaf) = Certificate::parse(certificate) else {
+        return verify_tls13_signature(message, certificate, signed, algorithms);
+    };
+    verify_tls13_signature_with_raw_key(message, &leaf.key_info().into(), signed, algorithms)
 }
 
 /// The methods that both traits of rustls have.
@@ -107,7 +135,7 @@ macro_rules! handshake_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls12_signature(message, &readable(certificate), signed, &self.algorithms)
+            check_tls12(message, certificate, signed, &self.algorithms)
         }
 
         fn verify_tls13_signature(
@@ -116,7 +144,7 @@ macro_rules! handshake_signatures {
             certificate: &CertificateDer<'_>,
             signed: &DigitallySignedStruct,
         ) -> Result<HandshakeSignatureValid, Error> {
-            verify_tls13_signature(message, &readable(certificate), signed, &self.algorithms)
+            check_tls13(message, certificate, signed, &self.algorithms)
         }
 
         fn supported_verify_schemes(&self) -> Vec<SignatureScheme> {

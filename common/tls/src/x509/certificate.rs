@@ -4,10 +4,14 @@
 //! that its clients accept although Go would not.
 
 use jiff::civil::DateTime;
+use rustls::CertificateError;
+use rustls::pki_types::{SignatureVerificationAlgorithm, SubjectPublicKeyInfoDer};
+use webpki::RawPublicKeyEntity;
 
 use super::constraints::Constraints;
 use super::der::{
-    self, Element, GENERALIZED_TIME, INTEGER, Reader, SEQUENCE, UTC_TIME, constructed, primitive,
+    self, BIT_STRING, Element, GENERALIZED_TIME, INTEGER, Reader, SEQUENCE, UTC_TIME, constructed,
+    primitive,
 };
 use super::extensions::Extensions;
 use super::key::{Signed, algorithm_identifier};
@@ -83,6 +87,23 @@ impl<'a> Certificate<'a> {
         PublicKey::parse(self.raw_key)
     }
 
+    /// Checks that its key has signed the message, with one of the algorithms.
+    pub(crate) fn check_signature(
+        &self,
+        algorithms: &[&dyn SignatureVerificationAlgorithm],
+        message: &[u8],
+        signature: &[u8],
+    ) -> Result<(), rustls::Error> {
+        let info = SubjectPublicKeyInfoDer::from(self.key_info());
+        let key = RawPublicKeyEntity::try_from(&info).or(Err(CertificateError::BadEncoding))?;
+
+        let verifies = |algorithm| key.verify_signature(algorithm, message, signature).is_ok();
+        if !algorithms.iter().copied().any(verifies) {
+            return Err(CertificateError::BadSignature.into());
+        }
+        Ok(())
+    }
+
     /// The value of an extension, by the DER of its object identifier.
     #[must_use]
     pub fn extension(&self, oid: &[u8]) -> Option<&'a [u8]> {
@@ -115,11 +136,11 @@ impl<'a> Certificate<'a> {
             &[&fields[..start], &subject.to_der(), &fields[end..]],
         );
 
-        let signed = Signed {
-            signature: &sign(&body)?,
-            ..self.signed
-        };
-        Ok(signed.around(&body))
+        let signature = der::write(BIT_STRING, &[&[0], &sign(&body)?]);
+        Ok(der::write(
+            SEQUENCE,
+            &[&body, self.signed.algorithm.der, &signature],
+        ))
     }
 }
 

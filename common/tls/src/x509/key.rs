@@ -3,7 +3,7 @@
 use aws_lc_rs::signature::{self, UnparsedPublicKey, VerificationAlgorithm};
 use rustls::pki_types::alg_id;
 
-use super::der::{BIT_STRING, Element, INTEGER, Reader, SEQUENCE};
+use super::der::{Element, INTEGER, Reader, SEQUENCE};
 
 /// The starts of the identifiers 1.2.840.113549.1.1.x and 1.2.840.10045.4.x.
 const PKCS1: &[u8] = &[0x2a, 0x86, 0x48, 0x86, 0xf7, 0x0d, 0x01, 0x01];
@@ -124,12 +124,6 @@ impl<'a> Signed<'a> {
         };
         fields.end()?;
         Some(signed)
-    }
-
-    /// The same envelope around another body.
-    pub(crate) fn around(&self, body: &[u8]) -> Vec<u8> {
-        let signature = super::der::write(BIT_STRING, &[&[0], self.signature]);
-        super::der::write(SEQUENCE, &[body, self.algorithm.der, &signature])
     }
 }
 

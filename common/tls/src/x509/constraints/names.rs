@@ -1,7 +1,6 @@
 //! Name constraints (RFC 5280, section 4.2.1.10), as Go applies them.
 //!
-//! webpki cannot: it refuses every URI or e-mail address below a constraint on its form, and
-//! authorities for SPIFFE have those.
+//! Unlike the RFC, Go lets a constraint on URIs or e-mail addresses cover subdomains too.
 
 use std::net::IpAddr;
 

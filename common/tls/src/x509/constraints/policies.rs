@@ -1,4 +1,4 @@
-//! Certificate policies (RFC 5280, section 6.1), which webpki does not check.
+//! Certificate policies (RFC 5280, section 6.1).
 //!
 //! We ask for no particular policy, like etcd and Kubernetes. So the only question is whether some
 //! policy holds along the whole chain where an authority demands that. The deepest level of the

@@ -110,8 +110,11 @@ func (g *generator) chain() (roots, presented [][]byte) {
 	about := theme(g.IntN(int(ofDamage) + 1))
 	length := pick(g, 1, 2, 2, 3, 3, 3, 4, 5)
 	if about == ofSubjects && g.chance(5) {
-		length = pick(g, 8, 9)
-		g.isUnusual = length == 9
+		length = 12
+	}
+
+	if about == ofSubjects && g.chance(1) {
+		return nil, g.tangle()
 	}
 
 	var issuer holder
@@ -142,6 +145,15 @@ func (g *generator) chain() (roots, presented [][]byte) {
 		issuer = own
 	}
 	return roots, presented
+}
+
+// tangle has certificates that all sign each other, in more orders than anybody can try.
+func (g *generator) tangle() (presented [][]byte) {
+	all := holder{g.subject(), g.key()}
+	for range 30 {
+		presented = append(presented, g.certificate(all, all, true, ofSubjects))
+	}
+	return presented
 }
 
 func (g *generator) key() ed25519.PrivateKey {
