@@ -8,7 +8,7 @@
 //! A connection leaves the budget once its client has authenticated. The wrappers then cost one
 //! atomic load each. [`usage`] has the estimates.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods, reason = "reads the clock, and spawns")]
 
 mod frames;
 mod hpack;
@@ -27,7 +27,8 @@ use std::sync::{Arc, Weak};
 use std::time::Instant;
 
 use parking_lot::Mutex;
-use tokio::sync::Notify;
+use tokio::sync::{Notify, Semaphore};
+use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
 pub use self::io::MeteredIo;
@@ -49,6 +50,8 @@ pub struct Budget {
     threshold: AtomicUsize,
     evictions: AtomicU64,
     has_room: Notify,
+    /// Has one permit.
+    turns: Semaphore,
     accounts: Mutex<HashMap<u64, Weak<Account>>>,
     ids: AtomicU64,
 }
@@ -62,6 +65,7 @@ impl Budget {
             threshold: AtomicUsize::new(bytes_max),
             evictions: AtomicU64::new(0),
             has_room: Notify::new(),
+            turns: Semaphore::new(1),
             accounts: Mutex::default(),
             ids: AtomicU64::new(0),
         })
@@ -104,6 +108,17 @@ impl Budget {
                 self.evict(|_| self.used.load(Ordering::SeqCst));
             }
         }
+    }
+
+    /// Completes when a stranger that sends much may be read again. One of them gets its turn each
+    /// time that all other tasks have run, so a thousand delay a user no more than one does.
+    fn turn(self: &Arc<Self>) -> JoinHandle<()> {
+        let budget = self.clone();
+        // In a task of its own, or a connection that hyper has stopped reading would hold up all.
+        tokio::spawn(async move {
+            let _turn = budget.turns.acquire().await;
+            tokio::task::yield_now().await;
+        })
     }
 
     /// Replaces the size of one account. Returns whether that calls for an eviction.

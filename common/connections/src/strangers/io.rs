@@ -7,6 +7,7 @@ use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+use tokio::task::JoinHandle;
 use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::Account;
@@ -33,8 +34,9 @@ pub struct MeteredIo<I> {
     is_write_blocked: bool,
     evicted: OnWake<WaitForCancellationFutureOwned>,
     is_evicted: bool,
-    /// Bytes read since the task last yielded.
+    /// Bytes read since its last turn.
     burst: usize,
+    turn: Option<JoinHandle<()>>,
     room: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
 }
 
@@ -48,6 +50,7 @@ impl<I> MeteredIo<I> {
             is_write_blocked: false,
             is_evicted: false,
             burst: 0,
+            turn: None,
             room: None,
         }
     }
@@ -104,12 +107,14 @@ impl<I: AsyncRead + Unpin> MeteredIo<I> {
         context: &mut Context<'_>,
         buf: &mut ReadBuf<'_>,
     ) -> Poll<io::Result<()>> {
-        // Decoding megabytes in one poll would delay all other tasks, such as a member's
-        // heartbeats.
+        // Decoding megabytes, of one connection or of many, would delay all other tasks, such as a
+        // member's heartbeats.
         if self.burst >= READ_SIZE && self.account.is_stranger() {
+            let turn = self.turn.get_or_insert_with(|| self.account.budget.turn());
+            // It fails only while the runtime shuts down.
+            let _ = ready!(Pin::new(turn).poll(context));
+            self.turn = None;
             self.burst = 0;
-            context.waker().wake_by_ref();
-            return Poll::Pending;
         }
 
         ready!(self.poll_room(context));

@@ -73,6 +73,35 @@ async fn others_are_evicted_if_an_evicted_connection_keeps_its_memory() {
     tokio::time::timeout(DEADLINE, both).await.unwrap();
 }
 
+#[tokio::test]
+async fn strangers_that_send_much_are_read_in_turn() {
+    const STRANGERS: usize = 100;
+    let budget = Budget::new(usize::MAX / 2);
+    let reads = Arc::new(AtomicUsize::new(0));
+
+    for _ in 0..STRANGERS {
+        let mut flood = budget.account().below_http(tokio::io::repeat(b'a'));
+        let reads = reads.clone();
+        tokio::spawn(async move {
+            let mut buffer = vec![0; usage::READ_SIZE];
+            while flood.read(&mut buffer).await.is_ok() {
+                reads.fetch_add(1, Ordering::Relaxed);
+            }
+        });
+    }
+
+    // The first read of each is free. Then count those that pass while a user takes ten steps.
+    while reads.load(Ordering::Relaxed) <= STRANGERS {
+        tokio::task::yield_now().await;
+    }
+    let before = reads.load(Ordering::Relaxed);
+    for _ in 0..10 {
+        tokio::task::yield_now().await;
+    }
+    let passed = reads.load(Ordering::Relaxed) - before;
+    assert!((1..=20).contains(&passed), "{passed} reads");
+}
+
 /// Serves a connection. `/stall` never reads its body; `/visit` makes the client a visitor.
 fn connect(budget: &Arc<Budget>) -> (DuplexStream, Arc<Account>) {
     let (client, server) = tokio::io::duplex(64 << 10);
