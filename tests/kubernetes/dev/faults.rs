@@ -35,8 +35,10 @@ fn a_node_takes_its_pods_along_and_comes_back() {
             .contains("only server-1, node-1, node-2")
     );
 
-    // Whichever node has the port.
+    // Whichever node has the port. A dead agent's pod soon leaves the endpoints, so each node has one.
     desk.serve("web", "node-1");
+    desk.serve("spare", "node-2");
+    desk.kubectl("label --overwrite pod spare run=web");
     desk.kubectl("create ingress web --rule=/*=web:8000");
     desk.kubectl("expose pod web --name=balanced --type=LoadBalancer");
     desk.await_ingress(&ready);
