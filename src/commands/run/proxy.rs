@@ -24,13 +24,15 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let cluster = arguments.cluster.choose()?;
-        cluster.announce();
+        let failover = Failover::bind(arguments.listen, cluster.file.clone()).await?;
 
-        let failover = Failover::bind(arguments.listen, cluster.file).await?;
         println!(
             "Use the cluster with: kubectl --server https://{}",
             failover.address()
         );
+        // Second, because scripts take the first URL in the output for the proxy's.
+        cluster.announce();
+
         shutdown.run_until_cancelled(failover.serve()).await;
         Ok(())
     })

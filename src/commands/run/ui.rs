@@ -24,7 +24,6 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     net::current_thread()?.block_on(async {
         let shutdown = signals::shutdown()?;
         let cluster = arguments.cluster.choose()?;
-        cluster.announce();
 
         // The view outlives the server that the kubeconfig names.
         let failover =
@@ -33,7 +32,11 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         config.cluster_url = format!("https://{}", failover.address()).parse()?;
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
         let view = View::bind_named(cluster.to_string(), arguments.port, config, None).await?;
+
         println!("Open {}", view.link());
+        // Second, because scripts take the first URL in the output for the link.
+        cluster.announce();
+
         tokio::select! {
             () = shutdown.cancelled() => Ok(()),
             () = failover.serve() => Ok(()),
