@@ -24,7 +24,7 @@ use cluster::Cluster;
 use kubectl::Kubectl;
 
 /// The example Pod.
-const EXAMPLE_POD: &str = include_str!("pod.yaml");
+const EXAMPLE_POD: &str = include_str!("../../examples/pod.yaml");
 
 const CONTROLLER: &str = r#"apiVersion: v1
 kind: ReplicationController

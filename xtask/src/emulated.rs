@@ -20,7 +20,7 @@ use crate::{aarch64, rootfs, setup};
 const PACKAGES: &str =
     "--include=linux-image-cloud-arm64,busybox-static,kubernetes-client,libstdc++6";
 const SCRIPT: &str = include_str!("emulated.sh");
-const POD: &str = include_str!("../demo/pod.yaml");
+const POD: &str = include_str!("../../examples/pod.yaml");
 
 /// `cargo xtask aarch64-test [TARBALL]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
