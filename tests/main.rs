@@ -9,6 +9,7 @@
 
 mod clients;
 mod compatibility;
+mod examples;
 mod kubernetes;
 mod operations;
 mod program;

@@ -2,6 +2,7 @@
 //! `tests/clients`.
 
 pub mod etcd_go;
+pub mod examples;
 pub mod java;
 
 use std::path::{Path, PathBuf};

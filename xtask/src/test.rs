@@ -118,6 +118,12 @@ impl Selection {
         if has(tiers::ETCD_GO) && on_path("go").is_some() {
             variables.push(clients::etcd_go::all()?);
         }
+        if has(tiers::GO_EXAMPLE) && on_path("go").is_some() {
+            variables.push(clients::examples::build_go()?);
+        }
+        if has(tiers::RUST_EXAMPLE) {
+            variables.push(clients::examples::build_rust()?);
+        }
         if has(tiers::PATRONI) {
             variables.extend(suites::patroni()?);
         }

@@ -28,6 +28,9 @@ pub const ETCD_GO: &str = "e2e clients::etcd_go::every_release_";
 pub const PATRONI: &str = "e2e clients::patroni::";
 /// Tests that need a kubelet, kube-proxy and containerd.
 pub const KUBELET: &str = "e2e kubernetes::stock_kubelet::";
+/// Tests of the programs in `examples/`, which have to be built first.
+pub const GO_EXAMPLE: &str = "e2e examples::lock::go_";
+pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
 
 /// Tests of neither tier: they run when a command or a filter names them.
 const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET];
@@ -41,9 +44,12 @@ const SLOW: &[&str] = &[
     ETCD_GO_SAMPLE,
     BROWSER,
     CURRENT_ETCD,
+    GO_EXAMPLE,
+    RUST_EXAMPLE,
     // Whole clusters, except the one of `kubernetes::services`.
     "e2e compatibility::operated_cluster::",
     "e2e compatibility::rolling_upgrade::",
+    "e2e examples::visits::",
     "e2e kubernetes::control_on_etcd::",
     "e2e kubernetes::dead_nodes::",
     "e2e kubernetes::dev::",
@@ -165,7 +171,7 @@ pub fn has_third_party_client(title: &str) -> bool {
 }
 
 pub fn needs_go(title: &str) -> bool {
-    [ETCD_GO_SAMPLE, ETCD_GO, KUBELET]
+    [ETCD_GO_SAMPLE, ETCD_GO, GO_EXAMPLE, KUBELET]
         .iter()
         .any(|pattern| title.starts_with(pattern))
 }

@@ -1,0 +1,4 @@
+//! Runs the files in `examples/`. The demonstration runs `pod.yaml`.
+
+mod lock;
+mod visits;
