@@ -52,7 +52,11 @@ fn tests_named_in_the_advisories_exist() {
 
 #[test]
 fn files_named_in_the_documents_exist() {
-    for document in ["ARCHITECTURE.md", "docs/reference/security.md"] {
+    for document in [
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "docs/reference/security.md",
+    ] {
         let text = read(document);
         for file in quoted(&text).filter(|word| {
             word.ends_with(".rs") && (word.contains("tests/") || word.contains("/src/"))

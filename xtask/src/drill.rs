@@ -16,7 +16,10 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     // Some seeds upgrade from the latest release, which makes sense only for this tree's program.
     let (variable, program) = match program {
         Some(name) => ("KONTIKI_DRILL_PROGRAM", release::resolve(name)?),
-        None => ("KONTIKI_PREVIOUS", release::resolve(release::LATEST)?),
+        None => (
+            "KONTIKI_PREVIOUS",
+            release::resolve(release::LATEST.commit)?,
+        ),
     };
 
     let selection =

@@ -34,7 +34,9 @@ mod pinned;
 mod pods;
 mod process;
 mod programs;
+mod public_items;
 mod release;
+mod release_check;
 mod rootfs;
 mod runner;
 mod s3;
@@ -67,7 +69,7 @@ cargo xtask <command>
   systemd-test     install, upgrade and remove the Debian package on Debian 13 in a virtual machine, with pods and a
                    reboot; takes a package or a program other than this tree's
   upgrade-test     upgrade three machines from the latest release to this tree, one at a time and under load; takes
-                   another commit or program to start from
+                   another release, commit or program to start from
   pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
   plan-test [--count N] [--seed N]  compare `kontiki plan` with what kubectl and Helm then do, in 500 generated cases
                    (needs Go)
@@ -100,6 +102,9 @@ cargo xtask <command>
   layers   check that the modules of no crate form a cycle
   limits   rewrite docs/reference/limits.md from the constants in the code
   ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
+  release-check [--list | NAME…]  run every suite that a release needs, or the named ones, except those that have
+                   passed with the same sources, and print a table
+  public-items     check that the crates' public items of the latest release still exist
   bench    compare a release build with etcd 3.7 (needs Go) and write a report, run the criterion benchmarks, and show
            the changes since the last run on this machine; with --compare, --program FILE or --etcd-bin FILE only
            compare, and pass other arguments to `kontiki bench`; with other arguments, run only `cargo bench` with them
@@ -108,7 +113,7 @@ cargo xtask <command>
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
            build and install it in a Debian; with --target aarch64-unknown-linux-gnu, cross-compile
   fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program
-           other than this tree's or the commit of a release
+           other than this tree's or the number of a release
   oracle   record the answers of upstream's kube-apiserver for tests/kubernetes/api_conformance.rs; takes a kubeconfig
   schema-table  rewrite control/schema/src/table.txt from Kubernetes' Go types (needs Go)
   setup    only install what the build and the tests need
@@ -146,6 +151,8 @@ fn main() -> ExitCode {
         "layers" => layers::check(),
         "limits" => limits::generate(),
         "ci" => ci::run_all(),
+        "release-check" => release_check::command(&rest),
+        "public-items" => public_items::check(&rest),
         "bench" => bench::run_all(&rest),
         "figures" => figures::command(&rest),
         "fixtures" => fixtures::record(&rest),

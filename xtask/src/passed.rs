@@ -1,8 +1,8 @@
-//! Remembers with which inputs a long check has passed on this machine, so that a run of all tests
-//! can leave it out.
+//! Remembers with which inputs a long check has passed on this machine, so that `test --all` and
+//! `release-check` can leave it out.
 //!
 //! The inputs are the contents of source files and the versions of the tools. Without git they are
-//! unknown, and the check runs. So it does when it is asked for by name.
+//! unknown, and the check runs. So it does when its own command is run.
 
 use std::fs;
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
@@ -24,21 +24,23 @@ pub const NODE_AGENT: &[&str] = &[
 ];
 /// Everything but the manual. The packages contain README.md.
 pub const PROGRAM: &[&str] = &[":!docs", ":!ARCHITECTURE.md", ":!CONTRIBUTING.md"];
+/// With the manual, which some tests read.
+pub const TREE: &[&str] = &["."];
 
 /// A tool that is not installed prints nothing.
 const TOOL_VERSIONS: &str = "rustc -vV; cc --version; go version; node --version; python3 --version; uname -r; cat /etc/os-release";
 
 /// A check, and the hash that its inputs had when it was about to start.
 pub struct Check {
-    name: &'static str,
+    name: String,
     sources: &'static [&'static str],
     hash: Option<u64>,
 }
 
 impl Check {
-    pub fn new(name: &'static str, sources: &'static [&'static str]) -> Self {
+    pub fn new(name: &str, sources: &'static [&'static str]) -> Self {
         Self {
-            name,
+            name: name.to_owned(),
             sources,
             hash: hash_inputs(&workspace(), sources),
         }
@@ -64,10 +66,14 @@ impl Check {
         self.record().is_some_and(|record| record.is_file())
     }
 
+    /// Whether the inputs are still the same.
+    pub fn is_current(&self) -> bool {
+        self.hash == hash_inputs(&workspace(), self.sources)
+    }
+
     pub fn remember(&self) -> Result<(), Failure> {
         // After an edit during the run, it is unknown which version was built.
-        let is_current = self.hash == hash_inputs(&workspace(), self.sources);
-        let Some(record) = self.record().filter(|_| is_current) else {
+        let Some(record) = self.record().filter(|_| self.is_current()) else {
             return Ok(());
         };
 

@@ -1,4 +1,5 @@
-//! Builds the program of an earlier commit, once per machine, for tests of compatibility.
+//! Names the releases, and builds the program of one, or of any commit, once per machine for tests
+//! of compatibility.
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -7,8 +8,28 @@ use std::process::Command;
 use crate::process::{Failure, cache, cargo, create_dir, output, run, step, workspace};
 use crate::{programs, setup};
 
-/// The latest release. `docs/guide/upgrades.md` names it too.
-pub const LATEST: &str = "82fc1aad";
+/// Newest first. A commit cannot name itself, so the commit after a release adds it.
+const RELEASES: &[Release] = &[
+    // Its program reports 0.2.0.
+    Release {
+        number: "0.3.0",
+        commit: "948e3028",
+    },
+    Release {
+        number: "0.2.0",
+        commit: "82fc1aad",
+    },
+    Release {
+        number: "0.1.0",
+        commit: "b12b92b8",
+    },
+];
+pub const LATEST: &Release = &RELEASES[0];
+
+pub struct Release {
+    pub number: &'static str,
+    pub commit: &'static str,
+}
 
 /// A program that the user has named.
 pub struct Program {
@@ -17,13 +38,16 @@ pub struct Program {
     pub commit: Option<String>,
 }
 
-/// Takes the name of a file, or anything that git resolves to a commit.
+/// Takes the name of a file, a release's number, or anything that git resolves to a commit.
 pub fn resolve(name: &str) -> Result<Program, Failure> {
     if Path::new(name).is_file() {
         let path =
             std::path::absolute(name).map_err(|error| Failure::new(format!("{name}: {error}")))?;
         return Ok(Program { path, commit: None });
     }
+
+    let release = RELEASES.iter().find(|release| release.number == name);
+    let name = release.map_or(name, |release| release.commit);
 
     let mut git = Command::new("git");
     git.current_dir(workspace()).args([
@@ -35,12 +59,12 @@ pub fn resolve(name: &str) -> Result<Program, Failure> {
     ]);
     let commit = output(git.arg(format!("{name}^{{commit}}"))).map_err(|_| {
         Failure::new(format!(
-            "{name} is neither a file nor a commit; a shallow clone needs `git fetch --unshallow`"
+            "{name} is no file, release or commit; a shallow clone needs `git fetch --unshallow`"
         ))
     })?;
 
     let commit = commit.trim().to_owned();
-    let path = cache().join("releases").join(&commit).join("kontiki");
+    let path = home(&commit).join("kontiki");
     if !path.is_file() {
         build(&commit, &path)?;
     }
@@ -50,22 +74,32 @@ pub fn resolve(name: &str) -> Result<Program, Failure> {
     })
 }
 
+/// Where this machine keeps what it has made of a commit.
+pub fn home(commit: &str) -> PathBuf {
+    cache().join("releases").join(commit)
+}
+
+/// Writes the files of a commit to the directory `source`.
+pub fn extract(commit: &str, source: &Path) -> Result<(), Failure> {
+    let archive = source.join("source.tar");
+    create_dir(source)?;
+    run(Command::new("git")
+        .current_dir(workspace())
+        .args(["archive", commit, "--output"])
+        .arg(&archive))?;
+    run(Command::new("tar")
+        .current_dir(source)
+        .args(["--extract", "--file"])
+        .arg(&archive))
+}
+
 /// A failed or interrupted build stays, and the next one continues it.
 fn build(commit: &str, program: &Path) -> Result<(), Failure> {
     setup::ensure(setup::BUILD)?;
     step(&format!("building {commit} (once per machine)"));
 
     let source = program.with_file_name("source");
-    let archive = source.join("source.tar");
-    create_dir(&source)?;
-    run(Command::new("git")
-        .current_dir(workspace())
-        .args(["archive", commit, "--output"])
-        .arg(&archive))?;
-    run(Command::new("tar")
-        .current_dir(&source)
-        .args(["--extract", "--file"])
-        .arg(&archive))?;
+    extract(commit, &source)?;
 
     // In a shared target directory, cargo would take newer builds for those of these old files.
     let mut build = cargo("build");
@@ -76,6 +110,7 @@ fn build(commit: &str, program: &Path) -> Result<(), Failure> {
         "--target-dir=target",
     ]);
     build
+        .env("KONTIKI_GIT_SHA", commit)
         .env("CARGO_INCREMENTAL", "0")
         .env("CARGO_PROFILE_DEV_DEBUG", "false");
     let built = programs::kontiki(programs::built(&mut build)?)?;
@@ -83,4 +118,57 @@ fn build(commit: &str, program: &Path) -> Result<(), Failure> {
     fs::rename(built, program)
         .and_then(|()| fs::remove_dir_all(source))
         .map_err(|error| Failure::new(format!("cannot keep {}: {error}", program.display())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const VERSION: &str = env!("CARGO_PKG_VERSION");
+
+    fn numbers(version: &str) -> Vec<u64> {
+        let parts = version.trim_end_matches("-dev").split('.');
+        parts.map(|part| part.parse().unwrap()).collect()
+    }
+
+    #[test]
+    fn this_tree_is_later_than_the_latest_release() {
+        assert!(
+            numbers(VERSION) > numbers(LATEST.number),
+            "{} is released: raise the version in Cargo.toml",
+            LATEST.number
+        );
+    }
+
+    /// Holds even if nobody has added the release to [`RELEASES`].
+    #[test]
+    fn only_one_commit_has_the_number_of_a_release() {
+        // It prints nothing in a tarball, which has no earlier commit.
+        let parent = Command::new("git")
+            .current_dir(workspace())
+            .args(["--git-dir=.git", "show", "HEAD^:Cargo.toml"])
+            .output();
+        let manifest = parent.map(|output| output.stdout).unwrap_or_default();
+
+        let line = format!("\nversion = \"{VERSION}\"\n");
+        assert!(
+            VERSION.ends_with("-dev") || !String::from_utf8_lossy(&manifest).contains(&line),
+            "an earlier commit is {VERSION}: see \"Cut a release\" in CONTRIBUTING.md"
+        );
+    }
+
+    #[test]
+    fn the_changelog_has_this_tree_and_every_release() {
+        let headings: Vec<&str> = include_str!("../../CHANGELOG.md")
+            .lines()
+            .filter_map(|line| line.strip_prefix("## "))
+            .collect();
+
+        let mut expected = match VERSION.ends_with("-dev") {
+            true => vec!["Unreleased"],
+            false => vec![VERSION],
+        };
+        expected.extend(RELEASES.iter().map(|release| release.number));
+        assert_eq!(headings, expected);
+    }
 }

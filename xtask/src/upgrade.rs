@@ -1,4 +1,4 @@
-//! `cargo xtask upgrade-test [COMMIT | PROGRAM]`: a rolling upgrade from a release to this tree.
+//! `cargo xtask upgrade-test [RELEASE | COMMIT | PROGRAM]`: a rolling upgrade to this tree.
 
 use crate::process::Failure;
 use crate::release;
@@ -8,11 +8,11 @@ const TEST: &str = "e2e compatibility::rolling_upgrade::";
 
 pub fn test(arguments: &[String]) -> Result<(), Failure> {
     let previous = match arguments {
-        [] => release::LATEST,
+        [] => release::LATEST.commit,
         [name] if !name.starts_with('-') => name,
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask upgrade-test [COMMIT | PROGRAM]",
+                "usage: cargo xtask upgrade-test [RELEASE | COMMIT | PROGRAM]",
             ));
         }
     };
