@@ -91,7 +91,7 @@ fn pack_program(program: &Path, target: Target) -> Result<Packages, Failure> {
 fn stage(program: &Path, tree: &Path, target: Target) -> Result<(), Failure> {
     let installed = tree.join("bin/kontiki");
     create_dir(&tree.join("bin"))?;
-    run(target.tool("strip").arg("-o").arg(&installed).arg(program))?;
+    strip(program, &installed, target)?;
     for (shell, file) in [
         ("bash", "share/bash-completion/completions/kontiki"),
         ("fish", "share/fish/vendor_completions.d/kontiki.fish"),
@@ -134,6 +134,15 @@ fn stage(program: &Path, tree: &Path, target: Target) -> Result<(), Failure> {
     )
 }
 
+/// Keeps the symbol table, from which backtraces and profilers take the names of functions. It is
+/// not loaded with the program.
+fn strip(program: &Path, stripped: &Path, target: Target) -> Result<(), Failure> {
+    run(target
+        .tool("strip")
+        .args(["--strip-debug", "-o"])
+        .args([stripped, program]))
+}
+
 fn place(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     create_dir(file.parent().unwrap_or(Path::new("/")))?;
     write(file, text)?;
@@ -166,16 +175,23 @@ fn pack(tree: &Path) -> Result<PathBuf, Failure> {
         .arg("--directory")
         .arg(dist)
         .arg(name))?;
+    write_checksum(&tarball)?;
+    Ok(tarball)
+}
+
+/// Writes `FILE.sha256`, for `sha256sum --check` in the same directory.
+fn write_checksum(file: &Path) -> Result<(), Failure> {
     let checksum = output(
         Command::new("sha256sum")
-            .current_dir(dist)
-            .arg(tarball.file_name().unwrap_or_default()),
+            .current_dir(file.parent().unwrap_or(Path::new("/")))
+            .arg(file.file_name().unwrap_or_default()),
     )?;
-    write(
-        &dist.join(format!("{}.sha256", tarball.display())),
-        &checksum,
-    )?;
-    Ok(tarball)
+    write(&file.with_added_extension("sha256"), &checksum)
+}
+
+/// To dpkg, `1.0.0-dev` would be later than `1.0.0`, and `1.0.0~dev` is earlier.
+fn debian_version(version: &str) -> String {
+    version.replace('-', "~")
 }
 
 fn debian_package(
@@ -228,8 +244,9 @@ fn debian_package(
 
     let architecture = target.debian_architecture()?;
     let depends = SymbolVersions::of(&tree.join("bin/kontiki"), target)?.depends();
+    let version = debian_version(VERSION);
     let control = format!(
-        "Package: kontiki\nVersion: {VERSION}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\nSection: admin\nPriority: optional\n\
+        "Package: kontiki\nVersion: {version}\nArchitecture: {architecture}\nMaintainer: {MAINTAINER}\nSection: admin\nPriority: optional\n\
          Depends: {depends}, ca-certificates\nDescription: Kubernetes cluster in one program\n \
          A replicated key-value store that speaks etcd's API, a Kubernetes control plane\n and a node agent that runs pods.\n",
     );
@@ -255,12 +272,15 @@ fn debian_package(
             0o755,
         )?;
     }
+
+    // Not Debian's form of the version: GitHub renames a file with `~`, which breaks its checksum.
     let package = dist.join(format!("kontiki_{VERSION}_{architecture}.deb"));
     run(Command::new("dpkg-deb")
         .args(["--build", "--root-owner-group", compression, "-z1"])
         .arg(&root)
         .arg(&package)
         .stdout(Stdio::null()))?;
+    write_checksum(&package)?;
     Ok(package)
 }
 
@@ -290,8 +310,9 @@ pub fn test() -> Result<Verdict, Failure> {
     }
     in_debian(
         &image,
-        &[&deb],
-        "dpkg --install --ignore-depends=ca-certificates kontiki_*.deb && kontiki --version && man=/usr/share/man/man1 \
+        &[&deb, &deb.with_added_extension("sha256")],
+        "sha256sum --check *.sha256 \
+        && dpkg --install --ignore-depends=ca-certificates kontiki_*.deb && kontiki --version && man=/usr/share/man/man1 \
         && test -s $man/kontiki-server.1.gz && dpkg --purge kontiki && test ! -e /usr/bin/kontiki",
     )?;
     let checksum = packages.tarball.with_extension("gz.sha256");
@@ -350,4 +371,36 @@ fn check_unit(unit: &Path) -> Result<(), Failure> {
         .lines()
         .find(|line| line.contains(&*name) && !line.contains(": Command "));
     complaint.map_or(Ok(()), |line| Err(Failure::new(line.to_owned())))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::vm::Scratch;
+
+    #[test]
+    fn a_prerelease_has_the_form_that_dpkg_sorts_before_its_release() {
+        assert_eq!(debian_version("0.4.0-dev"), "0.4.0~dev");
+        assert_eq!(debian_version("0.4.0"), "0.4.0");
+    }
+
+    /// Runs itself again, in a stripped copy of this program.
+    #[test]
+    fn a_packaged_backtrace_has_names() {
+        const NAME: &str = "dist::tests::a_packaged_backtrace_has_names";
+        const IN_COPY: &str = "XTASK_IN_STRIPPED_COPY";
+        if std::env::var_os(IN_COPY).is_some() {
+            return eprintln!("{}", std::backtrace::Backtrace::force_capture());
+        }
+
+        let own = std::env::current_exe().unwrap();
+        let scratch = Scratch::new(&own.with_file_name("stripped")).ok().unwrap();
+        let copy = scratch.0.join("xtask");
+        assert!(strip(&own, &copy, Target::Host).is_ok());
+
+        let mut command = Command::new(copy);
+        command.env(IN_COPY, "1").args(["--nocapture", NAME]);
+        let backtrace = String::from_utf8(command.output().unwrap().stderr).unwrap();
+        assert!(backtrace.contains(NAME), "{backtrace}");
+    }
 }
