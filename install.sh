@@ -111,6 +111,8 @@ tar -xzf "$scratch/kontiki.tar.gz" -C "$scratch/tree" --strip-components=1 || fa
 cd "$scratch/tree"
 # The units start the program from where it is installed.
 sed -i "s|/usr/bin/kontiki|$prefix/bin/kontiki|" lib/systemd/system/*.service
+# Older tarballs have no AppArmor profile.
+find share -name apparmor-profile -exec sed -i "s|/usr/bin/kontiki|$prefix/bin/kontiki|" {} +
 mkdir -p "$prefix/share/kontiki"
 find bin lib share -type f >"$manifest"
 while read -r file; do

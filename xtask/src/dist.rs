@@ -119,11 +119,15 @@ fn stage(program: &Path, tree: &Path, target: Target) -> Result<(), Failure> {
             )?;
         }
     }
-    place(
-        &tree.join("share/kontiki/kontiki.rules.yml"),
-        &read(&packaging.join("monitoring/kontiki.rules.yml"))?,
-        0o644,
-    )?;
+    for (from, to) in [
+        (
+            "monitoring/kontiki.rules.yml",
+            "share/kontiki/kontiki.rules.yml",
+        ),
+        ("apparmor-profile", "share/kontiki/apparmor-profile"),
+    ] {
+        place(&tree.join(to), &read(&packaging.join(from))?, 0o644)?;
+    }
     for file in ["LICENSE-APACHE", "LICENSE-MIT", "NOTICE", "README.md"] {
         place(&tree.join(file), &read(&workspace().join(file))?, 0o644)?;
     }
@@ -310,10 +314,15 @@ pub fn test() -> Result<Verdict, Failure> {
     }
     in_debian(
         &image,
-        &[&deb, &deb.with_added_extension("sha256")],
+        &[
+            &deb,
+            &deb.with_added_extension("sha256"),
+            &workspace().join("xtask/src/dist/apparmor.sh"),
+        ],
         "sha256sum --check *.sha256 \
         && dpkg --install --ignore-depends=ca-certificates kontiki_*.deb && kontiki --version && man=/usr/share/man/man1 \
-        && test -s $man/kontiki-server.1.gz && dpkg --purge kontiki && test ! -e /usr/bin/kontiki",
+        && test -s $man/kontiki-server.1.gz && sh apparmor.sh \
+        && dpkg --purge kontiki && test ! -e /usr/bin/kontiki && test ! -L /etc/apparmor.d/kontiki",
     )?;
     let checksum = packages.tarball.with_extension("gz.sha256");
     in_debian(
@@ -325,6 +334,7 @@ pub fn test() -> Result<Verdict, Failure> {
         ],
         "./install.sh kontiki-*.tar.gz \
         && kontiki --version && grep --quiet /usr/local/bin/kontiki /usr/local/lib/systemd/system/kontiki-server.service \
+        && grep --quiet /usr/local/bin/kontiki /usr/local/share/kontiki/apparmor-profile \
         && ./install.sh --uninstall && test ! -e /usr/local/bin/kontiki \
         && for file in *.tar.gz; do echo damaged >> $file; done && ! ./install.sh kontiki-*.tar.gz",
     )?;

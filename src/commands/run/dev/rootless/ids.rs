@@ -9,9 +9,11 @@ use rustix::thread::UnshareFlags;
 use super::super::caller::Account;
 use super::gate::Gated;
 
+const APPARMOR_SWITCH: &str = "kernel.apparmor_restrict_unprivileged_userns";
+
 /// The sysctls that forbid user namespaces: each with the value that does, and one that does not.
 const SWITCHES: [(&str, &str, &str); 3] = [
-    ("kernel.apparmor_restrict_unprivileged_userns", "1", "0"),
+    (APPARMOR_SWITCH, "1", "0"),
     ("kernel.unprivileged_userns_clone", "0", "1"),
     ("user.max_user_namespaces", "0", "15000"),
 ];
@@ -85,8 +87,12 @@ fn advice(sysctl: impl Fn(&str) -> Option<String>) -> String {
 
     match SWITCHES.into_iter().find(is_set) {
         Some((name, forbids, allows)) => {
+            let profile = match name {
+                APPARMOR_SWITCH => "load Kontiki's AppArmor profile (docs/guide/install.md), ",
+                _ => "",
+            };
             format!(
-                "{name} is {forbids}, which forbids them: run `sudo sysctl {name}={allows}`, {otherwise}"
+                "{name} is {forbids}, which forbids them: {profile}run `sudo sysctl {name}={allows}`, {otherwise}"
             )
         }
         None => {
@@ -116,6 +122,7 @@ mod tests {
     #[test]
     fn apparmors_restriction_is_named_with_its_remedy() {
         let on_ubuntu = advice(|name| name.contains("apparmor").then(|| "1\n".to_owned()));
+        assert!(on_ubuntu.contains("AppArmor profile"), "{on_ubuntu}");
         assert!(
             on_ubuntu.contains("`sudo sysctl kernel.apparmor_restrict_unprivileged_userns=0`"),
             "{on_ubuntu}"
