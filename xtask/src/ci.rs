@@ -2,12 +2,17 @@
 
 use std::process::Command;
 
-use crate::process::{Failure, cache, cargo, in_background, on_path, run, step, timed, workspace};
-use crate::test::Everything;
-use crate::{demo, layers, setup, suites, web_view};
+use crate::clients::examples;
+use crate::process::{
+    Failure, cache, cargo, entries, in_background, on_path, output, run, step, timed, workspace,
+};
+use crate::runner::report::is_ci;
+use crate::test::Sample;
+use crate::{demo, layers, pinned, setup, suites, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
+const ACTIONLINT: &str = "actionlint=1.7.12";
 const RUFF: &str = "ruff==0.17.8";
 const MYPY: &str = "mypy==2.5.0";
 /// The only Python that is not a test, and so is type-checked.
@@ -25,7 +30,12 @@ const PYTHON_SCRIPTS: [&str; 8] = [
     "tests/soak",
     "tests/web_view",
 ];
-const SHELL_SCRIPTS: [&str; 4] = [
+const SHELL_SCRIPTS: [&str; 9] = [
+    "install.sh",
+    "xtask/packaging/deb/postinst",
+    "xtask/packaging/deb/postrm",
+    "xtask/packaging/deb/prerm",
+    "xtask/src/dist/apparmor.sh",
     "tests/pods/probe.sh",
     "xtask/src/emulated.sh",
     "xtask/src/systemd.sh",
@@ -34,10 +44,37 @@ const SHELL_SCRIPTS: [&str; 4] = [
 
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
+    check_sources()?;
+
+    let sample = Sample::prepare()?;
+    let (report, documented) = std::thread::scope(|scope| {
+        let documentation = scope.spawn(documentation);
+        (
+            sample.run(),
+            documentation.join().expect("running cargo does not panic"),
+        )
+    });
+    report.close().and(documented)?;
+
+    demo::check()
+}
+
+/// `cargo xtask lint`: all of [`run_all`] but the tests.
+pub fn lint() -> Result<(), Failure> {
+    setup::ensure(setup::BUILD)?;
+    check_sources()?;
+    documentation()
+}
+
+fn check_sources() -> Result<(), Failure> {
+    ensure_components()?;
     timed("format", cargo("fmt").args(["--all", "--check"]))?;
     layers::check()?;
     lint_scripts()?;
+    lint_workflows()?;
     web_view::check_script()?;
+    lint_go()?;
+
     timed(
         "lints",
         cargo("clippy").args(["--workspace", "--all-targets", "--", "--deny", "warnings"]),
@@ -48,17 +85,60 @@ pub fn run_all() -> Result<(), Failure> {
             cargo("run").args(["--quiet", "--package", generator, "--", "--check"]),
         )?;
     }
-    deny()?;
-    let everything = Everything::prepare()?;
-    let (report, documented) = std::thread::scope(|scope| {
-        let documentation = scope.spawn(documentation);
-        (
-            everything.run(),
-            documentation.join().expect("running cargo does not panic"),
-        )
-    });
-    report.close().and(documented)?;
-    demo::check()
+    deny()
+}
+
+/// Rust's container images have neither rustfmt nor clippy.
+fn ensure_components() -> Result<(), Failure> {
+    for (subcommand, component) in [("fmt", "rustfmt"), ("clippy", "clippy")] {
+        if output(cargo(subcommand).arg("--version")).is_err() {
+            run(Command::new("rustup").args(["component", "add", component]))?;
+        }
+    }
+    Ok(())
+}
+
+/// Whether to leave out a lint for lack of a program that xtask cannot install. CI never does.
+fn skips(lint: &str, program: &str) -> bool {
+    let is_skipped = on_path(program).is_none() && !is_ci();
+    if is_skipped {
+        step(&format!("skipped {lint}: {program} is not installed"));
+    }
+    is_skipped
+}
+
+fn lint_workflows() -> Result<(), Failure> {
+    if skips("workflow lints", "micromamba") {
+        return Ok(());
+    }
+
+    let program = pinned::from_conda_forge(ACTIONLINT, "actionlint")?.join("actionlint");
+    // Without arguments, it finds the workflows only in a Git repository.
+    let workflows = entries(&workspace().join(".github/workflows"))?;
+    timed(
+        "workflow lints",
+        Command::new(program)
+            .current_dir(workspace())
+            .args(workflows),
+    )
+}
+
+fn lint_go() -> Result<(), Failure> {
+    if skips("Go lints", "go") {
+        return Ok(());
+    }
+
+    let mut gofmt = Command::new("gofmt");
+    let unformatted = output(
+        gofmt
+            .current_dir(workspace())
+            .args(["-l", "examples", "tests", "xtask"]),
+    )?;
+    if !unformatted.is_empty() {
+        return Err(Failure::new(format!("run `gofmt -w` on:\n{unformatted}")));
+    }
+
+    timed("Go lints", &mut examples::go("vet"))
 }
 
 fn lint_scripts() -> Result<(), Failure> {

@@ -12,10 +12,8 @@ use crate::process::{Failure, cache, create_dir, on_path, output, run, step, wor
 use crate::tiers;
 
 /// Programs and their packages. `tests/kubernetes/clients/go/go.mod` has the versions.
-const GO_PROGRAMS: [(&str, &str); 15] = [
+const GO_PROGRAMS: [(&str, &str); 13] = [
     ("everyday", "./everyday"),
-    ("certificates", "./certificates"),
-    ("identities", "./identities"),
     ("operator", "./operator"),
     ("envtest", "./envtest"),
     ("kubectl", "./kubectl"),
@@ -38,6 +36,12 @@ const GO_PROGRAMS: [(&str, &str); 15] = [
         "github.com/kubernetes-csi/external-resizer/v2/cmd/csi-resizer",
     ),
 ];
+/// The programs of [`tiers::CERTIFICATES`] and [`tiers::IDENTITIES`]. CI builds only these.
+const GO_COMPARISONS: [(&str, &str); 2] = [
+    ("certificates", "./certificates"),
+    ("identities", "./identities"),
+];
+const GO_MODULE: &str = "tests/kubernetes/clients/go";
 /// Built in its own module, because it needs older Kubernetes libraries.
 const KUEUE: &str = "sigs.k8s.io/kueue@v0.17.8";
 /// Files that tell the tests where data is, with its module and path.
@@ -97,39 +101,39 @@ impl Clients {
 
 /// Builds the clients whose toolchain is installed.
 pub fn prepare() -> Result<Clients, Failure> {
-    let home = cache().join("suites/clients");
-    create_dir(&home)?;
-    let mut missing = Vec::new();
+    let mut clients = prepare_comparisons()?;
+
     if on_path("go").is_some() {
-        build_go(&home)?;
-    } else {
-        missing.push(("go", "Go"));
+        build_go(&clients.home)?;
     }
     if on_path("npm").is_some() {
-        install_javascript(&home)?;
+        install_javascript(&clients.home)?;
     } else {
-        missing.push(("javascript", "Node.js"));
+        clients.missing.push(("javascript", "Node.js"));
+    }
+    Ok(clients)
+}
+
+/// Builds only [`GO_COMPARISONS`].
+pub fn prepare_comparisons() -> Result<Clients, Failure> {
+    let home = cache().join("suites/clients");
+    create_dir(&home)?;
+
+    let mut missing = Vec::new();
+    if on_path("go").is_some() {
+        step("building the comparisons of certificates with Go");
+        for (name, package) in GO_COMPARISONS {
+            build_program(&workspace().join(GO_MODULE), package, &home.join(name))?;
+        }
+    } else {
+        missing.push(("go", "Go"));
     }
     Ok(Clients { home, missing })
 }
 
 fn build_go(home: &Path) -> Result<(), Failure> {
     step("building Helm and the Go clients (about eight minutes on two cores the first time)");
-    let module = workspace().join("tests/kubernetes/clients/go");
-    let build = |module: &Path, name: &str, package: &str| {
-        let mut go = Command::new("go");
-        // Operators run in images without a C library. Skipping optimisation shortens the build.
-        go.current_dir(module).env("CGO_ENABLED", "0");
-        go.args([
-            "build",
-            "-mod=readonly",
-            "-trimpath",
-            "-buildvcs=false",
-            "-gcflags=all=-N -l -dwarf=false",
-            LINKER_FLAGS,
-        ]);
-        run(go.arg("-o").arg(home.join(name)).arg(package))
-    };
+    let module = workspace().join(GO_MODULE);
     let download = |dependency: &str| {
         // Inside our module, Go would add those with a version of their own to `go.sum`.
         let place = if dependency.contains('@') {
@@ -151,14 +155,33 @@ fn build_go(home: &Path) -> Result<(), Failure> {
     };
     GO_PROGRAMS
         .iter()
-        .try_for_each(|(name, package)| build(&module, name, package))?;
-    build(download(KUEUE)?.as_ref(), "kueue", "./cmd/kueue")?;
+        .try_for_each(|(name, package)| build_program(&module, package, &home.join(name)))?;
+    build_program(
+        download(KUEUE)?.as_ref(),
+        "./cmd/kueue",
+        &home.join("kueue"),
+    )?;
     GO_DATA.iter().try_for_each(|(name, dependency, path)| {
         write(
             &home.join(name),
             &format!("{}/{path}", download(dependency)?),
         )
     })
+}
+
+fn build_program(module: &Path, package: &str, program: &Path) -> Result<(), Failure> {
+    let mut go = Command::new("go");
+    // Operators run in images without a C library. Skipping optimisation shortens the build.
+    go.current_dir(module).env("CGO_ENABLED", "0");
+    go.args([
+        "build",
+        "-mod=readonly",
+        "-trimpath",
+        "-buildvcs=false",
+        "-gcflags=all=-N -l -dwarf=false",
+        LINKER_FLAGS,
+    ]);
+    run(go.arg("-o").arg(program).arg(package))
 }
 
 fn install_javascript(home: &Path) -> Result<(), Failure> {

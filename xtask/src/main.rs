@@ -101,7 +101,8 @@ cargo xtask <command>
                    tarball other than this tree's
   layers   check that the modules of no crate form a cycle
   limits   rewrite docs/reference/limits.md from the constants in the code
-  ci       what CI runs: format, lints, documentation, licences, and all that `test --all` runs
+  lint     check format, lints, generated files, licences and documentation
+  ci       what CI runs: `lint`, the quick tests, a sample of each slow suite, and the demonstration
   release-check [--list | NAME…]  run every suite that a release needs, or the named ones, except those that have
                    passed with the same sources, and print a table
   public-items     check that the crates' public items of the latest release still exist
@@ -150,6 +151,7 @@ fn main() -> ExitCode {
         "aarch64-test" => emulated::test(&rest),
         "layers" => layers::check(),
         "limits" => limits::generate(),
+        "lint" => ci::lint(),
         "ci" => ci::run_all(),
         "release-check" => release_check::command(&rest),
         "public-items" => public_items::check(&rest),

@@ -1,8 +1,10 @@
-//! Says which tests are slow, and which need root or the machine to themselves.
+//! Says which tests are slow, which of those CI runs, and which need root or the whole machine.
 //!
 //! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for
 //! kills, watch guarantees, recorded answers, escapes, one whole cluster and the unit tests.
 //! Patterns are starts of titles, as the runner prints them.
+
+use std::collections::{BTreeMap, BTreeSet};
 
 use crate::process::Failure;
 
@@ -14,6 +16,8 @@ pub const PYTHON: &str = "e2e program::python_clients::";
 pub const CLIENTS: &str = "e2e kubernetes::clients::";
 /// The generated comparisons with Go, and with Kubernetes' API server and controller manager.
 pub const IDENTITIES: &str = "e2e kubernetes::clients::go::identities::";
+/// The comparison with Go of the certificates that each port and client accepts.
+pub const CERTIFICATES: &str = "e2e kubernetes::clients::go::certificates_";
 /// Tests that need Chromium.
 pub const BROWSER: &str = "e2e kubernetes::web_view::";
 /// Tests that need etcd 3.7, which has to be built first.
@@ -35,6 +39,7 @@ pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
 /// Tests of neither tier: they run when a command or a filter names them.
 const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET];
 
+/// Each pattern is a suite, of which CI runs a [`sample`].
 const SLOW: &[&str] = &[
     // Third-party clients.
     ETCD_CLIENT,
@@ -108,6 +113,56 @@ const SLOW: &[&str] = &[
     "store/kontiki_store simulation::",
 ];
 
+/// Slow tests that CI runs. Of a suite without any here, it runs the first test by name.
+const SAMPLED: &[&str] = &[
+    // All that guards credentials and trust.
+    CERTIFICATES,
+    IDENTITIES,
+    "control/server admission::",
+    "control/server credentials::",
+    "control/server trust::",
+    "control/server webhooks::",
+    "e2e kubernetes::dev::life::under_sudo_",
+    "e2e kubernetes::guards::",
+    "e2e kubernetes::join::",
+    "e2e kubernetes::network::policies_",
+    "e2e kubernetes::node::registry::",
+    "e2e kubernetes::outside_services::",
+    "e2e kubernetes::server_flags::",
+    "e2e program::hostile_clients::strangers::",
+    "e2e store::etcdctl_auth::",
+    "e2e store::tls::",
+    // All that guards stored data and acknowledged writes.
+    "e2e compatibility::",
+    "e2e kubernetes::history::",
+    "e2e kubernetes::several_servers::an_apply_",
+    "e2e kubernetes::storm::",
+    "e2e kubernetes::unreadable::",
+    "e2e kubernetes::volumes::",
+    "e2e operations::",
+    "e2e program::bench::verification_",
+    "e2e store::etcd_process::",
+    "e2e store::kube_pattern::",
+    "e2e store::lost_log::",
+    "e2e store::membership::",
+    "e2e store::restart::",
+    "e2e store::rolling_restart::",
+    "e2e store::snapshots::",
+    "store/kontiki_store ",
+    // The broadest test of its suite.
+    "control/controllers/kontiki_controllers extremes::no_valid_object_",
+    "control/kinds/kontiki_kinds catalog::tests::malformed::malformed_",
+    "e2e kubernetes::node::lifecycle::",
+    "e2e kubernetes::pods::pods_behave_",
+    "e2e kubernetes::workloads::workloads_roll_",
+];
+
+/// Tests that CI always repeats in the virtual machine: cgroup v2 has its own code for them.
+const SAMPLED_IN_VM: &[&str] = &[
+    "node-agent/escapes devices::",
+    "node-agent/runtime limits::",
+];
+
 /// Tests that measure time.
 const ALONE: &[&str] = &[
     "control/server controllers::a_pending_pod_is_bound_without_delay",
@@ -147,37 +202,73 @@ const ROOT: &[&str] = &[
     "node-agent/runtime ",
 ];
 
+/// The titles that CI runs: the quick tier, and at least one test of each slow suite.
+pub fn sample<'a>(titles: &[&'a str]) -> BTreeSet<&'a str> {
+    let is_listed = |title: &&str| is_quick(title) || matches_any(SAMPLED, title);
+    let mut sample: BTreeSet<&str> = titles.iter().copied().filter(is_listed).collect();
+
+    for suite in SLOW {
+        if !sample.iter().any(|title| title.starts_with(suite)) {
+            sample.extend(titles.iter().filter(|title| title.starts_with(suite)).min());
+        }
+    }
+    sample
+}
+
+/// The titles that CI repeats in the virtual machine: [`SAMPLED_IN_VM`], and the first test by name
+/// of each top module in the node agent's suites.
+pub fn vm_sample<'a>(titles: &[&'a str]) -> BTreeSet<&'a str> {
+    let mut firsts = BTreeMap::new();
+    for &title in titles
+        .iter()
+        .filter(|title| title.starts_with("node-agent/"))
+    {
+        let end = title.find("::").or_else(|| title.find(' '));
+        let module = &title[..end.expect("a title names a program and a test")];
+
+        let first = firsts.entry(module).or_insert(title);
+        *first = title.min(first);
+    }
+
+    let listed = titles
+        .iter()
+        .copied()
+        .filter(|title| matches_any(SAMPLED_IN_VM, title));
+    listed.chain(firsts.into_values()).collect()
+}
+
+fn matches_any(patterns: &[&str], title: &str) -> bool {
+    patterns.iter().any(|pattern| title.starts_with(pattern))
+}
+
 /// Slow end-to-end tests count too: they rely on a network namespace of their own.
 pub fn needs_root(title: &str) -> bool {
-    ROOT.iter().any(|pattern| title.starts_with(pattern))
-        || (title.starts_with("e2e ") && !is_quick(title))
+    matches_any(ROOT, title) || (title.starts_with("e2e ") && !is_quick(title))
 }
 
 pub fn is_quick(title: &str) -> bool {
-    !SLOW
-        .iter()
-        .chain(ON_REQUEST)
-        .any(|pattern| title.starts_with(pattern))
+    !matches_any(SLOW, title) && !is_on_request(title)
 }
 
 pub fn is_on_request(title: &str) -> bool {
-    ON_REQUEST.iter().any(|pattern| title.starts_with(pattern))
+    matches_any(ON_REQUEST, title)
 }
 
 pub fn has_third_party_client(title: &str) -> bool {
-    [ETCD_CLIENT, PYTHON, CLIENTS, JAVA, ETCD_GO_SAMPLE]
-        .iter()
-        .any(|pattern| title.starts_with(pattern))
+    matches_any(&[ETCD_CLIENT, PYTHON, CLIENTS, JAVA, ETCD_GO_SAMPLE], title)
+}
+
+/// Whether it needs the long build of Helm, kubectl, the operators and the CSI sidecars.
+pub fn needs_all_clients(title: &str) -> bool {
+    matches_any(&[CLIENTS, KUBELET], title) && !matches_any(&[CERTIFICATES, IDENTITIES], title)
 }
 
 pub fn needs_go(title: &str) -> bool {
-    [ETCD_GO_SAMPLE, ETCD_GO, GO_EXAMPLE, KUBELET]
-        .iter()
-        .any(|pattern| title.starts_with(pattern))
+    matches_any(&[ETCD_GO_SAMPLE, ETCD_GO, GO_EXAMPLE, KUBELET], title)
 }
 
 pub fn runs_alone(title: &str) -> bool {
-    ALONE.iter().any(|pattern| title.starts_with(pattern))
+    matches_any(ALONE, title)
 }
 
 /// Fails if a pattern matches none of the titles: a renamed test would change its tier unnoticed.
@@ -185,6 +276,8 @@ pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
     let stale = Vec::from_iter(
         SLOW.iter()
+            .chain(SAMPLED)
+            .chain(SAMPLED_IN_VM)
             .chain(ALONE)
             .chain(ON_REQUEST)
             .chain(ROOT)
@@ -207,8 +300,54 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_sample_has_quick_and_listed_tests_and_the_first_of_other_suites() {
+        let left_out = [
+            "e2e clients::patroni::a",
+            "e2e kubernetes::clients::go::a",
+            "e2e store::large_store::b",
+        ];
+        let sampled = [
+            "control/server trust::a",
+            "control/server trust::b",
+            "e2e kubernetes::clients::go::identities::a",
+            "e2e store::large_store::a",
+            "e2e store::quota::a",
+            "e2e store::quota::b",
+        ];
+
+        let titles = [&left_out[..], &sampled].concat();
+        assert_eq!(sample(&titles), sampled.into());
+    }
+
+    #[test]
+    fn the_sample_does_without_the_long_build_of_the_clients() {
+        for title in sample(&[SLOW, SAMPLED, ON_REQUEST].concat()) {
+            assert!(!needs_all_clients(title), "{title}");
+        }
+    }
+
+    #[test]
+    fn the_virtual_machine_gets_a_test_of_each_of_the_agents_modules() {
+        let left_out = [
+            "e2e store::a",
+            "node-agent/pods b",
+            "node-agent/pods nfs::b",
+        ];
+        let sampled = [
+            "node-agent/pods a",
+            "node-agent/pods nfs::a",
+            "node-agent/runtime a",
+            "node-agent/runtime limits::a",
+            "node-agent/runtime limits::b",
+        ];
+
+        let titles = [&left_out[..], &sampled].concat();
+        assert_eq!(vm_sample(&titles), sampled.into());
+    }
+
+    #[test]
     fn a_pattern_without_a_test_is_named() {
-        let mut titles = [SLOW, ALONE, ON_REQUEST, ROOT].concat();
+        let mut titles = [SLOW, SAMPLED, SAMPLED_IN_VM, ALONE, ON_REQUEST, ROOT].concat();
         assert!(check(&titles).is_ok());
         titles.retain(|title| *title != PYTHON);
         assert!(check(&titles).is_err_and(|failure| failure.to_string().contains(PYTHON)));

@@ -49,6 +49,11 @@ fn panic_in(output: &str) -> String {
     )
 }
 
+/// In CI, nothing may be skipped.
+pub fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|ci| ci == "true")
+}
+
 #[derive(Default)]
 pub struct Report(Vec<Outcome>);
 
@@ -78,10 +83,20 @@ impl Report {
             .all(|outcome| outcome.verdict == Verdict::Passed)
     }
 
+    /// The titles of the tests that this kernel has left to the virtual machine.
+    pub fn left_to_vm(&self) -> Vec<String> {
+        let is_left = |outcome: &&Outcome| match &outcome.verdict {
+            Verdict::Skipped(reason) => reason.contains(crate::tiers::VM_TEST),
+            _ => false,
+        };
+
+        let left = self.0.iter().filter(is_left);
+        left.map(|outcome| outcome.title.clone()).collect()
+    }
+
     /// Prints the summary, and fails if a test has.
     pub fn close(self) -> Result<(), Failure> {
-        let is_ci = std::env::var("CI").is_ok_and(|ci| ci == "true");
-        let (summary, failed) = self.summary(is_ci);
+        let (summary, failed) = self.summary(is_ci());
         print!("{summary}");
         if failed == 0 {
             Ok(())
