@@ -1,0 +1,26 @@
+name: Prepare
+description: Provides the toolchains that xtask does not install itself, and restores what it has built before.
+
+inputs:
+  cache:
+    description: Jobs that build the same things share a name.
+    required: true
+
+runs:
+  using: composite
+  steps:
+  - uses: actions/setup-go@v6
+    with: {go-version: "1.26", cache: false}
+  - uses: actions/setup-node@v6
+    with: {node-version: 22}
+  - uses: mamba-org/setup-micromamba@v2
+    with: {init-shell: none}
+
+  # Without ~/.cache/kontiki/passed, whose records would leave suites out.
+  - uses: Swatinem/rust-cache@v2
+    with:
+      shared-key: ${{ inputs.cache }}
+      save-if: ${{ github.event_name == 'push' }}
+      cache-directories: |
+        ~/.cache/kontiki/bin
+        ~/.cache/kontiki/rocksdb
