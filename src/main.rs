@@ -19,6 +19,7 @@ extern crate kontiki_output;
 mod commands;
 mod help;
 mod process;
+mod version;
 
 use std::ffi::OsString;
 use std::process::ExitCode;
@@ -38,7 +39,7 @@ use crate::process::{allocator, config_file, logging, signals};
 #[derive(Parser)]
 #[command(
     name = "kontiki",
-    version,
+    version = version::VERSION,
     about,
     arg_required_else_help = true,
     propagate_version = true

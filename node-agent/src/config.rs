@@ -25,6 +25,8 @@ use crate::runtime::plan::LogLimits;
 pub struct AgentConfig {
     /// Name of this machine's Node object.
     pub node_name: String,
+    /// The program's version, which the Node reports as that of its runtime.
+    pub version: &'static str,
     /// Persistent data: pod volumes, container file systems and logs, in `pods/`, `scratch/` and
     /// `logs/`.
     pub data_dir: PathBuf,
@@ -121,6 +123,7 @@ impl AgentConfig {
         let node_name = node_name.into();
         let data_dir = data_dir.into();
         Self {
+            version: env!("CARGO_PKG_VERSION"),
             cgroup_parent: Path::new("kontiki").join(&node_name),
             // Persistent volumes are known to the cluster by their path.
             data_dir: std::path::absolute(&data_dir).unwrap_or(data_dir),

@@ -99,6 +99,7 @@ fn no_pod_restarts_and_no_acknowledged_write_is_lost() {
         machine.spawn_up(&format!("kontiki up {flags}"));
         await_all_up(machine);
         assert_runs(machine, Path::new(KONTIKI));
+        await_versions(machine, &machines);
         writers.iter().for_each(Writer::await_write);
         assert_eq!(
             running_pods(machine),
@@ -163,6 +164,31 @@ fn await_all_up(machine: &Machine) {
         (is_up(&machine.status().1) && NAMES.iter().all(answers)).then_some(())
     });
     assert!(reached.is_some(), "{:#}", machine.status().1);
+}
+
+/// Waits until `kontiki status` shows each server and node with the version that is installed
+/// there, and warns exactly if they differ.
+#[track_caller]
+fn await_versions(asked: &Machine, machines: &[Machine; 3]) {
+    let versions = machines.each_ref().map(|machine| {
+        let line = machine.succeed("kontiki --version");
+        line.trim().trim_start_matches("kontiki ").to_owned()
+    });
+    let is_skewed = versions.iter().any(|version| *version != versions[0]);
+
+    let has_versions = |rows: &Value| {
+        NAMES.iter().zip(&versions).all(|(name, version)| {
+            let mut rows = rows.as_array().into_iter().flatten();
+            rows.any(|row| row["name"] == *name && row["release"] == *version)
+        })
+    };
+    let reached = poll(TIMEOUT, || {
+        let report = asked.status().1;
+        let warns = report["problems"].to_string().contains("version skew");
+        let is_shown = has_versions(&report["members"]) && has_versions(&report["nodes"]);
+        (is_shown && warns == is_skewed).then_some(())
+    });
+    assert!(reached.is_some(), "{versions:?}: {:#}", asked.status().1);
 }
 
 #[track_caller]

@@ -39,25 +39,23 @@ pub(crate) fn memory_bytes(meminfo: &str) -> u64 {
         * 1024
 }
 
-pub(crate) fn system_info() -> NodeSystemInfo {
+pub(crate) fn system_info(version: &str) -> NodeSystemInfo {
     let uname = rustix::system::uname();
-    // Charts and tools compare it with versions of Kubernetes.
-    let version = format!(
+    // Charts and tools compare it with versions of Kubernetes. Ours goes into the build metadata,
+    // where a `-` marks no pre-release, and a second `+` is invalid.
+    let kubelet_version = format!(
         "{}.{}",
         kontiki_rules::GIT_VERSION,
-        env!("CARGO_PKG_VERSION")
+        version.replace('+', ".")
     );
+
     NodeSystemInfo {
         architecture: architecture().to_owned(),
         boot_id: read("/proc/sys/kernel/random/boot_id").trim().to_owned(),
-        container_runtime_version: [
-            kontiki_rules::kubelet::AGENT_RUNTIME,
-            env!("CARGO_PKG_VERSION"),
-        ]
-        .concat(),
+        container_runtime_version: [kontiki_rules::kubelet::AGENT_RUNTIME, version].concat(),
         kernel_version: uname.release().to_string_lossy().into_owned(),
         kube_proxy_version: String::new(),
-        kubelet_version: version,
+        kubelet_version,
         machine_id: read("/etc/machine-id").trim().to_owned(),
         operating_system: "linux".to_owned(),
         os_image: os_image(&read("/etc/os-release")),
@@ -124,9 +122,11 @@ mod tests {
 
     #[test]
     fn the_kubelet_version_is_one_of_kubernetes() {
+        let info = system_info("1.2.0-dev+0123abcd");
+        assert_eq!(info.kubelet_version, "v1.37.0+kontiki.1.2.0-dev.0123abcd");
         assert_eq!(
-            system_info().kubelet_version,
-            concat!("v1.37.0+kontiki.", env!("CARGO_PKG_VERSION"))
+            info.container_runtime_version,
+            "kontiki://1.2.0-dev+0123abcd"
         );
     }
 

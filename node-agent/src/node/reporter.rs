@@ -398,7 +398,7 @@ impl NodeReporter {
                 supplemental_groups_policy: Some(true),
             }),
             runtime_handlers: Some(runtime_handlers()),
-            node_info: Some(machine::system_info()),
+            node_info: Some(machine::system_info(self.config.version)),
             ..NodeStatus::default()
         }
     }

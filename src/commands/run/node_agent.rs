@@ -318,6 +318,7 @@ impl Arguments {
         }
 
         let mut config = AgentConfig::new(node_name, &self.data_dir, &self.run_dir, cluster);
+        config.version = crate::version::VERSION;
         config.cgroup_parent.clone_from(&self.cgroup_parent);
         config.listen = self.listen.unwrap_or(SocketAddr::new(address, PORT));
         config.address = address;

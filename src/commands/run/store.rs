@@ -22,6 +22,7 @@ use kontiki_store::limits::CACHE_BYTES;
 
 pub use self::running::Running;
 use crate::process::{logging, notify, signals};
+use crate::version::{VERSION, Version};
 
 /// Read by [`command_line`], in Go's syntax.
 #[derive(clap::Args, Clone, Debug)]
@@ -161,7 +162,7 @@ fn version() -> String {
         "aarch64" => "arm64",
         other => other,
     };
-    let sha = option_env!("KONTIKI_GIT_SHA").unwrap_or("Not provided");
+    let sha = Version::parse(VERSION).commit.unwrap_or("Not provided");
     format!(
         "etcd Version: {ETCD_VERSION}\nGit SHA: {sha}\nGo Version: none (kontiki {}, Rust)\nGo OS/Arch: {}/{system}\n",
         env!("CARGO_PKG_VERSION"),

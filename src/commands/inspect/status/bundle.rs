@@ -72,7 +72,7 @@ pub async fn write(
 
     add(
         "version.txt",
-        Ok(format!("kontiki {}\n", env!("CARGO_PKG_VERSION"))),
+        Ok(format!("kontiki {}\n", crate::version::VERSION)),
     );
     add(
         "status.txt",

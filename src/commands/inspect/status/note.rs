@@ -88,7 +88,7 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
             .await
             .unwrap_or_default();
         let manifest_errors = manifests.borrow_and_update().clone();
-        let release = env!("CARGO_PKG_VERSION").to_owned();
+        let release = crate::version::VERSION.to_owned();
         let encryption = Some(findings.encryption.clone());
         let note = Note {
             release,

@@ -9,6 +9,7 @@ use serde::Serialize;
 
 use super::note::{Expiry, Note};
 use super::survey::{Answer, Asked, newest};
+use crate::version::{VERSION, Version};
 
 /// Entries that a member may be behind. Under load, answers that are milliseconds apart differ by
 /// hundreds.
@@ -506,24 +507,28 @@ fn skew(members: &[Member], nodes: &[NodeRow]) -> Option<Problem> {
                 .filter_map(|node| Some((&node.name, node.release.as_ref()?))),
         ),
     );
-    let numbers = |release: &str| {
-        Vec::from_iter(
-            release
-                .split(['.', '-'])
-                .map_while(|part| part.parse::<u64>().ok()),
-        )
-    };
-    // This program may have been installed, but not started yet.
-    let releases = all
+
+    // This program may have been installed, but not started yet. Commits have no order, so it also
+    // wins among builds of the same release, by coming last.
+    let releases = all.iter().map(|(_, release)| release.as_str());
+    let newest = releases.chain([VERSION]).max_by_key(|release| {
+        let version = Version::parse(release);
+        (version.release, version.commit.is_some())
+    })?;
+
+    let wanted = Version::parse(newest);
+    all.retain(|(_, release)| !Version::parse(release).matches(&wanted));
+    let are_older = all
         .iter()
-        .map(|(_, release)| release.as_str())
-        .chain([env!("CARGO_PKG_VERSION")]);
-    let newest = releases.max_by_key(|release| numbers(release))?;
-    all.retain(|(_, release)| release.as_str() != newest);
+        .all(|(_, release)| Version::parse(release).release < wanted.release);
+
     all.sort();
     all.dedup_by_key(|(name, _)| *name);
     let names = listed(all.iter().map(|(name, _)| name.as_str()))?;
-    let message = format!("version skew: a release before {newest} runs on {names}");
+    let message = match are_older {
+        true => format!("version skew: a release before {newest} runs on {names}"),
+        false => format!("version skew: a build other than {newest} runs on {names}"),
+    };
     Some(warning(
         message,
         "install the new release there and restart it, one machine at a time",

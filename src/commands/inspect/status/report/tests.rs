@@ -239,3 +239,32 @@ fn a_cluster_with_a_quorum_may_still_be_broken() {
     "#]]
     .assert_eq(&String::from_iter(lines));
 }
+
+fn skew_between(a: &str, b: &str) -> Option<String> {
+    let nodes = [node("a", "True", a), node("b", "True", b)];
+    skew(&[], &nodes.each_ref().map(NodeRow::of)).map(|problem| problem.message)
+}
+
+#[test]
+fn version_skew_names_the_older_release() {
+    for (older, newer) in [
+        // What release 0.3.0 reports.
+        ("0.2.0", VERSION),
+        ("10.0.0-dev+ffffffff", "10.0.0+00000000"),
+        ("10.0.9+ffffffff", "10.0.10+00000000"),
+        ("10.0.0", "10.1.0-dev"),
+    ] {
+        let expected = format!("version skew: a release before {newer} runs on b");
+        assert_eq!(skew_between(newer, older), Some(expected));
+    }
+}
+
+#[test]
+fn builds_of_one_release_are_skewed_only_if_their_commits_differ() {
+    assert_eq!(skew_between("10.0.0+00000000", "10.0.0+00000000"), None);
+    assert_eq!(skew_between("10.0.0+00000000", "10.0.0"), None);
+    assert_eq!(
+        skew_between("10.0.0-dev+ffffffff", "10.0.0-dev+00000000").unwrap(),
+        "version skew: a build other than 10.0.0-dev+00000000 runs on a"
+    );
+}
