@@ -157,8 +157,11 @@ record_dev() {
 record_flags() {
     local help
     help=$("$program" "$@" --help 2>&1)
+    [[ $help != *--help-all* ]] || help=$("$program" "$@" --help-all)
     sed -nE "s/^ {2,6}(-[a-zA-Z], )?(--[a-z0-9-]+).*/kontiki ${*:+$* }\2/p" <<<"$help"
-    for command in $(sed -nE '/^Commands:/,/^$/s/^  ([a-z-]+).*/\1/p' <<<"$help"); do
+
+    # The program's own help has its commands in groups.
+    for command in $(sed -nE '/^(Commands|Start a cluster):/,/^Options:/s/^  ([a-z][a-z-]*).*/\1/p' <<<"$help"); do
         [ "$command" = help ] || record_flags "$@" "$command"
     done
 }
