@@ -1,7 +1,6 @@
 //! Text encodings that the store, the control plane and the node agent share, as pure functions.
 //!
-//! Nothing here knows etcd or Kubernetes, so the store can use it without compiling Kubernetes'
-//! types.
+//! Nothing here uses `k8s-openapi`, so the store and the schema do not wait for it to compile.
 
 pub mod bytes;
 pub mod duration;
@@ -9,6 +8,9 @@ pub mod duration;
 pub mod fuzz;
 pub mod invalid;
 pub mod jwt;
+pub mod labels;
 pub mod metrics;
+pub mod names;
+pub mod quantity;
 pub mod text;
 pub mod yaml;

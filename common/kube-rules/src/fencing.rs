@@ -8,7 +8,7 @@
 
 use std::time::Duration;
 
-use k8s_openapi::api::core::v1::Pod;
+pub use k8s_openapi::api::core::v1::Pod;
 
 use crate::annotations::UNFENCED;
 use crate::taints::{self, DEFAULT_TOLERATION_S, UNREACHABLE};

@@ -3,6 +3,7 @@
 pub mod affinity;
 pub mod annotations;
 pub mod backoff;
+pub mod certificates;
 pub mod csi;
 pub mod errno;
 pub mod events;
@@ -12,19 +13,18 @@ pub mod heartbeat;
 pub mod images;
 pub mod ingress;
 pub mod kubelet;
-pub mod labels;
 pub mod load_balancer;
-pub mod names;
 pub mod network;
 pub mod node_labels;
 pub mod parts;
-pub mod quantity;
 pub mod resources;
 pub mod shares;
 pub mod sysctls;
 pub mod taints;
 pub mod text;
 pub mod volumes;
+
+pub use kontiki_encodings::{labels, names, quantity};
 
 /// The version of Kubernetes that servers and agents report, with the implementation after the `+`.
 pub const GIT_VERSION: &str = "v1.37.0+kontiki";

@@ -55,7 +55,6 @@ mod scale;
 
 pub(crate) mod metadata;
 pub(crate) mod pod_resources;
-pub mod selector;
 mod target;
 #[cfg(test)]
 pub(crate) mod testing;
@@ -63,6 +62,7 @@ pub(crate) mod testing;
 mod tests;
 
 use kontiki_rules::network::{Network, Networks};
+pub use kontiki_schema::selector;
 
 pub use self::builtin::{kind, kinds};
 pub use self::catalog::Catalog;

@@ -4,8 +4,7 @@ use kontiki_rules::names;
 use serde_json::{Value, json};
 
 use crate::catalog::label_selector;
-use crate::catalog::selector::{FieldSelector, LabelSelector};
-use crate::limits::SELECTOR_TERMS_MAX;
+use crate::catalog::selector::{FieldSelector, LabelSelector, SELECTOR_TERMS_MAX};
 
 /// A parser, which returns whether it accepts its input, and valid inputs to start from.
 pub type Target = (fn(&[u8]) -> bool, fn() -> Vec<Vec<u8>>);

@@ -4,8 +4,6 @@
 pub(crate) const ANNOTATIONS_SIZE_MAX: usize = 256 << 10;
 /// Lifetime of Events. No other kind expires.
 pub(crate) const EVENT_TTL_S: i64 = 3600;
-/// Terms per selector. More get 400.
-pub(crate) const SELECTOR_TERMS_MAX: usize = 1000;
 /// Warnings in one response. Clients reject large headers, so further ones are dropped.
 pub(crate) const WARNINGS_MAX: usize = 100;
 /// Restart rules of a container, as in Kubernetes. With more, the pod is invalid.

@@ -22,6 +22,7 @@ mod limits;
 pub mod nesting;
 pub mod patch;
 pub mod protobuf;
+pub mod selector;
 pub mod status;
 pub mod stored;
 pub mod strict;

@@ -79,6 +79,8 @@ pub(crate) const SERVED_DEPTH_MAX: usize = 124;
 pub(crate) const SHOWN_VALUE_SIZE_MAX: usize = 1024;
 /// Longer `Status` messages are truncated.
 pub(crate) const STATUS_MESSAGE_SIZE_MAX: usize = 32 << 10;
+/// Terms per selector. More get 400.
+pub const SELECTOR_TERMS_MAX: usize = 1000;
 /// Reported strict decoding errors. The rest are dropped, as in Kubernetes.
 pub(crate) const STRICT_ERRORS_MAX: usize = 100;
 /// Managers of updates (not of applies) whose fields are recorded separately. The oldest are

@@ -10,7 +10,7 @@ use std::borrow::Cow;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
-use kontiki_rules::quantity::Quantity;
+use kontiki_encodings::quantity::Quantity;
 use serde_json::Value;
 
 pub use outline::{Outline, outline};

@@ -6,7 +6,7 @@
 
 use std::borrow::Cow;
 
-use kontiki_rules::quantity;
+use kontiki_encodings::quantity;
 use serde_json::{Map, Value};
 
 use crate::structural::{Additional, ListType, MapType, Schema, Type};

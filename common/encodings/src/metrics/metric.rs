@@ -37,6 +37,24 @@ enum Vector {
     Histograms(HistogramVec),
 }
 
+impl Vector {
+    fn write(&self, page: &mut Page) {
+        let families = match self {
+            Self::Counters(counters) => counters.collect(),
+            Self::Gauges(gauges) => gauges.collect(),
+            Self::Histograms(histograms) => histograms.collect(),
+        };
+        for mut family in families {
+            family.mut_metric().sort_by(|one, other| {
+                let [one, other] =
+                    [one, other].map(|series| series.get_label().iter().map(LabelPair::value));
+                one.cmp(other)
+            });
+            page.add_collected(&family);
+        }
+    }
+}
+
 /// `COUNT` bounds, each `factor` times the previous one.
 #[must_use]
 pub const fn exponential<const COUNT: usize>(first: f64, factor: f64) -> [f64; COUNT] {
@@ -139,19 +157,7 @@ impl<const N: usize> Metric<N> {
             self.add([""; N], 0.0);
         }
 
-        let families = match self.vector() {
-            Vector::Counters(counters) => counters.collect(),
-            Vector::Gauges(gauges) => gauges.collect(),
-            Vector::Histograms(histograms) => histograms.collect(),
-        };
-        for mut family in families {
-            family.mut_metric().sort_by(|one, other| {
-                let [one, other] =
-                    [one, other].map(|series| series.get_label().iter().map(LabelPair::value));
-                one.cmp(other)
-            });
-            page.add_collected(&family);
-        }
+        self.vector().write(page);
     }
 
     /// The vector, unless a series for `values` would be one too many.

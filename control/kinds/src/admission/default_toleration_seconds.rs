@@ -10,6 +10,7 @@ pub use kontiki_rules::taints::DEFAULT_TOLERATION_S;
 use kontiki_rules::taints::{NOT_READY, UNREACHABLE};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
@@ -68,14 +69,19 @@ fn asks_for_fencing_late(old: core_v1::Pod<'_>, new: core_v1::Pod<'_>) -> bool {
     let delay = |pod: core_v1::Pod<'_>| {
         let owners = pod.metadata().owner_references();
         owners.iter().find(|owner| owner.kind() == "StatefulSet")?;
-        let annotations = pod
-            .metadata()
-            .annotations()
-            .get(UNFENCED)
-            .map(|value| json!({UNFENCED: value}));
-        let spec = json!({"containers": [], "tolerations": pod.spec().tolerations().json()});
-        let pod = json!({"metadata": {"ownerReferences": owners, "annotations": annotations}, "spec": spec});
-        fencing::delay(&serde_json::from_value(pod).ok()?)
+
+        // Only these fields are converted, which spares this crate a parser of whole pods.
+        let mut typed = fencing::Pod::default();
+        let unfenced = pod.metadata().annotations().get(UNFENCED);
+        if let Some(value) = unfenced {
+            let annotations = typed.metadata.annotations.get_or_insert_default();
+            annotations.insert(UNFENCED.to_owned(), value.to_owned());
+        }
+        typed.metadata.owner_references = Option::deserialize(owners.json()).ok()?;
+        typed.spec.get_or_insert_default().tolerations =
+            Option::deserialize(pod.spec().tolerations().json()).ok()?;
+
+        fencing::delay(&typed)
     };
     !old.spec().node_name().is_empty()
         && delay(new).is_some_and(|new| delay(old).is_none_or(|old| new < old))

@@ -2,6 +2,7 @@
 
 use kontiki_rules::labels::LabelTerm;
 use kontiki_rules::names;
+pub use kontiki_schema::selector::syntax;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::meta_v1;
 use serde_json::{Value, json};
@@ -94,36 +95,6 @@ pub fn is_empty(selector: &Value) -> bool {
 #[must_use]
 pub fn shown(selector: &Value) -> String {
     or_none(&syntax(selector)).to_owned()
-}
-
-/// The selector in selector syntax, sorted by key: `a=b,c in (v,w),!d`.
-#[must_use]
-pub fn syntax(selector: &Value) -> String {
-    let selector = meta_v1::LabelSelector::of(selector);
-    let equal = selector
-        .match_labels()
-        .iter()
-        .map(|(key, value)| (key, format!("{key}={value}")));
-    let listed = selector.match_expressions().iter().map(|requirement| {
-        let key = requirement.key();
-        let mut values: Vec<&str> = requirement.values().iter().collect();
-        values.sort_unstable();
-        let values = values.join(",");
-        let shown = match requirement.operator() {
-            "In" => format!("{key} in ({values})"),
-            "NotIn" => format!("{key} notin ({values})"),
-            "DoesNotExist" => format!("!{key}"),
-            _ => key.to_owned(),
-        };
-        (key, shown)
-    });
-    let mut parts: Vec<(&str, String)> = equal.chain(listed).collect();
-    parts.sort_by_key(|(key, _)| *key);
-    parts
-        .into_iter()
-        .map(|(_, shown)| shown)
-        .collect::<Vec<_>>()
-        .join(",")
 }
 
 #[cfg(test)]

@@ -2,7 +2,7 @@
 
 use jiff::Timestamp;
 use kontiki_encodings::bytes;
-use kontiki_rules::quantity;
+use kontiki_encodings::quantity;
 use serde_json::{Map, Value};
 
 use crate::table::{Element, Simpler};

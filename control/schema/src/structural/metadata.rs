@@ -2,7 +2,7 @@
 //!
 //! They have the same type everywhere, whatever the schema says.
 
-use kontiki_rules::names;
+use kontiki_encodings::names;
 use serde_json::{Map, Value};
 
 use super::errors;

@@ -2,7 +2,7 @@
 
 use std::collections::HashSet;
 
-use kontiki_rules::names::{dns1035_label, dns1123_subdomain};
+use kontiki_encodings::names::{dns1035_label, dns1123_subdomain};
 use serde_json::Value;
 
 use super::names::check_choice;

@@ -1,6 +1,6 @@
 //! Group, scope and names of a definition.
 
-use kontiki_rules::names::{dns1035_label, dns1123_subdomain};
+use kontiki_encodings::names::{dns1035_label, dns1123_subdomain};
 use serde_json::Value;
 
 use super::{errors, list, text};

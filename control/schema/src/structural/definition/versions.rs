@@ -3,7 +3,7 @@
 
 use std::collections::HashSet;
 
-use kontiki_rules::names::dns1035_label;
+use kontiki_encodings::names::dns1035_label;
 use serde_json::Value;
 
 use super::{errors, list, schema, text};

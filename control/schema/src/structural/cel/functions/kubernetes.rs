@@ -3,8 +3,8 @@
 use std::cmp::Ordering;
 use std::rc::Rc;
 
-use kontiki_rules::names;
-use kontiki_rules::quantity::Quantity;
+use kontiki_encodings::names;
+use kontiki_encodings::quantity::Quantity;
 
 use super::super::budget::{Budget, Error};
 use super::super::value::Value;

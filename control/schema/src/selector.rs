@@ -2,11 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_rules::labels::{LabelTerm, LabelTest};
-use kontiki_schema::status::ApiError;
+use kontiki_encodings::labels::{LabelTerm, LabelTest};
+use serde_json::Value;
 
-use crate::catalog::label_selector;
-use crate::limits;
+pub use crate::limits::SELECTOR_TERMS_MAX;
+use crate::status::ApiError;
+use crate::typed::meta_v1;
 
 /// Requirements such as `k=v`, `k in (a,b)` and `!k`, which must all match.
 #[derive(Clone, Debug, Default, PartialEq, Eq, PartialOrd, Ord)]
@@ -37,7 +38,7 @@ impl LabelSelector {
     /// Reads a `LabelSelector` object. `None` if it is invalid.
     pub fn of_object(selector: impl serde::Serialize) -> Option<Self> {
         let selector = serde_json::to_value(selector).ok()?;
-        Self::parse(&label_selector::syntax(&selector)).ok()
+        Self::parse(&syntax(&selector)).ok()
     }
 
     #[must_use]
@@ -66,12 +67,42 @@ impl LabelSelector {
     }
 }
 
+/// The selector in selector syntax, sorted by key: `a=b,c in (v,w),!d`.
+#[must_use]
+pub fn syntax(selector: &Value) -> String {
+    let selector = meta_v1::LabelSelector::of(selector);
+    let equal = selector
+        .match_labels()
+        .iter()
+        .map(|(key, value)| (key, format!("{key}={value}")));
+    let listed = selector.match_expressions().iter().map(|requirement| {
+        let key = requirement.key();
+        let mut values: Vec<&str> = requirement.values().iter().collect();
+        values.sort_unstable();
+        let values = values.join(",");
+        let shown = match requirement.operator() {
+            "In" => format!("{key} in ({values})"),
+            "NotIn" => format!("{key} notin ({values})"),
+            "DoesNotExist" => format!("!{key}"),
+            _ => key.to_owned(),
+        };
+        (key, shown)
+    });
+    let mut parts: Vec<(&str, String)> = equal.chain(listed).collect();
+    parts.sort_by_key(|(key, _)| *key);
+    parts
+        .into_iter()
+        .map(|(_, shown)| shown)
+        .collect::<Vec<_>>()
+        .join(",")
+}
+
 /// Bounded, because a list evaluates every term for every object.
 fn within_limit(terms: Vec<&str>) -> Result<Vec<&str>, ApiError> {
-    match terms.len() > limits::SELECTOR_TERMS_MAX {
+    match terms.len() > SELECTOR_TERMS_MAX {
         true => Err(ApiError::bad_request(format!(
             "a selector has at most {} terms",
-            limits::SELECTOR_TERMS_MAX
+            SELECTOR_TERMS_MAX
         ))),
         false => Ok(terms),
     }
@@ -109,7 +140,7 @@ fn split_terms(text: &str) -> Vec<&str> {
 fn label_term(term: &str) -> Option<LabelTerm> {
     let make = |key: &str, test| {
         let key = key.trim();
-        kontiki_rules::names::qualified_name(key)
+        kontiki_encodings::names::qualified_name(key)
             .is_none()
             .then(|| LabelTerm {
                 key: key.to_owned(),
@@ -153,7 +184,7 @@ fn label_term(term: &str) -> Option<LabelTerm> {
 
 fn label_value(text: &str) -> Option<String> {
     let text = text.trim();
-    kontiki_rules::names::label_value(text)
+    kontiki_encodings::names::label_value(text)
         .is_none()
         .then(|| text.to_owned())
 }
@@ -279,9 +310,9 @@ mod tests {
         ] {
             assert_eq!(labels(selector, &web), expected, "{selector}");
         }
-        assert!(LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX)).is_ok());
+        assert!(LabelSelector::parse(&"!a,".repeat(SELECTOR_TERMS_MAX)).is_ok());
         assert_eq!(
-            LabelSelector::parse(&"!a,".repeat(limits::SELECTOR_TERMS_MAX + 1))
+            LabelSelector::parse(&"!a,".repeat(SELECTOR_TERMS_MAX + 1))
                 .unwrap_err()
                 .code,
             400
