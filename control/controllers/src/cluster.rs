@@ -28,6 +28,7 @@ use k8s_openapi::api::storage::v1::{
 };
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::cache::{Change, Index, ObjectCache, WatchEvent};
+use kontiki_informers::codec::Codec;
 use kontiki_informers::compact::compact;
 use kontiki_informers::measurement::Measurement;
 use kontiki_informers::object::{Custom, Object};
@@ -296,10 +297,8 @@ impl Cluster {
         object: Untyped,
         now: Timestamp,
     ) -> Vec<Changed> {
-        fn read<K: kube::Resource + serde::de::DeserializeOwned + Clone + 'static>(
-            object: Untyped,
-        ) -> Option<Arc<K>> {
-            object.read().ok().map(compact)
+        fn read<K: kube::Resource + Codec + Clone + 'static>(object: Untyped) -> Option<Arc<K>> {
+            object.decode().ok().map(compact)
         }
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {

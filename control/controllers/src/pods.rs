@@ -8,6 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::OwnerReference;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
+use kontiki_informers::codec::Codec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 pub(crate) use kontiki_informers::pods::{
@@ -145,7 +146,7 @@ pub(crate) fn from_template(
 /// Creates the pod, and records `SuccessfulCreate` or `FailedCreate`.
 #[must_use]
 pub(crate) fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
-    let mut object = serde_json::to_value(pod).expect("a pod can be written as JSON");
+    let mut object = pod.to_value();
     if let Some(map) = object.as_object_mut() {
         map.insert("apiVersion".into(), "v1".into());
         map.insert("kind".into(), "Pod".into());

@@ -10,6 +10,7 @@ use std::sync::Arc;
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::codec::Codec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Resource;
@@ -168,7 +169,7 @@ fn restoring(template: &PodTemplateSpec) -> Value {
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0["spec"]["template"].clone();
     template.as_object_mut()?.remove("$patch");
-    serde_json::from_value(template).ok()
+    PodTemplateSpec::from_value(&template).ok()
 }
 
 /// Values of [`HASH_LABEL`] among the pods.
@@ -188,7 +189,7 @@ mod tests {
         let template =
             json!({"spec": {"containers": [{"name": "c", "image": "i"}]}, "metadata": {}});
         assert_eq!(
-            restoring(&serde_json::from_value(template).unwrap()).to_string(),
+            restoring(&PodTemplateSpec::from_value(&template).unwrap()).to_string(),
             r#"{"spec":{"template":{"$patch":"replace","metadata":{},"spec":{"containers":[{"image":"i","name":"c"}]}}}}"#
         );
     }

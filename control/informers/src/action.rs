@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::admissionregistration::v1::ValidatingAdmissionPolicy;
 use k8s_openapi::api::core::v1::PersistentVolumeClaim;
-use kontiki_auth::pki::signer::CertificateOrder;
+use kontiki_rules::certificates::CertificateOrder;
 use kontiki_rules::events::EventRecord;
 use serde_json::Value;
 

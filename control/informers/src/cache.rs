@@ -12,13 +12,15 @@ use std::sync::Arc;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 use k8s_openapi::jiff::Timestamp;
 
+use self::objects::Objects;
 pub use super::index::Index;
-use super::index::{Entries, Indexes};
+use super::index::Indexes;
 use super::limits;
 use super::object::Object;
 use super::recent::RecentUids;
 use super::resource::Key;
 
+mod objects;
 mod queries;
 
 /// A watch event, shared between subscribers.
@@ -57,9 +59,10 @@ impl<K> Change<K> {
 
 #[derive(Clone, Debug)]
 pub struct ObjectCache<K> {
-    objects: Entries<K>,
-    indexes: Indexes<K>,
-    listing: Option<BTreeMap<Key, Arc<K>>>,
+    objects: Objects<K>,
+    index_of: fn(&K) -> Vec<Index>,
+    indexes: Indexes,
+    listing: Option<Objects<K>>,
     listed: bool,
     /// Uids that we removed, but the watch has not yet reported as deleted.
     removed_locally: HashSet<String>,
@@ -82,8 +85,9 @@ impl<K: Object> ObjectCache<K> {
     #[must_use]
     pub fn new(index_of: fn(&K) -> Vec<Index>) -> Self {
         Self {
-            objects: BTreeMap::new(),
-            indexes: Indexes::new(index_of),
+            objects: Objects::default(),
+            index_of,
+            indexes: Indexes::default(),
             listing: None,
             listed: false,
             removed_locally: HashSet::new(),
@@ -107,12 +111,12 @@ impl<K: Object> ObjectCache<K> {
 
     #[must_use]
     pub fn len(&self) -> usize {
-        self.objects.len()
+        self.objects.slots().len()
     }
 
     #[must_use]
     pub fn is_empty(&self) -> bool {
-        self.objects.is_empty()
+        self.objects.slots().is_empty()
     }
 
     /// Applies a watch event.
@@ -121,7 +125,7 @@ impl<K: Object> ObjectCache<K> {
             WatchEvent::Apply(object) => self.upsert(object),
             WatchEvent::Delete(object) => self.delete(&object).into_iter().collect(),
             WatchEvent::Init => {
-                self.listing = Some(BTreeMap::new());
+                self.listing = Some(Objects::default());
                 Vec::new()
             }
             WatchEvent::InitApply(object) => {
@@ -137,26 +141,24 @@ impl<K: Object> ObjectCache<K> {
     fn list_done(&mut self) -> Vec<Change<K>> {
         let listing = self.listing.take().unwrap_or_default();
         self.listed = true;
-        let lost: Vec<Arc<K>> = self
-            .objects
-            .iter()
-            .filter(|(key, object)| {
-                let listed = listing
-                    .get(key.as_ref())
-                    .is_some_and(|l| l.uid() == object.uid());
-                let unconfirmed = self
-                    .unconfirmed
-                    .get(key.as_ref())
-                    .is_some_and(|(uid, _)| uid == object.uid());
-                !listed && !unconfirmed
-            })
-            .map(|(_, object)| Arc::clone(object))
-            .collect();
-        let mut changes: Vec<Change<K>> = lost
-            .iter()
-            .filter_map(|object| self.delete(object))
-            .collect();
-        changes.extend(listing.into_values().flat_map(|object| self.upsert(object)));
+
+        let mut lost = Vec::new();
+        for (key, slot) in self.objects.slots() {
+            let object = self.objects.at(*slot);
+            let listed = listing.get(key).map(|listed| listed.uid());
+            let unconfirmed = self.unconfirmed.get(key).map(|(uid, _)| uid.as_str());
+            if ![listed, unconfirmed].contains(&Some(object.uid())) {
+                lost.push(Arc::clone(object));
+            }
+        }
+
+        let mut changes = Vec::new();
+        for object in &lost {
+            changes.extend(self.delete(object));
+        }
+        for slot in listing.slots().values() {
+            changes.append(&mut self.upsert(Arc::clone(listing.at(*slot))));
+        }
         changes
     }
 
@@ -278,14 +280,12 @@ impl<K: Object> ObjectCache<K> {
     }
 
     fn insert(&mut self, key: Key, object: Arc<K>) -> Change<K> {
-        // All indexes share one copy of the key.
-        let known = self
-            .objects
-            .get_key_value(&key)
-            .map(|(known, _)| Arc::clone(known));
-        let key = known.unwrap_or_else(|| Arc::new(key));
-        let old = self.objects.insert(Arc::clone(&key), Arc::clone(&object));
-        self.indexes.update(&key, old.as_deref(), Some(&object));
+        let (key, slot, old) = self.objects.insert(key, Arc::clone(&object));
+
+        let former = old.as_deref().map(self.index_of).unwrap_or_default();
+        let current = (self.index_of)(&object);
+        self.indexes.update(&key, slot, &former, current);
+
         Change {
             old,
             new: Some(object),
@@ -296,8 +296,8 @@ impl<K: Object> ObjectCache<K> {
         if self.objects.get(key)?.uid() != uid {
             return None;
         }
-        let (key, old) = self.objects.remove_entry(key)?;
-        self.indexes.update(&key, Some(old.as_ref()), None);
+        let (key, old) = self.objects.remove(key)?;
+        self.indexes.remove(&key, &(self.index_of)(&old));
         if self.departed.len() == limits::REMEMBERED_DELETIONS_MAX {
             self.departed.pop_front();
         }

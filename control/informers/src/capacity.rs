@@ -2,8 +2,8 @@
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::api::storage::v1::CSIStorageCapacity;
-use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_rules::quantity::Quantity;
+use kontiki_schema::selector::LabelSelector;
 
 use crate::cache::{Index, ObjectCache};
 use crate::object::Object as _;

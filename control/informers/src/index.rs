@@ -10,7 +10,7 @@ use std::collections::{BTreeMap, HashMap};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Service;
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
 
 use super::object::Object;
 use super::resource::Key;
@@ -115,29 +115,23 @@ impl Index {
     }
 }
 
-/// Objects in the order of their keys.
-pub(super) type Entries<K> = BTreeMap<Arc<Key>, Arc<K>>;
+/// Where a cache keeps an object.
+pub(super) type Slot = usize;
 
-#[derive(Clone, Debug)]
-pub(super) struct Indexes<K> {
-    of: fn(&K) -> Vec<Index>,
+/// Objects in the order of their keys.
+pub(super) type Entries = BTreeMap<Arc<Key>, Slot>;
+
+#[derive(Clone, Debug, Default)]
+pub(super) struct Indexes {
     /// None is empty.
-    entries: HashMap<Index, Entries<K>>,
+    entries: HashMap<Index, Entries>,
     /// By namespace: each combination of keys that selectors require, and with how many
     /// combinations of values.
     shapes: HashMap<String, BTreeMap<Vec<String>, usize>>,
 }
 
-impl<K> Indexes<K> {
-    pub(super) fn new(of: fn(&K) -> Vec<Index>) -> Self {
-        Self {
-            of,
-            entries: HashMap::new(),
-            shapes: HashMap::new(),
-        }
-    }
-
-    pub(super) fn get(&self, index: &Index) -> Option<&Entries<K>> {
+impl Indexes {
+    pub(super) fn get(&self, index: &Index) -> Option<&Entries> {
         self.entries.get(index)
     }
 
@@ -163,14 +157,19 @@ impl<K> Indexes<K> {
             .collect()
     }
 
-    /// Follows the creation, change or removal of an object.
-    pub(super) fn update(&mut self, key: &Arc<Key>, old: Option<&K>, new: Option<&Arc<K>>) {
-        let current = new.map(|new| (self.of)(new)).unwrap_or_default();
-        let former = old.map(self.of).unwrap_or_default();
-        if former != current {
-            former.iter().for_each(|index| self.remove(index, key));
+    /// Files an object under its `current` indexes instead of its `former` ones.
+    pub(super) fn update(
+        &mut self,
+        key: &Arc<Key>,
+        slot: Slot,
+        former: &[Index],
+        current: Vec<Index>,
+    ) {
+        if former == current {
+            return;
         }
-        let Some(new) = new else { return };
+
+        self.remove(key, former);
         for index in current {
             if let Index::Selector {
                 namespace, keys, ..
@@ -187,11 +186,17 @@ impl<K> Indexes<K> {
             self.entries
                 .entry(index)
                 .or_default()
-                .insert(Arc::clone(key), Arc::clone(new));
+                .insert(Arc::clone(key), slot);
         }
     }
 
-    fn remove(&mut self, index: &Index, key: &Key) {
+    pub(super) fn remove(&mut self, key: &Key, former: &[Index]) {
+        for index in former {
+            self.remove_from(index, key);
+        }
+    }
+
+    fn remove_from(&mut self, index: &Index, key: &Key) {
         let Some(entries) = self.entries.get_mut(index) else {
             return;
         };

@@ -16,6 +16,7 @@ pub mod action;
 pub mod cache;
 pub mod capacity;
 pub mod clock;
+pub mod codec;
 pub mod compact;
 pub mod events;
 mod index;

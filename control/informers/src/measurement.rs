@@ -4,8 +4,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_kinds::catalog::json_fields::{integer, text};
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
+use kontiki_schema::typed::autoscaling_v1;
 use serde_json::Value;
 
 use crate::resource::Target;
@@ -41,18 +41,15 @@ pub struct Sample {
 
 impl Scale {
     pub fn read(target: Target, scale: &Value) -> Self {
-        let count = |pointer| {
-            integer(scale, pointer)
-                .and_then(|count| i32::try_from(count).ok())
-                .unwrap_or(0)
-                .max(0)
-        };
-        let selector_text = text(scale, "/status/selector").trim().to_owned();
+        let scale = autoscaling_v1::Scale::of(scale);
+        let count = |count: i64| i32::try_from(count).unwrap_or(0).max(0);
+
+        let selector_text = scale.status().selector().trim().to_owned();
         let selector = LabelSelector::parse(&selector_text).map_err(|error| error.message);
         Self {
             target,
-            wanted: count("/spec/replicas"),
-            existing: count("/status/replicas"),
+            wanted: count(scale.spec().replicas()),
+            existing: count(scale.status().replicas()),
             selector_text,
             selector,
         }

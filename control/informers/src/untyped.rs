@@ -15,6 +15,7 @@ use serde::{Deserialize, Deserializer};
 use serde_json::Value;
 use serde_json::value::RawValue;
 
+use super::codec::Codec;
 use super::object::Custom;
 use super::resource::Resource;
 
@@ -42,11 +43,20 @@ impl Untyped {
         })
     }
 
-    pub fn read<K>(self) -> serde_json::Result<K>
-    where
-        K: kube::Resource + DeserializeOwned,
-    {
-        let mut object: K = serde_json::from_str(&self.fields)?;
+    pub fn decode<K: kube::Resource + Codec>(self) -> serde_json::Result<K> {
+        self.read_with(K::from_json)
+    }
+
+    /// For a kind without a [`Codec`]: it compiles a parser in the caller's crate.
+    pub fn read<K: kube::Resource + DeserializeOwned>(self) -> serde_json::Result<K> {
+        self.read_with(|text| serde_json::from_str(text))
+    }
+
+    fn read_with<K: kube::Resource>(
+        self,
+        parse: fn(&str) -> serde_json::Result<K>,
+    ) -> serde_json::Result<K> {
+        let mut object = parse(&self.fields)?;
         *object.meta_mut() = self.metadata;
         Ok(object)
     }
@@ -184,6 +194,7 @@ mod tests {
         };
         let mut expected: Pod = serde_json::from_value(pod).unwrap();
         expected.metadata.managed_fields = None;
+        assert_eq!(object.clone().decode::<Pod>().unwrap(), expected);
         assert_eq!(object.read::<Pod>().unwrap(), expected);
     }
 }

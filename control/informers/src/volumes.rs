@@ -9,9 +9,9 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, PersistentVolume, PersistentVolumeClaim, Pod, Volume};
 use k8s_openapi::api::storage::v1::StorageClass;
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
-use kontiki_kinds::catalog::selector::LabelSelector;
 pub use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kontiki_rules::{affinity, quantity};
+use kontiki_schema::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use crate::action::Action;

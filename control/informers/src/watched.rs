@@ -12,7 +12,7 @@ use k8s_openapi::api::certificates::v1::CertificateSigningRequest;
 use k8s_openapi::api::coordination::v1::Lease;
 use k8s_openapi::api::core::v1::{
     ConfigMap, Endpoints, Namespace, Node, PersistentVolume, PersistentVolumeClaim, Pod,
-    ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
+    PodTemplateSpec, ReplicationController, ResourceQuota, Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
@@ -24,6 +24,7 @@ use k8s_openapi::api::storage::v1::{
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::ObjectMeta;
 
 use crate::cache::WatchEvent;
+use crate::codec::codecs;
 use crate::measurement::Measurement;
 use crate::object::Custom;
 use crate::resource::{Key, Resource, Served};
@@ -104,3 +105,10 @@ macro_rules! define_watched {
     };
 }
 with_caches!(define_watched);
+
+macro_rules! define_codecs {
+    ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
+        codecs!($($type,)* ConfigMap, PodTemplateSpec, Secret);
+    };
+}
+with_kinds!(define_codecs);

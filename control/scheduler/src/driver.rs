@@ -15,6 +15,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, PodCondition};
 use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::clock::Clock;
+use kontiki_informers::codec::Codec;
 use kontiki_informers::events::EventRecorder;
 use kontiki_informers::object::Object;
 use kontiki_informers::request::{JSON, MERGE_PATCH, request, send};
@@ -240,13 +241,13 @@ impl Driver {
     fn record_volume(&mut self, resource: &Resource, object: Value) {
         let now = self.clock.now();
         if *resource == Resource::PERSISTENT_VOLUME_CLAIM {
-            if let Ok(claim) = serde_json::from_value(object) {
+            if let Ok(claim) = Codec::from_value(&object) {
                 // The watch event will change nothing, so other pods are notified now.
                 for change in self.view.storage.claims.record_write(Arc::new(claim), now) {
                     self.claim_changed(&change);
                 }
             }
-        } else if let Ok(volume) = serde_json::from_value(object) {
+        } else if let Ok(volume) = Codec::from_value(&object) {
             self.view
                 .storage
                 .volumes

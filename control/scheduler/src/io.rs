@@ -5,12 +5,12 @@ use std::sync::Arc;
 use futures::future::BoxFuture;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use kontiki_informers::cache::{ObjectCache, WatchEvent};
+use kontiki_informers::codec::Codec;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Resource;
 use kontiki_informers::untyped::Untyped;
 use kube::Client;
 use kube::api::{Api, ListParams};
-use serde::de::DeserializeOwned;
 
 use super::view::ClusterView;
 
@@ -89,23 +89,28 @@ pub fn read_pod<'a>(
     namespace: &'a str,
     name: &'a str,
 ) -> BoxFuture<'a, kube::Result<Pod>> {
-    // Boxed, or the program would compile a parser of pods of its own.
+    // Boxed, or the program would compile this request again.
     Box::pin(async move {
         let pod = Api::<Untyped>::namespaced_with(client.clone(), namespace, &Resource::POD)
             .get(name)
             .await?;
-        pod.read().map_err(kube::Error::SerdeError)
+        pod.decode().map_err(kube::Error::SerdeError)
     })
 }
 
-async fn list<K: kube::Resource + DeserializeOwned>(
+async fn list<K: kube::Resource + Codec>(
     client: &Client,
     kind: &Resource,
 ) -> kube::Result<Vec<Arc<K>>> {
     let objects = Api::<Untyped>::all_with(client.clone(), kind)
         .list(&ListParams::default())
         .await?;
-    let read = |object: Untyped| object.read().map(Arc::new).map_err(kube::Error::SerdeError);
+    let read = |object: Untyped| {
+        object
+            .decode()
+            .map(Arc::new)
+            .map_err(kube::Error::SerdeError)
+    };
     objects.items.into_iter().map(read).collect()
 }
 

@@ -10,6 +10,7 @@ use kontiki_auth::admission::PLUGINS;
 use kontiki_auth::authentication::user::MASTERS;
 use kontiki_controllers::cluster::{Changed, Cluster};
 use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::codec::Codec;
 use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::watched::Watched;
@@ -144,7 +145,7 @@ impl Sandbox {
     pub(super) fn get(&self, Target { resource, key }: &Target) -> Option<Value> {
         macro_rules! find {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
-                $(if *resource == $resource { self.cluster.$field.get(key).map(|o| json!(o.as_ref())) } else)* { None }
+                $(if *resource == $resource { self.cluster.$field.get(key).map(|o| o.to_value()) } else)* { None }
             };
         }
         with_kinds!(find)
@@ -270,7 +271,7 @@ impl Sandbox {
         macro_rules! watched {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 $(if *resource == $resource {
-                    object.read().ok().map(|object| Watched::$variant(WatchEvent::Apply(Arc::new(object))))
+                    object.decode().ok().map(|object| Watched::$variant(WatchEvent::Apply(Arc::new(object))))
                 } else)* { None }
             };
         }

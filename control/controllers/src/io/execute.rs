@@ -11,6 +11,7 @@ use kontiki_auth::limits::TOKEN_EXPIRATION_S_MAX;
 use kontiki_auth::pki::signer::{CertificateOrder, Signer};
 use kontiki_connections::semaphores::Semaphores;
 use kontiki_informers::action::{Action, Failure, Propagation};
+use kontiki_informers::codec::Codec;
 use kontiki_informers::events::EventRecorder;
 use kontiki_informers::object::Object;
 use kontiki_informers::request::{JSON, MERGE_PATCH, parse, request, send};
@@ -19,7 +20,6 @@ use kontiki_informers::untyped::Untyped;
 use kontiki_informers::volumes;
 use kontiki_rules::events::EventRecord;
 use kube::Client;
-use serde::Deserialize;
 use serde_json::{Value, json};
 
 use super::type_check;
@@ -413,7 +413,7 @@ impl Executor {
             .as_array()
             .into_iter()
             .flatten()
-            .filter_map(|pod| Pod::deserialize(pod).ok());
+            .filter_map(|pod| Pod::from_value(pod).ok());
         match pods.into_iter().find(|pod| volumes::is_using(pod, claim)) {
             Some(pod) => Err(Failure::StillExists(format!("pod {}", pod.key()))),
             None => Ok(()),

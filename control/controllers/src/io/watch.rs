@@ -7,6 +7,7 @@ use futures::{Stream, StreamExt};
 use k8s_openapi::api::autoscaling::v2::HorizontalPodAutoscaler;
 use kontiki_auth::join_token;
 use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::codec::Codec;
 use kontiki_informers::compact::compact;
 use kontiki_informers::resource::Resource;
 use kontiki_informers::untyped::Untyped;
@@ -18,7 +19,6 @@ use kube::core::PartialObjectMeta;
 use kube::runtime::WatchStreamExt;
 use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client};
-use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -153,10 +153,10 @@ pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscri
 
 type Read = fn(Event<Untyped>) -> serde_json::Result<Watched>;
 
-fn read<K: kube::Resource + DeserializeOwned + Clone + 'static>(
+fn read<K: kube::Resource + Codec + Clone + 'static>(
     event: Event<Untyped>,
 ) -> serde_json::Result<WatchEvent<K>> {
-    map(event, |object| object.read().map(compact))
+    map(event, |object| object.decode().map(compact))
 }
 
 fn map<T, K>(

@@ -6,16 +6,17 @@
 use std::collections::BTreeMap;
 use std::sync::Arc;
 
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
 
 use super::{Index, ObjectCache};
+use crate::index::Slot;
 use crate::object::{Object, selects};
 use crate::resource::Key;
 use crate::visited;
 
 impl<K: Object> ObjectCache<K> {
     pub fn iter(&self) -> impl Iterator<Item = &Arc<K>> {
-        self.objects.values().map(visited)
+        self.objects.slots().values().map(|slot| self.visit(*slot))
     }
 
     pub fn in_namespace<'a>(&'a self, namespace: &'a str) -> impl Iterator<Item = &'a Arc<K>> {
@@ -29,9 +30,10 @@ impl<K: Object> ObjectCache<K> {
         prefix: &'a str,
     ) -> impl Iterator<Item = &'a Arc<K>> {
         self.objects
+            .slots()
             .range::<Key, _>(Key::new(namespace, prefix)..)
             .take_while(move |(key, _)| key.namespace == namespace && key.name.starts_with(prefix))
-            .map(|(_, object)| visited(object))
+            .map(|(_, slot)| self.visit(*slot))
     }
 
     /// The names of [`Self::named`], and then those of such objects that have just been removed.
@@ -54,7 +56,7 @@ impl<K: Object> ObjectCache<K> {
             .get(index)
             .into_iter()
             .flat_map(BTreeMap::values)
-            .map(visited)
+            .map(|slot| self.visit(*slot))
     }
 
     /// The number of objects that [`Self::by`] finds.
@@ -89,7 +91,7 @@ impl<K: Object> ObjectCache<K> {
             object.controller().is_none() && selector.matches(|key| object.label(key))
         };
         found.extend(candidates.into_iter().filter(is_wanted));
-        found.sort_by(|a, b| a.name().cmp(b.name()));
+        sort_by_name(&mut found);
         found
     }
 
@@ -131,10 +133,18 @@ impl<K: Object> ObjectCache<K> {
             .min_by_key(|indexes| indexes.iter().map(|index| self.count(index)).sum::<usize>())?;
         let mut found: Vec<&Arc<K>> = choice.iter().flat_map(|index| self.by(index)).collect();
         if choice.len() > 1 {
-            found.sort_by(|a, b| a.name().cmp(b.name()));
+            sort_by_name(&mut found);
         }
         Some(found)
     }
+
+    fn visit(&self, slot: Slot) -> &Arc<K> {
+        visited(self.objects.at(slot))
+    }
+}
+
+fn sort_by_name<K: Object>(objects: &mut [&Arc<K>]) {
+    objects.sort_by(|a, b| a.name().cmp(b.name()));
 }
 
 /// For each label that a selector requires, the indexes of its possible values.

@@ -1,5 +1,5 @@
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
 use proptest::collection::{btree_map, vec};
 use proptest::{option, prop_assert_eq, proptest};
 use serde_json::json;

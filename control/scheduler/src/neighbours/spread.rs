@@ -3,8 +3,8 @@
 use k8s_openapi::api::core::v1::{Pod, TopologySpreadConstraint};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelectorRequirement;
 use kontiki_informers::object::Object;
-use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_rules::affinity;
+use kontiki_schema::selector::LabelSelector;
 
 use super::tally::Tally;
 use crate::filter::{PodInfo, untolerated};

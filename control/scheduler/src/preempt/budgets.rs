@@ -5,7 +5,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use kontiki_informers::object::Object;
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
 
 use crate::view::ClusterView;
 use crate::view::node::PlacedPod;

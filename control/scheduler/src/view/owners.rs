@@ -8,7 +8,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::LabelSelector as SelectorObj
 use kontiki_informers::cache::{Index, ObjectCache};
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Resource;
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
 
 #[derive(Clone, Debug)]
 pub struct Owners {

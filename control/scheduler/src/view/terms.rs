@@ -7,7 +7,7 @@ use k8s_openapi::api::core::v1::{Namespace, Pod, PodAffinityTerm, WeightedPodAff
 use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
-use kontiki_kinds::catalog::selector::LabelSelector;
+use kontiki_schema::selector::LabelSelector;
 
 use super::register::{Handle, Registered};
 
