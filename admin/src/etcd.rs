@@ -6,7 +6,7 @@ use std::path::Path;
 use anyhow::{Context, Result};
 use kontiki_auth::pki::store::StoreFiles;
 use kontiki_auth::pki::write_private;
-pub use kontiki_bench::access::{Access, Connection, tls};
+pub use kontiki_etcd_client::access::{Access, Connection, tls};
 
 const ENDPOINTS: &str = "ETCDCTL_ENDPOINTS";
 

@@ -17,10 +17,8 @@
 #[macro_use]
 extern crate kontiki_output;
 
-pub mod access;
 mod clean_up;
 mod compare;
-mod connection;
 mod disk;
 mod distance;
 mod drive;
@@ -44,6 +42,9 @@ mod timeline;
 mod verify;
 mod watch_stream;
 mod watchers;
+
+pub use kontiki_etcd_client::access;
+use kontiki_etcd_client::connection;
 
 use std::io::IsTerminal;
 use std::path::PathBuf;

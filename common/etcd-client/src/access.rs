@@ -4,6 +4,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail};
+use futures::future::BoxFuture;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::auth_client::AuthClient;
 use kontiki_http_client::for_grpc;
@@ -105,7 +106,13 @@ impl Access {
         }
     }
 
-    async fn channel(&self, endpoint: &str) -> Result<Channel> {
+    // Boxed, or each crate that connects would compile an HTTP/2 client of its own.
+    #[inline(never)]
+    fn channel<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, Result<Channel>> {
+        Box::pin(self.open_channel(endpoint))
+    }
+
+    async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
         let scheme = if endpoint.contains("://") {
             ""
         } else {

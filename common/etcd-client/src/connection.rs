@@ -31,19 +31,19 @@ use crate::access::{self, Access, CONNECTION_WINDOW_BYTES, STREAM_WINDOW_BYTES};
 
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(5);
 /// Longer than servers work on a request.
-pub(crate) const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
+pub const RESPONSE_TIMEOUT: Duration = Duration::from_secs(15);
 const UNACKNOWLEDGED_MS_MAX: u32 = 5000;
 /// A step that must succeed gives up after this time.
-pub(crate) const OUTAGE_MAX: Duration = Duration::from_secs(60);
+pub const OUTAGE_MAX: Duration = Duration::from_secs(60);
 /// After a failure, so as not to flood a server that rejects requests immediately.
-pub(crate) const RETRY_PAUSE: Duration = Duration::from_millis(10);
+pub const RETRY_PAUSE: Duration = Duration::from_millis(10);
 
 type Failure = Box<dyn Error + Send + Sync>;
 
 /// A connection that sends the user's token. After a failure, it goes on with the next endpoint, as
 /// etcd's client does. It repeats no request. Clones share it.
 #[derive(Clone)]
-pub(crate) struct Connection(Arc<Route>);
+pub struct Connection(Arc<Route>);
 
 struct Route {
     access: Access,
@@ -66,12 +66,12 @@ enum Transport {
 ///
 /// # Errors
 /// When a file cannot be read, the endpoint cannot be reached, or the login fails.
-pub(crate) async fn connect(access: &Access, endpoint: &str) -> Result<Connection> {
+pub async fn connect(access: &Access, endpoint: &str) -> Result<Connection> {
     connect_to_any(access, vec![endpoint.to_owned()]).await
 }
 
 /// [`connect`] to the first of `endpoints` that can be reached.
-pub(crate) async fn connect_to_any(access: &Access, endpoints: Vec<String>) -> Result<Connection> {
+pub async fn connect_to_any(access: &Access, endpoints: Vec<String>) -> Result<Connection> {
     let route = Route {
         access: access.clone(),
         endpoints,
@@ -84,7 +84,7 @@ pub(crate) async fn connect_to_any(access: &Access, endpoints: Vec<String>) -> R
 
 impl Connection {
     /// Moves on to the next endpoint, because this one has stopped delivering.
-    pub(crate) fn leave(&self) {
+    pub fn leave(&self) {
         self.0.turn.fetch_add(1, Ordering::Relaxed);
     }
 }
@@ -143,7 +143,13 @@ impl Route {
 }
 
 impl Transport {
-    async fn connect(access: &Access, endpoint: &str) -> Result<Self> {
+    // Boxed, so that h2 is compiled in this crate, which is optimised for speed.
+    #[inline(never)]
+    fn connect<'a>(access: &'a Access, endpoint: &'a str) -> BoxFuture<'a, Result<Self>> {
+        Box::pin(Self::open(access, endpoint))
+    }
+
+    async fn open(access: &Access, endpoint: &str) -> Result<Self> {
         if endpoint.starts_with("https://") {
             return access.connect(endpoint).await.map(Self::Secure);
         }
@@ -185,7 +191,7 @@ impl Service<Request<Body>> for Connection {
 
 /// Repeats a step that does no harm twice, for as long as an outage may last. Fails at once for any
 /// other reason, such as a missing permission.
-pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
+pub async fn persist<T, F: Future<Output = Result<T, Status>>>(
     mut step: impl FnMut() -> F,
 ) -> Result<T, Status> {
     let deadline = Instant::now() + OUTAGE_MAX;
@@ -199,7 +205,7 @@ pub(crate) async fn persist<T, F: Future<Output = Result<T, Status>>>(
     }
 }
 
-pub(crate) fn is_outage(status: &Status) -> bool {
+pub fn is_outage(status: &Status) -> bool {
     use Code::{Cancelled, DeadlineExceeded, Internal, Unavailable, Unknown};
     matches!(
         status.code(),
@@ -341,6 +347,6 @@ impl http_body::Body for Received {
     }
 }
 
-pub(crate) fn closed() -> Status {
+pub fn closed() -> Status {
     Status::cancelled("the stream has ended")
 }

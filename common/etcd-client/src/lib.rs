@@ -1,0 +1,9 @@
+//! How commands reach an etcd v3 endpoint: [`access`] has etcdctl's flags and credentials, and a
+//! [`connection`] fails over between endpoints.
+//!
+//! The control plane has a client of its own, in its `storage`.
+
+#![allow(clippy::disallowed_methods, reason = "a client only does I/O")]
+
+pub mod access;
+pub mod connection;
