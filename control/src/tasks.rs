@@ -6,6 +6,7 @@
 //! work runs in [`kontiki_informers::panics::contained`].
 
 use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use kontiki_informers::panics::contained_async;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -50,7 +51,11 @@ impl Tasks {
         name: &'static str,
         task: impl Future<Output = ()> + Send + 'static,
     ) {
-        let (tasks, task) = (self.clone(), task.boxed());
+        self.spawn_boxed(name, task.boxed());
+    }
+
+    fn spawn_boxed(&self, name: &'static str, task: BoxFuture<'static, ()>) {
+        let tasks = self.clone();
         self.tracker.spawn(async move {
             if contained_async(task).await.is_none() {
                 tasks.fail(TaskFailure::Panicked(name));

@@ -316,7 +316,10 @@ impl Agent {
                 evictor.run(),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),
-                Box::pin(self.devices.serve_pod_resources(|| pod_table.all())),
+                Box::pin(self.devices.serve_pod_resources({
+                    let pod_table = pod_table.clone();
+                    move || pod_table.all()
+                })),
                 OptionFuture::from(
                     (config.network == Mode::Cni)
                         .then(|| Box::pin(self.runtime.keep_disconnecting_orphans()))

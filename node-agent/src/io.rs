@@ -11,11 +11,31 @@ mod log_links;
 pub(crate) mod machine;
 pub mod removal;
 
+use std::any::Any;
+
+use futures::TryFutureExt as _;
+use tokio::task::JoinError;
+
+/// tokio's `spawn_blocking`, with one type of task for all callers: it compiles its harness anew for
+/// each. The work starts at once, and goes on if the future is dropped.
+pub(crate) fn spawn_blocking<T: Send + 'static>(
+    work: impl FnOnce() -> T + Send + 'static,
+) -> impl Future<Output = Result<T, JoinError>> + Unpin {
+    let work: Box<dyn FnOnce() -> Box<dyn Any + Send> + Send> = Box::new(|| Box::new(work()));
+    tokio::task::spawn_blocking(work).map_ok(restore)
+}
+
+fn restore<T: 'static>(output: Box<dyn Any + Send>) -> T {
+    *output
+        .downcast()
+        .expect("invariant: a task returns its own output")
+}
+
 /// Runs blocking disk I/O on its own thread.
 pub(crate) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> Result<T, String> + Send + 'static,
 ) -> Result<T, String> {
-    tokio::task::spawn_blocking(work)
+    spawn_blocking(work)
         .await
         .unwrap_or_else(|error| Err(error.to_string()))
 }

@@ -27,11 +27,10 @@ use axum::http::StatusCode;
 use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Response};
 use axum::routing::{any, delete, get};
-use hyper_util::rt::TokioIo;
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_connections::strangers::{Account, MeteredIo};
-use kontiki_connections::{Gate, Place, Timeouts};
+use kontiki_connections::{Connection, Gate, Place, Timeouts};
 use kontiki_tls::verifier::{ClientAuth, of_clients};
 use kontiki_tls::{Roots, key_pair_from_pem};
 use rustls::ServerConfig;
@@ -242,9 +241,9 @@ async fn serve_http(
             .max_concurrent_streams(GUEST_STREAMS_MAX)
             .initial_connection_window_size(bytes);
     }
-    let stream = TokioIo::new(account.below_http(stream));
+    let stream = account.below_http(stream);
     let service = account.above_http(TowerToHyperService::new(router));
-    let serving = server.serve_connection_with_upgrades(stream, service);
+    let serving = Connection::new(&server, stream, service);
     if let Some(Err(error)) = account.run(serving).await {
         tracing::debug!(%error, "a connection to the agent's server failed");
     }
@@ -282,7 +281,7 @@ fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
 
 /// Deletes a persistent volume of the built-in provisioner.
 async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -> Response {
-    let removed = tokio::task::spawn_blocking(move || served.files.remove_persistent(&name)).await;
+    let removed = crate::io::spawn_blocking(move || served.files.remove_persistent(&name)).await;
     match removed.map_err(std::io::Error::other).flatten() {
         Ok(()) => axum::Json(
             serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),

@@ -9,12 +9,10 @@ use axum::Router;
 use http::Request;
 use hyper::body::Incoming;
 use hyper::service::{Service as _, service_fn};
-use hyper_util::rt::TokioIo;
-use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Gate, GuardedIo, Place, Timeouts};
+use kontiki_connections::{Connection, Gate, GuardedIo, Place, Timeouts};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -46,14 +44,12 @@ async fn connection(stream: TcpStream, caller: Caller, place: Arc<Place>, router
     });
 
     let account = place.account().clone();
-    let stream = TokioIo::new(account.below_http(GuardedIo::new(stream, place.clone())));
+    let stream = account.below_http(GuardedIo::new(stream, place.clone()));
     let mut builder = kontiki_connections::http_server();
     builder.http1().header_read_timeout(None);
-    let connection = builder
-        .serve_connection_with_upgrades(stream, account.above_http(service))
-        .into_owned();
+    let connection = Connection::new(&builder, stream, account.above_http(service));
 
-    let shut_down = auto::UpgradeableConnection::graceful_shutdown;
+    let shut_down = Connection::graceful_shutdown;
     let never = CancellationToken::new();
     // A failed connection is the browser's to report.
     let _ = place

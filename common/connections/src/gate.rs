@@ -209,8 +209,7 @@ impl Place {
         self.drive_by(connection, C::graceful_shutdown, timeouts, shutdown, drain)
     }
 
-    /// Like [`Self::drive`], for connections that hyper-util has no trait for: those that can be
-    /// upgraded.
+    /// Like [`Self::drive`], for a [`crate::Connection`]: hyper-util's trait is sealed.
     pub fn drive_by<C>(
         self: Arc<Self>,
         connection: C,

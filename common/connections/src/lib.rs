@@ -17,6 +17,7 @@
 //!
 //! [`ports`] finds ports for child processes.
 
+mod connection;
 mod gate;
 pub mod limits;
 mod listening;
@@ -32,6 +33,7 @@ pub mod table;
 #[doc(hidden)]
 pub use kontiki_tls::{unverified as unverified_tls, verifier};
 
+pub use self::connection::{BoxError, Connection, Io};
 pub use self::gate::{Gate, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;
 pub use self::listening::http_server;

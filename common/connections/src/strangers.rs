@@ -105,7 +105,7 @@ impl Budget {
                 && self.evictions.load(Ordering::SeqCst) == evictions;
             if is_stuck {
                 // Something still holds the memory of evicted connections, so others have to go.
-                self.evict(|_| self.used.load(Ordering::SeqCst));
+                self.evict(&|_| self.used.load(Ordering::SeqCst));
             }
         }
     }
@@ -143,7 +143,7 @@ impl Budget {
 
     /// Evicts until the others fit into the budget. `used` is given the sum of the accounts that
     /// have not been evicted.
-    fn evict(&self, used: impl FnOnce(usize) -> usize) {
+    fn evict(&self, used: &dyn Fn(usize) -> usize) {
         self.evictions.fetch_add(1, Ordering::SeqCst);
         let mut accounts = self.candidates();
         let mut used = used(accounts.iter().map(|account| account.size()).sum());
@@ -276,7 +276,7 @@ impl Account {
         let is_exceeded = before != size && self.budget.resize(before, size);
         drop(usage);
         if is_exceeded {
-            self.budget.evict(|live| live);
+            self.budget.evict(&|live| live);
         }
     }
 }

@@ -25,7 +25,7 @@ use tower::util::BoxService;
 
 use crate::proxy::{Proxies, Proxy};
 use crate::url::Endpoint;
-use crate::{BoxError, basic, chain, send_once};
+use crate::{BoxError, Io, basic, chain, send_once};
 
 /// Shorter than a pull waits for a response, so that the error can tell a silent proxy from a silent
 /// registry.
@@ -37,10 +37,6 @@ const FALLBACK_AFTER: Duration = Duration::from_secs(3);
 
 /// For a proxy that has accepted the connection to open a tunnel, as in Go.
 const TUNNEL_TIMEOUT: Duration = Duration::from_secs(60);
-
-pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
-
-impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
 /// Opens the stream to a server that is not at the address of its name, such as a pod.
 pub trait Dial: std::fmt::Debug + Send + Sync {
@@ -65,7 +61,7 @@ pub struct Link {
 }
 
 impl Link {
-    fn direct(io: Box<dyn Io>) -> Self {
+    pub(crate) fn direct(io: Box<dyn Io>) -> Self {
         Self {
             io,
             is_forwarded: false,
@@ -336,7 +332,7 @@ async fn tunnel(
     }
 
     // With a bare trait object, the compiler cannot prove that the future is `Send`.
-    let response = send_once(Link::direct(io), request.body(String::new())?).await?;
+    let response = send_once(io, request.body(String::new())?).await?;
     if !response.status().is_success() {
         return Err(response.status().to_string().into());
     }

@@ -5,27 +5,30 @@
 //! besides: proxies from the environment, TLS, and a `User-Agent`. It follows no redirect and has
 //! no timeout for a response, because each caller has its own policy for those.
 
+mod body;
 mod connector;
 mod proxy;
 pub mod url;
 
+use std::marker::PhantomData;
 use std::sync::Arc;
 use std::time::Duration;
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
+use futures::future::BoxFuture;
 use http::header::{HeaderValue, PROXY_AUTHORIZATION, USER_AGENT};
 use http::{Request, Response};
 use http_body::Body;
 use hyper::body::Incoming;
 use hyper_util::client::legacy;
 use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+pub use kontiki_connections::{BoxError, Io};
 
-pub use self::connector::{CONNECT_TIMEOUT, Connector, Dial, Io, Link, dial_error, for_grpc};
+use self::body::BoxBody;
+pub use self::connector::{CONNECT_TIMEOUT, Connector, Dial, Link, dial_error, for_grpc};
 pub use self::proxy::Proxies;
 use self::url::Endpoint;
-
-pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
 const AGENT: &str = concat!("kontiki/", env!("CARGO_PKG_VERSION"));
 
@@ -35,7 +38,13 @@ const HEADERS_MAX: usize = 1000;
 /// Clones share their connections.
 #[derive(Debug)]
 pub struct Client<B> {
-    inner: legacy::Client<Connector, B>,
+    pool: Pool,
+    body: PhantomData<fn(B)>,
+}
+
+#[derive(Clone, Debug)]
+struct Pool {
+    inner: legacy::Client<Connector, BoxBody>,
     proxies: Arc<Proxies>,
 }
 
@@ -76,6 +85,21 @@ where
 {
     #[must_use]
     pub fn new(connector: Connector, pooling: Pooling) -> Self {
+        Self {
+            pool: Pool::new(connector, pooling),
+            body: PhantomData,
+        }
+    }
+
+    /// Sends a request with an absolute URL. The response may upgrade the connection.
+    pub async fn send(&self, request: Request<B>) -> Result<Response<Incoming>, Error> {
+        let response = self.pool.send(request.map(body::boxed));
+        response.await.map_err(Error)
+    }
+}
+
+impl Pool {
+    fn new(connector: Connector, pooling: Pooling) -> Self {
         let proxies = connector.proxies.clone();
         let inner = legacy::Client::builder(TokioExecutor::new())
             .pool_timer(TokioTimer::new())
@@ -87,8 +111,7 @@ where
         Self { inner, proxies }
     }
 
-    /// Sends a request with an absolute URL. The response may upgrade the connection.
-    pub async fn send(&self, mut request: Request<B>) -> Result<Response<Incoming>, Error> {
+    fn send(&self, mut request: Request<BoxBody>) -> legacy::ResponseFuture {
         let login = Endpoint::of(request.uri()).and_then(|target| {
             let proxy = self.proxies.towards(&target).ok()??;
             let login = proxy.authorization().filter(|_| proxy.forwards(&target))?;
@@ -101,15 +124,15 @@ where
             .entry(USER_AGENT)
             .or_insert(HeaderValue::from_static(AGENT));
 
-        self.inner.request(request).await.map_err(Error)
+        self.inner.request(request)
     }
 }
 
 impl<B> Clone for Client<B> {
     fn clone(&self) -> Self {
         Self {
-            inner: self.inner.clone(),
-            proxies: self.proxies.clone(),
+            pool: self.pool.clone(),
+            body: PhantomData,
         }
     }
 }
@@ -122,14 +145,28 @@ pub async fn send_once<B>(
 where
     B: Body<Data: Send, Error: Into<BoxError>> + Send + 'static,
 {
+    let response = exchange(Box::new(stream), request.map(body::boxed));
+    response.await
+}
+
+#[inline(never)]
+fn exchange(
+    stream: Box<dyn Io>,
+    request: Request<BoxBody>,
+) -> BoxFuture<'static, hyper::Result<Response<Incoming>>> {
+    // The pool's type of stream, so that both share their code.
+    let stream = Link::direct(stream);
     let mut builder = hyper::client::conn::http1::Builder::new();
     builder.title_case_headers(true).max_headers(HEADERS_MAX);
-    let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
 
-    // Its failure is also that of the response or of its body.
-    #[allow(clippy::disallowed_methods, reason = "spawns a task")]
-    tokio::spawn(connection.with_upgrades());
-    sender.send_request(request).await
+    Box::pin(async move {
+        let (mut sender, connection) = builder.handshake(TokioIo::new(stream)).await?;
+
+        // Its failure is also that of the response or of its body.
+        #[allow(clippy::disallowed_methods, reason = "spawns a task")]
+        tokio::spawn(connection.with_upgrades());
+        sender.send_request(request).await
+    })
 }
 
 impl Error {

@@ -31,7 +31,8 @@ impl Devices {
     /// Serves `kubelet.sock`. Returns only if that is impossible, which leaves the node without
     /// plugins.
     pub(crate) async fn serve(self: &Arc<Self>) {
-        let route = |call| self.clone().route(call);
+        let devices = self.clone();
+        let route = move |call| devices.clone().route(call);
         if let Err(error) = grpc_server::serve(&self.sockets_dir, route).await {
             tracing::warn!(directory = %self.sockets_dir.display(), %error, "cannot serve device plugins");
         }

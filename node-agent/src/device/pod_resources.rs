@@ -70,10 +70,14 @@ struct ContainerDevices {
 impl Devices {
     /// Serves `pod-resources/kubelet.sock`. `pods` returns those of the node. Returns only if that
     /// is impossible.
-    pub(crate) async fn serve_pod_resources(self: &Arc<Self>, pods: impl Fn() -> Vec<Pod>) {
+    pub(crate) async fn serve_pod_resources(
+        self: &Arc<Self>,
+        pods: impl Fn() -> Vec<Pod> + Clone + Send + 'static,
+    ) {
         let dir = self.sockets_dir.with_file_name("pod-resources");
-        let route = |call| {
-            let inventory = self.inventory.borrow();
+        let devices = self.clone();
+        let route = move |call| {
+            let inventory = devices.inventory.borrow();
             let active = pods().into_iter().filter(|pod| !has_ended(pod));
             let pods = active.map(|pod| resources_of(&pod, &inventory)).collect();
             route(call, pods, allocatable(&inventory))

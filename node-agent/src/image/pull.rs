@@ -389,7 +389,7 @@ fn parse(text: &str) -> Result<Reference, PullError> {
 pub(super) async fn blocking<T: Send + 'static>(
     work: impl FnOnce() -> io::Result<T> + Send + 'static,
 ) -> Result<T, PullError> {
-    match tokio::task::spawn_blocking(work).await {
+    match crate::io::spawn_blocking(work).await {
         Ok(result) => result.map_err(|error| PullError::Failed(error.to_string())),
         Err(error) => Err(PullError::Failed(format!(
             "the image store's task failed: {error}"

@@ -16,8 +16,9 @@ use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
 use h2::Codec;
 use h2::frame::{Data, Frame, Headers};
 use hyper::body::Incoming;
-use hyper::server::conn::http2;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
+use hyper_util::server::conn::auto;
+use kontiki_connections::Connection;
 use prost::Message;
 use tokio::io::{
     AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, empty, join, sink,
@@ -35,7 +36,10 @@ pub(crate) type Reply = http::Response<tonic::body::Body>;
 const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Serves `kubelet.sock` in `dir`. Returns only if that is impossible.
-pub(crate) async fn serve<F>(dir: &Path, route: impl Fn(Call) -> F) -> io::Result<()>
+pub(crate) async fn serve<F>(
+    dir: &Path,
+    route: impl Fn(Call) -> F + Clone + Send + 'static,
+) -> io::Result<()>
 where
     F: Future<Output = Reply> + Send + 'static,
 {
@@ -44,7 +48,7 @@ where
         let Ok(connection) = accepted else {
             return tokio::time::sleep(DEVICE_RETRY_DELAY).await;
         };
-        if let Err(error) = serve_connection(connection, &route).await {
+        if let Err(error) = serve_connection(connection, route.clone()).await {
             tracing::debug!(%error, directory = %dir.display(), "a gRPC connection has failed");
         }
     };
@@ -95,16 +99,19 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
     UnixListener::bind(path)
 }
 
-async fn serve_connection<F>(connection: UnixStream, route: impl Fn(Call) -> F) -> io::Result<()>
+async fn serve_connection<F>(
+    connection: UnixStream,
+    route: impl Fn(Call) -> F + Clone + Send + 'static,
+) -> io::Result<()>
 where
     F: Future<Output = Reply> + Send + 'static,
 {
     let (from_client, to_client) = connection.into_split();
     let (filtered, to_server) = duplex(DEVICE_REQUEST_BYTES_MAX);
 
-    let service = hyper::service::service_fn(|call| route(call).map(Ok::<_, Infallible>));
-    let serving = http2::Builder::new(TokioExecutor::new())
-        .serve_connection(TokioIo::new(join(filtered, to_client)), service);
+    let service = hyper::service::service_fn(move |call| route(call).map(Ok::<_, Infallible>));
+    let builder = auto::Builder::new(TokioExecutor::new()).http2_only();
+    let serving = Connection::new(&builder, join(filtered, to_client), service);
 
     tokio::select! {
         served = serving => served.map_err(io::Error::other),

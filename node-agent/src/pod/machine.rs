@@ -389,9 +389,9 @@ impl Machine {
 /// The ephemeral containers of a pod as ordinary ones, whose fields they share.
 fn ephemeral_of(spec: &PodSpec) -> Vec<Container> {
     let as_container = |ephemeral| {
-        serde_json::to_value(ephemeral)
-            .and_then(serde_json::from_value)
-            .ok()
+        // Through text, because reading a `Value` would compile a second parser.
+        let text = serde_json::to_value(ephemeral).ok()?.to_string();
+        serde_json::from_str(&text).ok()
     };
     spec.ephemeral_containers
         .iter()

@@ -129,7 +129,7 @@ impl Runtime {
     /// Prepares the run directory, the cgroup driver and the shim's program. Call
     /// [`Runtime::recover`] next.
     pub async fn open(config: RuntimeConfig) -> Result<Self, RuntimeError> {
-        tokio::task::spawn_blocking(move || Self::open_blocking(config))
+        crate::io::spawn_blocking(move || Self::open_blocking(config))
             .await
             .expect("invariant: opening the runtime does not panic")
     }
@@ -440,7 +440,7 @@ fn expect_done(pod: &Pod, answer: Result<Answer, CallError>) -> Result<(), Runti
 
 /// Deletes a directory on a blocking thread. Succeeds if there is none.
 async fn remove_directory(path: PathBuf) {
-    let removal = tokio::task::spawn_blocking(move || {
+    let removal = crate::io::spawn_blocking(move || {
         // The container controls the contents, so links must not be followed and any depth must be
         // handled.
         if let Err(error) = remove_tree(&path) {

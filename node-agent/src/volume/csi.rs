@@ -265,7 +265,7 @@ impl Csi {
                     .to_owned(),
             );
         }
-        let saved = tokio::task::spawn_blocking(move || records.set(record, is_present)).await;
+        let saved = crate::io::spawn_blocking(move || records.set(record, is_present)).await;
         saved
             .map_err(io::Error::other)
             .flatten()

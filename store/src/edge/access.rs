@@ -109,7 +109,7 @@ pub fn embedded(
 + Sync {
     let edge = Edge::new(member, config);
     let (kv, rest) = (edge.counting().layer(edge.kv()), edge.grpc());
-    tower::service_fn(move |mut request: http::Request<Body>| {
+    let service = tower::service_fn(move |mut request: http::Request<Body>| {
         request.extensions_mut().insert(Embedded);
         // As in `Surface`, the frequent calls bypass the router.
         if request.uri().path().starts_with(KV_PATH) {
@@ -121,7 +121,10 @@ pub fn embedded(
         } else {
             Either::Right(rest.clone().oneshot(request))
         }
-    })
+    });
+
+    // Boxed, so that it is compiled in this crate, which is optimised for speed.
+    tower::util::BoxCloneSyncService::new(service)
 }
 
 /// A request's metadata and extensions, evaluated only when needed.

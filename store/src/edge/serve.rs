@@ -6,7 +6,6 @@
 mod placed;
 
 use std::convert::Infallible;
-use std::error::Error;
 use std::io;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,17 +13,18 @@ use std::time::Duration;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use hyper::body::{Body, Incoming};
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Gate, GuardedIo, Place, Timeouts};
+use kontiki_connections::{BoxError, Connection, Gate, GuardedIo, Place, Timeouts};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
 
 use self::placed::Placed;
+use super::Surface;
 pub use crate::io::network::Socket;
 use crate::io::network::Stream;
 use crate::limits;
@@ -110,6 +110,20 @@ impl Drop for Socket {
     }
 }
 
+impl Surface {
+    /// [`serve`], compiled in this crate, which is optimised for speed, and not in the caller's.
+    #[inline(never)]
+    pub fn serve(
+        self,
+        socket: Socket,
+        acceptor: Acceptor,
+        options: ServeOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(serve(socket, acceptor, self, options, shutdown))
+    }
+}
+
 /// Serves `service` on `socket` until `shutdown`. Open calls then have two seconds to finish.
 pub async fn serve<S, B>(
     socket: Socket,
@@ -123,7 +137,7 @@ pub async fn serve<S, B>(
         + Send
         + 'static,
     S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static,
 {
     let gate = Gate::new(Limits::of_process());
     let open = TaskTracker::new();
@@ -149,7 +163,6 @@ pub async fn serve<S, B>(
     open.wait().await;
 }
 
-type Failure = Box<dyn Error + Send + Sync>;
 /// The body of a request on a client port.
 pub type Received = kontiki_connections::RequestBody<Inbound<Incoming>>;
 
@@ -165,7 +178,7 @@ async fn connection<S, B>(
         + Send
         + 'static,
     S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static,
 {
     let Client {
         stream,
@@ -193,8 +206,10 @@ async fn connection<S, B>(
         }
         request
     });
-    let ended = drive(stream, service, options, place, shutdown).await;
-    if let Err(error) = ended {
+    let connection = requests(stream, service, options, place.clone());
+    let shut_down = Connection::graceful_shutdown;
+    let driven = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, DRAIN);
+    if let Err(error) = driven.await {
         tracing::debug!(%peer, %error, "client connection ended");
     }
 }
@@ -216,42 +231,24 @@ fn handshake(
     })
 }
 
-/// Serves a connection until it closes.
-async fn drive<S, B>(
+fn requests<S, B>(
     stream: Box<dyn Stream>,
     service: S,
     options: ServeOptions,
     place: Arc<Place>,
-    shutdown: CancellationToken,
-) -> Result<(), Failure>
+) -> Connection
 where
     S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
         + Clone
         + Send
         + 'static,
     S::Future: Send,
-    B: Body<Data = Bytes, Error: Into<Failure> + Send> + Send + Unpin + 'static,
+    B: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static,
 {
-    let builder = builder(options);
     let account = place.account().clone();
-    let stream = TokioIo::new(account.below_http(super::authority::UrlAuthority::new(stream)));
-    let service = account.above_http(TowerToHyperService::new(Placed {
-        service,
-        place: place.clone(),
-    }));
-    // A builder restricted to one HTTP version cannot support upgrades.
-    if options.http2_only {
-        let connection = builder
-            .http2_only()
-            .serve_connection(stream, service)
-            .into_owned();
-        place.drive(connection, TIMEOUTS, shutdown, DRAIN).await
-    } else {
-        let connection = builder
-            .serve_connection_with_upgrades(stream, service)
-            .into_owned();
-        place.drive(connection, TIMEOUTS, shutdown, DRAIN).await
-    }
+    let stream = account.below_http(super::authority::UrlAuthority::new(stream));
+    let service = account.above_http(TowerToHyperService::new(Placed { service, place }));
+    Connection::new(&builder(options), stream, service)
 }
 
 fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
@@ -265,7 +262,11 @@ fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
         .initial_connection_window_size(limits::CONNECTION_WINDOW_BYTES)
         .initial_stream_window_size(limits::STREAM_WINDOW_BYTES)
         .max_concurrent_streams(options.concurrent_streams_max);
-    builder
+
+    match options.http2_only {
+        true => builder.http2_only(),
+        false => builder,
+    }
 }
 
 #[cfg(test)]

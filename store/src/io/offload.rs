@@ -3,9 +3,12 @@
 //! Small requests stay there, because waking another thread costs more than they do. `mvcc::cost`
 //! tells them apart.
 
+use std::any::Any;
 use std::sync::Arc;
 use std::task::{Context, Poll, Wake, Waker};
 
+use futures::FutureExt as _;
+use futures::future::BoxFuture;
 use tokio::sync::{Notify, Semaphore};
 use tokio::task::JoinError;
 use tokio_util::task::AbortOnDropHandle;
@@ -37,15 +40,12 @@ where
     }
     // In a task of its own: the caller may not be polled for long, as with a slow client, and would
     // keep its permit.
-    joined(AbortOnDropHandle::new(tokio::spawn(poll_elsewhere(future))).await).await
+    let task = tokio::spawn(poll_elsewhere(future.map(erase).boxed()));
+    restore(joined(AbortOnDropHandle::new(task).await).await)
 }
 
-async fn poll_elsewhere<F>(future: F) -> F::Output
-where
-    F: Future<Output: Send> + Send + 'static,
-{
+async fn poll_elsewhere(mut future: BoxFuture<'static, Erased>) -> Erased {
     let woken = Arc::new(Woken::default());
-    let mut future = Box::pin(future);
     loop {
         let permit = RUNNING
             .acquire()
@@ -86,10 +86,22 @@ pub(crate) async fn blocking<T: Send + 'static>(work: impl FnOnce() -> T + Send 
     if crate::simulation::is_running() {
         return crate::simulation::task::blocking(work).await;
     }
-    joined(tokio::task::spawn_blocking(work).await).await
+    let work: Box<dyn FnOnce() -> Erased + Send> = Box::new(|| erase(work()));
+    restore(joined(tokio::task::spawn_blocking(work).await).await)
 }
 
-async fn joined<T>(ended: Result<T, JoinError>) -> T {
+/// The output of any task. tokio compiles its harness anew for each type.
+type Erased = Box<dyn Any + Send>;
+
+fn erase<T: Send + 'static>(output: T) -> Erased {
+    Box::new(output)
+}
+
+fn restore<T: 'static>(output: Erased) -> T {
+    *output.downcast().expect("a task returns its own output")
+}
+
+async fn joined(ended: Result<Erased, JoinError>) -> Erased {
     match ended.map_err(JoinError::try_into_panic) {
         Ok(output) => output,
         Err(Ok(panic)) => std::panic::resume_unwind(panic),

@@ -1,11 +1,18 @@
 //! Tasks: tokio's, or the simulator's in a simulation.
 
+use futures::FutureExt as _;
 #[cfg(not(test))]
-pub(crate) use tokio::task::{JoinError, JoinHandle, spawn};
+use tokio::task as runtime;
 use tokio_util::task::TaskTracker;
 
+pub(crate) use self::runtime::{JoinError, JoinHandle};
 #[cfg(test)]
-pub(crate) use crate::simulation::task::{JoinError, JoinHandle, spawn};
+use crate::simulation::task as runtime;
+
+/// Boxes the task, because tokio compiles its harness anew for each type of future.
+pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHandle<F::Output> {
+    runtime::spawn(task.boxed())
+}
 
 /// Tasks that a shutdown waits for.
 #[derive(Default)]

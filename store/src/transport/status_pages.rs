@@ -9,13 +9,13 @@ use std::future::ready;
 use std::io::Cursor;
 use std::sync::Arc;
 
-use futures::future::{BoxFuture, FutureExt as _, TryFutureExt as _};
 use http::header::{ALLOW, CONTENT_TYPE};
 use http::{HeaderValue, Method, Request, Response, StatusCode};
 use hyper::body::Incoming;
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
+use kontiki_connections::Connection;
 use kontiki_connections::strangers::{Account, Inbound};
 use tokio::io::AsyncReadExt;
 
@@ -46,19 +46,18 @@ pub(super) async fn serve(
     match timeout(PEER_PAGES_TIME, account.run(connection)).await {
         Ok(None | Some(Ok(()))) => {}
         Ok(Some(Err(error))) => {
-            tracing::debug!(from, error, "HTTP connection to the peer port failed");
+            tracing::debug!(from, %error, "HTTP connection to the peer port failed");
         }
         Err(_) => tracing::debug!(from, "HTTP connection to the peer port timed out"),
     }
 }
 
-/// Boxed, because the compiler cannot prove that a future which holds hyper's is `Send`.
 fn connection(
     stream: Box<dyn Stream>,
     service: Arc<dyn Service>,
     account: &Arc<Account>,
     is_certified: bool,
-) -> BoxFuture<'static, Result<(), String>> {
+) -> Connection {
     let answer = service_fn(move |request: Request<Inbound<Incoming>>| {
         ready(Ok::<_, Infallible>(answer(
             &request,
@@ -66,12 +65,12 @@ fn connection(
             is_certified,
         )))
     });
-    let stream = TokioIo::new(account.below_http(stream));
-    auto::Builder::new(TokioExecutor::new())
-        .serve_connection(stream, account.above_http(answer))
-        .into_owned()
-        .map_err(|error| error.to_string())
-        .boxed()
+    let builder = auto::Builder::new(TokioExecutor::new());
+    Connection::new(
+        &builder,
+        account.below_http(stream),
+        account.above_http(answer),
+    )
 }
 
 fn answer(

@@ -11,13 +11,13 @@ use futures::FutureExt as _;
 use http::header::{CONNECTION, HeaderValue};
 use http::{Request, Response, StatusCode, Version};
 use hyper::body::Incoming;
-use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
 use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
+use kontiki_connections::{Connection, Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
@@ -123,11 +123,9 @@ async fn connection(
             async move { Ok::<_, Infallible>(response.await) }
         })
     };
-    let stream = TokioIo::new(account.below_http(stream));
-    let connection = builder()
-        .serve_connection_with_upgrades(stream, account.above_http(service))
-        .into_owned();
-    let shut_down = auto::UpgradeableConnection::graceful_shutdown;
+    let stream = account.below_http(stream);
+    let connection = Connection::new(&builder(), stream, account.above_http(service));
+    let shut_down = Connection::graceful_shutdown;
     tokio::select! {
         // First, so that it knows the certificate as valid before any request does.
         biased;

@@ -90,7 +90,7 @@ impl Host {
                 self.rules.send_replace(());
             }
             let machine = self.machine.clone();
-            let repair = tokio::task::spawn_blocking(move || machine.repair(changed, pods)).await;
+            let repair = crate::io::spawn_blocking(move || machine.repair(changed, pods)).await;
             let Repair {
                 errors,
                 obstacle,

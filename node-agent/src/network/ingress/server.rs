@@ -26,13 +26,12 @@ use std::net::IpAddr;
 use std::sync::Arc;
 
 use hyper::service::service_fn;
-use hyper_util::rt::{TokioExecutor, TokioIo, TokioTimer};
+use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto;
 use kontiki_connections::limits::HEADERS_MAX;
-use kontiki_connections::{GuardedIo, Place, Timeouts};
+use kontiki_connections::{Connection, GuardedIo, Io, Place, Timeouts};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
-use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::{TcpListener, TcpStream};
 use tokio::sync::watch;
 use tokio_rustls::TlsAcceptor;
@@ -136,7 +135,7 @@ async fn connection(
         is_encrypted: tls.is_some(),
     };
     let Some(tls) = tls else {
-        return requests(stream, client, proxy, place).await;
+        return requests(Box::new(stream), client, proxy, place).await;
     };
     let stream = place.account().below_tls(stream);
     let handshake = tokio::select! {
@@ -144,16 +143,13 @@ async fn connection(
         () = place.clone().must_close(TIMEOUTS) => return,
     };
     match handshake {
-        Ok(Ok(stream)) => requests(stream, client, proxy, place).await,
+        Ok(Ok(stream)) => requests(Box::new(stream), client, proxy, place).await,
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake with the Ingress proxy failed"),
         Err(_) => tracing::debug!("a TLS handshake with the Ingress proxy timed out"),
     }
 }
 
-async fn requests<I>(stream: I, client: Client, proxy: Arc<Proxy>, place: Arc<Place>)
-where
-    I: AsyncRead + AsyncWrite + Unpin + Send + 'static,
-{
+async fn requests(stream: Box<dyn Io>, client: Client, proxy: Arc<Proxy>, place: Arc<Place>) {
     let service = {
         let (proxy, place) = (proxy.clone(), place.clone());
         service_fn(move |request| {
@@ -177,11 +173,9 @@ where
         .keep_alive_interval(INGRESS_KEEP_ALIVE)
         .keep_alive_timeout(INGRESS_KEEP_ALIVE);
     let account = place.account().clone();
-    let stream = TokioIo::new(account.below_http(Escaping::new(stream)));
-    let connection = builder
-        .serve_connection_with_upgrades(stream, account.above_http(service))
-        .into_owned();
-    let shut_down = auto::UpgradeableConnection::graceful_shutdown;
+    let stream = account.below_http(Escaping::new(stream));
+    let connection = Connection::new(&builder, stream, account.above_http(service));
+    let shut_down = Connection::graceful_shutdown;
     if let Err(error) = place
         .drive_by(
             connection,

@@ -352,7 +352,7 @@ impl State {
                 )
             }
         };
-        tokio::task::spawn_blocking(work)
+        crate::io::spawn_blocking(work)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))?;
         self.kernel = next;

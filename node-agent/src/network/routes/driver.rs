@@ -196,7 +196,7 @@ impl Keeper {
             let wanted = routes(&own, &others);
             kernel.lock().replace(&own, &wanted).map(|()| wanted)
         };
-        let written = tokio::task::spawn_blocking(write)
+        let written = crate::io::spawn_blocking(write)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)));
         let written = written
@@ -244,7 +244,7 @@ impl Keeper {
                 || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();
             Ok((pods_answer || agent_answers(), pods_answer))
         };
-        match tokio::task::spawn_blocking(test)
+        match crate::io::spawn_blocking(test)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))
         {

@@ -315,7 +315,7 @@ impl Router {
         };
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
         let started = std::time::Instant::now();
-        let written = tokio::task::spawn_blocking(write)
+        let written = crate::io::spawn_blocking(write)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)));
         crate::metrics::SERVICE_RULES.observe([], started.elapsed().as_secs_f64());

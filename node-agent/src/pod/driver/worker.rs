@@ -486,8 +486,8 @@ impl Worker {
                     start.pod.clone(),
                     start.spec.name.clone(),
                 );
-                let _ = tokio::task::spawn_blocking(move || files.prune_logs(&pod, &name, attempt))
-                    .await;
+                let _ =
+                    crate::io::spawn_blocking(move || files.prune_logs(&pod, &name, attempt)).await;
             }
             start::start(context, start).await
         })

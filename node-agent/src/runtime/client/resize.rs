@@ -23,9 +23,8 @@ impl Runtime {
         let path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
         let driver = self.inner.driver.clone();
         // The kernel may have to free memory first.
-        let work = tokio::task::spawn_blocking(move || {
-            resize(driver.as_ref(), &path, &limits, &containers)
-        });
+        let work =
+            crate::io::spawn_blocking(move || resize(driver.as_ref(), &path, &limits, &containers));
         work.await
             .expect("invariant: resizing does not panic")
             .map_err(RuntimeError::Refused)?;

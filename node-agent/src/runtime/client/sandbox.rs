@@ -320,7 +320,7 @@ fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
 }
 
 pub(super) async fn blocking<T: Send + 'static>(task: impl FnOnce() -> T + Send + 'static) -> T {
-    tokio::task::spawn_blocking(task)
+    crate::io::spawn_blocking(task)
         .await
         .expect("invariant: the task does not panic")
 }

@@ -215,7 +215,7 @@ impl Attachment {
             durable::write(&record, &bytes)
         };
 
-        tokio::task::spawn_blocking(write).await?
+        crate::io::spawn_blocking(write).await?
     }
 
     async fn call(&self, operation: &str, plugin: &Value, namespace: &str) -> io::Result<Vec<u8>> {

@@ -79,17 +79,14 @@ impl Running {
                 member.ready().await;
                 match listener.serves {
                     Serves::GrpcAndHttp => {
-                        serve(socket, acceptor, edge::surface(member, edge), options, stop).await
+                        edge::surface(member, edge)
+                            .serve(socket, acceptor, options, stop)
+                            .await
                     }
                     Serves::Grpc => {
-                        serve(
-                            socket,
-                            acceptor,
-                            edge::grpc_surface(member, edge),
-                            options,
-                            stop,
-                        )
-                        .await
+                        edge::grpc_surface(member, edge)
+                            .serve(socket, acceptor, options, stop)
+                            .await
                     }
                     Serves::Http => {
                         serve(

@@ -62,7 +62,7 @@ impl Hashing {
         }
         let thread = self.threads.clone().acquire_owned().await.ok()?;
         // The permits go along, since the work continues if the client leaves.
-        let verifying = tokio::task::spawn_blocking(move || (hash.verify(&password), turn, thread));
+        let verifying = crate::io::spawn_blocking(move || (hash.verify(&password), turn, thread));
         let (is_correct, _turn, _thread) = verifying.await.ok()?;
         if is_correct {
             let mut correct = self.correct.lock();

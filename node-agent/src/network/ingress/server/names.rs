@@ -56,7 +56,7 @@ impl Names {
 
     async fn look_up(&self, host: String) -> Option<Vec<IpAddr>> {
         let thread = self.threads.clone().acquire_owned().await.ok()?;
-        let found = tokio::task::spawn_blocking(move || {
+        let found = crate::io::spawn_blocking(move || {
             let _thread = thread;
             (host.as_str(), 0).to_socket_addrs()
         });

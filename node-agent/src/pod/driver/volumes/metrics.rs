@@ -105,7 +105,7 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
 /// By namespace and name of the claim.
 async fn measure(files: Arc<Files>, pods: Vec<Pod>) -> Option<BTreeMap<(String, String), StatVfs>> {
     let turn = MEASURING.acquire().await.ok()?;
-    let measuring = tokio::task::spawn_blocking(move || {
+    let measuring = crate::io::spawn_blocking(move || {
         let _turn = turn;
         let claims = pods.iter().flat_map(|pod| {
             volumes_of(pod)

@@ -1,0 +1,120 @@
+//! The HTTP connection of every server.
+//!
+//! hyper and h2 are generic over stream, service and body, and each combination is a copy of both
+//! protocols in the program. All three are boxed here, at the cost of two allocations per request.
+
+use std::pin::Pin;
+use std::task::{Context, Poll};
+
+use bytes::Bytes;
+use http::{Request, Response};
+use http_body::Body;
+use http_body_util::BodyExt as _;
+use http_body_util::combinators::UnsyncBoxBody;
+use hyper::body::Incoming;
+use hyper::service::Service;
+use hyper_util::rt::{TokioExecutor, TokioIo};
+use hyper_util::server::conn::auto;
+use hyper_util::server::graceful::GracefulConnection;
+use pin_project_lite::pin_project;
+use tokio::io::{AsyncRead, AsyncWrite};
+
+pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
+
+pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
+
+impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
+
+/// Serves requests until the connection is closed or upgraded.
+pub struct Connection(
+    Pin<Box<dyn GracefulConnection<Error = BoxError, Output = Result<(), BoxError>> + Send>>,
+);
+
+impl Connection {
+    pub fn new<S, B>(
+        builder: &auto::Builder<TokioExecutor>,
+        stream: impl Io + 'static,
+        service: S,
+    ) -> Self
+    where
+        S: Service<Request<Incoming>, Response = Response<B>> + Send + 'static,
+        S::Future: Send + 'static,
+        S::Error: Into<BoxError>,
+        B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    {
+        let service = BoxService(Box::new(move |request| {
+            let call = service.call(request);
+            Box::pin(BoxingBody { call })
+        }));
+        Self::boxed(builder, Box::new(stream), service)
+    }
+
+    // Inlined, it would be instantiated in each caller's crate again.
+    #[inline(never)]
+    fn boxed(
+        builder: &auto::Builder<TokioExecutor>,
+        stream: Box<dyn Io>,
+        service: BoxService,
+    ) -> Self {
+        let stream = TokioIo::new(stream);
+
+        // With upgrades, hyper-util would ignore `http2_only`.
+        if builder.is_http1_available() {
+            let connection = builder.serve_connection_with_upgrades(stream, service);
+            Self(Box::pin(connection.into_owned()))
+        } else {
+            let connection = builder.serve_connection(stream, service);
+            Self(Box::pin(connection.into_owned()))
+        }
+    }
+
+    /// Takes no further requests, and ends after the active ones.
+    pub fn graceful_shutdown(mut self: Pin<&mut Self>) {
+        self.0.as_mut().graceful_shutdown();
+    }
+}
+
+impl Future for Connection {
+    type Output = Result<(), BoxError>;
+
+    fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        self.0.as_mut().poll(context)
+    }
+}
+
+type BoxResponse = Response<UnsyncBoxBody<Bytes, BoxError>>;
+type BoxCall = Pin<Box<dyn Future<Output = Result<BoxResponse, BoxError>> + Send>>;
+
+struct BoxService(Box<dyn Fn(Request<Incoming>) -> BoxCall + Send>);
+
+impl Service<Request<Incoming>> for BoxService {
+    type Response = BoxResponse;
+    type Error = BoxError;
+    type Future = BoxCall;
+
+    fn call(&self, request: Request<Incoming>) -> BoxCall {
+        self.0(request)
+    }
+}
+
+pin_project! {
+    /// An `async` block would take twice the size of the call, which is kilobytes.
+    struct BoxingBody<F> {
+        #[pin]
+        call: F,
+    }
+}
+
+impl<F, B, E> Future for BoxingBody<F>
+where
+    F: Future<Output = Result<Response<B>, E>>,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Send + 'static,
+    E: Into<BoxError>,
+{
+    type Output = Result<BoxResponse, BoxError>;
+
+    fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
+        let polled = self.project().call.poll(context).map_err(Into::into);
+        polled.map_ok(|response| response.map(|body| body.map_err(Into::into).boxed_unsync()))
+    }
+}
