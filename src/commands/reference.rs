@@ -20,9 +20,8 @@ or `--help-all` where there is one. Those marked *hidden* are left out of the he
 ";
 
 fn repository() -> PathBuf {
-    std::env::var_os("CARGO_MANIFEST_DIR")
-        .expect("cargo and xtask set it")
-        .into()
+    let package = std::env::var_os("CARGO_MANIFEST_DIR").expect("cargo and xtask set it");
+    PathBuf::from(package).join("..")
 }
 
 /// All commands below `command`, depth first, with their full names.

@@ -29,9 +29,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         .iter()
         .any(|argument| argument.starts_with("--program") || argument == "--help")
     {
-        command
-            .arg("--program")
-            .arg(programs::kontiki(programs::build()?)?);
+        command.arg("--program").arg(programs::optimised()?);
     }
     run(command.args(rest))
 }

@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::process::{Failure, cargo, output, workspace};
+use crate::process::{Failure, cargo, output, step, workspace};
 
 /// The packages with tests. The others would turn on features of shared dependencies, so that the
 /// tests could not reuse the build of the program.
@@ -16,6 +16,9 @@ pub const TESTED: [&str; 4] = [
     "--exclude=kontiki-openapi-generator",
     "--exclude=kontiki-microbench",
 ];
+
+/// The cargo profile of long suites: a release that rebuilds incrementally.
+pub const OPTIMISED: &str = "optimised";
 
 /// The arguments that make openraft check its state at every access, in a cargo profile.
 pub fn with_raft_checks(profile: &str) -> [String; 2] {
@@ -69,6 +72,16 @@ pub fn kontiki(built: Vec<Program>) -> Result<PathBuf, Failure> {
     program
         .map(|program| program.path)
         .ok_or_else(|| Failure::new("cargo named no program"))
+}
+
+/// Builds the program in the profile [`OPTIMISED`].
+pub fn optimised() -> Result<PathBuf, Failure> {
+    step("building the program with optimisation");
+    kontiki(built(cargo("build").args([
+        "--profile",
+        OPTIMISED,
+        "--bin=kontiki",
+    ]))?)
 }
 
 /// The program that a benchmark's only argument names, or else a release build.

@@ -21,16 +21,17 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     };
     setup::ensure(setup::BUILD)?;
     step("building the store with optimisation");
-    // With `kontiki`, which has no library, the dependencies get the features of a release and
+    // With `kontiki`, which has no library, the dependencies get the features of the program and
     // share its build.
     let mut test = cargo("test");
     test.args([
-        "--release",
+        "--profile",
+        programs::OPTIMISED,
         "--package=kontiki",
         "--package=kontiki-store",
         "--lib",
     ]);
-    test.args(programs::with_raft_checks("release"));
+    test.args(programs::with_raft_checks(programs::OPTIMISED));
     run(test
         .args(["--", "--exact", TEST, "--nocapture"])
         .env("KONTIKI_SIMULATE", arguments))

@@ -5,8 +5,8 @@
 
 use std::process::Command;
 
-use crate::process::{Failure, cargo, path_with_tools, run, step, target_dir, workspace};
-use crate::setup;
+use crate::process::{Failure, path_with_tools, run, target_dir, workspace};
+use crate::{programs, setup};
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     if !setup::is_root() {
@@ -23,9 +23,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         .iter()
         .any(|argument| argument.starts_with("--program") || argument == "--help")
     {
-        step("building a release");
-        run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
-        command.arg("--program").arg(target.join("release/kontiki"));
+        command.arg("--program").arg(programs::optimised()?);
     }
     run(command.args(rest).env("PATH", path_with_tools()))
 }

@@ -1,6 +1,6 @@
-//! Tells the program which commit it is built from; see `src/version.rs`.
+//! Tells the program which commit it is built from; see `version.rs`.
 //!
-//! Only this package knows, so that a new commit recompiles no library. `KONTIKI_GIT_SHA` replaces
+//! Only this package knows, so that a new commit recompiles no other library. `KONTIKI_GIT_SHA` replaces
 //! git's answer. If it is empty, the program names no commit, and a new one recompiles nothing.
 
 #![allow(clippy::disallowed_methods, reason = "a build script does I/O")]
@@ -44,7 +44,7 @@ fn git_path(name: &str) -> Option<String> {
 fn rev_parse(arguments: &[&str]) -> Option<String> {
     // Without `--git-dir`, git would find any repository in which a tarball was unpacked.
     let mut git = Command::new("git");
-    git.args(["--git-dir=.git", "rev-parse"]).args(arguments);
+    git.args(["--git-dir=../.git", "rev-parse"]).args(arguments);
 
     let output = git.output().ok().filter(|output| output.status.success())?;
     Some(String::from_utf8(output.stdout).ok()?.trim().to_owned())
