@@ -67,15 +67,29 @@ func (g *generator) judge(roots, presented [][]byte) chain {
 	}
 
 	leaf := parsed[0]
+	withoutRoots := options
+	withoutRoots.Intermediates = x509.NewCertPool()
 	for _, intermediate := range parsed[1:] {
 		options.Intermediates.AddCert(intermediate)
+		if !slices.ContainsFunc(roots, func(root []byte) bool { return slices.Equal(root, intermediate.Raw) }) {
+			withoutRoots.Intermediates.AddCert(intermediate)
+		}
 	}
+
 	refusal := func(usage x509.ExtKeyUsage) string {
 		options.KeyUsages = []x509.ExtKeyUsage{usage}
-		if _, err := leaf.Verify(options); err != nil {
-			return err.Error()
+		_, err := leaf.Verify(options)
+		if err == nil {
+			return ""
 		}
-		return ""
+
+		// Among presented copies of a root, with and without alternative names, Go's search can loop
+		// until its limit and miss a valid path. The manual lists this difference.
+		withoutRoots.KeyUsages = options.KeyUsages
+		if _, err := leaf.Verify(withoutRoots); err == nil {
+			return ""
+		}
+		return err.Error()
 	}
 	c.AsServer, c.AsClient = refusal(x509.ExtKeyUsageServerAuth), refusal(x509.ExtKeyUsageClientAuth)
 
