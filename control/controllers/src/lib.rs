@@ -188,7 +188,9 @@ pub async fn lead(
             steady_revision: steady_revision.take(),
             ..config.clone()
         };
-        async move { run_with(clients, &config, watchdog, clock, stop).await }
+        // It holds all caches. Unboxed, each caller's frame has two copies of it in a debug build,
+        // which overflows a worker's stack.
+        Box::pin(async move { run_with(clients, &config, watchdog, clock, stop).await })
     };
 
     clock::follow(clock::wall, shutdown, run).await;
