@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"crypto/ed25519"
 	"crypto/x509"
+	"crypto/x509/pkix"
 	"encoding/binary"
 	"encoding/json"
 	"fmt"
@@ -69,27 +70,31 @@ func (g *generator) judge(roots, presented [][]byte) chain {
 	leaf := parsed[0]
 	withoutRoots := options
 	withoutRoots.Intermediates = x509.NewCertPool()
+	var presentedRoots []*x509.Certificate
 	for _, intermediate := range parsed[1:] {
 		options.Intermediates.AddCert(intermediate)
-		if !slices.ContainsFunc(roots, func(root []byte) bool { return slices.Equal(root, intermediate.Raw) }) {
+		if slices.ContainsFunc(roots, func(root []byte) bool { return slices.Equal(root, intermediate.Raw) }) {
+			presentedRoots = append(presentedRoots, intermediate)
+		} else {
 			withoutRoots.Intermediates.AddCert(intermediate)
 		}
 	}
 
+	// Between two versions of a root, one with alternative names, Go's search can loop until its limit
+	// and miss a valid path. The manual lists this difference.
+	mayLoop := len(presentedRoots) == 2 && hasAlternativeNames(presentedRoots[0]) != hasAlternativeNames(presentedRoots[1])
+
 	refusal := func(usage x509.ExtKeyUsage) string {
 		options.KeyUsages = []x509.ExtKeyUsage{usage}
 		_, err := leaf.Verify(options)
-		if err == nil {
-			return ""
+		if err != nil && mayLoop {
+			withoutRoots.KeyUsages = options.KeyUsages
+			_, err = leaf.Verify(withoutRoots)
 		}
-
-		// Among presented copies of a root, with and without alternative names, Go's search can loop
-		// until its limit and miss a valid path. The manual lists this difference.
-		withoutRoots.KeyUsages = options.KeyUsages
-		if _, err := leaf.Verify(withoutRoots); err == nil {
-			return ""
+		if err != nil {
+			return err.Error()
 		}
-		return err.Error()
+		return ""
 	}
 	c.AsServer, c.AsClient = refusal(x509.ExtKeyUsageServerAuth), refusal(x509.ExtKeyUsageClientAuth)
 
@@ -102,6 +107,10 @@ func (g *generator) judge(roots, presented [][]byte) chain {
 		}
 	}
 	return c
+}
+
+func hasAlternativeNames(certificate *x509.Certificate) bool {
+	return slices.ContainsFunc(certificate.Extensions, func(e pkix.Extension) bool { return e.Id.String() == "2.5.29.17" })
 }
 
 type holder struct {
