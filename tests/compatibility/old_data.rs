@@ -62,8 +62,12 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
             .or_else(|_| fs::read_to_string("/srv/server/control/pki/ca.crt"))
             .unwrap();
         let (client, peer, api) = (fixture.url(21), fixture.url(22), fixture.port(23));
+
+        // Under its plain name, the server would take /srv for its disk, and leave /srv.mounted on
+        // the host.
+        let data_dir = "/srv/tools/../server";
         fixture.start(&format!(
-            "server --name first --data-dir /srv/server --kubeconfig /srv/new.kubeconfig --api-listen 127.0.0.1:{api} \
+            "server --name first --data-dir {data_dir} --kubeconfig /srv/new.kubeconfig --api-listen 127.0.0.1:{api} \
              --listen-client-urls {client} --advertise-client-urls {client} --listen-peer-urls {peer} \
              --initial-advertise-peer-urls {peer}"
         ));

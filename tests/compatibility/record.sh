@@ -27,7 +27,7 @@ hostname fixture
 touch "$work/empty"
 for file in /etc/hosts /etc/resolv.conf /etc/machine-id; do [ ! -e $file ] || mount --bind "$work/empty" $file; done
 export HOME=$work ETCDCTL_API=3 KUBECONFIG=/srv/admin.kubeconfig
-trap 'jobs -p | xargs --no-run-if-empty kill; wait' EXIT
+trap 'jobs -p | xargs --no-run-if-empty kill || true; wait' EXIT
 
 start() { "$program" "$@" >>"$work/log" 2>&1 & }
 crash() { kill -9 "$@"; wait "$@" 2>/dev/null || true; }
@@ -124,7 +124,9 @@ fill_cluster() {
 
 record_server() {
     prepare_cluster
-    start server --name first --data-dir /srv/server --kubeconfig $KUBECONFIG --api-listen "127.0.0.1:$(port 23)" \
+    # Under its plain name, the server would take /srv for its disk, and leave /srv.mounted on the host.
+    start server --name first --data-dir /srv/tools/../server \
+        --kubeconfig $KUBECONFIG --api-listen "127.0.0.1:$(port 23)" \
         --listen-client-urls "$(url 21)" --advertise-client-urls "$(url 21)" \
         --listen-peer-urls "$(url 22)" --initial-advertise-peer-urls "$(url 22)"
     server=$!
