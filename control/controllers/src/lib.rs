@@ -164,8 +164,6 @@ pub fn run(
     config: ControllersConfig,
     shutdown: CancellationToken,
 ) -> BoxFuture<'static, ()> {
-    // An `async fn` is compiled in the crate that awaits it: this one would be optimised for speed
-    // with the program.
     Box::pin(async move { lead(&clients, &config, &Watchdog::default(), &shutdown).await })
 }
 
@@ -188,13 +186,24 @@ pub async fn lead(
             steady_revision: steady_revision.take(),
             ..config.clone()
         };
-        // It holds all caches. Unboxed, each caller's frame has two copies of it in a debug build,
-        // which overflows a worker's stack.
-        Box::pin(async move { run_with(clients, &config, watchdog, clock, stop).await })
+        run_boxed(clients, config, watchdog, clock, stop)
     };
 
     clock::follow(clock::wall, shutdown, run).await;
     watchdog.stop();
+}
+
+/// The future holds all caches, so its copies in the callers' frames would overflow a worker's stack
+/// in a debug build. Unboxed, it would also be compiled again in the crate that awaits it.
+#[inline(never)]
+fn run_boxed<'a>(
+    clients: &'a ClientFactory,
+    config: ControllersConfig,
+    watchdog: &'a Watchdog,
+    clock: Clock,
+    shutdown: CancellationToken,
+) -> BoxFuture<'a, ()> {
+    Box::pin(async move { run_with(clients, &config, watchdog, clock, shutdown).await })
 }
 
 async fn run_with(
