@@ -8,4 +8,5 @@ pub(crate) mod known_cluster;
 pub(crate) mod outage;
 pub(crate) mod pod_api;
 pub(crate) mod recorder;
-pub(crate) mod resumption;
+mod resumption;
+pub(crate) mod watch;

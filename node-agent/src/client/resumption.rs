@@ -28,7 +28,7 @@ const GONE: &str = concat!(
 );
 
 /// A client for the lists and watches of a single watcher.
-pub(crate) fn for_watcher(client: &Client) -> Client {
+pub(super) fn for_watcher(client: &Client) -> Client {
     // When the last request that succeeded was sent.
     let (client, last) = (client.clone(), Arc::new(Mutex::new(None::<Instant>)));
     let send = move |request: Request<Body>| {

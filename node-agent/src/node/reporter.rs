@@ -20,16 +20,15 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, Time};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::annotations::VOLUME_DIRECTORY;
 use kube::api::{Patch, PatchParams, PostParams};
-use kube::runtime::{WatchStreamExt as _, watcher};
 use kube::{Api, Client};
 use parking_lot::Mutex;
 use serde_json::json;
 use tokio::sync::watch;
 
 use super::eviction::availability;
-use crate::client::api_backoff::{ApiBackoff, retry};
+use crate::client::api_backoff::retry;
 use crate::client::recorder::{Note, Recorder};
-use crate::client::resumption::for_watcher;
+use crate::client::watch::watch_node;
 use crate::config::{AgentConfig, Mode};
 use crate::device::Count;
 use crate::eviction::EVICTED;
@@ -263,23 +262,15 @@ impl NodeReporter {
         let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
         let (mut pressures, mut devices) = (self.pressures.clone(), self.devices.clone());
         let nodes = Api::<Node>::all(self.client.clone());
-        let watched = Api::<Node>::all(for_watcher(&self.client));
-        let updates =
-            watcher::watch_object(watched, &self.config.node_name).backoff(ApiBackoff::default());
+        let updates = watch_node(&self.client, &self.config.node_name);
         let mut taken_for_dead = pin!(updates.filter(|node| {
-            if let Ok(Some(Node {
-                metadata: ObjectMeta { name, labels, .. },
-                ..
-            })) = node
-            {
-                self.seen.lock().metadata = ObjectMeta {
-                    name: name.clone(),
-                    labels: labels.clone(),
-                    ..ObjectMeta::default()
-                };
-            }
-            let is_unready =
-                matches!(node, Ok(Some(node)) if !is_ready(node)) && self.why_not_ready().is_none();
+            self.seen.lock().metadata = ObjectMeta {
+                name: node.metadata.name.clone(),
+                labels: node.metadata.labels.clone(),
+                ..ObjectMeta::default()
+            };
+
+            let is_unready = !is_ready(node) && self.why_not_ready().is_none();
             async move { is_unready }
         }));
         loop {

@@ -19,12 +19,10 @@ use kontiki_rules::ingress::{
     Access, HostOwners, OwnClasses, SHARED_HOSTS_ANNOTATION, hosts, shared_hosts,
 };
 use kontiki_rules::network::limits::INGRESS_CERTIFICATES_MAX;
-use kube::runtime::WatchStreamExt as _;
 use kube::runtime::reflector::{self, Store, reflector};
-use kube::runtime::watcher::{self, watcher};
-use kube::{Api, Client, Resource, ResourceExt as _};
+use kube::runtime::watcher;
+use kube::{Client, Resource, ResourceExt as _};
 use rustls::sign::CertifiedKey;
-use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
@@ -35,11 +33,10 @@ use super::passwords::Passwords;
 use super::server::{Ingresses, Proxy, Rules, fallback_certificate, tls};
 use super::table::Table;
 use super::trusted::TrustedProxies;
-use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
-use crate::client::resumption::for_watcher;
+use crate::client::watch::{Events, Kind, watch_all};
 use crate::config::AgentConfig;
-use crate::limits::{SERVICE_EVENTS_AT_ONCE, WATCH_TIMEOUT_S};
+use crate::limits::SERVICE_EVENTS_AT_ONCE;
 use crate::network::problems::{Problem, Problems};
 use crate::network::services::driver::Services;
 use crate::supervision::{Panic, build_without_culprits, essential};
@@ -178,8 +175,10 @@ async fn follow(
     table: &watch::Sender<Arc<Table>>,
     mut problems: Problems,
 ) {
-    let (ingresses, ingress_changes) = mirror(Api::<Ingress>::all(for_watcher(&client)), "");
-    let (classes, class_changes) = mirror(Api::<IngressClass>::all(for_watcher(&client)), "");
+    let (ingresses, ingress_changes) =
+        mirror::<Ingress>(watch_all(&client, watcher::Config::default()));
+    let (classes, class_changes) =
+        mirror::<IngressClass>(watch_all(&client, watcher::Config::default()));
     let changes =
         stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
     let mut changes = std::pin::pin!(changes);
@@ -260,22 +259,9 @@ where
         .is_some_and(|ready| ready.is_ok())
 }
 
-/// The objects that a field selector matches, and a stream that yields when they have changed.
-fn mirror<K>(api: Api<K>, fields: &str) -> (Store<K>, impl Stream<Item = ()> + use<K>)
-where
-    K: Resource<DynamicType = ()>
-        + Clone
-        + std::fmt::Debug
-        + DeserializeOwned
-        + Send
-        + Sync
-        + 'static,
-{
+/// The watched objects, and a stream that yields when they have changed.
+fn mirror<K: Kind + Clone>(events: Events<K>) -> (Store<K>, impl Stream<Item = ()>) {
     let (store, writer) = reflector::store();
-    let config = watcher::Config::default()
-        .fields(fields)
-        .timeout(WATCH_TIMEOUT_S);
-    let events = watcher(api, config).backoff(ApiBackoff::default());
     let changes = reflector(writer, events).filter_map(async |event| match event {
         // Until a list is complete, the store has the objects of the previous one.
         Ok(watcher::Event::Init | watcher::Event::InitApply(_)) => None,

@@ -11,11 +11,9 @@ use futures::stream::{BoxStream, StreamExt as _};
 use k8s_openapi::api::core::v1::{Namespace, Pod};
 use k8s_openapi::api::networking::v1::NetworkPolicy;
 use kontiki_rules::parts::{Disabled, Part};
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client, Resource, ResourceExt as _};
+use kube::runtime::watcher::{self, Event};
+use kube::{Client, Resource, ResourceExt as _};
 use parking_lot::Mutex;
-use serde::de::DeserializeOwned;
 use tokio::sync::mpsc;
 use tokio_stream::StreamMap;
 use tokio_stream::wrappers::ReceiverStream;
@@ -24,11 +22,10 @@ use super::kernel::PolicyRules;
 use super::objects::{self, Policy};
 use super::selector::Labels;
 use super::table::{Changes, Table};
-use crate::client::api_backoff::ApiBackoff;
 use crate::client::recorder::Recorder;
-use crate::client::resumption::for_watcher;
+use crate::client::watch::{Kind, watch_all};
 use crate::config::AgentConfig;
-use crate::limits::{POLICY_EVENTS_AT_ONCE, POLICY_RULES_RETRY, WATCH_TIMEOUT_S};
+use crate::limits::{POLICY_EVENTS_AT_ONCE, POLICY_RULES_RETRY};
 use crate::network::host::Damage;
 use crate::network::pod_rules::{OwnPod, Secured};
 use crate::network::problems::Problem;
@@ -126,64 +123,49 @@ pub(crate) async fn follow(
 }
 
 fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Change> {
-    watch(
-        Api::<NetworkPolicy>::all(for_watcher(client)),
-        watcher::Config::default(),
-        move |policy, exists| {
-            let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy)))
-            {
-                Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
-                Err(panic) => (Policy::closed(&policy), Some(panic.into())),
-            };
-            if let Some(problem) = problem.filter(|_| exists) {
-                problem.record(&recorder, policy.object_ref(&()));
-            }
-            let key = format!(
-                "{}/{}",
-                policy.namespace().unwrap_or_default(),
-                policy.name_any()
-            );
-            Listed {
-                key,
-                value: Value::Policy(kept),
-            }
-        },
-    )
+    watch::<NetworkPolicy>(client, watcher::Config::default(), move |policy, exists| {
+        let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy))) {
+            Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
+            Err(panic) => (Policy::closed(&policy), Some(panic.into())),
+        };
+        if let Some(problem) = problem.filter(|_| exists) {
+            problem.record(&recorder, policy.object_ref(&()));
+        }
+        let key = format!(
+            "{}/{}",
+            policy.namespace().unwrap_or_default(),
+            policy.name_any()
+        );
+        Listed {
+            key,
+            value: Value::Policy(kept),
+        }
+    })
 }
 
 fn watch_other_pods(client: &Client, node_name: &str) -> BoxStream<'static, Change> {
     let config =
         watcher::Config::default().fields(&format!("spec.nodeName!=,spec.nodeName!={node_name}"));
-    watch(Api::<Pod>::all(for_watcher(client)), config, |pod, _| {
-        Listed {
-            key: pod.uid().unwrap_or_default(),
-            value: Value::Pod(objects::Pod::elsewhere(&pod)),
-        }
+    watch::<Pod>(client, config, |pod, _| Listed {
+        key: pod.uid().unwrap_or_default(),
+        value: Value::Pod(objects::Pod::elsewhere(&pod)),
     })
 }
 
 fn watch_namespaces(client: &Client) -> BoxStream<'static, Change> {
-    watch(
-        Api::<Namespace>::all(for_watcher(client)),
-        watcher::Config::default(),
-        |namespace, _| Listed {
-            key: namespace.name_any(),
-            value: Value::Namespace(namespace.metadata.labels.unwrap_or_default()),
-        },
-    )
+    watch::<Namespace>(client, watcher::Config::default(), |namespace, _| Listed {
+        key: namespace.name_any(),
+        value: Value::Namespace(namespace.metadata.labels.unwrap_or_default()),
+    })
 }
 
 /// `keep` also learns whether the object still exists.
-fn watch<K>(
-    api: Api<K>,
+fn watch<K: Kind>(
+    client: &Client,
     config: watcher::Config,
     keep: impl Fn(K, bool) -> Listed + Send + 'static,
-) -> BoxStream<'static, Change>
-where
-    K: Resource<DynamicType = ()> + Clone + std::fmt::Debug + DeserializeOwned + Send + 'static,
-{
-    let events = watcher(api, config.timeout(WATCH_TIMEOUT_S)).backoff(ApiBackoff::default());
-    let kept = events.filter_map(move |event| {
+) -> BoxStream<'static, Change> {
+    let kept = watch_all(client, config).filter_map(move |event| {
         ready(Some(Change::Listed(match event {
             Ok(Event::Init) => Event::Init,
             Ok(Event::InitApply(object)) => Event::InitApply(keep(object, true)),

@@ -8,8 +8,7 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1;
 use kube::api::{Patch, PatchParams};
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event, watcher};
+use kube::runtime::watcher::{self, Event};
 use kube::{Api, Client, ResourceExt as _};
 use parking_lot::Mutex;
 use serde_json::json;
@@ -20,12 +19,11 @@ use super::link::Link;
 use super::objects::{Location, Node};
 use super::table::{Hop, OwnNode, Routes, routes};
 use super::{LINK, Network, Networks, echo, table};
-use crate::client::api_backoff::{ApiBackoff, retry};
-use crate::client::resumption::for_watcher;
+use crate::client::api_backoff::retry;
+use crate::client::watch::watch_all;
 use crate::config::{AgentConfig, Mode};
 use crate::limits::{
     LINK_TEST_INTERVAL, LINK_TEST_TIMEOUT, NODE_EVENTS_AT_ONCE, NODES_PER_PAGE, POD_ROUTES_CHECK,
-    WATCH_TIMEOUT_S,
 };
 use crate::network::host::Damage;
 use crate::runtime::network::netlink::PublicKey;
@@ -46,11 +44,8 @@ pub(crate) async fn follow(
     outcome: &watch::Sender<Outcome>,
     mut damage: Damage,
 ) {
-    let watched = watcher::Config::default()
-        .timeout(WATCH_TIMEOUT_S)
-        .page_size(NODES_PER_PAGE);
-    let events =
-        watcher(Api::<Node>::all(for_watcher(&client)), watched).backoff(ApiBackoff::default());
+    let watched = watcher::Config::default().page_size(NODES_PER_PAGE);
+    let events = watch_all::<Node>(&client, watched);
     let mut events = std::pin::pin!(events.ready_chunks(NODE_EVENTS_AT_ONCE));
     let (mut nodes, mut listed) = (None, Nodes::new());
     let mut keeper = Keeper::new(config, own, pods);

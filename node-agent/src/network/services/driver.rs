@@ -4,11 +4,10 @@ use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::stream::{self, StreamExt as _};
-use k8s_openapi::api::core::v1::{Node, Service};
+use k8s_openapi::api::core::v1::Service;
 use k8s_openapi::api::discovery::v1::EndpointSlice;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client};
+use kube::Client;
+use kube::runtime::watcher::{self, Event};
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, watch};
 
@@ -18,9 +17,8 @@ use super::machines::Nodes;
 use super::objects::Objects;
 use super::router::Router;
 use super::routes::GatewayPorts;
-use crate::client::api_backoff::ApiBackoff;
-use crate::client::resumption::for_watcher;
-use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY, WATCH_TIMEOUT_S};
+use crate::client::watch::{watch_all, watch_node};
+use crate::limits::{SERVICE_EVENTS_AT_ONCE, SERVICE_RULES_RETRY};
 use crate::network::host::Damage;
 
 /// The cluster's Services, shared by all who need them.
@@ -110,15 +108,9 @@ impl Services {
         mut host_ports: mpsc::Receiver<PodPorts>,
         mut damage: Damage,
     ) {
-        let config = || watcher::Config::default().timeout(WATCH_TIMEOUT_S);
-        let name = router.node_name().to_owned();
-        let node =
-            watcher::watch_object(Api::<Node>::all(for_watcher(&client)), &name).default_backoff();
-        let mut node = std::pin::pin!(node.filter_map(async |node| node.ok().flatten()));
-        let services = watcher(Api::<Service>::all(for_watcher(&client)), config())
-            .backoff(ApiBackoff::default());
-        let slices = watcher(Api::<EndpointSlice>::all(for_watcher(&client)), config())
-            .backoff(ApiBackoff::default());
+        let mut node = watch_node(&client, router.node_name());
+        let services = watch_all::<Service>(&client, watcher::Config::default());
+        let slices = watch_all::<EndpointSlice>(&client, watcher::Config::default());
         let services = services.map(|event| event.map(|event| Change::Service(Box::new(event))));
         let events = stream::select(
             services,

@@ -8,15 +8,13 @@ use std::future::{pending, ready};
 use std::net::{IpAddr, SocketAddr};
 
 use futures::stream::{BoxStream, StreamExt as _};
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client, ResourceExt as _};
+use kube::runtime::watcher::{self, Event};
+use kube::{Client, ResourceExt as _};
 
 use super::ServiceName;
 use super::objects::Objects;
-use crate::client::api_backoff::ApiBackoff;
-use crate::client::resumption::for_watcher;
-use crate::limits::{NODES_PER_PAGE, WATCH_TIMEOUT_S};
+use crate::client::watch::watch_all;
+use crate::limits::NODES_PER_PAGE;
 use crate::network::routes::objects::Node;
 
 #[derive(Default)]
@@ -31,11 +29,8 @@ pub(super) struct Nodes {
 impl Nodes {
     pub(super) fn watch(&mut self, client: &Client) {
         self.events.get_or_insert_with(|| {
-            let config = watcher::Config::default()
-                .timeout(WATCH_TIMEOUT_S)
-                .page_size(NODES_PER_PAGE);
-            let events = watcher(Api::<Node>::all(for_watcher(client)), config)
-                .backoff(ApiBackoff::default());
+            let config = watcher::Config::default().page_size(NODES_PER_PAGE);
+            let events = watch_all::<Node>(client, config);
             let log =
                 |error: &watcher::Error| tracing::debug!(%error, "restarting the watch on nodes");
             events

@@ -27,6 +27,7 @@ use serde_json::Value;
 
 use crate::client::pod_api::{ApiFailure, PodApi, failure};
 use crate::client::recorder::{Note, Recorder};
+use crate::client::watch::watch_namespace;
 use crate::limits::SIGNER_WAIT;
 use crate::network::services::driver::Services;
 use crate::pod::status_patch;
@@ -239,17 +240,15 @@ impl PodApi for KubeApi {
         pod: &Pod,
         name: &str,
     ) -> Result<PodCertificateRequestStatus, ApiFailure> {
-        let requests = Api::<PodCertificateRequest>::namespaced(
-            self.client.clone(),
-            &pod.namespace().unwrap_or_default(),
-        );
+        let namespace = pod.namespace().unwrap_or_default();
+        let requests = Api::<PodCertificateRequest>::namespaced(self.client.clone(), &namespace);
         // An agent may read only the requests of its own node.
         let fields = format!(
             "metadata.name={name},spec.nodeName={}",
             spec_of(pod).node_name.as_deref().unwrap_or_default()
         );
-        let updates =
-            watcher(requests.clone(), watcher::Config::default().fields(&fields)).applied_objects();
+        let config = watcher::Config::default().fields(&fields);
+        let updates = watch_namespace(&self.client, &namespace, config).applied_objects();
         let is_answered = |request: &PodCertificateRequest| {
             request
                 .status

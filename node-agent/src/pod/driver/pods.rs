@@ -9,12 +9,11 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::{StreamExt as _, TryStreamExt as _};
+use futures::TryStreamExt as _;
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
-use kube::runtime::WatchStreamExt as _;
-use kube::runtime::watcher::{self, Event, watcher};
-use kube::{Api, Client};
+use kube::Client;
+use kube::runtime::watcher::{self, Event};
 use tokio::sync::mpsc;
 use tokio::task::JoinSet;
 
@@ -22,10 +21,9 @@ use super::context::Context;
 use super::label_check::LabelCheck;
 use super::worker::{Message, Worker};
 use super::{leftovers, quarantine};
-use crate::client::api_backoff::ApiBackoff;
-use crate::client::resumption::for_watcher;
+use crate::client::watch::watch_all;
 use crate::eviction::Order;
-use crate::limits::{POD_QUEUE_LEN, WATCH_TIMEOUT_S};
+use crate::limits::POD_QUEUE_LEN;
 use crate::network::pod_rules::OwnPod;
 use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
@@ -85,12 +83,8 @@ impl Pods {
         node_name: &str,
         mut events: mpsc::Receiver<RuntimeEvent>,
     ) {
-        let config = watcher::Config::default()
-            .fields(&format!("spec.nodeName={node_name}"))
-            .timeout(WATCH_TIMEOUT_S);
-        let mut watch = watcher(Api::<Pod>::all(for_watcher(&client)), config)
-            .backoff(ApiBackoff::default())
-            .boxed();
+        let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}"));
+        let mut watch = watch_all::<Pod>(&client, config);
 
         loop {
             tokio::select! {

@@ -13,13 +13,14 @@ use std::sync::Arc;
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::Secret;
 use kontiki_rules::gateway::{Gateway, SECRET_KEY, SECRET_NAMESPACE, SECRET_TYPE};
-use kube::{Api, Client};
+use kube::Client;
+use kube::runtime::watcher;
 use tokio::net::TcpListener;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::mirror;
-use crate::client::resumption::for_watcher;
+use crate::client::watch::watch_namespace;
 use crate::limits::{INGRESS_LISTEN_RETRY, SERVICE_EVENTS_AT_ONCE};
 use crate::network::ingress::gateway::GatewayPort;
 use crate::network::ingress::server::{self, Proxy, Rules, gateway_tls};
@@ -36,10 +37,8 @@ struct Open {
 /// Never returns. `address` is that of the bridge.
 pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Services>) {
     services.complete().await;
-    let (secrets, changes) = mirror(
-        Api::<Secret>::namespaced(for_watcher(&client), SECRET_NAMESPACE),
-        &format!("type={SECRET_TYPE}"),
-    );
+    let config = watcher::Config::default().fields(&format!("type={SECRET_TYPE}"));
+    let (secrets, changes) = mirror::<Secret>(watch_namespace(&client, SECRET_NAMESPACE, config));
     let mut changes = std::pin::pin!(changes.ready_chunks(SERVICE_EVENTS_AT_ONCE));
     let (mut ports, mut has_failed) = (BTreeMap::<(ServiceName, u16), Open>::new(), false);
     loop {
