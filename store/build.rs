@@ -19,7 +19,7 @@ const LIBRARY: &str = "librocksdb.a";
 /// Files compiled together share their headers and templates. With 86, a compiler needs 2 to 4 GB
 /// of memory.
 const FILES_PER_UNIT: usize = 86;
-/// Starts of the names of files that a release leaves unoptimised, because the store runs them only
+/// Starts of the names of files that a release optimises for size, because the store runs them only
 /// when it opens or copies the database, or never. They are a third of the code.
 const COLD: &[&str] = &[
     "cache/clock_cache",
@@ -76,28 +76,54 @@ const DEFINES: &[&str] = &[
     "ROCKSDB_RANGESYNC_PRESENT",
 ];
 
+/// The compiler's `-O` for the files of [`COLD`], and for the others.
+#[derive(Clone, Copy)]
+struct Levels {
+    hot: &'static str,
+    cold: &'static str,
+    /// Tells the libraries in the cache apart.
+    name: &'static str,
+}
+
+impl Levels {
+    const DEBUG: Self = Self {
+        hot: "0",
+        cold: "0",
+        name: "O0",
+    };
+
+    /// RocksDB's own Makefile builds releases at -O2.
+    const RELEASE: Self = Self {
+        hot: "2",
+        cold: "s",
+        name: "O2-Os",
+    };
+}
+
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo::rerun-if-env-changed=ROCKSDB_COMPILE");
     let compiles_itself =
         env::var("ROCKSDB_COMPILE").is_ok_and(|on| on == "1" || on.eq_ignore_ascii_case("true"));
     let sources = PathBuf::from(from_cargo("DEP_ROCKSDB_CARGO_MANIFEST_DIR"));
-    // RocksDB's own Makefile builds releases at -O2.
-    let level = if from_cargo("OPT_LEVEL") == "0" { 0 } else { 2 };
+    let levels = match from_cargo("OPT_LEVEL").as_str() {
+        "0" => Levels::DEBUG,
+        _ => Levels::RELEASE,
+    };
 
     let library_dir = env::var("ROCKSDB_LIB_DIR")
         .ok()
         .filter(|_| !compiles_itself);
     match library_dir.as_deref() {
-        Some(LEFT_TO_THIS_SCRIPT) => link_library(&sources, level)?,
+        Some(LEFT_TO_THIS_SCRIPT) => link_library(&sources, levels)?,
         Some(_) => {}
-        None => link_checksums(&sources, level),
+        None => link_checksums(&sources, levels.hot),
     }
     Ok(())
 }
 
 /// The linker meets these objects first, and then has no use for those of `librocksdb-sys`.
-fn link_checksums(sources: &Path, level: u32) {
+fn link_checksums(sources: &Path, level: &str) {
     let out = from_cargo("OUT_DIR");
     let files =
         ["crc32c.cc", "crc32c_arm64.cc"].map(|file| sources.join("rocksdb/util").join(file));
@@ -109,12 +135,12 @@ fn link_checksums(sources: &Path, level: u32) {
     println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=rocksdb_crc32c");
 }
 
-fn link_library(sources: &Path, level: u32) -> io::Result<()> {
-    let home = home(sources, level);
+fn link_library(sources: &Path, levels: Levels) -> io::Result<()> {
+    let home = home(sources, levels);
     let library = home.join(LIBRARY);
     if !library.is_file() {
         let scratch = Path::new(&from_cargo("OUT_DIR")).join("scratch");
-        compile(sources, level, &scratch)?;
+        compile(sources, levels, &scratch)?;
         publish(&scratch.join(LIBRARY), &library)?;
         fs::remove_dir_all(scratch)?;
     }
@@ -133,7 +159,7 @@ fn from_cargo(variable: &str) -> String {
 
 /// The library's directory. It lies in the user's cache if possible, where all clones and target
 /// directories share it.
-fn home(sources: &Path, level: u32) -> PathBuf {
+fn home(sources: &Path, levels: Levels) -> PathBuf {
     let package = sources.file_name().unwrap_or_default().to_string_lossy();
     let target = from_cargo("TARGET");
     let suffix = if target == from_cargo("HOST") {
@@ -146,12 +172,12 @@ fn home(sources: &Path, level: u32) -> PathBuf {
     // Only a registry's directories have the version in their name; vendored sources do not.
     cache
         .filter(|_| package != "librocksdb-sys")
-        .map(|cache| cache.join(format!("kontiki/rocksdb/{package}-O{level}{suffix}")))
+        .map(|cache| cache.join(format!("kontiki/rocksdb/{package}-{}{suffix}", levels.name)))
         .filter(|home| fs::create_dir_all(home).is_ok())
         .unwrap_or_else(|| from_cargo("OUT_DIR").into())
 }
 
-fn compile(sources: &Path, level: u32, scratch: &Path) -> io::Result<()> {
+fn compile(sources: &Path, levels: Levels, scratch: &Path) -> io::Result<()> {
     let list = fs::read_to_string(sources.join("rocksdb_lib_sources.txt"))?;
     // The package has its own version of this file.
     let files = list
@@ -161,25 +187,27 @@ fn compile(sources: &Path, level: u32, scratch: &Path) -> io::Result<()> {
         |file: &&str| COLD.iter().any(|start| file.starts_with(start)) && *file != HOT_UTILITY;
     let (cold, hot): (Vec<&str>, Vec<&str>) = files.partition(is_cold);
     fs::create_dir_all(scratch)?;
-    let mut unoptimised = compiler(sources, 0, scratch);
-    unoptimised
+
+    let mut cold_build = compiler(sources, levels.cold, scratch);
+    cold_build
         .files(write_units(&cold, &scratch.join("cold"))?)
         .file(sources.join("build_version.cc"));
-    let mut build = compiler(sources, level, scratch);
+
+    let mut build = compiler(sources, levels.hot, scratch);
     // The linker keeps the first copy of each template, and objects follow files in the library.
     build
         .files(write_units(&hot, &scratch.join("hot"))?)
-        .objects(unoptimised.compile_intermediates());
+        .objects(cold_build.compile_intermediates());
     build.compile("rocksdb");
     Ok(())
 }
 
-fn compiler(sources: &Path, level: u32, scratch: &Path) -> cc::Build {
+fn compiler(sources: &Path, level: &str, scratch: &Path) -> cc::Build {
     let mut build = cc::Build::new();
     build
         .cpp(true)
         .std("c++20")
-        .opt_level(level)
+        .opt_level_str(level)
         .debug(false)
         .warnings(false)
         .out_dir(scratch)
