@@ -3,14 +3,15 @@
 //! All requests go to the current server until it is unreachable, times out or is unavailable; then
 //! the next one becomes current. A request that the server may have processed is retried only if it
 //! is a read. For a write the caller gets the error and decides whether a retry is safe. New
-//! servers and credentials apply from the next request; requests in flight, such as watches, keep
-//! their connection.
+//! servers and credentials apply from the next request.
 //!
-//! A server that has lost power closes no connections. A timeout therefore ends all watches, so
-//! that they resume on the next server.
+//! A server that has lost power closes no connections, and only a request notices that. So watches
+//! stay with the requests: they end, and thus resume on the current server, when a request times out
+//! or another server has taken over.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::task::{Context, Poll};
 use std::time::{Duration, Instant};
@@ -28,7 +29,7 @@ use kontiki_http_client::{BoxError, causes};
 use kube::client::Body;
 use parking_lot::Mutex;
 use tokio::sync::watch;
-use tokio_util::sync::CancellationToken;
+use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::access::ClusterAccess;
 use super::known_cluster::KnownCluster;
@@ -77,10 +78,32 @@ struct State {
     access: watch::Receiver<ClusterAccess>,
     servers: Arc<[Server]>,
     current: usize,
-    /// Ends the open watches.
-    watches: CancellationToken,
+    watches: Watches,
     outage: Outage,
     cluster: KnownCluster,
+}
+
+/// The open watches, by the name of their server. Dropping an entry ends them.
+#[derive(Default)]
+struct Watches(BTreeMap<String, (CancellationToken, DropGuard)>);
+
+impl Watches {
+    /// The token that ends a watch on `server`.
+    fn open(&mut self, server: &Server) -> CancellationToken {
+        let (end, _) = self.0.entry(server.name.clone()).or_insert_with(|| {
+            let end = CancellationToken::new();
+            (end.clone(), end.drop_guard())
+        });
+        end.clone()
+    }
+
+    fn end_all(&mut self) {
+        self.0.clear();
+    }
+
+    fn end_all_but(&mut self, server: &Server) {
+        self.0.retain(|name, _| *name == server.name);
+    }
 }
 
 /// Creates a client for the servers of `access`. It reports to `lock_out`.
@@ -158,9 +181,9 @@ impl Failover {
             .filter(|_| servers.len() > 1);
         let timeout = shortened.map_or(API_RESPONSE_TIMEOUT, |after| after.0);
         for _ in 0..servers.len() {
-            let end = is_watch.then(|| self.state.lock().watches.clone());
             let at = self.state.lock().current % servers.len();
             let (server, sent_at) = (&servers[at], Instant::now());
+            let end = is_watch.then(|| self.state.lock().watches.open(server));
             let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
             let answer = tokio::time::timeout(timeout, self.exchange(server, request)).await;
             let code = answer
@@ -190,7 +213,7 @@ impl Failover {
                     None,
                 ),
                 Err(_) => {
-                    std::mem::take(&mut self.state.lock().watches).cancel();
+                    self.state.lock().watches.end_all();
                     (format!("no response within {timeout:?}"), is_read, None)
                 }
             };
@@ -234,12 +257,19 @@ impl Failover {
         let mut state = self.state.lock();
         if state.cluster.learn(response.headers()) {
             // They may be open on a server of the earlier epoch.
-            std::mem::take(&mut state.watches).cancel();
+            state.watches.end_all();
         }
     }
 
     fn answered(&self, server: &Server, code: StatusCode, is_read: bool, sent_at: Instant) {
-        let outage = &mut self.state.lock().outage;
+        let mut state = self.state.lock();
+
+        // Not at the failover itself: while no server serves, a watch would only back off.
+        if code.is_success() && state.servers[state.current].name == server.name {
+            state.watches.end_all_but(server);
+        }
+
+        let outage = &mut state.outage;
         if code == StatusCode::UNAUTHORIZED {
             let lock_out = self.lock_out.borrow();
             let unexplained = "it does not accept the node's certificate; compare the clocks";
@@ -307,6 +337,7 @@ fn is_connect_failure(error: &kube::Error) -> bool {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use kontiki_eventually::free_port;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
@@ -397,6 +428,58 @@ mod tests {
         assert!(send(&client, Method::GET).await.is_err());
         sender.send_replace(access(vec![config(free_port()), config(server(OK).await)]));
         assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::OK);
+    }
+
+    /// Answers writes with `code`, and reads with a body that never ends.
+    async fn watched_server(code: StatusCode) -> kube::Config {
+        let endless = async || {
+            axum::body::Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>())
+        };
+        let routes = axum::routing::get(endless).post(async move || code);
+
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let port = listener.local_addr().unwrap().port();
+        tokio::spawn(axum::serve(listener, axum::Router::new().route("/x", routes)).into_future());
+        config(port)
+    }
+
+    async fn open_watch(client: &kube::Client) -> Body {
+        let request = Request::get("/x?watch=true").body(Body::empty()).unwrap();
+        client.send(request).await.unwrap().into_body()
+    }
+
+    fn is_open(watch: &mut Body) -> bool {
+        watch.frame().now_or_never().is_none()
+    }
+
+    #[tokio::test]
+    async fn watches_end_when_requests_return_to_the_first_server() {
+        let first = watched_server(StatusCode::OK).await;
+        let second = watched_server(StatusCode::OK).await;
+        let (sender, receiver) = watch::channel(access(vec![second.clone()]));
+        let client = super::client(receiver, no_cluster(), watch::Sender::default()).unwrap();
+        let mut watch = open_watch(&client).await;
+
+        sender.send_replace(access(vec![second.clone(), first.clone()]));
+        send(&client, Method::POST).await.unwrap();
+        assert!(is_open(&mut watch), "the requests have stayed");
+
+        sender.send_replace(access(vec![first, second]));
+        send(&client, Method::POST).await.unwrap();
+        assert!(!is_open(&mut watch));
+    }
+
+    #[tokio::test]
+    async fn watches_leave_an_unavailable_server_once_another_serves() {
+        let unavailable = watched_server(StatusCode::SERVICE_UNAVAILABLE).await;
+        let client = client(vec![unavailable, watched_server(StatusCode::OK).await]).unwrap();
+        let mut watch = open_watch(&client).await;
+
+        send(&client, Method::POST).await.unwrap();
+        assert!(is_open(&mut watch), "no other server has answered yet");
+
+        send(&client, Method::POST).await.unwrap();
+        assert!(!is_open(&mut watch));
     }
 
     #[tokio::test]
