@@ -10,6 +10,7 @@ pub mod id_map;
 mod log_links;
 pub(crate) mod machine;
 pub mod removal;
+pub(crate) mod start_records;
 
 use std::any::Any;
 

@@ -49,7 +49,9 @@ fn pods_live_through_probes_hooks_an_upgrade_and_a_reboot() {
     containers_start_in_order(&node);
     containers_stop_in_order_after_their_hooks(&node);
     an_upgrade_of_the_agent_changes_nothing(&node);
+    reboot(&node);
     init_containers_run_again_after_a_reboot(&node);
+    a_pod_that_never_restarts_runs_once_although_the_api_missed_its_start(&node);
 }
 
 struct Node {
@@ -413,6 +415,10 @@ fn lasting_pods() -> Vec<Value> {
         ),
         pod_with("prepared", prepared),
         pod_with(
+            "unreported",
+            json!({"containers": [container("c", "echo runs >> $NOTES; exec sleep 1000", json!({}))]}),
+        ),
+        pod_with(
             "done",
             json!({"initContainers": [init], "containers": [container("c", "true", json!({}))]}),
         ),
@@ -456,9 +462,32 @@ fn an_upgrade_of_the_agent_changes_nothing(node: &Node) {
     assert_eq!(node.notes("prepared").join(", "), PREPARED_START);
 }
 
-fn init_containers_run_again_after_a_reboot(node: &Node) {
+fn reboot(node: &Node) {
+    node.await_notes("unreported", "runs");
     node.machine.lose_pods();
+
+    let unstarted = json!([{"op": "replace", "path": "/status", "value": {"phase": "Pending"}}]);
+    node.machine.kubectl(&format!(
+        "patch pod unreported --subresource status --type json --patch '{unstarted}'"
+    ));
+    assert_eq!(
+        node.status("unreported", "{.status.phase}{..containerID}"),
+        "Pending"
+    );
+
     node.machine.spawn_agent(AGENT);
+}
+
+fn a_pod_that_never_restarts_runs_once_although_the_api_missed_its_start(node: &Node) {
+    node.await_status(
+        "unreported",
+        "{.status.phase} {..terminated.reason} {..restartCount}",
+        "Failed ContainerStatusUnknown 0",
+    );
+    assert_eq!(node.notes("unreported"), ["runs"]);
+}
+
+fn init_containers_run_again_after_a_reboot(node: &Node) {
     node.await_notes("prepared", &format!("{PREPARED_START}, {PREPARED_START}"));
     node.await_status(
         "prepared",

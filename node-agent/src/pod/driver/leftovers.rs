@@ -7,6 +7,8 @@ use k8s_openapi::api::core::v1::Pod;
 
 use super::context::Context;
 use crate::io::blocking;
+use crate::io::start_records::StartRecord;
+use crate::pod::machine::{RestoredContainer, RestoredState};
 use crate::spec::containers_of;
 
 /// The uids of pods with files or NFS shares on this node.
@@ -15,6 +17,21 @@ pub(super) async fn pods(context: &Context) -> Vec<String> {
     blocking(move || Ok([files.known_pods(), files.pods_with_shares()].concat()))
         .await
         .unwrap_or_default()
+}
+
+/// The containers whose start is on record, for a pod that the runtime has forgotten.
+pub(super) async fn recorded_starts(context: &Context, uid: &str) -> Vec<RestoredContainer> {
+    let pod_dir = context.files.pod_dir(uid);
+    let records = blocking(move || Ok(StartRecord::all(&pod_dir))).await;
+
+    let unknown = |record: StartRecord| RestoredContainer {
+        name: record.container,
+        attempt: record.attempt,
+        container_id: record.container_id,
+        started_at: None,
+        state: RestoredState::Unknown,
+    };
+    records.into_iter().flatten().map(unknown).collect()
 }
 
 /// The attempt of each container's newest log.

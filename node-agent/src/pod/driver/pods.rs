@@ -268,10 +268,14 @@ impl Pods {
         };
         let is_resized = allocation != Allocation::of(&pod);
 
-        self.restored
-            .entry(uid.to_owned())
-            .or_default()
-            .log_attempts = leftovers::log_attempts(&self.context, &pod).await;
+        // The runtime's journal is exact, whereas a recorded start may not have happened.
+        let has_journal = self.restored.contains_key(uid);
+        let restored = self.restored.entry(uid.to_owned()).or_default();
+        if !has_journal && !is_terminal(&pod) {
+            restored.containers = leftovers::recorded_starts(&self.context, uid).await;
+        }
+        restored.log_attempts = leftovers::log_attempts(&self.context, &pod).await;
+
         self.spawn(
             uid,
             allocation.apply(pod.clone()),

@@ -24,6 +24,7 @@ use crate::io::blocking;
 use crate::io::directory::Directory;
 use crate::io::files::write_text;
 use crate::io::id_map::{GROUPS, MissingId, USERS};
+use crate::io::start_records::StartRecord;
 use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
 use crate::network::services::objects::cluster_dns;
 use crate::pod::argv;
@@ -53,6 +54,8 @@ pub(crate) struct Start {
     pub target: Option<String>,
     /// Which start of the container this is, from 0.
     pub attempt: u32,
+    /// The start must be on disk before it happens.
+    pub runs_once: bool,
     pub image: Image,
     /// Addresses of the sandbox.
     pub ips: Vec<String>,
@@ -78,6 +81,19 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
         gid: plan.user.gid.into(),
         supplemental_groups,
     };
+
+    let pod_dir = context.files.pod_dir(&uid);
+    let record = start.runs_once.then(|| StartRecord {
+        container: plan.name.clone(),
+        attempt,
+        container_id: container_id.clone(),
+    });
+    if let Some(record) = record.clone()
+        && let Err(message) = record_start(record, pod_dir.clone()).await
+    {
+        return failed(StartFailure::Create(message));
+    }
+
     context.pod_table.mark(
         &start.pod,
         &format!("{}: starting", plan.name),
@@ -105,8 +121,23 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
             container_id,
             message: error.message,
         }),
-        Err(error) => failed(StartFailure::Create(error.message)),
+        Err(error) => {
+            // It has not run. Should the record stay, a reboot fails the pod, which is the safe side.
+            if let Some(record) = record {
+                let _ = crate::io::spawn_blocking(move || record.remove(&pod_dir)).await;
+            }
+            failed(StartFailure::Create(error.message))
+        }
     }
+}
+
+async fn record_start(record: StartRecord, pod_dir: PathBuf) -> Result<(), String> {
+    blocking(move || {
+        let written = record.write(&pod_dir);
+        written
+            .map_err(|error| format!("cannot record the start in {}: {error}", pod_dir.display()))
+    })
+    .await
 }
 
 async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, StartFailure> {

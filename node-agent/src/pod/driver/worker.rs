@@ -473,6 +473,7 @@ impl Worker {
             spec: self.machine.container_spec(container).clone(),
             target: self.machine.target_of(container).map(str::to_owned),
             ips: self.machine.ips.clone(),
+            runs_once: self.machine.runs_once(container),
             container,
             attempt,
             image,

@@ -7,7 +7,7 @@ use super::{Activity, ContainerRecord, Machine, Next};
 use crate::limits::GRACE_DEFAULT_S;
 use crate::pod::backoff::{Backoff, after};
 use crate::pod::restart::{RestartPolicy, rule_action};
-use crate::pod::termination::Termination;
+use crate::pod::termination::{EXIT_CODE_UNKNOWN, Termination};
 use crate::spec::{ContainerKind, containers_of};
 
 /// How long a container keeps running after its image has changed. A kubelet takes about this long
@@ -28,6 +28,13 @@ impl Machine {
             || RestartPolicy::of_container(spec)
                 .unwrap_or(self.policy)
                 .restarts(record.kind, ended.exit_code)
+    }
+
+    /// Whether the container's policy forbids another start after an end that nobody has seen.
+    pub(crate) fn runs_once(&self, container: usize) -> bool {
+        let policy =
+            RestartPolicy::of_container(self.container_spec(container)).unwrap_or(self.policy);
+        !policy.restarts(self.containers[container].kind, EXIT_CODE_UNKNOWN)
     }
 
     /// From the exit that triggers the rule until all other containers have stopped.

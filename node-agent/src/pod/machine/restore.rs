@@ -2,7 +2,8 @@
 //!
 //! The sources are the last status in the API and the containers that the runtime recovered. A
 //! container that runs according to the status but is unknown to the runtime has exited unobserved.
-//! Log files preserve attempt numbers that both have lost.
+//! Log files preserve attempt numbers that both have lost, and start records the containers that must
+//! not run twice.
 
 use k8s_openapi::api::core::v1::{ContainerStateTerminated, ContainerStatus};
 use k8s_openapi::jiff::Timestamp;
@@ -198,10 +199,17 @@ impl Machine {
                     record.is_started && is_ready && record.kind != ContainerKind::Ephemeral;
             }
             RestoredState::Unknown => {
+                let reported_start = match &record.run {
+                    RunState::Running {
+                        container_id,
+                        started_at,
+                    } if *container_id == found.container_id => Some(*started_at),
+                    _ => None,
+                };
                 record.run = RunState::Terminated(termination::unknown(
                     found.attempt,
                     found.container_id.clone(),
-                    found.started_at,
+                    found.started_at.or(reported_start),
                     now,
                 ));
                 (record.is_ready, record.is_started) = (false, false);

@@ -90,6 +90,46 @@ fn init_containers_do_not_run_again_in_the_same_sandbox_or_a_finished_pod() {
     }
 }
 
+/// What start records leave of these containers after a reboot.
+fn recorded(containers: &[(&str, &str)]) -> Restored {
+    let mut found = running(containers);
+    found.sandbox_ips = None;
+    for container in &mut found.containers {
+        container.state = RestoredState::Unknown;
+        container.started_at = None;
+    }
+    found
+}
+
+#[test]
+fn a_pod_whose_start_was_never_reported_fails_after_a_reboot() {
+    for (init, records) in [
+        (json!([]), &[("c", "id2")][..]),
+        (json!([{"name": "i"}]), &[("i", "id1"), ("c", "id2")]),
+        (
+            json!([{"name": "sidecar", "restartPolicy": "Always"}]),
+            &[("c", "id2")],
+        ),
+    ] {
+        let spec = json!({"restartPolicy": "Never", "initContainers": init, "containers": [{"name": "c"}]});
+        let replay = Replay::new(pod(spec)).restarted(100, &recorded(records));
+
+        let status = replay.status(100);
+        assert!(status.starts_with("Failed"), "{status}");
+        assert!(status.contains("ContainerStatusUnknown"), "{status}");
+    }
+}
+
+#[test]
+fn start_records_change_nothing_that_was_reported() {
+    let status = |found| initialized("Never").restarted(100, &found).status(100);
+
+    assert_eq!(
+        status(recorded(&[("i", "id1"), ("c", "id2")])),
+        status(Restored::default())
+    );
+}
+
 #[test]
 fn the_exits_that_a_dead_shim_has_recorded_count() {
     let mut found = Restored {
