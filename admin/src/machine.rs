@@ -2,6 +2,7 @@
 
 use std::io;
 use std::net::{IpAddr, Ipv4Addr, Ipv6Addr, SocketAddr, ToSocketAddrs as _, UdpSocket};
+use std::ops::Range;
 use std::time::{Duration, SystemTime};
 
 use anyhow::{Context, Result};
@@ -13,8 +14,8 @@ const ELSEWHERE: [IpAddr; 2] = [
     IpAddr::V6(Ipv6Addr::new(0x2001, 0xdb8, 0, 0, 0, 0, 0, 1)),
 ];
 
-/// Timers stop while the machine is suspended, so the wall clock is checked this often.
-const CLOCK_INTERVAL: Duration = Duration::from_secs(600);
+/// Timers notice neither a suspend nor a step of the wall clock, so that is checked this often.
+const CLOCK_INTERVAL: Duration = Duration::from_secs(2);
 const RETRY_INTERVAL: Duration = Duration::from_secs(30);
 
 /// The source address of the default route.
@@ -71,25 +72,74 @@ fn source_address(to: SocketAddr) -> io::Result<IpAddr> {
 
 /// Waits until the wall clock reaches `time`.
 pub async fn wait_until(time: SystemTime) {
-    while let Ok(left) = time.duration_since(SystemTime::now()) {
+    wait_during(SystemTime::UNIX_EPOCH..time).await;
+}
+
+/// Waits until the wall clock reaches the end of `period`, or is set back to before its start.
+pub async fn wait_during(period: Range<SystemTime>) {
+    loop {
+        let now = SystemTime::now();
+        if !period.contains(&now) {
+            return;
+        }
+
+        let left = period.end.duration_since(now).unwrap_or_default();
         tokio::time::sleep(left.min(CLOCK_INTERVAL) + Duration::from_millis(1)).await;
     }
 }
 
-/// Calls `renew` whenever it is due, forever; it returns the next due time.
-pub async fn keep_renewed(what: &str, mut due: SystemTime, renew: impl Fn() -> Result<SystemTime>) {
+/// Like [`keep_renewed_outside`], for something that has just been issued.
+pub async fn keep_renewed(what: &str, due: SystemTime, renew: impl Fn() -> Result<SystemTime>) {
+    keep_renewed_outside(what, SystemTime::now()..due, renew).await;
+}
+
+/// Calls `renew` whenever it is due, forever; it returns the next due time. `fresh` begins with the
+/// last issue: what a clock that ran ahead has issued is not valid yet once that is corrected.
+pub async fn keep_renewed_outside(
+    what: &str,
+    mut fresh: Range<SystemTime>,
+    renew: impl Fn() -> Result<SystemTime>,
+) {
     loop {
-        wait_until(due).await;
-        due = renew().unwrap_or_else(|error| {
+        wait_during(fresh).await;
+
+        let now = SystemTime::now();
+        let due = renew().unwrap_or_else(|error| {
             tracing::error!("cannot renew {what}: {error:#}");
-            SystemTime::now() + RETRY_INTERVAL
+            now + RETRY_INTERVAL
         });
+        fresh = now..due;
     }
 }
 
 #[cfg(test)]
 mod tests {
+    use std::cell::Cell;
+
+    use futures::FutureExt as _;
+
     use super::*;
+
+    #[tokio::test]
+    async fn what_is_due_or_comes_from_the_future_is_renewed_once() {
+        const DAY: Duration = Duration::from_hours(24);
+        let now = SystemTime::now();
+
+        for (fresh, expected) in [
+            (now - 2 * DAY..now - DAY, 1),
+            (now - DAY..now + DAY, 0),
+            (now + DAY..now + 2 * DAY, 1),
+        ] {
+            let renewals = Cell::new(0);
+            let renew = || {
+                renewals.update(|count| count + 1);
+                Ok(now + DAY)
+            };
+
+            keep_renewed_outside("it", fresh.clone(), renew).now_or_never();
+            assert_eq!(renewals.get(), expected, "{fresh:?}");
+        }
+    }
 
     #[test]
     fn connections_to_loopback_come_from_loopback() {

@@ -141,13 +141,11 @@ impl Runner {
                 last.map(|last| self.due_after(&last)),
                 self.record.last_error.is_some(),
             );
-            machine::wait_until(next_run(
-                due,
-                SystemTime::now(),
-                pause.min(self.interval),
-                has_failed,
-            ))
-            .await;
+
+            let now = SystemTime::now();
+            let next = next_run(due, now, pause.min(self.interval), has_failed);
+            machine::wait_during(now..next).await;
+
             let (runner, stop) = (self.clone(), stop.clone());
             let outcome = tokio::task::spawn_blocking(move || {
                 net::current_thread()?

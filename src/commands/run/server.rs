@@ -187,7 +187,7 @@ impl Arguments {
             (&stop_store, &shutdown),
         );
         let Some(Started {
-            membership,
+            mut membership,
             endpoints,
             peer_urls,
             edge,
@@ -206,6 +206,12 @@ impl Arguments {
             &endpoints,
             files.as_ref(),
         )?;
+
+        // From now on: with certificates from a wrong clock, the member never becomes ready.
+        if let Some(certificates) = membership.store.take() {
+            tokio::spawn(certificates.keep_renewed());
+        }
+
         tokio::spawn(place.clone().settle(member.clone(), peer_urls));
         let waiting = tokio::spawn(readiness::report_waiting(member.clone()));
         let storage = Storage::new(edge::embedded(member.clone(), for_api_server(&edge)));
@@ -366,7 +372,7 @@ impl Arguments {
         config
     }
 
-    /// Writes the administrator's kubeconfig, renews certificates and applies manifests until
+    /// Writes and renews the administrator's kubeconfig, and applies manifests until
     /// `shutdown`.
     async fn run_control_plane(
         &self,
@@ -397,14 +403,8 @@ impl Arguments {
                 tracing::error!("cannot print how other machines join: {error:#}");
             }
         };
-        let store = async {
-            if let Some(store) = &membership.store {
-                store.keep_renewed().await;
-            }
-        };
         let admin = control::keep_kubeconfig(control, &kubeconfig, due);
-        let keeping =
-            async { tokio::join!(welcome, manifests, store, admin, findings.follow(control)) };
+        let keeping = async { tokio::join!(welcome, manifests, admin, findings.follow(control)) };
         control::serve(control, shutdown, keeping).await
     }
 }

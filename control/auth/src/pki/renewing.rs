@@ -6,6 +6,7 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 use std::fmt;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::SystemTime;
 
@@ -27,7 +28,8 @@ pub struct RenewingCertificate {
 
 struct Current {
     key: Arc<CertifiedKey>,
-    renew_at: SystemTime,
+    /// From its issue until it is due. A clock that is set back leaves this period too.
+    fresh: Range<SystemTime>,
 }
 
 impl fmt::Debug for RenewingCertificate {
@@ -43,7 +45,7 @@ impl RenewingCertificate {
     pub fn new(
         issue: impl Fn() -> Result<Identity, PkiError> + Send + Sync + 'static,
     ) -> Result<Arc<Self>, PkiError> {
-        let current = Mutex::new(Current::new(&issue()?)?);
+        let current = Mutex::new(Current::new(&issue)?);
         Ok(Arc::new(Self {
             issue: Box::new(issue),
             current,
@@ -52,8 +54,8 @@ impl RenewingCertificate {
 
     fn current(&self) -> Arc<CertifiedKey> {
         let mut current = self.current.lock();
-        if SystemTime::now() >= current.renew_at {
-            match (self.issue)().and_then(|identity| Current::new(&identity)) {
+        if !current.fresh.contains(&SystemTime::now()) {
+            match Current::new(&self.issue) {
                 Ok(newer) => *current = newer,
                 Err(error) => tracing::error!(%error, "cannot renew a certificate"),
             }
@@ -63,10 +65,13 @@ impl RenewingCertificate {
 }
 
 impl Current {
-    fn new(identity: &Identity) -> Result<Self, PkiError> {
+    fn new(issue: &dyn Fn() -> Result<Identity, PkiError>) -> Result<Self, PkiError> {
+        let issued_at = SystemTime::now();
+        let identity = issue()?;
+
         Ok(Self {
             key: identity.key_pair()?,
-            renew_at: renewal_time(&identity.cert_pem)?,
+            fresh: issued_at..renewal_time(&identity.cert_pem)?,
         })
     }
 }

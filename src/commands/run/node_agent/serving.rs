@@ -7,6 +7,7 @@
 use std::net::IpAddr;
 use std::time::{Duration, SystemTime};
 
+use kontiki_admin::machine;
 use kontiki_auth::pki::{Identity, names_address, renewal_time};
 use kontiki_control::join::client::Agent;
 use kontiki_node_agent::agent::ClusterAccess;
@@ -38,9 +39,9 @@ pub async fn keep_address(access: watch::Sender<ClusterAccess>, address: IpAddr)
                     (access.certificate, access.key) = (cert_pem.into(), key_pem.into())
                 });
                 failures = 0;
-                due.duration_since(SystemTime::now())
-                    .unwrap_or_default()
-                    .max(RETRY_INTERVAL_FIRST)
+
+                machine::wait_until(due).await;
+                RETRY_INTERVAL_FIRST
             }
             Err(error) if error.is_temporary() => {
                 failures += 1;

@@ -3,6 +3,7 @@
 use std::fs;
 use std::io::ErrorKind;
 use std::net::IpAddr;
+use std::ops::Range;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, SystemTime};
 
@@ -45,7 +46,8 @@ pub struct StoreCertificates {
     pki: StorePki,
     names: Vec<String>,
     addresses: Vec<IpAddr>,
-    due: SystemTime,
+    /// From the first issue until its renewal is due.
+    fresh: Range<SystemTime>,
 }
 
 /// Finds a server of format 1 that ran without `--data-dir`, and so kept its data where etcd does.
@@ -146,9 +148,9 @@ the others with --join, or copy {} from one server to all, or set --peer-cert-fi
         pki,
         names,
         addresses,
-        due: SystemTime::UNIX_EPOCH,
+        fresh: SystemTime::now()..SystemTime::UNIX_EPOCH,
     };
-    store.due = store.write()?;
+    store.fresh.end = store.write()?;
     Ok(Membership {
         store: Some(store),
         ..membership
@@ -195,8 +197,11 @@ impl StoreCertificates {
     }
 
     /// Renews the certificates whenever they are due. The store reloads changed files.
-    pub async fn keep_renewed(&self) {
-        machine::keep_renewed("the store's certificates", self.due, || self.write()).await;
+    pub async fn keep_renewed(self) {
+        machine::keep_renewed_outside("the store's certificates", self.fresh.clone(), || {
+            self.write()
+        })
+        .await;
     }
 }
 
