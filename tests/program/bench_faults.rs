@@ -152,6 +152,7 @@ async fn a_failover_is_measured_through_all_members_beside_other_writers() {
         ),
         (&"linearizable".into(), 3)
     );
+    assert!(findings["application_requests"].as_u64().unwrap() > 0);
     assert!(
         findings["leaders"].as_array().unwrap().len() > 1,
         "{findings:#}"

@@ -79,6 +79,8 @@ pub(super) struct Findings {
     seconds: f64,
     requests: usize,
     errors: usize,
+    application_requests: usize,
+    application_errors: usize,
     first_error: Option<String>,
     commands: Vec<Step>,
     leaders: Vec<Election>,
@@ -119,20 +121,20 @@ impl Findings {
                 .iter()
                 .filter(|operation| !is_done(operation)),
         );
-        let poll_error = seen
-            .polls
-            .iter()
-            .flatten()
-            .find_map(|poll| poll.error.clone());
+        let polls = seen.polls.unwrap_or_default();
+        let poll_errors: Vec<&String> = polls.iter().flat_map(|poll| &poll.error).collect();
+
         let mut findings = Self {
             members: seen.members,
             seconds: seen.ended.as_secs_f64(),
             requests: history.operations.len(),
             errors: errors.len(),
+            application_requests: polls.len(),
+            application_errors: poll_errors.len(),
             first_error: errors
                 .first()
                 .map(|operation| operation.outcome.to_string())
-                .or(poll_error),
+                .or_else(|| poll_errors.first().map(ToString::to_string)),
             commands: seen.steps,
             leaders: seen.elections,
             gaps,
@@ -246,6 +248,13 @@ impl Findings {
             "requests: {}, of which {} failed",
             self.requests, self.errors
         );
+        if self.application_requests > 0 {
+            let _ = writeln!(
+                text,
+                "requests to the application: {}, of which {} failed",
+                self.application_requests, self.application_errors
+            );
+        }
         if let Some(error) = &self.first_error {
             let _ = writeln!(text, "first error: {}", error.escape_debug());
         }
@@ -613,6 +622,20 @@ mod tests {
                 .iter()
                 .any(|failure| failure.contains("0.750 s in writes"))
         );
+    }
+
+    #[test]
+    fn the_summary_counts_the_requests_to_the_application() {
+        let mut seen = observed(&[100, 200, 300], &[ALL]);
+        let poll = |error| Poll {
+            sent: ms(100),
+            error,
+        };
+        seen.polls = Some(vec![poll(None), poll(Some("refused".to_owned()))]);
+
+        let text = Findings::of(seen, None).text();
+        let expected = "requests to the application: 2, of which 1 failed\nfirst error: refused\n";
+        assert!(text.contains(expected), "{text}");
     }
 
     #[test]
