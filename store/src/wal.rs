@@ -14,12 +14,14 @@ use std::collections::BTreeMap;
 use std::io;
 use std::path::PathBuf;
 use std::sync::Arc;
+use std::time::Duration;
 
 use bytes::Bytes;
 use parking_lot::Mutex;
 
 use crate::io::disk::{Disk, File};
 use crate::io::random::Random;
+use crate::io::time::Instant;
 use crate::io::worker::{Signal, Worker};
 use crate::metrics::WalMetrics;
 use crate::wal_format::frame::decode_record;
@@ -76,6 +78,8 @@ struct Shared {
     signal: Arc<Signal>,
     /// The files of all live segments, by number.
     segments: Mutex<BTreeMap<u32, Arc<dyn File>>>,
+    /// When the log's thread began the step that it is in.
+    busy_since: Mutex<Option<Instant>>,
     metrics: WalMetrics,
 }
 
@@ -191,6 +195,12 @@ impl WalReader {
             done,
         });
         go_on
+    }
+
+    /// How long the write and sync under way have taken so far.
+    pub(crate) fn busy_for(&self) -> Duration {
+        let since = *self.shared.busy_since.lock();
+        since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
     #[must_use]

@@ -8,6 +8,7 @@ mod applications;
 mod bundle;
 pub mod note;
 pub mod report;
+pub mod stall;
 pub mod survey;
 pub mod text;
 

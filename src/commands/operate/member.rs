@@ -83,17 +83,30 @@ fn find<'a>(members: &'a [Member], wanted: &str) -> Result<&'a Member> {
 /// Says what the removal does, unless it cannot succeed.
 pub fn plan(members: &[Member], member: &Member) -> Result<String> {
     let (name, quorum) = (member.label(), Quorum::of(members));
+    if quorum.is_stalled() {
+        bail!("cannot remove {name} while servers stall: see `kontiki status`");
+    }
     if !quorum.has_quorum {
         bail!(
             "cannot remove {name} without quorum: start the other servers, or run `kontiki recover` if they are lost"
         );
     }
     let voters = quorum.voters - usize::from(member.is_voter);
-    let voters_up = quorum.voters_up - usize::from(member.is_voter && member.is_up);
+    let working = quorum.voters_working() - usize::from(member.counts_for_quorum());
     if voters == 0 {
         bail!("{name} is the only server: `kontiki reset` deletes its cluster");
     }
-    if voters_up <= voters / 2 {
+    if working <= voters / 2 {
+        if let Some(stalled) = members
+            .iter()
+            .find(|other| other.is_voter && other.is_stalled)
+        {
+            bail!(
+                "without {name} there is no quorum, since {} stalls: see `kontiki status`",
+                stalled.label()
+            );
+        }
+
         let down = members
             .iter()
             .find(|other| other.is_voter && !other.is_up)
@@ -106,7 +119,7 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
         "Server {name} at {} leaves the cluster for good, and its copy of the data becomes useless. \
          Servers left: {voters}, of which {} may fail.",
         member.peer_urls.join(","),
-        voters_up - (voters / 2 + 1),
+        working - (voters / 2 + 1),
     ))
     .to_string())
 }
@@ -151,7 +164,7 @@ fn next_steps(member: &Member) -> String {
 mod tests {
     use super::*;
 
-    /// A capital letter is the leader, and `-` marks a server that is down.
+    /// A capital letter is the leader, `-` marks a server that is down, and `~` one that stalls.
     fn removal(servers: &str, name: &str) -> String {
         let member = |word: &str| Member {
             name: word[..1].to_lowercase(),
@@ -164,6 +177,7 @@ mod tests {
             },
             is_voter: true,
             is_up: !word.ends_with('-'),
+            is_stalled: word.ends_with('~'),
             lag: None,
             term: None,
             release: None,
@@ -184,6 +198,9 @@ mod tests {
             ("A b c d", "a", "Servers left: 3, of which 1 may fail"),
             ("A b c-", "b", "run `kontiki member remove c`"),
             ("A b- c-", "b", "run `kontiki recover`"),
+            ("A b c~", "c", "Servers left: 2, of which 0 may fail"),
+            ("A b c~", "b", "since c stalls"),
+            ("A~ b c-", "c", "while servers stall"),
             ("A", "a", "a is the only server"),
             ("A b", "x", "no member x: the cluster has a, b"),
         ] {

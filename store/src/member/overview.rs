@@ -1,6 +1,8 @@
 //! What a member knows of itself and its cluster, with or without quorum: the peer port's `/status`
 //! page.
 
+use std::time::Duration;
+
 use serde::{Deserialize, Serialize};
 
 use crate::cluster::join::ListedMember;
@@ -19,6 +21,8 @@ pub struct Overview {
     pub term: Option<u64>,
     pub committed: LogIndex,
     pub applied: LogIndex,
+    /// How long the log's current write has waited for the disk.
+    pub disk_wait: Duration,
     pub members: Vec<ListedMember>,
     /// Those members that count for the quorum.
     pub voters: Vec<MemberId>,

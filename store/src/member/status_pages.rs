@@ -103,6 +103,7 @@ impl StatusPages {
             term: Some(replica.leadership.borrow().term.0),
             committed: status.committed,
             applied: status.applied,
+            disk_wait: replica.log.busy_for(),
             members: member_list::applied(replica).members,
             voters: replica.raft.state().membership.voter_ids().collect(),
             size_bytes: replica.reader.size().total,

@@ -404,6 +404,8 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
                 .expect("followers respond without their disks");
             tokio::time::sleep(TIMING.heartbeat / 10).await;
         }
+        assert!(followers().all(|follower| follower.overview().disk_wait > election_max));
+        until(async || member.overview().disk_wait.is_zero()).await;
         assert_eq!(
             (member.status().leader, member.status().term),
             (Some(leader), term)

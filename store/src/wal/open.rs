@@ -115,6 +115,7 @@ pub(super) fn open(
         .map(|segment| (segment.header.sequence as u32, segment.file.clone()))
         .collect();
     let shared = Arc::new(Shared {
+        busy_since: Mutex::default(),
         tail: Mutex::new(tail),
         queue: Mutex::default(),
         signal: Arc::default(),

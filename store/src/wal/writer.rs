@@ -14,6 +14,7 @@ use super::{Done, Job, Shared, WalOptions};
 use crate::io::clock::Stopwatch;
 use crate::io::disk::File;
 use crate::io::disk_full::exit_if_full;
+use crate::io::time::Instant;
 use crate::io::worker::{Cause, Next, Worker};
 use crate::limits::{LOG_FRAME_BYTES_MAX, LOG_MARK_PAUSE, LOG_MARK_PAUSE_MAX};
 use crate::wal_format::frame::FrameBuilder;
@@ -127,7 +128,15 @@ impl Writer {
             placed: Vec::new(),
             done: Vec::new(),
         };
-        Worker::start("wal", signal, move |cause| writer.step(cause))
+        Worker::start("wal", signal, move |cause| writer.timed_step(cause))
+    }
+
+    #[allow(clippy::disallowed_methods, reason = "reads the clock")]
+    fn timed_step(&mut self, cause: Cause) -> Next {
+        *self.shared.busy_since.lock() = Some(Instant::now());
+        let next = self.step(cause);
+        *self.shared.busy_since.lock() = None;
+        next
     }
 
     /// Reports what the last step has synced, and writes what was queued meanwhile.

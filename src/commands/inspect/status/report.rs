@@ -8,6 +8,7 @@ use kontiki_admin::text::size;
 use serde::Serialize;
 
 use super::note::{Expiry, Note};
+use super::stall::{PROGRESS_TIMEOUT, Stall};
 use super::survey::{Answer, Asked, newest};
 use crate::version::{VERSION, Version};
 
@@ -64,6 +65,8 @@ pub struct Quorum {
     pub leader: Option<String>,
     pub voters: usize,
     pub voters_up: usize,
+    /// Those of them that answer, but store no entries.
+    pub voters_stalled: usize,
     /// Further servers that may fail.
     pub survives_failures: usize,
 }
@@ -79,6 +82,8 @@ pub struct Member {
     pub state: &'static str,
     pub is_voter: bool,
     pub is_up: bool,
+    /// It answers, but stores no entries.
+    pub is_stalled: bool,
     /// Log entries that it has not applied yet.
     pub lag: Option<u64>,
     /// Its Raft term.
@@ -155,6 +160,7 @@ impl Member {
                 state,
                 is_voter,
                 is_up: one.is_up(),
+                is_stalled: one.stall.is_some(),
                 lag: overview
                     .zip(committed)
                     .map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
@@ -166,6 +172,10 @@ impl Member {
             }
         };
         asked.iter().map(row).collect()
+    }
+
+    pub fn counts_for_quorum(&self) -> bool {
+        self.is_voter && self.is_up && !self.is_stalled
     }
 
     /// What `kontiki member remove` takes.
@@ -185,14 +195,19 @@ impl Quorum {
             .iter()
             .filter(|member| member.is_voter && member.is_up)
             .count();
+        let working = members
+            .iter()
+            .filter(|member| member.counts_for_quorum())
+            .count();
+
         let leader = members
             .iter()
             .find(|member| member.state == "leader")
             .map(|member| member.name.clone());
         let may_have_leader = leader.is_some() || members.iter().any(|member| member.state == "up");
-        let has_quorum = voters_up > voters / 2 && may_have_leader;
+        let has_quorum = working > voters / 2 && may_have_leader;
         let survives_failures = if has_quorum {
-            voters_up - (voters / 2 + 1)
+            working - (voters / 2 + 1)
         } else {
             0
         };
@@ -201,8 +216,18 @@ impl Quorum {
             leader: leader.filter(|_| has_quorum),
             voters,
             voters_up,
+            voters_stalled: voters_up - working,
             survives_failures,
         }
+    }
+
+    pub fn voters_working(&self) -> usize {
+        self.voters_up - self.voters_stalled
+    }
+
+    /// Whether a majority answers, but too few of it work.
+    pub fn is_stalled(&self) -> bool {
+        self.voters_up > self.voters / 2 && self.voters_working() <= self.voters / 2
     }
 
     fn problem(&self) -> Option<Problem> {
@@ -218,6 +243,14 @@ impl Quorum {
                 message,
                 "start the others; if they are lost for good, run `kontiki recover`",
             ));
+        }
+        if self.is_stalled() {
+            let message = format!(
+                "no quorum: {} of {voters} servers store entries, and writes need {}",
+                self.voters_working(),
+                voters / 2 + 1
+            );
+            return Some(critical(message, "mend one of the servers below"));
         }
         if !self.has_quorum {
             return Some(critical(
@@ -259,7 +292,7 @@ impl Report {
 
         let mut problems = Vec::from_iter(quorum.problem());
         for (member, asked) in members.iter().zip(asked) {
-            problems.extend(problems_of_member(member, &asked.answer, &quorum, now));
+            problems.extend(problems_of_member(member, asked, &quorum, now));
         }
         match &nodes {
             Ok(nodes) => problems.extend(unready(nodes).into_iter().chain(under_pressure(nodes))),
@@ -318,15 +351,40 @@ impl Report {
     }
 }
 
+fn stalled(name: &str, stall: Stall, quorum: &Quorum) -> Problem {
+    if let Stall::Disk(wait) = stall {
+        return warning(
+            format!(
+                "the disk of server {name} hangs: a write has waited for {} s",
+                wait.as_secs()
+            ),
+            "read `dmesg` there, and mend the disk",
+        );
+    }
+
+    let mut remedy =
+        "wait if the leader logs that it is sending a snapshot, or else run `kontiki check` there"
+            .to_owned();
+    if quorum.has_quorum {
+        remedy += &format!(
+            "; if its disk was rolled back, run `kontiki member remove {name}` and let it join again"
+        );
+    }
+    warning(
+        format!("server {name} is behind, and has stored no entry within {PROGRESS_TIMEOUT:?}"),
+        remedy,
+    )
+}
+
 fn problems_of_member(
     member: &Member,
-    answer: &Answer,
+    asked: &Asked,
     quorum: &Quorum,
     now: Timestamp,
 ) -> Vec<Problem> {
     let (name, urls) = (member.label(), member.peer_urls.join(","));
     let remove = format!("`kontiki member remove {name}`");
-    let overview = match answer {
+    let overview = match &asked.answer {
         _ if member.name.is_empty() => {
             return vec![warning(
                 format!("the server at {urls} has not finished joining"),
@@ -358,6 +416,7 @@ fn problems_of_member(
     };
     let (note, read_log) = (Note::of(overview), format!("read the log of {name}"));
     let mut problems = Vec::new();
+    problems.extend(asked.stall.map(|stall| stalled(name, stall, quorum)));
     if quorum.has_quorum && overview.leader.is_none() {
         problems.push(warning(
             format!("server {name} has no contact with the leader"),

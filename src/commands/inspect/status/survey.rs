@@ -11,7 +11,7 @@ use kontiki_auth::pki::API_SERVER_NAME;
 use kontiki_auth::pki::store::StoreFiles;
 use kontiki_data_dir::identity::ClusterIdentity;
 use kontiki_store::cluster::join::ListedMember;
-use kontiki_store::ids::ClusterId;
+use kontiki_store::ids::{ClusterId, LogIndex};
 use kontiki_store::io::disk::LocalDisk;
 use kontiki_store::member::{OVERVIEW_PATH, Overview, member_file};
 use kontiki_store::wal;
@@ -20,6 +20,7 @@ use kube::config::KubeConfigOptions;
 use serde_json::json;
 
 use super::note::Note;
+use super::stall::Stall;
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
 const NODES_TIMEOUT: Duration = Duration::from_secs(10);
@@ -44,6 +45,7 @@ pub struct Access {
 pub struct Asked {
     pub member: ListedMember,
     pub answer: Answer,
+    pub stall: Option<Stall>,
 }
 
 #[derive(Clone, Debug)]
@@ -128,7 +130,38 @@ impl Access {
             asked = ask_all(newer).await;
         }
         asked.sort_by(|one, other| one.member.name.cmp(&other.member.name));
+        self.find_stalls(&mut asked, saved.cluster).await;
         Ok(asked)
+    }
+
+    async fn find_stalls(&self, asked: &mut [Asked], cluster: ClusterId) {
+        let of_leader = asked
+            .iter()
+            .filter_map(Asked::overview)
+            .filter(|overview| overview.leader == Some(overview.id))
+            .map(|leader| leader.committed)
+            .max();
+
+        let mut examinations = Vec::new();
+        for Asked {
+            member,
+            answer,
+            stall,
+        } in asked
+        {
+            let Answer::Overview(overview) = answer else {
+                continue;
+            };
+            examinations.push(async move {
+                let committed = || self.committed(member.clone(), cluster);
+                *stall = Stall::of(overview, of_leader, committed).await;
+            });
+        }
+        join_all(examinations).await;
+    }
+
+    async fn committed(&self, member: ListedMember, cluster: ClusterId) -> Option<LogIndex> {
+        Some(self.ask(member, cluster).await.overview()?.committed)
     }
 
     async fn ask(&self, member: ListedMember, cluster: ClusterId) -> Asked {
@@ -152,7 +185,11 @@ impl Access {
                 break;
             }
         }
-        Asked { member, answer }
+        Asked {
+            member,
+            answer,
+            stall: None,
+        }
     }
 
     fn is_succeeded_by(&self, other: &Overview) -> bool {

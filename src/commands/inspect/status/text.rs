@@ -74,7 +74,14 @@ fn quorum(quorum: &Quorum) -> String {
         1 => "the cluster survives 1 more failure".to_owned(),
         count => format!("the cluster survives {count} more failures"),
     };
-    format!("{} of {} up; {further}", quorum.voters_up, quorum.voters)
+    let stalled = match quorum.voters_stalled {
+        0 => String::new(),
+        count => format!(", {count} stalled"),
+    };
+    format!(
+        "{} of {} up{stalled}; {further}",
+        quorum.voters_up, quorum.voters
+    )
 }
 
 pub fn members(members: &[Member]) -> String {

@@ -46,7 +46,11 @@ impl Leaving {
                 .ok()?;
             let id = MemberId(status.into_inner().header?.member_id).to_string();
             let own = members.iter().position(|member| member.id == id)?;
-            (members.len() > 1 && Quorum::of(&members).has_quorum).then_some((members, own))
+
+            // A stall may pass, so the cluster still needs this server: the plan refuses.
+            let quorum = Quorum::of(&members);
+            (members.len() > 1 && (quorum.has_quorum || quorum.is_stalled()))
+                .then_some((members, own))
         };
         let Some((mut members, own)) = survey.await else {
             return Ok(None);

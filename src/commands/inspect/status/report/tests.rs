@@ -37,6 +37,7 @@ fn servers(count: u64) -> Vec<Asked> {
         .map(|n| Asked {
             member: listed(n),
             answer: Answer::Overview(Box::new(overview(n))),
+            stall: None,
         })
         .collect()
 }
@@ -93,6 +94,37 @@ fn a_healthy_cluster_has_no_problems() {
 fn a_cluster_survives_the_failures_that_leave_a_majority() {
     let survived = |count| Quorum::of(&Member::all(&servers(count))).survives_failures;
     assert_eq!([1, 2, 3, 4, 5].map(survived), [0, 0, 1, 1, 2]);
+}
+
+#[test]
+fn a_stalled_server_does_not_count() {
+    let now = Timestamp::from_second(NOW_S).unwrap();
+    let verdict = |asked: &[Asked]| {
+        let text = text::report(&Report::new(asked, Ok(Vec::new()), None, now), now);
+        let starts = ["Servers:", "CRITICAL", "WARNING", "  Fix"];
+        text.split_inclusive('\n')
+            .filter(|line| starts.iter().any(|start| line.starts_with(start)))
+            .collect::<String>()
+    };
+    let mut asked = servers(3);
+
+    asked[1].stall = Some(Stall::Replication);
+    expect![[r#"
+        Servers:              3 of 3 up, 1 stalled; the cluster survives no further failure
+        WARNING: server b is behind, and has stored no entry within 3s
+          Fix: wait if the leader logs that it is sending a snapshot, or else run `kontiki check` there; if its disk was rolled back, run `kontiki member remove b` and let it join again
+    "#]].assert_eq(&verdict(&asked));
+
+    asked[0].stall = Some(Stall::Disk(std::time::Duration::from_secs(25)));
+    expect![[r#"
+        Servers:              3 of 3 up, 2 stalled; no quorum
+        CRITICAL: no quorum: 1 of 3 servers store entries, and writes need 2
+          Fix: mend one of the servers below
+        WARNING: the disk of server a hangs: a write has waited for 25 s
+          Fix: read `dmesg` there, and mend the disk
+        WARNING: server b is behind, and has stored no entry within 3s
+          Fix: wait if the leader logs that it is sending a snapshot, or else run `kontiki check` there
+    "#]].assert_eq(&verdict(&asked));
 }
 
 #[test]

@@ -1,0 +1,78 @@
+//! Finds members that answer, but make no entry durable, and so do not count for the quorum.
+
+use std::time::Duration;
+
+use kontiki_store::ids::LogIndex;
+use kontiki_store::member::Overview;
+use tokio::time::Instant;
+
+/// A slow disk takes a fraction of this.
+const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
+/// A follower learns of a commit with the next heartbeat at the latest.
+pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
+const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub enum Stall {
+    /// A write of its log has been waiting for this long.
+    Disk(Duration),
+    /// It is behind the leader, and receives nothing.
+    Replication,
+}
+
+impl Stall {
+    /// `of_leader` is the leader's commit index, if there is a leader. A member that is behind it is
+    /// asked for its own again and again: only that tells a lag from a stall.
+    pub async fn of<F: Future<Output = Option<LogIndex>>>(
+        overview: &Overview,
+        of_leader: Option<LogIndex>,
+        mut committed: impl FnMut() -> F,
+    ) -> Option<Self> {
+        if overview.disk_wait > DISK_WAIT_MAX {
+            return Some(Self::Disk(overview.disk_wait));
+        }
+        if overview.committed >= of_leader? {
+            return None;
+        }
+
+        let deadline = Instant::now() + PROGRESS_TIMEOUT;
+        while committed().await <= Some(overview.committed) {
+            if Instant::now() > deadline {
+                return Some(Self::Replication);
+            }
+            tokio::time::sleep(PROGRESS_INTERVAL).await;
+        }
+        None
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Of a member at index 10, whose later answers are `later`, and then 10 again.
+    async fn stall(disk_wait_s: u64, of_leader: Option<u64>, later: &[u64]) -> Option<Stall> {
+        let overview = Overview {
+            committed: LogIndex(10),
+            disk_wait: Duration::from_secs(disk_wait_s),
+            ..Overview::default()
+        };
+
+        let mut later = later.iter().copied();
+        let committed = || std::future::ready(Some(LogIndex(later.next().unwrap_or(10))));
+        Stall::of(&overview, of_leader.map(LogIndex), committed).await
+    }
+
+    #[tokio::test]
+    async fn a_member_stalls_if_its_disk_hangs_or_it_stays_behind() {
+        assert_eq!(stall(0, Some(10), &[]).await, None, "the cluster is idle");
+        assert_eq!(stall(0, None, &[]).await, None, "nobody could send entries");
+        assert_eq!(stall(1, Some(99), &[10, 11]).await, None, "it catches up");
+
+        assert_eq!(stall(0, Some(11), &[]).await, Some(Stall::Replication));
+        assert_eq!(
+            stall(6, None, &[]).await,
+            Some(Stall::Disk(Duration::from_secs(6)))
+        );
+    }
+}
