@@ -3,7 +3,7 @@
 
 use std::time::{SystemTime, UNIX_EPOCH};
 
-use crate::process::Failure;
+use crate::process::{Failure, step};
 use crate::test::Selection;
 use crate::tiers;
 
@@ -41,6 +41,9 @@ fn repeat(tests: &str, options: &[String]) -> Result<(), Failure> {
 
 /// Without any minutes, only the round of this seed runs.
 fn run(tests: &str, seed: u64, minutes: u64) -> Result<(), Failure> {
+    // A test that times out cannot name its seed.
+    step(&format!("starting from seed {seed}"));
+
     Selection::prepare(|title| title.starts_with(tests))?
         .with_variable("KONTIKI_SEED", seed.to_string().into())
         .with_variable("KONTIKI_MINUTES", minutes.to_string().into())
