@@ -439,11 +439,9 @@ fn resources(
 
 fn state(machine: &Machine, record: &ContainerRecord) -> ContainerState {
     match &record.run {
-        RunState::Waiting { reason, message } => waiting(machine, record, reason, message.as_ref()),
+        RunState::Waiting { reason, message } => waiting(machine, reason, message.as_ref()),
         // Its `postStart` hook has not ended.
-        RunState::Running { .. } if !record.is_up() => {
-            waiting(machine, record, "ContainerCreating", None)
-        }
+        RunState::Running { .. } if !record.is_up() => waiting(machine, "ContainerCreating", None),
         RunState::Running { started_at, .. } => ContainerState {
             running: Some(ContainerStateRunning {
                 started_at: Some(Time(*started_at)),
@@ -457,19 +455,11 @@ fn state(machine: &Machine, record: &ContainerRecord) -> ContainerState {
     }
 }
 
-fn waiting(
-    machine: &Machine,
-    record: &ContainerRecord,
-    reason: &str,
-    message: Option<&String>,
-) -> ContainerState {
-    // While init containers run, later containers wait with another reason.
+fn waiting(machine: &Machine, reason: &str, message: Option<&String>) -> ContainerState {
+    // A kubelet's default reason depends only on whether the pod has init containers.
     let is_init = |kind| matches!(kind, ContainerKind::Init | ContainerKind::Sidecar);
     let has_init = machine.containers.iter().any(|record| is_init(record.kind));
-    let is_held = has_init
-        && reason == "ContainerCreating"
-        && (record.kind == ContainerKind::Main
-            || (is_init(record.kind) && matches!(machine.sandbox, Sandbox::Ready)));
+    let is_held = has_init && reason == "ContainerCreating";
     let reason = if is_held { "PodInitializing" } else { reason };
     ContainerState {
         waiting: Some(ContainerStateWaiting {

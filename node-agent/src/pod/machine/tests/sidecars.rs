@@ -209,3 +209,14 @@ fn a_sidecar_of_a_finished_pod_can_end_cleanly_without_a_grace_period() {
         "5: Stop { container: 0, grace_s: 2 }"
     );
 }
+
+#[test]
+fn all_containers_wait_as_pod_initializing_even_before_the_sandbox_is_ready() {
+    let init = json!([{"name": "i"}, {"name": "s", "restartPolicy": "Always"}]);
+    let replay = Replay::new(pod(
+        json!({"initContainers": init, "containers": [{"name": "c"}]}),
+    ));
+
+    let status = replay.status(0);
+    assert_eq!(status.matches("PodInitializing").count(), 3, "{status}");
+}
