@@ -300,21 +300,29 @@ fn a_member_starts_when_its_state_is_ahead_of_a_superseded_log() {
             Box::new(|| done.send(()).unwrap()),
         );
         written.await.unwrap();
-        drop(wal);
 
         // A change of leader, so that the state ends in a later term than that log.
         for id in &others {
             cluster.stop_member(*id).await;
         }
-        for id in others.iter().chain([&old]) {
+        for id in &others {
             cluster.start_member(*id).await;
         }
+        cluster.leader().await;
+        cluster.start_member(old).await;
         within(cluster.members[&old].propose(put("k", "new")))
             .await
             .unwrap();
+
+        // A crash keeps the vote, which is durable before any state of its term. With the old one,
+        // the member might resume leading.
+        let vote = cluster.members[&old].parts.replica.log.vote();
+        wal.save_vote(vote, Box::new(|| ()));
+        drop(wal);
+
         // In such a crash, the member has not acknowledged those entries. So no leader may remember
         // that it has here.
-        for id in others.iter().chain([&old]) {
+        for id in [&old].into_iter().chain(&others) {
             cluster.stop_member(*id).await;
         }
         std::fs::remove_dir_all(&log).unwrap();
