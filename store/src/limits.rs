@@ -116,11 +116,25 @@ pub const PEER_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(5);
 pub const PEER_KEY_LOOKUP_TIMEOUT: Duration = Duration::from_secs(5);
 /// Interval of the probes on the control lane to each member.
 pub const PEER_PROBE_INTERVAL: Duration = Duration::from_millis(250);
-/// The other lanes are probed in one round of this many.
+/// The other lanes are probed in one round of this many while they are idle.
 pub const PEER_PROBE_ROUNDS: u64 = 4;
 /// Time without an answer to a probe, to which round trips are added, after which a connection is
 /// replaced.
 pub const PEER_SILENCE: Duration = Duration::from_millis(500);
+/// Size of the message that tests the path to a member. It exceeds a jumbo frame.
+pub(crate) const PATH_TEST_BYTES: usize = 10 << 10;
+/// Round trips that a path test may take beyond [`PEER_SILENCE`], including its handshakes.
+pub(crate) const PATH_TEST_ROUND_TRIPS: u32 = 8;
+/// Probes that must overtake a path test before it fails.
+pub(crate) const PATH_TEST_ANSWERS: u64 = 3;
+/// Silence at a member's peer URLs after which another process may move the member elsewhere.
+pub(crate) const HOLDER_SILENCE: Duration = Duration::from_secs(2);
+/// Time for one write of the log from which the disk counts as stalled in the choice of a leader.
+pub(crate) const DISK_STALL: Duration = Duration::from_millis(500);
+/// Stall of its disk after which a leader yields although it still applies entries.
+pub(crate) const LEADER_DISK_STALL_MAX: Duration = Duration::from_secs(10);
+/// Interval of the warnings of a rolled-back member that waits for other voters.
+pub(crate) const ROLLBACK_REMINDER: Duration = Duration::from_secs(10);
 /// The slowest link: a connection is not silent while the bytes ahead of a probe may still be under
 /// way at this rate.
 pub const PEER_BYTES_PER_SECOND_MIN: u64 = 200 << 10;

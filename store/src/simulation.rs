@@ -27,6 +27,8 @@ mod cluster;
 mod executor;
 mod faults;
 mod findings;
+mod gray_tests;
+mod images;
 mod network;
 mod operator;
 mod plan;

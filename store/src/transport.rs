@@ -71,7 +71,7 @@ pub enum Kind {
     FetchEnd,
     /// The hash of all keys at a revision.
     HashKv,
-    /// The etcd version that the member implements. With a body, it is a probe of `member::links`.
+    /// The etcd version that the member implements. `member::probes` gives it a body.
     Version,
     /// An append without entries.
     Heartbeat,

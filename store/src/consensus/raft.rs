@@ -138,6 +138,7 @@ pub struct Raft {
     /// Set before a shutdown: no election starts any more.
     is_retired: AtomicBool,
     sends_heartbeats: AtomicBool,
+    campaigns: AtomicBool,
     keep_entries: u64,
     retention: Retention,
 }
@@ -166,6 +167,7 @@ impl Raft {
             core,
             is_retired: AtomicBool::new(false),
             sends_heartbeats: AtomicBool::new(true),
+            campaigns: AtomicBool::new(true),
             keep_entries: options.keep_entries,
             retention,
         })
@@ -218,6 +220,15 @@ impl Raft {
             .borrow_watched()
             .local_committed
             .map(|id| id.index)
+    }
+
+    /// The term and the last entry that are on disk. A new vote hides the entry until the next
+    /// append.
+    pub(crate) fn synced(&self) -> (u64, Option<LogId>) {
+        let synced = self.core.watch_log_progress().get();
+        synced.map_or((0, None), |point| {
+            (point.vote.leader_id.term, point.last_log_id)
+        })
     }
 
     /// The index after the last entry that the newest snapshot covers.
@@ -343,7 +354,7 @@ impl Raft {
     /// # Errors
     /// When Raft has stopped.
     pub async fn campaign(&self, pre_vote: bool) -> Result<(), RaftError> {
-        if self.is_retired.load(Ordering::Relaxed) {
+        if self.is_retired.load(Ordering::Relaxed) || self.abstains() {
             return Ok(());
         }
 
@@ -362,6 +373,16 @@ impl Raft {
     /// Never starts an election again.
     pub fn disable_elections(&self) {
         self.is_retired.store(true, Ordering::Relaxed);
+    }
+
+    /// Whether this member may campaign, also when a leader asks it to. The only voter always may.
+    pub(crate) fn allow_campaigns(&self, allowed: bool) {
+        self.campaigns.store(allowed, Ordering::Relaxed);
+    }
+
+    fn abstains(&self) -> bool {
+        let me = *self.core.node_id();
+        !self.campaigns.load(Ordering::Relaxed) && self.state().membership.voter_ids().ne([me])
     }
 
     /// Whether reads may send heartbeats.
@@ -484,6 +505,10 @@ impl Raft {
         &self,
         request: TransferLeaderRequest,
     ) -> Result<TransferLeaderResponse, RaftError> {
+        if request.to_node_id() == self.core.node_id() && self.abstains() {
+            return Ok(Ok(()));
+        }
+
         self.core
             .handle_transfer_leader(request)
             .await
@@ -568,6 +593,9 @@ fn config(options: &RaftOptions) -> openraft::Config {
         // A restarted leader must not resume its leadership: its state may lack entries that it had
         // committed.
         enable_leader_restore: Some(false),
+        // A follower whose disk was rolled back gets its entries again. `member::rollback` keeps it
+        // from voting meanwhile.
+        allow_log_reversion: Some(!planted!(RollbackNotReplicated)),
         // Replicate in parallel with the leader's own disk write.
         broadcast_submitted_on_append: Some(true),
         // The member's election timer decides these, because it knows when this process did not

@@ -13,6 +13,7 @@ use super::election_timer::{ElectionTimer, Role};
 use super::idle::Idle;
 use super::leadership::Contact;
 use super::replica::Replica;
+use super::rollback::Rollback;
 use crate::consensus::raft::{RaftError, ServerState};
 use crate::consensus::types::{VoteRequest, VoteResponse};
 use crate::ids::MemberId;
@@ -23,15 +24,21 @@ use crate::transport::{Kind, Lane};
 pub(super) struct Elections {
     replica: Arc<Replica>,
     contact: Arc<Contact>,
+    rollback: Arc<Rollback>,
     /// A candidate with a longer log was refused, for its older term.
     saw_longer_log: AtomicBool,
 }
 
 impl Elections {
-    pub(super) fn new(replica: &Arc<Replica>, contact: &Arc<Contact>) -> Self {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        contact: &Arc<Contact>,
+        rollback: &Arc<Rollback>,
+    ) -> Self {
         Self {
             replica: replica.clone(),
             contact: contact.clone(),
+            rollback: rollback.clone(),
             saw_longer_log: AtomicBool::new(false),
         }
     }
@@ -96,7 +103,9 @@ impl Elections {
             }
             timer.set_slack(idle.slack(role));
 
-            if self.saw_longer_log.swap(false, Ordering::Relaxed) {
+            // A leader that has yielded for its links has the longest log, and would win again.
+            let is_unfit = has_changed && self.replica.links.are_mostly_degraded();
+            if self.saw_longer_log.swap(false, Ordering::Relaxed) || is_unfit {
                 timer.stand_back();
             }
 
@@ -161,6 +170,9 @@ impl Elections {
 
         match kind {
             _ if has_leader && !request.leadership_transfer => Ok(self.replica.raft.refuse_vote()),
+            _ if !self.rollback.may_elect(request.last_log_id) => {
+                Ok(self.replica.raft.refuse_vote())
+            }
             Kind::PreVote => self.replica.raft.handle_pre_vote(request).await,
             _ => {
                 let candidates_log = request.last_log_id;

@@ -307,12 +307,18 @@ impl Member {
     }
 
     /// Returns once the member table has these URLs for this member. `seeds` are peer URLs of
-    /// members that may have moved too.
+    /// members that may have moved too. It waits while another process answers as this member.
     ///
     /// # Errors
     /// `MemberUrlsInvalid`; `PeerUrlExists` when another member has one of them; `Stopped`.
     pub async fn move_to(&self, peer_urls: &[String], seeds: &[String]) -> Result<(), StoreError> {
         self.parts.moves.move_to(peer_urls, seeds).await
+    }
+
+    /// Moves this member back to these URLs whenever a copy of it has moved it elsewhere, and is
+    /// gone. Returns when the member stops.
+    pub async fn stay_at(&self, peer_urls: &[String]) {
+        self.parts.moves.stay_at(peer_urls).await;
     }
 }
 

@@ -1,58 +1,63 @@
-//! Probes the connections to all other members: how far each one is, and whether it answers at all.
+//! What the `probes` have found about each other member: how far it is, whether it answers, whether
+//! large messages reach it, and what it has reported.
 //!
 //! Timeouts follow the round trips found here. Nothing that is promised to clients rests on them:
 //! an estimate that is wrong costs an election, or time.
-//!
-//! A probe is a `Version` call with a body. A member of an older release answers with its version.
-//! Others report the members that do not answer them, from which the leader learns whom to yield to
-//! (`succession`).
 
-use std::collections::{BTreeMap, BTreeSet, HashSet};
-use std::sync::Arc;
+use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
 
-use bytes::Bytes;
-use futures::StreamExt;
-use futures::stream::FuturesUnordered;
-use parking_lot::Mutex;
+use parking_lot::{MappedMutexGuard, Mutex, MutexGuard};
 
-use super::leadership::Contact;
-use super::replica::Replica;
-use super::succession::{Reports, Succession};
-use crate::codec;
+use super::report::{Holder, Incarnation, Promise, Report};
 use crate::ids::MemberId;
-use crate::io::time::{Instant, Ticks};
+use crate::io::time::Instant;
 use crate::limits::{
-    CALL_ROUND_TRIPS, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS, PEER_ROUND_TRIP_MAX, PEER_SILENCE,
+    CALL_ROUND_TRIPS, HOLDER_SILENCE, PATH_TEST_ANSWERS, PATH_TEST_ROUND_TRIPS,
+    PEER_ROUND_TRIP_MAX, PEER_SILENCE,
 };
-use crate::transport::client::Client;
-use crate::transport::{LANES, Lane};
 
-/// The body of a probe, and the start of a report.
-const MARK: &[u8] = b"links";
+/// For each member that has reported, the members to which its calls do not get through.
+pub(super) type Reports = BTreeMap<MemberId, BTreeSet<MemberId>>;
 
-/// What the probes on the control lanes have found.
 #[derive(Default)]
 pub(super) struct Links(Mutex<BTreeMap<MemberId, Link>>);
 
 #[derive(Default)]
-struct Link {
+pub(super) struct Link {
     /// The latest round trips, newest first.
     samples: Option<[Duration; 3]>,
     /// When the first probe since the last answer was started.
     unanswered_since: Option<Instant>,
-    /// The members that do not answer it, by its last report.
+    pub(super) answers: u64,
+    /// Small messages get through, but a large one has not, or too slowly.
+    pub(super) is_degraded: bool,
+
+    // From its answers.
     unreached: Option<BTreeSet<MemberId>>,
+    incarnation: Option<Incarnation>,
+    pub(super) is_disk_stalled: bool,
+    pub(super) promise: Promise,
 }
 
 impl Link {
-    fn record(&mut self, round_trip: Duration, answer: &[u8]) {
+    pub(super) fn begin_probe(&mut self, now: Instant) {
+        self.unanswered_since.get_or_insert(now);
+    }
+
+    pub(super) fn record(&mut self, round_trip: Duration, report: &Report) {
         let [newest, older, _] = self.samples.unwrap_or([round_trip; 3]);
         self.samples = Some([round_trip, newest, older]);
         self.unanswered_since = None;
-        self.unreached = answer
-            .strip_prefix(MARK)
-            .and_then(|report| codec::decode(report).ok());
+        self.answers += 1;
+
+        let details = report.details.as_ref();
+        self.unreached.clone_from(&report.unreached);
+        self.incarnation = details.map(|details| details.incarnation);
+        self.is_disk_stalled = details.is_some_and(|details| details.is_disk_stalled);
+        if let Some(details) = details {
+            self.promise = self.promise.join(details.promise);
+        }
     }
 
     /// The median, because one slow answer is a stall or an outage, and not distance.
@@ -62,17 +67,49 @@ impl Link {
         samples[1].min(PEER_ROUND_TRIP_MAX)
     }
 
-    fn time_limit(&self) -> Duration {
+    pub(super) fn time_limit(&self) -> Duration {
         PEER_SILENCE + 2 * self.round_trip()
     }
 
-    fn is_silent(&self, now: Instant) -> bool {
+    /// Whether a path test has failed that began `elapsed` ago, at `answers_before`. Small messages
+    /// must have overtaken it: if they wait too, one of the two members is stalled.
+    pub(super) fn is_test_overdue(&self, elapsed: Duration, answers_before: u64) -> bool {
+        self.answers >= answers_before + PATH_TEST_ANSWERS
+            && elapsed >= PEER_SILENCE + PATH_TEST_ROUND_TRIPS * self.round_trip()
+    }
+
+    fn silence(&self, now: Instant) -> Duration {
         self.unanswered_since
-            .is_some_and(|since| now.saturating_duration_since(since) > self.time_limit())
+            .map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
+    }
+
+    pub(super) fn is_silent(&self, now: Instant) -> bool {
+        self.silence(now) > self.time_limit()
+    }
+
+    /// The process that has answered last, unless that is long ago.
+    pub(super) fn holder(&self, now: Instant) -> Option<Holder> {
+        if self.silence(now) > HOLDER_SILENCE + self.round_trip() {
+            return None;
+        }
+
+        Some(Holder {
+            incarnation: self.incarnation?,
+            answers: self.answers,
+        })
     }
 }
 
 impl Links {
+    /// Locks all links.
+    pub(super) fn to(&self, member: MemberId) -> MappedMutexGuard<'_, Link> {
+        MutexGuard::map(self.0.lock(), |links| links.entry(member).or_default())
+    }
+
+    pub(super) fn retain(&self, members: &[MemberId]) {
+        self.0.lock().retain(|member, _| members.contains(member));
+    }
+
     /// Zero until `member` has answered.
     pub(super) fn round_trip(&self, member: MemberId) -> Duration {
         self.0
@@ -96,99 +133,34 @@ impl Links {
         timeout + CALL_ROUND_TRIPS * self.farthest()
     }
 
-    /// The answer to a probe.
-    pub(super) fn report(&self) -> Bytes {
-        [MARK, &codec::encode(&self.unreached())].concat().into()
-    }
-
-    fn unreached(&self) -> BTreeSet<MemberId> {
+    pub(super) fn unreached(&self) -> BTreeSet<MemberId> {
         let now = Instant::now();
         self.0
             .lock()
             .iter()
-            .filter(|(_, link)| link.is_silent(now))
+            .filter(|(_, link)| link.is_silent(now) || link.is_degraded)
             .map(|(member, _)| *member)
             .collect()
+    }
+
+    pub(super) fn are_mostly_degraded(&self) -> bool {
+        let links = self.0.lock();
+        2 * links.values().filter(|link| link.is_degraded).count() > links.len()
     }
 
     /// The reports of `me`, and of the members that answer it.
     pub(super) fn reports(&self, me: MemberId) -> Reports {
         let own = self.unreached();
+        let now = Instant::now();
         let links = self.0.lock();
-        let answering = links.iter().filter(|(member, _)| !own.contains(member));
+
+        let answering = links.iter().filter(|(_, link)| !link.is_silent(now));
         let mut reports: Reports = answering
             .filter_map(|(member, link)| Some((*member, link.unreached.clone()?)))
             .collect();
         reports.insert(me, own);
         reports
     }
-}
-
-pub(super) async fn probe_all(replica: &Replica, contact: &Contact) {
-    // One timer for all probes, so that an idle member wakes up rarely.
-    let mut ticks = Ticks::new(PEER_PROBE_INTERVAL);
-    let (mut probes, mut probed) = (FuturesUnordered::new(), HashSet::new());
-    let mut succession = Succession::new(replica, contact);
-
-    for round in 0_u64.. {
-        let mut others = replica.member_ids();
-        if others.is_empty() {
-            // A member that joins has no configuration yet.
-            others.extend(replica.config.peers.keys());
-        }
-        others.retain(|member| *member != replica.config.id);
-        replica
-            .links
-            .0
-            .lock()
-            .retain(|member, _| others.contains(member));
-
-        for (member, lane) in others
-            .into_iter()
-            .flat_map(|member| LANES.map(|lane| (member, lane)))
-        {
-            let is_turn = lane == Lane::Control || round.is_multiple_of(PEER_PROBE_ROUNDS);
-            let client = is_turn.then(|| replica.client(member, lane)).flatten();
-            if let Some(client) =
-                client.filter(|client| lane == Lane::Control || client.is_connected())
-                && probed.insert((member, lane))
-            {
-                probes.push(probe(replica, client, lane));
-            }
-        }
-        succession.yield_to_better_connected().await;
-
-        loop {
-            tokio::select! {
-                biased;
-                () = replica.stop.cancelled() => return,
-                Some(done) = probes.next() => probed.remove(&done),
-                () = ticks.tick() => break,
-            };
-        }
-    }
-}
-
-/// Returns what it has probed.
-async fn probe(replica: &Replica, client: Arc<Client>, lane: Lane) -> (MemberId, Lane) {
-    let member = client.member();
-    let time_limit = {
-        let mut links = replica.links.0.lock();
-        let link = links.entry(member).or_default();
-        if lane == Lane::Control {
-            link.unanswered_since.get_or_insert_with(Instant::now);
-        }
-        link.time_limit()
-    };
-
-    // On the other lanes, a probe queues behind data.
-    if let Ok((answer, round_trip)) = client.probe(Bytes::from_static(MARK), time_limit).await
-        && lane == Lane::Control
-        && let Some(link) = replica.links.0.lock().get_mut(&member)
-    {
-        link.record(round_trip, &answer);
-    }
-    (member, lane)
 }
 
 #[cfg(test)]
@@ -199,19 +171,21 @@ mod tests {
     fn the_round_trip_follows_two_samples_but_not_one() {
         let mut link = Link::default();
         let estimates = [1, 1, 9000, 1, 1, 500, 500, 9000, 9000, 1, 1].map(|sample| {
-            link.record(Duration::from_millis(sample), b"");
+            link.record(Duration::from_millis(sample), &Report::default());
             link.round_trip().as_millis()
         });
         assert_eq!(estimates, [1, 1, 1, 1, 1, 1, 500, 500, 1000, 1000, 1]);
     }
 
     #[test]
-    fn only_a_member_of_this_release_reports_its_links() {
+    fn a_path_test_fails_only_if_small_messages_overtake_it() {
         let mut link = Link::default();
-        link.record(Duration::ZERO, &Links::default().report());
-        assert_eq!(link.unreached, Some(BTreeSet::new()));
+        assert!(!link.is_test_overdue(Duration::from_secs(60), 0));
 
-        link.record(Duration::ZERO, crate::version::ETCD_VERSION.as_bytes());
-        assert_eq!(link.unreached, None);
+        for _ in 0..PATH_TEST_ANSWERS {
+            link.record(Duration::from_millis(100), &Report::default());
+        }
+        assert!(!link.is_test_overdue(Duration::from_secs(1), 0));
+        assert!(link.is_test_overdue(Duration::from_secs(2), 0));
     }
 }

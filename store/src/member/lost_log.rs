@@ -193,12 +193,7 @@ impl LostLog {
                 .await
                 .map_err(|error| error.to_string())?;
         }
-
-        match kind {
-            Kind::Vote | Kind::PreVote | Kind::Heartbeat => Ok(()),
-            // Later messages of its stream may have overtaken it meanwhile.
-            _ => Err("this member has just been confirmed: send it again".to_owned()),
-        }
+        Ok(())
     }
 
     async fn exit_if_known(&self, only: Option<MemberId>) -> Option<Standing> {
@@ -301,12 +296,12 @@ fn duplicate(config: &MemberConfig) -> String {
     )
 }
 
-fn file(config: &MemberConfig, name: &str) -> PathBuf {
+pub(super) fn file(config: &MemberConfig, name: &str) -> PathBuf {
     config.data_dir.join("member").join(name)
 }
 
 /// `None` only for what does not exist, and never for what cannot be read.
-fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
+pub(super) fn present<T>(result: io::Result<T>) -> io::Result<Option<T>> {
     match result {
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
         result => result.map(Some),

@@ -23,6 +23,8 @@ pub struct Overview {
     pub applied: LogIndex,
     /// How long the log's current write has waited for the disk.
     pub disk_wait: Duration,
+    /// Its disk is older than what it has promised, and it has not caught up yet.
+    pub is_rolled_back: bool,
     pub members: Vec<ListedMember>,
     /// Those members that count for the quorum.
     pub voters: Vec<MemberId>,

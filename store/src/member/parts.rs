@@ -12,6 +12,7 @@ use tokio::sync::watch;
 use super::alarms::Quarantine;
 use super::authenticator::{Authenticator, Keys};
 use super::cluster_version::ClusterVersions;
+use super::copies::Copies;
 use super::corruption_check::CorruptionCheck;
 use super::defragment::Defragmenter;
 use super::elections::Elections;
@@ -22,6 +23,7 @@ use super::leases::Leases;
 use super::lost_log::{LostLog, Origin};
 use super::membership_changes::MembershipChanges;
 use super::moves::Moves;
+use super::probes::Probes;
 use super::propose::Proposer;
 use super::quota::SpaceQuota;
 use super::raft_config::Reconfiguration;
@@ -29,10 +31,11 @@ use super::read_index::Reads;
 use super::rebuild::Rebuild;
 use super::removal::Removal;
 use super::replica::Replica;
+use super::rollback::Rollback;
 use super::serving::Serving;
 use super::snapshots::Snapshots;
 use super::status_pages::StatusPages;
-use super::{Leadership, autocompact, links, log_compaction, member_list, publish};
+use super::{Leadership, autocompact, log_compaction, member_list, publish};
 use crate::consensus::rebuild::Rebuilder;
 use crate::consensus::requests::Requests;
 use crate::io::checkpoint::Checkpoints;
@@ -46,6 +49,7 @@ pub(super) struct Parts {
     pub(super) contact: Arc<Contact>,
     pub(super) elections: Elections,
     pub(super) failover: Failover,
+    pub(super) probes: Probes,
 
     // Requests.
     pub(super) serving: Arc<Serving>,
@@ -59,7 +63,8 @@ pub(super) struct Parts {
     pub(super) changes: Arc<MembershipChanges>,
     pub(super) moves: Moves,
     pub(super) removal: Removal,
-    pub(super) lost_log: LostLog,
+    pub(super) lost_log: Arc<LostLog>,
+    pub(super) rollback: Arc<Rollback>,
 
     // Maintenance.
     pub(super) quarantine: Arc<Quarantine>,
@@ -77,6 +82,7 @@ pub(super) struct Parts {
 pub(super) struct Prepared {
     pub(super) keys: Keys,
     pub(super) origin: Origin,
+    pub(super) is_rolled_back: bool,
     pub(super) requests: Arc<Requests>,
     pub(super) checkpoints: Checkpoints,
     pub(super) rebuilder: Rebuilder<State>,
@@ -89,9 +95,7 @@ const TASKS: &[(&str, Task)] = &[
     ("election timer", |parts| {
         parts.elections.run_timer().boxed()
     }),
-    ("probes", |parts| {
-        links::probe_all(&parts.replica, &parts.contact).boxed()
-    }),
+    ("probes", |parts| parts.probes.run().boxed()),
     ("failover", |parts| parts.failover.run().boxed()),
     ("leases", |parts| parts.leases.run().boxed()),
     ("log compaction", |parts| {
@@ -115,6 +119,7 @@ const TASKS: &[(&str, Task)] = &[
     ("lost log", |parts| {
         parts.lost_log.ask_while_unconfirmed().boxed()
     }),
+    ("rollback", |parts| parts.rollback.run().boxed()),
     ("removal", |parts| parts.removal.run().boxed()),
     ("member list", |parts| {
         member_list::save_changes(&parts.replica).boxed()
@@ -137,6 +142,7 @@ impl Parts {
         let Prepared {
             keys,
             origin,
+            is_rolled_back,
             requests,
             checkpoints,
             rebuilder,
@@ -148,6 +154,10 @@ impl Parts {
         let proposer = Arc::new(Proposer::new(&replica, requests));
         let reads = Arc::new(Reads::new(&replica));
 
+        let lost_log = Arc::new(LostLog::new(&replica, &serving, origin));
+        let rollback = Arc::new(Rollback::new(&replica, &lost_log, is_rolled_back));
+        let copies = Arc::new(Copies::new(&replica));
+
         let reconfiguration = Arc::new(Reconfiguration::new(&replica, &reads, &proposer));
         let changes = Arc::new(MembershipChanges::new(
             &replica,
@@ -158,13 +168,13 @@ impl Parts {
         let snapshots = Snapshots::new(&replica, &reads, &quarantine, checkpoints.clone());
 
         Self {
-            elections: Elections::new(&replica, &contact),
+            elections: Elections::new(&replica, &contact, &rollback),
+            probes: Probes::new(&replica, &contact, &rollback, &copies),
             failover: Failover::new(&replica),
             leases: Leases::new(&replica, &contact, &reads, &proposer),
             authenticator: Authenticator::new(&replica, &reads, &proposer, keys),
-            moves: Moves::new(&replica, &changes),
+            moves: Moves::new(&replica, &changes, &copies),
             removal: Removal::new(&replica),
-            lost_log: LostLog::new(&replica, &serving, origin),
             corruption_check: CorruptionCheck::new(&replica, &reads, &quarantine),
             rebuild: Rebuild::new(&replica, &quarantine, checkpoints, rebuilder),
             snapshots: Arc::new(snapshots),
@@ -172,7 +182,7 @@ impl Parts {
             defragmenter: Defragmenter::new(&replica),
             versions: ClusterVersions::new(&replica, &reads, &proposer),
             format: DataFormat::new(&replica, &reads),
-            pages: StatusPages::new(&replica),
+            pages: StatusPages::new(&replica, &rollback),
             replica,
             contact,
             serving,
@@ -180,6 +190,8 @@ impl Parts {
             reads,
             reconfiguration,
             changes,
+            lost_log,
+            rollback,
             quarantine,
         }
     }

@@ -8,10 +8,10 @@ use futures::FutureExt;
 use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
-use super::member_list;
 use super::parts::Parts;
 use super::read_index::encode_index;
 use super::replica::Replica;
+use super::{member_list, report};
 use crate::codec;
 use crate::consensus::wire;
 use crate::ids::{LeaseId, MemberId};
@@ -40,12 +40,13 @@ impl Service for PeerService {
         let Some(parts) = self.0.upgrade() else {
             return futures::future::ready(Some(Err("stopped".to_owned()))).boxed();
         };
-        if !parts.lost_log.is_unconfirmed() || !is_of_raft(kind) {
+        let is_admitted = || !parts.lost_log.is_unconfirmed() && parts.rollback.admits(from);
+        if !is_of_raft(kind) || is_admitted() {
             return dispatch(parts, from, kind, body, deferred);
         }
 
         async move {
-            match parts.lost_log.screen(from, kind).await {
+            match screen(&parts, from, kind).await {
                 Ok(()) => dispatch(parts, from, kind, body, deferred).await,
                 Err(reason) => Some(Err(reason)),
             }
@@ -57,6 +58,12 @@ impl Service for PeerService {
         let Some(parts) = self.0.upgrade() else {
             return;
         };
+        // A member that moves calls its own former address.
+        if member == parts.replica.config.id {
+            return;
+        }
+        parts.rollback.note_call();
+
         let replica = parts.replica.clone();
         parts.replica.tasks.spawn(async move {
             replica.raft.reset_backoff(member).await;
@@ -106,6 +113,22 @@ impl Service for PeerService {
     }
 }
 
+/// Decides on a message of Raft while this member cannot be sure of its own log.
+async fn screen(parts: &Parts, from: MemberId, kind: Kind) -> Result<(), String> {
+    if parts.lost_log.is_unconfirmed() {
+        parts.lost_log.screen(from, kind).await?;
+    }
+    if !parts.rollback.admits_soon(from).await {
+        return Err("this member is checking whether its disk was rolled back".to_owned());
+    }
+
+    match kind {
+        Kind::Vote | Kind::PreVote | Kind::Heartbeat => Ok(()),
+        // Later messages of its stream may have overtaken it meanwhile.
+        _ => Err("this member has just checked its log: send it again".to_owned()),
+    }
+}
+
 fn dispatch(
     parts: Arc<Parts>,
     from: MemberId,
@@ -119,8 +142,8 @@ fn dispatch(
         Kind::Append => async move { Some(append(&parts, body).await) }.boxed(),
         Kind::Heartbeat => async move { Some(heartbeat(&parts, body).await) }.boxed(),
         Kind::Propose => async move { parts.proposer.propose_for(body, deferred).await }.boxed(),
-        Kind::Version if !body.is_empty() => {
-            futures::future::ready(Some(Ok(parts.replica.links.report()))).boxed()
+        Kind::Version if report::is_probe(&body) => {
+            futures::future::ready(Some(Ok(parts.probes.answer(from, &body)))).boxed()
         }
         _ => async move { Some(call(&parts, from, kind, body).await) }.boxed(),
     }

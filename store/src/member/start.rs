@@ -23,7 +23,7 @@ use super::parts::{Parts, Prepared};
 use super::peer_service::PeerService;
 use super::recovery::{self, Others, Recovered};
 use super::replica::Replica;
-use super::{Leadership, MemberConfig, StartError};
+use super::{Leadership, MemberConfig, StartError, rollback};
 use crate::cluster::Address;
 use crate::cluster::versions::Versions;
 use crate::consensus::StateMachine;
@@ -80,6 +80,9 @@ pub(super) async fn start_on(
 
     let mode = identify(&mut config, &dialer).await?;
     let origin = Origin::examine(&config).await?;
+    let is_rolled_back = rollback::is_marked(&config)
+        .await
+        .map_err(|error| data(&config.data_dir, &error))?;
 
     let metrics = Arc::new(Metrics::new());
     for (name, stage, _) in gates::KNOWN {
@@ -151,6 +154,7 @@ pub(super) async fn start_on(
     let prepared = Prepared {
         keys,
         origin,
+        is_rolled_back,
         requests,
         checkpoints,
         rebuilder,

@@ -10,6 +10,7 @@ use parking_lot::Mutex;
 use serde::Serialize;
 
 use super::replica::Replica;
+use super::rollback::Rollback;
 use super::{OVERVIEW_PATH, Overview, alarms, member_list, quota};
 use crate::version::version_json;
 
@@ -50,13 +51,15 @@ impl<'a> Listed<'a> {
 
 pub(super) struct StatusPages {
     replica: Arc<Replica>,
+    rollback: Arc<Rollback>,
     note: Mutex<serde_json::Value>,
 }
 
 impl StatusPages {
-    pub(super) fn new(replica: &Arc<Replica>) -> Self {
+    pub(super) fn new(replica: &Arc<Replica>, rollback: &Arc<Rollback>) -> Self {
         Self {
             replica: replica.clone(),
+            rollback: rollback.clone(),
             note: Mutex::default(),
         }
     }
@@ -104,6 +107,7 @@ impl StatusPages {
             committed: status.committed,
             applied: status.applied,
             disk_wait: replica.log.busy_for(),
+            is_rolled_back: self.rollback.is_recovering(),
             members: member_list::applied(replica).members,
             voters: replica.raft.state().membership.voter_ids().collect(),
             size_bytes: replica.reader.size().total,

@@ -4,24 +4,34 @@
 //! a blocked peer port, a leader would stay for good and serve nobody else. The followers cannot
 //! vote it out, because it keeps their logs moving, so that each finds the other's stale. So the
 //! leader yields.
+//!
+//! Heartbeats are small and need no disk, so they prove little. A link that carries no large
+//! messages counts as none, and a member whose disk is stalled has no links.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
 use std::time::Duration;
 
 use super::leadership::Contact;
+use super::links::Reports;
 use super::replica::Replica;
+use crate::codec;
+use crate::consensus::raft::LeaderState;
+use crate::consensus::types::TransferLeaderRequest;
 use crate::ids::MemberId;
-use crate::limits::{MEMBER_STABLE, PEER_PROBE_INTERVAL, PROMOTE_LAG_ENTRIES, YIELD_DELAY};
-
-/// For each member that has reported, the members that do not answer it.
-pub(super) type Reports = BTreeMap<MemberId, BTreeSet<MemberId>>;
+use crate::limits::{
+    DISK_STALL, LEADER_DISK_STALL_MAX, MEMBER_STABLE, PEER_PROBE_INTERVAL, PROMOTE_LAG_ENTRIES,
+    TRANSFER_TIMEOUT, YIELD_DELAY,
+};
+use crate::transport::{Kind, Lane};
 
 pub(super) struct Succession<'a> {
-    replica: &'a Replica,
+    replica: &'a Arc<Replica>,
     contact: &'a Contact,
     /// For how long there has been a better leader. Counted in rounds of probes, so that a stall
     /// adds nothing.
     outranked_for: Option<Duration>,
+    /// The next entry to apply, in the last round.
+    next_applied: u64,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -32,7 +42,7 @@ struct Successor {
 }
 
 /// The one of `candidates` with two-way links to most voters, if these are a quorum, and more than
-/// the leader has.
+/// the leader has. The last one wins a tie.
 fn successor(
     leader: MemberId,
     voters: &[MemberId],
@@ -65,29 +75,33 @@ fn successor(
 }
 
 impl<'a> Succession<'a> {
-    pub(super) fn new(replica: &'a Replica, contact: &'a Contact) -> Self {
+    pub(super) fn new(replica: &'a Arc<Replica>, contact: &'a Contact) -> Self {
         Self {
             replica,
             contact,
             outranked_for: None,
+            next_applied: 0,
         }
     }
 
     /// Called once per round of probes.
-    pub(super) async fn yield_to_better_connected(&mut self) {
+    pub(super) fn yield_to_better_leader(&mut self) {
         let outranked_for = self
             .outranked_for
             .take()
             .map_or(Duration::ZERO, |time| time + PEER_PROBE_INTERVAL);
-        let Some(Successor { member, is_urgent }) = self.better_connected() else {
+        let Some(Successor { member, is_urgent }) = self.better_leader() else {
             return;
         };
 
-        // Reports lag, and a leader that stalls looks unreachable.
-        let delay = self
-            .replica
-            .links
-            .stretch(self.contact.width() * YIELD_DELAY);
+        // Reports lag, and a leader that stalls looks unreachable. No stall fails a path test.
+        let links = &self.replica.links;
+        let width = if links.are_mostly_degraded() {
+            1
+        } else {
+            self.contact.width()
+        };
+        let delay = links.stretch(width * YIELD_DELAY);
         let delay = if is_urgent {
             delay
         } else {
@@ -98,34 +112,81 @@ impl<'a> Succession<'a> {
             return;
         }
 
-        tracing::warn!(to = %member, "transferring leadership: some members cannot exchange calls with this one");
-        // Fails only when Raft has stopped.
-        let _ = self.replica.raft.transfer_leader(member).await;
+        if self.replica.log.busy_for() >= DISK_STALL {
+            tracing::warn!(to = %member, "transferring leadership: this member's disk is stalled");
+        } else {
+            tracing::warn!(to = %member, "transferring leadership: some members cannot exchange calls with this one");
+        }
+        self.replica
+            .tasks
+            .spawn(yield_to(self.replica.clone(), member));
     }
 
-    fn better_connected(&self) -> Option<Successor> {
+    fn better_leader(&mut self) -> Option<Successor> {
         self.replica.leader().filter(|leader| leader.is_self)?;
-        let raft = self
-            .replica
-            .raft
-            .leader_state()
-            .filter(|raft| raft.is_membership_committed)?;
+        let raft = self.replica.raft.leader_state()?;
+        let me = self.replica.config.id;
+        let voters: Vec<MemberId> = raft.membership.voter_ids().collect();
 
-        let voters = Vec::from_iter(raft.membership.voter_ids());
-        let is_caught_up = |voter: &MemberId| {
-            let matched = raft
-                .followers
-                .get(voter)
-                .and_then(|follower| follower.matched);
-            matched.is_some_and(|matched| matched + PROMOTE_LAG_ENTRIES >= raft.last_index)
+        let mut reports = self.replica.links.reports(me);
+        for (member, unreached) in &mut reports {
+            let is_stalled = match *member == me {
+                true => self.is_held_up_by_disk(&raft),
+                false => self.replica.links.to(*member).is_disk_stalled,
+            };
+            if is_stalled {
+                unreached.extend(&voters);
+            }
+        }
+
+        // A promotion that is not committed may never have reached its learner.
+        let committed = self.replica.raft.state().committed_membership;
+        let matched = |voter: &MemberId| raft.followers.get(voter)?.matched;
+        let mut candidates: Vec<MemberId> = committed.voter_ids().collect();
+        candidates.retain(|voter| *voter != me && voters.contains(voter));
+        candidates.sort_by_key(matched);
+
+        // A leader that serves nobody cannot wait for its successor to catch up.
+        let found = successor(me, &voters, &candidates, &reports)?;
+        let is_caught_up = matched(&found.member)
+            .is_some_and(|matched| matched + PROMOTE_LAG_ENTRIES >= raft.last_index);
+        (found.is_urgent || (is_caught_up && raft.is_membership_committed)).then_some(found)
+    }
+
+    /// Followers commit without the leader's disk, so a short stall is harmless while entries are
+    /// still applied. Yielding is not: Raft then waits for the disk to record the new leader.
+    fn is_held_up_by_disk(&mut self, raft: &LeaderState) -> bool {
+        let next = self.replica.progress.borrow().next;
+        let stands_still = std::mem::replace(&mut self.next_applied, next) == next;
+
+        // Twice a follower's limit, so that followers on the same hardware have reported by then.
+        let limit = match stands_still && next <= raft.last_index {
+            true => 2 * DISK_STALL,
+            false => LEADER_DISK_STALL_MAX,
         };
-        let candidates = Vec::from_iter(voters.iter().copied().filter(is_caught_up));
-        successor(
-            self.replica.config.id,
-            &voters,
-            &candidates,
-            &self.replica.links.reports(self.replica.config.id),
-        )
+        self.replica.log.busy_for() >= limit
+    }
+}
+
+async fn yield_to(replica: Arc<Replica>, successor: MemberId) {
+    let vote = replica.raft.vote();
+    // Fails only when Raft has stopped.
+    let _ = replica.raft.transfer_leader(successor).await;
+
+    // The successor campaigns once it has this member's last entries, which may never arrive. So
+    // it is asked again, without them. It ignores that if the vote has changed.
+    let patience = replica
+        .links
+        .stretch(2 * replica.config.timing.election_min);
+    if replica.pause(patience).await
+        && vote.leader_id.node_id == replica.config.id
+        && let Some(client) = replica.client(successor, Lane::Control)
+    {
+        let request = codec::encode(&TransferLeaderRequest::new(vote, successor, None));
+        // If this fails too, the missing heartbeats cause an election.
+        let _ = client
+            .call(Kind::TransferLeader, request.into(), TRANSFER_TIMEOUT)
+            .await;
     }
 }
 

@@ -8,7 +8,7 @@ use super::cluster::Cluster;
 use super::faults::FAULTS;
 use super::plan::{Plan, RECOVERY_MAX};
 use super::planted::BUGS;
-use super::progress::LASTING;
+use super::progress::{LASTING, Lasting};
 use super::time::{sleep, timeout};
 use super::{Bug, Run, clients, executor, operator, planted, simulate, timeline};
 use crate::member::{Timing, Tuning};
@@ -25,6 +25,7 @@ const SEEDS_FOR_COVERAGE: u32 = 200;
 const RARE_PATHS: &[&str] = &[
     "applied snapshot",
     "cannot prepare or remove a log segment",
+    "disk rolled back",
     "fetched the state from another member",
     "finished scheduled compaction",
     "joining an existing cluster",
@@ -32,6 +33,7 @@ const RARE_PATHS: &[&str] = &[
     "log lost",
     "member removed",
     "power lost with unsynced writes",
+    "recovered from the rollback",
     "removed unsynced frames from the end of the log",
     "state damaged",
     "replaced a silent connection",
@@ -200,23 +202,46 @@ fn a_learner_does_not_campaign_when_the_leader_dies() {
 #[test]
 fn a_connected_majority_serves_while_a_fault_lasts() {
     for (seed, lasting) in (0..).zip(LASTING) {
-        let plan = Plan {
-            length: Duration::ZERO,
-            lasting: Some(*lasting),
-            ..short(seed)
-        };
-        let run = simulate(
-            Plan {
-                timing: Timing::default(),
-                tuning: Tuning {
-                    pre_vote: true,
-                    ..plan.tuning
-                },
-                ..plan
-            },
-            None,
-        );
+        let run = simulate(only(*lasting, seed), None);
         assert!(run.failure.is_none(), "{}", report(seed, &run));
+    }
+}
+
+#[test]
+fn each_gray_fault_does_harm_without_its_defence() {
+    for (lasting, bug) in [
+        (Lasting::BlackHole, Bug::OnlySmallProbes),
+        (Lasting::Trickle, Bug::OnlySmallProbes),
+        (Lasting::Clone, Bug::CopyTrusted),
+        (Lasting::Rollback, Bug::RollbackTrusted),
+    ] {
+        let seed = (0..10).find(|seed| simulate(only(lasting, *seed), Some(bug)).failure.is_some());
+        let seed = seed.unwrap_or_else(|| panic!("{lasting:?} does not find {bug:?}"));
+
+        let run = simulate(only(lasting, seed), None);
+        assert!(run.failure.is_none(), "{}", report(seed, &run));
+    }
+}
+
+/// One lasting fault, and no others.
+fn only(lasting: Lasting, seed: u64) -> Plan {
+    Plan {
+        lasting: Some(lasting),
+        ..calm(seed)
+    }
+}
+
+/// Three members with the default timing, and no faults.
+pub(super) fn calm(seed: u64) -> Plan {
+    let plan = short(seed);
+    Plan {
+        length: Duration::ZERO,
+        timing: Timing::default(),
+        tuning: Tuning {
+            pre_vote: true,
+            ..plan.tuning
+        },
+        ..plan
     }
 }
 

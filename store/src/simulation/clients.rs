@@ -5,6 +5,7 @@ use std::cell::RefCell;
 use std::rc::Rc;
 use std::time::Duration;
 
+use kontiki_api::etcdserverpb as pb;
 use kontiki_history::{
     Delivery, History, LeaseId, Operation, Outcome, Request, Response, Revision, Watch, Workload,
 };
@@ -14,6 +15,7 @@ use super::executor::{below, between, draw, millis, now, one_in};
 use super::task::spawn_local;
 use super::time::{sleep, timeout};
 use super::timeline::count;
+use crate::command::Command;
 
 const WATCHERS: usize = 3;
 /// Longer than a member works on a request.
@@ -31,6 +33,14 @@ pub(super) fn start(cluster: &Rc<Cluster>, record: &Record) {
     for client in 0..WATCHERS {
         spawn_local(keep_watching(cluster.clone(), record.clone(), client));
     }
+}
+
+/// A log entry of about `size` bytes that changes nothing, and so needs no place in the history.
+pub(super) fn no_op(size: usize) -> Command {
+    Command::DeleteRange(pb::DeleteRangeRequest {
+        key: vec![b'~'; size].into(),
+        ..Default::default()
+    })
 }
 
 async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {

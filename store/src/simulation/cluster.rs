@@ -22,7 +22,7 @@ use crate::member::{Member, MemberConfig, Peer, StartError};
 use crate::url::Address;
 
 /// Machines that join later are numbered below this too.
-const MACHINES_MAX: usize = 32;
+pub(super) const MACHINES_MAX: usize = 32;
 pub(super) const POLL: Duration = Duration::from_millis(20);
 
 pub(super) struct Cluster {
@@ -38,6 +38,7 @@ pub(super) struct Cluster {
 
 pub(super) struct Machine {
     pub(super) number: usize,
+    pub(super) config: MemberConfig,
     pub(super) disk: SimulatedDisk,
     pub(super) process: RefCell<Rc<Process>>,
     serving: RefCell<Option<Serving>>,
@@ -110,6 +111,7 @@ impl Cluster {
         let machine = Rc::new(Machine {
             number,
             process: RefCell::new(Process::new(String::new(), &SimulatedDisk::default())),
+            config,
             disk,
             serving: RefCell::default(),
             holds: Cell::new(0),
@@ -117,7 +119,7 @@ impl Cluster {
             is_retired: Cell::new(false),
         });
         self.machines.borrow_mut().push(machine.clone());
-        spawn_local(machine.clone().supervise(config, self.switch.clone()));
+        spawn_local(machine.clone().supervise(self.switch.clone()));
         machine
     }
 
@@ -194,22 +196,21 @@ impl Machine {
         self.holds.set(self.holds.get() - 1);
     }
 
-    async fn supervise(self: Rc<Self>, config: MemberConfig, switch: Switch) {
+    async fn supervise(self: Rc<Self>, switch: Switch) {
         while !self.is_retired.get() {
             if self.holds.get() == 0 {
                 let process = Process::new(format!("m{}", self.number), &self.disk);
                 process.is_damaged.set(self.is_damaged.get());
                 self.process.replace(process.clone());
                 // It ends only with the process.
-                let _ =
-                    spawn_in(&process, self.clone().serve(config.clone(), switch.clone())).await;
+                let _ = spawn_in(&process, self.clone().serve(switch.clone())).await;
                 sleep(millis(1, 200)).await;
             }
             sleep(POLL).await;
         }
     }
 
-    async fn serve(self: Rc<Self>, config: MemberConfig, switch: Switch) {
+    async fn serve(self: Rc<Self>, switch: Switch) {
         /// Lets go of the member while its process is still the current one.
         struct Withdraw(Rc<Machine>);
         impl Drop for Withdraw {
@@ -219,7 +220,7 @@ impl Machine {
         }
         let _withdraw = Withdraw(self.clone());
         note("starts");
-        match Member::start_on(config, switch.port(self.number)).await {
+        match Member::start_on(self.config.clone(), switch.port(self.number)).await {
             Ok(member) => {
                 member.ready().await;
                 let options = EdgeConfig {

@@ -8,7 +8,8 @@ use tokio::sync::oneshot;
 
 use super::cluster::{Cluster, Machine, Serving};
 use super::executor::{below, between, millis, now, one_in};
-use super::network::Link;
+use super::images;
+use super::network::{Bottleneck, Link};
 use super::task::spawn_local;
 use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
@@ -37,6 +38,9 @@ listed! {
         FailedRetirement,
         FullDisk,
         SlowDisk,
+        HungDisk,
+        /// A copy of the disk runs at another address.
+        CopiedDisk,
         Isolation,
         OneWayPartition,
         /// Between two machines only.
@@ -44,6 +48,8 @@ listed! {
         /// Of the connections to a machine, or of those that it opens.
         Firewall,
         SilentConnections,
+        SmallMtu,
+        Throttle,
         Delay,
         Reset,
         Pause,
@@ -166,6 +172,22 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
                 disk.set(|faults| faults.sync_time = if is_on { slow } else { usual })
             })
             .await;
+        }
+        Fault::HungDisk => {
+            disk.hang(length);
+            sleep(length).await;
+        }
+        Fault::CopiedDisk => {
+            images::run_copy(&cluster, &machine, images::Intent::Stay, length).await;
+        }
+        Fault::SmallMtu => {
+            // Values are small, so the limit is too.
+            let mtu = Bottleneck::Mtu(130 + below(400) as usize);
+            switch.narrow(&links.concat(), mtu, length).await;
+        }
+        Fault::Throttle => {
+            let rate = Bottleneck::BytesPerSecond(500 + below(10_000) as u32);
+            switch.narrow(&links[below(2) as usize], rate, length).await;
         }
         Fault::Isolation => switch.block(&links.concat(), length).await,
         Fault::OneWayPartition => switch.block(&links[below(2) as usize], length).await,

@@ -1,5 +1,5 @@
-//! TCP between simulated machines. Bytes are delayed, held back by partitions, lost on silent
-//! connections and cut off by resets, never reordered.
+//! TCP between simulated machines. Bytes are delayed, throttled, held back by partitions or for
+//! their size, lost on silent connections and cut off by resets, never reordered.
 
 use std::collections::{BTreeMap, VecDeque};
 use std::io;
@@ -36,8 +36,18 @@ struct State {
     /// The same for connections, by who has opened them to whom: a firewall before the peer port.
     firewalls: BTreeMap<Link, u32>,
     delays: BTreeMap<Link, Duration>,
+    /// With the time at which each ends.
+    bottlenecks: BTreeMap<Link, (Bottleneck, Duration)>,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
     pipes: Vec<Weak<Mutex<Pipe>>>,
+}
+
+#[derive(Clone, Copy)]
+pub(super) enum Bottleneck {
+    /// A larger write is lost, and holds up all that follows it on its connection.
+    Mtu(usize),
+    /// For each connection, as with fair queueing.
+    BytesPerSecond(u32),
 }
 
 /// One direction of a connection.
@@ -50,6 +60,8 @@ struct Pipe {
     is_silent: bool,
     /// With the time of arrival. An empty one is the end of the stream.
     segments: VecDeque<(Duration, Bytes)>,
+    /// When a bottleneck has let the last segment through.
+    busy_until: Duration,
     is_reset: bool,
     reader: Option<Waker>,
 }
@@ -125,6 +137,27 @@ impl Switch {
     /// New ones work.
     pub(super) fn silence(&self, links: &[Link]) {
         self.pipes(links, |pipe| pipe.is_silent = true);
+    }
+
+    pub(super) async fn narrow(&self, links: &[Link], bottleneck: Bottleneck, length: Duration) {
+        let narrowed = links
+            .iter()
+            .map(|link| (*link, (bottleneck, now() + length)));
+        self.0.lock().bottlenecks.extend(narrowed);
+        sleep(length).await;
+    }
+
+    /// When a segment of `size` bytes leaves, if it is sent now.
+    fn departure(&self, pipe: &Pipe, size: usize) -> Duration {
+        let start = pipe.busy_until.max(now());
+        let passed = match self.0.lock().bottlenecks.get(&pipe.link) {
+            Some(&(Bottleneck::Mtu(mtu), end)) if size > mtu => end,
+            Some(&(Bottleneck::BytesPerSecond(rate), end)) => {
+                end.min(start + Duration::from_secs(size as u64) / rate)
+            }
+            _ => start,
+        };
+        passed.max(start)
     }
 
     pub(super) fn set_latency(&self, latency: Duration) {
@@ -271,7 +304,8 @@ impl Socket {
         if pipe.is_reset {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
-        let arrival = now() + self.switch.travel_time(pipe.link);
+        pipe.busy_until = self.switch.departure(&pipe, bytes.len());
+        let arrival = pipe.busy_until + self.switch.travel_time(pipe.link);
         pipe.segments.push_back((arrival, bytes));
         if let Some(reader) = pipe.reader.take() {
             wake_at(arrival, reader);

@@ -15,6 +15,7 @@ use super::executor::{below, between, millis, now, one_in};
 use super::network::url;
 use super::time::{sleep, timeout};
 use super::timeline::{count, fail, note};
+use super::{clients, images};
 use crate::error::StoreError;
 use crate::ids::MemberId;
 use crate::member::Member;
@@ -29,9 +30,10 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
         sleep(between(plan.calm, 4 * plan.calm)).await;
         let (size, machine) = (cluster.machines().len(), cluster.any());
         if plan.damages_files && (!plan.changes_members || one_in(2)) {
-            match below(3) {
+            match below(4) {
                 0 => damage_state(&machine).await,
                 1 => damage_log(&cluster, &machine).await,
+                2 => roll_back(&cluster, &machine).await,
                 _ => lose_log(&cluster, &machine).await,
             }
         } else if size == 3 || (size == 4 && one_in(2)) {
@@ -177,6 +179,20 @@ async fn damage_state(machine: &Machine) {
     }
     machine.is_damaged.set(false);
     count("state damaged");
+}
+
+/// The member must catch up.
+async fn roll_back(cluster: &Cluster, machine: &Machine) {
+    let image = images::take(machine);
+    sleep(millis(10, 3000)).await;
+
+    // Other faults may restart all that remember its promises. So first, no quorum may rest on it.
+    let commit_without_it = until(cluster, async |member| {
+        member.propose(clients::no_op(1)).await.ok().map(drop)
+    });
+    images::restore(machine, &image, commit_without_it).await;
+    images::await_recovery(machine).await;
+    count("disk rolled back");
 }
 
 /// The member must refuse to start, and is replaced.

@@ -1,5 +1,5 @@
-//! Checks that a connected majority serves while one fault of the network lasts, and all members
-//! soon after its end.
+//! Checks that a connected majority serves while one fault lasts, and all members soon after its
+//! end.
 //!
 //! It runs before the other faults, which would widen the timeouts. Each bound is that of a LAN,
 //! plus round trips.
@@ -10,16 +10,24 @@ use std::time::Duration;
 use futures::future::{join, join_all};
 use kontiki_history::{Key, Outcome, Request, Value};
 
-use super::clients::{Record, send};
+use super::clients::{Record, no_op, send};
 use super::cluster::{Cluster, Machine, POLL};
 use super::executor::{below, now, one_in};
 use super::faults::both_ways;
+use super::images::{self, Intent};
+use super::network::Bottleneck;
 use super::plan::RECOVERY_MAX;
 use super::time::{reach, sleep, timeout};
 use super::timeline::{count, note};
 
 /// From the start of a fault until the majority serves.
 const FAILOVER_MAX: Duration = Duration::from_secs(2);
+/// The same for a fault that lets heartbeats through.
+const GRAY_FAILOVER_MAX: Duration = Duration::from_secs(3);
+const MTU: usize = 1300;
+const TRICKLE_BYTES_PER_SECOND: u32 = 4000;
+/// Of an entry that needs several packets.
+const LARGE_BYTES: usize = 3000;
 /// From the end of a fault until all members serve.
 const HEALING_MAX: Duration = Duration::from_secs(3);
 /// For one write and one read.
@@ -46,6 +54,15 @@ listed! {
         Silence,
         /// No machine reaches another, and their old connections never recover.
         LongPartition,
+        /// Large packets to and from one machine are lost.
+        BlackHole,
+        /// What one machine sends gets through, but hardly faster than its heartbeats.
+        Trickle,
+        DiskHang,
+        /// A copy of one machine tries to take its place.
+        Clone,
+        /// A member forgets writes that only a bare quorum had.
+        Rollback,
     }
 }
 
@@ -77,11 +94,28 @@ pub(super) async fn check(
         .iter()
         .flat_map(|machine| machine.links()[0].clone())
         .collect::<Vec<_>>();
-    let length = trial.stretch(FAILOVER_MAX) + OBSERVED + trial.stretch(SERVICE_MAX);
+    let failover_max = trial.stretch(match lasting {
+        Lasting::BlackHole | Lasting::Trickle | Lasting::DiskHang => GRAY_FAILOVER_MAX,
+        _ => FAILOVER_MAX,
+    });
+    let length = failover_max + OBSERVED + trial.stretch(SERVICE_MAX);
 
     let fault = async {
         match lasting {
-            Lasting::Distance => {}
+            Lasting::Distance | Lasting::Clone | Lasting::Rollback => {}
+            Lasting::BlackHole => {
+                switch
+                    .narrow(&links.concat(), Bottleneck::Mtu(MTU), length)
+                    .await
+            }
+            Lasting::Trickle => {
+                let rate = Bottleneck::BytesPerSecond(TRICKLE_BYTES_PER_SECOND);
+                switch.narrow(&links[0], rate, length).await;
+            }
+            Lasting::DiskHang => {
+                target.disk.hang(length);
+                sleep(length).await;
+            }
             Lasting::OneDirection => switch.block(&links[below(2) as usize], length).await,
             Lasting::InboundPort => switch.filter(&links[1], length).await,
             Lasting::OutboundPort => switch.filter(&links[0], length).await,
@@ -101,8 +135,15 @@ pub(super) async fn check(
         match lasting {
             Lasting::Distance => trial.move_apart().await,
             Lasting::Silence | Lasting::LongPartition => Ok(()),
+            Lasting::Clone => trial.clone_machine(&target).await,
+            Lasting::Rollback => trial.roll_back(&target).await,
             _ => {
-                sleep(trial.stretch(FAILOVER_MAX)).await;
+                // Some faults show only when there is work to do.
+                let _ = timeout(
+                    failover_max,
+                    join(write_large(&cluster.any()), sleep(failover_max)),
+                )
+                .await;
                 trial
                     .keeps_serving(everybody / 2 + 1, OBSERVED, trial.stretch(SERVICE_MAX))
                     .await
@@ -116,6 +157,14 @@ pub(super) async fn check(
     trial
         .keeps_serving(everybody, Duration::ZERO, trial.stretch(SERVICE_MAX))
         .await
+}
+
+async fn write_large(machine: &Machine) -> bool {
+    let write = machine.call(async |serving| serving.member.propose(no_op(LARGE_BYTES)).await);
+    match write {
+        Some(write) => matches!(write.await, Ok(Ok(_))),
+        None => false,
+    }
 }
 
 struct Trial<'a> {
@@ -159,6 +208,64 @@ impl Trial<'_> {
         }
     }
 
+    /// The copy exits, and nobody notices that it was there.
+    async fn clone_machine(&self, original: &Machine) -> Result<(), String> {
+        let everybody = self.cluster.machines().len();
+        let length = self.stretch(HEALING_MAX);
+
+        let copy = images::run_copy(self.cluster, original, Intent::Move, length);
+        let serving = self.keeps_serving(everybody, length, self.stretch(SERVICE_MAX));
+        match join(copy, serving).await {
+            (true, served) => served,
+            (false, _) => Err("the copy keeps running".to_owned()),
+        }
+    }
+
+    /// The rolled-back member meets only those that have missed the writes which it forgot. If they
+    /// elect a leader, the history shows the loss.
+    async fn roll_back(&self, forgetful: &Machine) -> Result<(), String> {
+        let switch = &self.cluster.switch;
+        let image = images::take(forgetful);
+        self.await_all().await;
+        sleep(self.stretch(OBSERVED)).await;
+
+        let mut others = self.cluster.machines();
+        others.retain(|machine| machine.number != forgetful.number);
+        let (laggards, partners) = others.split_at(others.len() / 2);
+        let links_of = |machines: &[Rc<Machine>]| -> Vec<_> {
+            machines
+                .iter()
+                .flat_map(|machine| machine.links().concat())
+                .collect()
+        };
+        let length = self.stretch(HEALING_MAX);
+
+        // The reset drops the entries that wait for the laggards.
+        let cut = links_of(laggards);
+        join(switch.block(&cut, length), self.try_for(forgetful, length)).await;
+        switch.reset(&cut);
+
+        images::restore(forgetful, &image, async {}).await;
+        let cut = links_of(partners);
+        join(
+            switch.block(&cut, length),
+            self.try_for(&laggards[0], length),
+        )
+        .await;
+
+        let recovered = timeout(RECOVERY_MAX, images::await_recovery(forgetful)).await;
+        recovered.map_err(|_| "the rolled-back member does not catch up".to_owned())
+    }
+
+    async fn try_for(&self, machine: &Machine, length: Duration) {
+        let attempts = async {
+            while !self.serves(machine).await {
+                sleep(POLL).await;
+            }
+        };
+        let _ = timeout(length, attempts).await;
+    }
+
     async fn keeps_serving(
         &self,
         members: usize,
@@ -168,15 +275,14 @@ impl Trial<'_> {
         let (end, machines) = (now() + length, self.cluster.machines());
         loop {
             let next = now() + OBSERVED / 4;
-            let served = join_all(
-                machines
-                    .iter()
-                    .map(|machine| timeout(limit, self.serves(machine))),
-            )
-            .await;
+            let served =
+                join_all(machines.iter().map(|machine| {
+                    timeout(limit, join(self.serves(machine), write_large(machine)))
+                }))
+                .await;
             let serving = served
                 .into_iter()
-                .filter(|served| matches!(served, Ok(true)))
+                .filter(|served| matches!(served, Ok((true, true))))
                 .count();
             if serving < members {
                 return Err(format!(

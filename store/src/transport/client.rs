@@ -16,7 +16,7 @@ use futures::stream::FuturesUnordered;
 use parking_lot::Mutex;
 use tokio_util::sync::CancellationToken;
 
-use super::connection::{Call, Connection};
+use super::connection::{Call, Connection, Disposable};
 use super::dial::Dialer;
 use super::handshake::Refusal;
 use super::{ANY_MEMBER, Identity, Kind, Lane, PeerError};
@@ -280,16 +280,33 @@ impl Client {
         self.open_connection().is_some()
     }
 
+    /// Whether bytes are under way, or an attempt to connect.
+    pub(crate) fn is_waiting(&self) -> bool {
+        match self.open_connection() {
+            Some(connection) => connection.undelivered_bytes() > 0,
+            None => self.failed.try_lock().is_err(),
+        }
+    }
+
+    /// Makes a `Version` call without a timeout over a new connection, where it queues behind
+    /// nothing.
+    pub(crate) async fn send_apart(&self, body: Bytes) -> Result<(), PeerError> {
+        let opened = self.open().await;
+        let connection = Disposable(opened.map_err(|error| PeerError::NotSent(error.to_string()))?);
+        connection.0.call(Kind::Version, body)?.await.map(drop)
+    }
+
     /// Makes a `Version` call without a timeout; returns the response and its round trip. Fails
-    /// when the connection has been replaced, after `time_limit` without any response.
+    /// when the connection has been replaced, after `time_limit` without any response. `body`
+    /// runs once connected, so that it is never older than the process that receives it.
     pub(crate) async fn probe(
         self: &Arc<Self>,
-        body: Bytes,
+        body: impl FnOnce() -> Bytes,
         time_limit: Duration,
     ) -> Result<(Bytes, Duration), PeerError> {
         let connection = self.connect().await?;
         let sent = Instant::now();
-        let call = connection.call(Kind::Version, body)?;
+        let call = connection.call(Kind::Version, body())?;
 
         tokio::select! {
             biased;

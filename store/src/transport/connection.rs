@@ -103,12 +103,14 @@ impl Connection {
 
     /// How long the slowest link would take for the bytes that are not known to be delivered.
     pub(super) fn backlog(&self) -> Duration {
+        Duration::from_millis(self.undelivered_bytes() * 1000 / PEER_BYTES_PER_SECOND_MIN)
+    }
+
+    pub(super) fn undelivered_bytes(&self) -> u64 {
         let delivered = self.waiting.lock().delivered;
-        let undelivered = self
-            .queued_bytes
+        self.queued_bytes
             .load(Ordering::Relaxed)
-            .saturating_sub(delivered);
-        Duration::from_millis(undelivered * 1000 / PEER_BYTES_PER_SECOND_MIN)
+            .saturating_sub(delivered)
     }
 
     pub(super) fn is_open(&self) -> bool {
@@ -152,6 +154,15 @@ impl Connection {
             }
         })?;
         Ok(call)
+    }
+}
+
+/// A connection that is abandoned on drop. Otherwise its tasks would wait for the other end.
+pub(super) struct Disposable(pub(super) Connection);
+
+impl Drop for Disposable {
+    fn drop(&mut self) {
+        self.0.abandon();
     }
 }
 

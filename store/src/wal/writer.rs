@@ -135,7 +135,11 @@ impl Writer {
     fn timed_step(&mut self, cause: Cause) -> Next {
         *self.shared.busy_since.lock() = Some(Instant::now());
         let next = self.step(cause);
-        *self.shared.busy_since.lock() = None;
+
+        // A write is under way until the next step reports it.
+        if next != Next::Step {
+            *self.shared.busy_since.lock() = None;
+        }
         next
     }
 

@@ -256,6 +256,17 @@ impl SimulatedDisk {
         }
     }
 
+    /// Replaces the contents with those of `image`, while no process runs.
+    pub fn restore(&self, image: &Self) {
+        self.device.lock().journal = image.device.lock().journal.clone();
+    }
+
+    /// No new operation completes for this long, unless the process dies.
+    pub fn hang(&self, length: Duration) {
+        let mut device = self.device.lock();
+        device.busy_until = device.busy_until.max(now() + length);
+    }
+
     /// The length of the last unsynced write.
     pub fn last_unsynced(&self) -> Option<usize> {
         self.device

@@ -479,6 +479,36 @@ fn a_member_that_has_moved_unannounced_restores_the_quorum() {
 }
 
 #[test]
+fn two_members_swap_their_addresses() {
+    run(async {
+        let mut cluster = Cluster::lax(3).await;
+        cluster.await_names(3).await;
+        let swaps = [(MemberId(1), MemberId(2)), (MemberId(2), MemberId(1))];
+        for (mover, _) in swaps {
+            cluster.stop_member(mover).await;
+        }
+        for (mover, other) in swaps {
+            let moved = MemberConfig {
+                peer_listen: cluster.config(other).peer_listen,
+                ..cluster.config(mover)
+            };
+            cluster
+                .members
+                .insert(mover, Member::start(moved).await.unwrap());
+        }
+
+        let moves = swaps.map(async |(mover, other)| {
+            let member = &cluster.members[&mover];
+            let urls = cluster.config(other).peers[&other].peer_urls.clone();
+            while member.move_to(&urls, &[]).await == Err(StoreError::PeerUrlExists) {}
+            assert_eq!(member.peer_urls(), urls);
+        });
+        within(futures::future::join_all(moves)).await;
+        cluster.stop_all().await;
+    });
+}
+
+#[test]
 fn strict_checks_reject_changes_that_endanger_the_quorum() {
     run(async {
         let mut cluster = Cluster::start(3).await;

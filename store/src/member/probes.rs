@@ -1,0 +1,231 @@
+//! Probes the connections to all other members, and records the results in `links`.
+//!
+//! A probe is a `Version` call. On the control lane, it and its answer each carry a `report`. On
+//! the other lanes it queues behind data, so a late answer means a busy link or a broken one. A
+//! *path test* tells which: it sends a message of several packets over a connection of its own.
+
+use std::collections::HashSet;
+use std::sync::Arc;
+
+use bytes::Bytes;
+use futures::future::BoxFuture;
+use futures::stream::FuturesUnordered;
+use futures::{FutureExt, StreamExt};
+
+use super::copies::Copies;
+use super::leadership::Contact;
+use super::replica::Replica;
+use super::report::{self, Details, Report};
+use super::rollback::Rollback;
+use super::succession::Succession;
+use crate::ids::MemberId;
+use crate::io::time::{Instant, Ticks, sleep};
+use crate::limits::{DISK_STALL, PATH_TEST_BYTES, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS};
+use crate::transport::Lane;
+use crate::transport::client::Client;
+
+pub(super) struct Probes {
+    replica: Arc<Replica>,
+    contact: Arc<Contact>,
+    rollback: Arc<Rollback>,
+    copies: Arc<Copies>,
+}
+
+/// One of each runs at a time.
+#[derive(Clone, Copy, PartialEq, Eq, Hash)]
+enum Check {
+    Probe(MemberId, Lane),
+    Path(MemberId),
+}
+
+#[derive(Default)]
+struct Running<'a> {
+    checks: HashSet<Check>,
+    futures: FuturesUnordered<BoxFuture<'a, Check>>,
+}
+
+impl<'a> Running<'a> {
+    fn start(&mut self, check: Check, future: impl Future<Output = ()> + Send + 'a) {
+        if self.checks.insert(check) {
+            self.futures.push(future.map(move |()| check).boxed());
+        }
+    }
+}
+
+impl Probes {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        contact: &Arc<Contact>,
+        rollback: &Arc<Rollback>,
+        copies: &Arc<Copies>,
+    ) -> Self {
+        Self {
+            replica: replica.clone(),
+            contact: contact.clone(),
+            rollback: rollback.clone(),
+            copies: copies.clone(),
+        }
+    }
+
+    pub(super) async fn run(&self) {
+        // One timer for all probes, so that an idle member wakes up rarely.
+        let mut ticks = Ticks::new(PEER_PROBE_INTERVAL);
+        let mut running = Running::default();
+        let mut succession = Succession::new(&self.replica, &self.contact);
+
+        for round in 0_u64.. {
+            let others = self.others();
+            self.replica.links.retain(&others);
+            for member in others {
+                self.check(
+                    member,
+                    round.is_multiple_of(PEER_PROBE_ROUNDS),
+                    &mut running,
+                );
+            }
+            succession.yield_to_better_leader();
+
+            loop {
+                tokio::select! {
+                    biased;
+                    () = self.replica.stop.cancelled() => return,
+                    Some(done) = running.futures.next() => running.checks.remove(&done),
+                    () = ticks.tick() => break,
+                };
+            }
+        }
+    }
+
+    pub(super) fn answer(&self, from: MemberId, probe: &[u8]) -> Bytes {
+        self.receive(from, report::decode(probe));
+        self.report_to(from)
+    }
+
+    fn others(&self) -> Vec<MemberId> {
+        let mut others = self.replica.member_ids();
+        if others.is_empty() {
+            // A member that joins has no configuration yet.
+            others.extend(self.replica.config.peers.keys());
+        }
+        others.retain(|member| *member != self.replica.config.id);
+        others
+    }
+
+    /// Starts this round's checks of `member`. Only a full round probes lanes that are idle.
+    fn check<'a>(&'a self, member: MemberId, is_full_round: bool, running: &mut Running<'a>) {
+        let Some(control) = self.replica.client(member, Lane::Control) else {
+            return;
+        };
+        running.start(
+            Check::Probe(member, Lane::Control),
+            self.exchange_reports(control.clone()),
+        );
+
+        let mut is_suspect = is_full_round && self.is_reported(member);
+        for lane in [Lane::Append, Lane::Bulk] {
+            let Some(client) = self.replica.client(member, lane) else {
+                continue;
+            };
+            let probe = Check::Probe(member, lane);
+            is_suspect |= running.checks.contains(&probe);
+
+            // A handshake with certificates is a large message too.
+            if (is_full_round && client.is_connected()) || client.is_waiting() {
+                running.start(probe, self.probe_behind_data(client));
+            }
+        }
+
+        let is_answering =
+            control.is_connected() && !self.replica.links.to(member).is_silent(Instant::now());
+        if is_suspect && is_answering && !planted!(OnlySmallProbes) {
+            running.start(Check::Path(member), self.test_path(control));
+        }
+    }
+
+    /// Whether anybody has trouble with `member`. This one's link to it may carry no data, and must
+    /// not pass for the better one just for that.
+    fn is_reported(&self, member: MemberId) -> bool {
+        let reports = self.replica.links.reports(self.replica.config.id);
+        reports
+            .values()
+            .any(|unreached| unreached.contains(&member))
+    }
+
+    async fn exchange_reports(&self, client: Arc<Client>) {
+        let member = client.member();
+        let links = &self.replica.links;
+        links.to(member).begin_probe(Instant::now());
+
+        let time_limit = links.to(member).time_limit();
+        if let Ok((answer, round_trip)) = client.probe(|| self.report_to(member), time_limit).await
+        {
+            let report = report::decode(&answer);
+            links.to(member).record(round_trip, &report);
+            self.receive(member, report);
+        }
+    }
+
+    async fn probe_behind_data(&self, client: Arc<Client>) {
+        let time_limit = self.replica.links.to(client.member()).time_limit();
+        // It replaces a silent connection. Beyond that, only its duration matters.
+        let _ = client.probe(Bytes::new, time_limit).await;
+    }
+
+    async fn test_path(&self, client: Arc<Client>) {
+        let member = client.member();
+        let links = &self.replica.links;
+        let started = Instant::now();
+        let answers_before = links.to(member).answers;
+
+        let overdue = async {
+            while client.is_connected() {
+                sleep(PEER_PROBE_INTERVAL / 2).await;
+                let link = links.to(member);
+                if link.is_silent(Instant::now()) {
+                    break;
+                }
+                if link.is_test_overdue(started.elapsed(), answers_before) {
+                    return Some(true);
+                }
+            }
+            None
+        };
+        let verdict = tokio::select! {
+            biased;
+            sent = client.send_apart(vec![0; PATH_TEST_BYTES].into()) => sent.ok().map(|()| false),
+            verdict = overdue => verdict,
+        };
+
+        // A member that has gone says nothing about the path.
+        let Some(is_degraded) = verdict else { return };
+        let was_degraded = std::mem::replace(&mut links.to(member).is_degraded, is_degraded);
+        match (was_degraded, is_degraded) {
+            (false, true) => tracing::warn!(
+                %member,
+                "only small messages reach a member: check the MTU and the bandwidth of the path to it"
+            ),
+            (true, false) => tracing::info!(%member, "large messages reach a member again"),
+            _ => {}
+        }
+    }
+
+    fn report_to(&self, member: MemberId) -> Bytes {
+        let your_promise = self.replica.links.to(member).promise;
+        let details = Details {
+            incarnation: self.copies.incarnation,
+            is_disk_stalled: self.replica.log.busy_for() >= DISK_STALL,
+            position: self.rollback.position(),
+            promise: self.rollback.promise(),
+            your_promise,
+            your_holder: self.copies.holder_of(member),
+        };
+        report::encode(&self.replica.links.unreached(), &details)
+    }
+
+    fn receive(&self, from: MemberId, report: Report) {
+        if let Some(details) = &report.details {
+            self.copies.exit_if_copy(from, details);
+        }
+        self.rollback.receive(from, report.details);
+    }
+}
