@@ -6,13 +6,17 @@
 
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
+use std::time::Duration;
 
 use anyhow::{Context, Result};
 use kontiki_admin::layout::{ADDRESS_FILE, PEER_PORT};
 use kontiki_admin::machine;
 use kontiki_data_dir::durable;
+use kontiki_store::error::StoreError;
 use kontiki_store::member::Member;
 use tokio_util::sync::CancellationToken;
+
+const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -104,7 +108,7 @@ impl Place {
         }
     }
 
-    /// Tells the cluster if the member has moved to the `wanted` peer URLs.
+    /// Tells the cluster if the member has moved to the `wanted` peer URLs, and keeps it there.
     pub async fn settle(self, member: Member, wanted: Vec<String>) {
         let listed = member.peer_urls();
         if self.has_moved(&listed, &wanted) {
@@ -118,8 +122,17 @@ impl Place {
                 .as_deref()
                 .and_then(host)
                 .map(|host| format!("https://{host}:{PEER_PORT}"));
-            if let Err(error) = member.move_to(&wanted, seed.as_slice()).await {
-                return tracing::error!(%error, "cannot change this server's peer URLs");
+            loop {
+                match member.move_to(&wanted, seed.as_slice()).await {
+                    Ok(()) => break,
+                    Err(StoreError::PeerUrlExists) => tracing::warn!(
+                        "another server still has this address: waiting until it moves or is removed"
+                    ),
+                    Err(error) => {
+                        return tracing::error!(%error, "cannot change this server's peer URLs");
+                    }
+                }
+                tokio::time::sleep(MOVE_RETRY_PAUSE).await;
             }
             tracing::info!("the cluster has recorded this server's new address");
         }
@@ -130,6 +143,10 @@ impl Place {
         {
             tracing::warn!(%error, "cannot record this server's address");
         }
+
+        if !self.address.is_loopback() {
+            member.stay_at(&wanted).await;
+        }
     }
 
     fn has_moved(&self, listed: &[String], wanted: &[String]) -> bool {
@@ -137,8 +154,13 @@ impl Place {
         let is_local = |host: &str| {
             host == "localhost" || host.parse::<IpAddr>().is_ok_and(|ip| ip.is_loopback())
         };
-        let is_derived =
-            |host: String| is_local(&host) || self.earlier.contains(&host) || self.name.is_some();
+        // A member has a placeholder under `.invalid` while it swaps addresses with another.
+        let is_derived = |host: String| {
+            is_local(&host)
+                || host.ends_with(".invalid")
+                || self.earlier.contains(&host)
+                || self.name.is_some()
+        };
         let is_reachable = |url: &String| bare(url).is_some_and(|host| !is_local(&host));
         // Nothing is listed before a new member has caught up.
         let differs = !listed.is_empty() && listed != wanted;
@@ -183,6 +205,7 @@ mod tests {
         for (listed, wanted, has_moved) in [
             ("https://10.0.0.1:2380", "https://10.0.0.2:2380", true),
             ("https://[fd00::1]:2380", "https://10.0.0.2:2380", true),
+            ("https://m.invalid:2380", "https://10.0.0.2:2380", true),
             // Restored with etcd's default, or founded before the machine had a route.
             ("http://localhost:2380", "https://10.0.0.2:2380", true),
             ("https://127.0.0.1:2380", "https://10.0.0.2:2380", true),
