@@ -47,6 +47,8 @@ pub const ENCODING_BUFFER_SIZE: usize = 4096;
 pub const CACHE_WAIT: Duration = Duration::from_secs(3);
 /// Interval between bookmarks on a watch that requests them.
 pub const BOOKMARK_INTERVAL: Duration = Duration::from_secs(60);
+/// A node agent gets one in the time of this many renewals of its Lease.
+pub(crate) const RENEWALS_PER_BOOKMARK: u32 = 5;
 /// Watches without `timeoutSeconds` end after one to two times this, which spreads clients over the
 /// servers.
 pub const WATCH_TIMEOUT_MIN_S: u64 = 1800;
@@ -90,6 +92,14 @@ pub const AUDIT_ID_SIZE_MAX: usize = 128;
 pub const DRAIN_TIMEOUT: Duration = Duration::from_secs(2);
 /// A server's address is removed from `endpoints/kubernetes` this long after its last heartbeat.
 pub const SERVER_ADDRESS_TTL_S: i64 = 15;
+/// Interval of those heartbeats while there are other servers.
+pub(crate) const SERVER_HEARTBEAT_INTERVAL: Duration = Duration::from_millis(750);
+/// The others connect to a server that has sent none for this long.
+pub(crate) const SERVER_OVERDUE_S: i64 = 1;
+/// Time for that connection. It covers one lost SYN.
+pub(crate) const SERVER_CONNECT_TIMEOUT: Duration = Duration::from_millis(1200);
+/// If it fails, they remove the address this long after the last heartbeat.
+pub(crate) const SERVER_DEAD_S: i64 = 2;
 /// A server that stops tries this long to remove its address at once.
 pub const WITHDRAW_TIMEOUT: Duration = Duration::from_secs(1);
 /// It then serves this much longer, while the nodes update their rules.

@@ -19,6 +19,7 @@ use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_api::mvccpb::KeyValue;
 use parking_lot::Mutex;
 use pb::compare::{CompareResult, CompareTarget, TargetUnion};
 use pb::request_op::Request as Op;
@@ -469,12 +470,48 @@ impl Storage {
         let Some(id) = found.kvs.first().map(|kv| kv.lease).filter(|id| *id != 0) else {
             return Ok(false);
         };
+        self.renew_lease(id).await
+    }
+
+    /// False if the lease has expired.
+    pub(crate) async fn renew_lease(&self, id: i64) -> Result<bool, StoreFailure> {
         let (answer, _) = self
             .inner
             .endpoints
             .call(|e| keep_alive_call(e, id))
             .await?;
         Ok(answer.is_some_and(|answer| answer.ttl > 0))
+    }
+
+    /// Whole seconds since the lease was last renewed, or since a new leader has restarted it.
+    pub(crate) async fn lease_age_s(&self, id: i64) -> Result<i64, StoreFailure> {
+        let request = pb::LeaseTimeToLiveRequest { id, keys: false };
+        let (answer, _) = self
+            .inner
+            .endpoints
+            .call(|mut e| Box::pin(async move { e.lease.lease_time_to_live(request).await }))
+            .await?;
+
+        // The remaining time is rounded down.
+        Ok(answer.granted_ttl - answer.ttl - 1)
+    }
+
+    /// The keys under `prefix` with their leases. Values are not decrypted.
+    pub(crate) async fn leased_keys(
+        &self,
+        prefix: &'static str,
+    ) -> Result<Vec<KeyValue>, StoreFailure> {
+        let request = pb::RangeRequest {
+            key: prefix.into(),
+            range_end: prefix_end(prefix.as_bytes()),
+            ..Default::default()
+        };
+        let (found, _) = self
+            .inner
+            .endpoints
+            .call(|e| range_call(e, request.clone()))
+            .await?;
+        Ok(found.kvs)
     }
 
     /// Compacts the history before `revision`.

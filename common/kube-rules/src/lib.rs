@@ -34,6 +34,10 @@ pub const GIT_VERSION: &str = "v1.37.0+kontiki";
 /// may stand for other changes.
 pub const HISTORY_AGE_HEADER: &str = "kontiki-history-age-ms";
 
+/// In the response to a node agent's watch: the seconds between its bookmarks, which come even if
+/// nothing has changed.
+pub const BOOKMARK_HEADER: &str = "kontiki-bookmark-seconds";
+
 /// The reason of the 401 for a node's certificate that is older than the last deletion of its Node.
 pub const NODE_DELETED: &str = "NodeDeleted";
 /// The reason of the 401 for any other certificate that is revoked.

@@ -292,6 +292,7 @@ impl HttpServer {
 
         let resources = Resources {
             api: api.clone(),
+            pace: pace.clone(),
             gate: gate.clone(),
             backends,
             monitoring: monitoring.clone(),

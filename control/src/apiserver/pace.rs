@@ -68,10 +68,14 @@ impl Announcer {
         })
     }
 
+    pub(crate) fn current(&self) -> Pace {
+        self.stored.lock().pace_in(self.term())
+    }
+
     /// Adds the announcement to a response, if it is about the Lease of a node.
     pub(crate) fn announce(&self, path: &str, headers: &mut HeaderMap) {
         if path.starts_with(NODE_LEASES) {
-            let pace = self.stored.lock().pace_in(self.term());
+            let pace = self.current();
             if pace != Pace::FASTEST {
                 headers.insert(PACE_HEADER, HeaderValue::from(pace.interval().as_secs()));
             }

@@ -3,6 +3,8 @@
 //! Each server registers its own address under a key that expires with it, and writes those of all
 //! servers. They agree on the result, so it does not matter who writes last.
 
+mod liveness;
+
 use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::time::Duration;
@@ -53,7 +55,8 @@ impl Registration {
                 .await;
             }
         };
-        self.withdrawn.run_until_cancelled(renewing).await;
+        let both = futures::future::join(renewing, self.remove_dead_servers());
+        self.withdrawn.run_until_cancelled(both).await;
         std::future::pending().await
     }
 
@@ -74,7 +77,14 @@ impl Registration {
                 .update(own, place, expected, &[], limits::SERVER_ADDRESS_TTL_S)
                 .await?;
         }
-        publish(&self.api, &registered(&self.api).await?).await
+        self.publish().await
+    }
+
+    async fn publish(&self) -> Result<(), ApiError> {
+        let mut servers = registered(&self.api).await?;
+        // Its entry may just have been removed, and the Service must never be empty.
+        servers.insert(self.address);
+        publish(&self.api, &servers).await
     }
 
     /// Takes this server out of the endpoints before it stops, or pods would be sent here until its

@@ -20,9 +20,11 @@ use super::backends::Backends;
 use super::gate::Gate;
 use super::monitoring::Monitoring;
 use crate::apiserver::api::Api;
+use crate::apiserver::pace::Announcer;
 
 pub(crate) struct Resources {
     pub api: Api,
+    pub pace: Arc<Announcer>,
     pub gate: Arc<Gate>,
     pub backends: Arc<Backends>,
     pub monitoring: Arc<Monitoring>,

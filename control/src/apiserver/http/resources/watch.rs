@@ -39,6 +39,8 @@ struct WatchResponse {
     initial_end: bool,
     bookmarks: Option<Interval>,
     last_bookmark: i64,
+    /// A node agent takes a watch without bookmarks for dead.
+    repeats_bookmarks: bool,
     /// Both are kept between events: registering them again takes locks that all watches share.
     ends: Pin<Box<Sleep>>,
     shutdown: Pin<Box<WaitForCancellationFutureOwned>>,
@@ -88,8 +90,14 @@ impl Resources {
         };
         let mut initial = start.initial;
         initial.sort_by_key(|entry| entry.revision);
+
+        let is_agent = call
+            .headers
+            .contains_key(kontiki_data_dir::identity::HEADER);
+        let promised = (is_agent && options.bookmarks)
+            .then(|| self.pace.current().interval() * limits::RENEWALS_PER_BOOKMARK);
         let bookmarks = options.bookmarks.then(|| {
-            let mut interval = tokio::time::interval(limits::BOOKMARK_INTERVAL);
+            let mut interval = tokio::time::interval(promised.unwrap_or(limits::BOOKMARK_INTERVAL));
             interval.reset();
             interval
         });
@@ -101,6 +109,7 @@ impl Resources {
             initial_end: options.mark_initial_end,
             bookmarks,
             last_bookmark: 0,
+            repeats_bookmarks: promised.is_some(),
             ends: Box::pin(tokio::time::sleep(timeout(&options))),
             shutdown: Box::pin(self.shutdown.clone().cancelled_owned()),
             columns_sent: false,
@@ -112,6 +121,11 @@ impl Resources {
         response
             .headers_mut()
             .insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
+        if let Some(interval) = promised {
+            response
+                .headers_mut()
+                .insert(kontiki_rules::BOOKMARK_HEADER, interval.as_secs().into());
+        }
         Ok(response)
     }
 }
@@ -214,10 +228,11 @@ impl WatchResponse {
         write_event(out, kind, &object);
     }
 
-    /// Writes a bookmark, unless the revision is unchanged.
+    /// Writes a bookmark, unless the client has no use for it.
     fn bookmark(&mut self, out: &mut BytesMut, initial_end: bool) -> bool {
         let revision = self.watcher.revision();
-        if revision <= self.last_bookmark && !initial_end {
+        let is_wanted = revision > self.last_bookmark || (self.repeats_bookmarks && revision > 0);
+        if !is_wanted && !initial_end {
             return false;
         }
         self.last_bookmark = revision;
