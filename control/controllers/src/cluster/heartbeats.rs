@@ -377,6 +377,12 @@ impl Heartbeats {
         Some(self.deadline(heartbeat, is_prompt, self.stalled_at, now))
     }
 
+    /// Like [`Self::silent_at`], for a node that has been found silent already. Our deafness since
+    /// then does not excuse it.
+    pub(crate) fn still_silent_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
+        Some(self.deadline(self.nodes.get(node)?, true, None, now))
+    }
+
     /// When the node's silence starts to cost pods. A time after `now` means: ask again then.
     pub(crate) fn lost_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(node)?;

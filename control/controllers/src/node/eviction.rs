@@ -101,7 +101,7 @@ impl Controller for Evictions {
             _ if !pods::is_ready(pod) => None,
             "False" => Some(now),
             // A node that is back may report its pods before itself.
-            "Unknown" => cluster.heartbeats.silent_at(node.name(), now),
+            "Unknown" => cluster.heartbeats.still_silent_at(node.name(), now),
             _ => None,
         };
         if unready_at.is_some_and(|at| at <= now) {

@@ -41,6 +41,18 @@ fn pods_of_a_failed_node_are_first_marked_as_not_ready() {
 }
 
 #[test]
+fn a_moment_of_deafness_does_not_keep_the_pods_of_a_failed_node_ready() {
+    let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
+    let mut timeline = Timeline::with_failed_node([pod(ready)]);
+
+    timeline.until(8, &[]).until(9, &["alive"]);
+    assert_eq!(
+        timeline.eviction(),
+        ["Ready=False(NodeNotReady)", "event NodeNotReady"]
+    );
+}
+
+#[test]
 fn a_pod_is_evicted_when_its_toleration_expires() {
     assert_eq!(deleted_at(json!({})), Some(305));
     for (seconds, expected) in [(Some(60), Some(65)), (Some(0), Some(5)), (None, None)] {
