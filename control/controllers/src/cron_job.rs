@@ -22,7 +22,7 @@ use self::times::Missed;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
-use super::pods;
+use super::{limits, pods};
 
 #[derive(Debug)]
 pub(crate) struct CronJobs;
@@ -52,12 +52,18 @@ impl Controller for CronJobs {
         jobs.sort_by_key(|job| {
             (
                 started_at(job).is_none(),
-                started_at(job),
+                // Those of a wrong clock leave the history first.
+                started_at(job).filter(|time| !is_from_wrong_clock(*time, now)),
                 job.name().to_owned(),
             )
         });
         sync(cluster, cron_job, &jobs, now)
     }
+}
+
+/// Whether a clock that ran ahead has recorded this time.
+fn is_from_wrong_clock(time: Timestamp, now: Timestamp) -> bool {
+    time > now + limits::CRON_CLOCK_SKEW_MAX
 }
 
 fn started_at(job: &Job) -> Option<Timestamp> {
@@ -84,9 +90,10 @@ fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp
         .iter()
         .filter(|job| outcome(job).is_none() && scheduled_at(job).is_some())
         .collect();
-    if let Some(patch) =
-        object::status_patch(&json!(cron_job.status), status(cron_job, jobs, &running))
-    {
+    if let Some(patch) = object::status_patch(
+        &json!(cron_job.status),
+        status(cron_job, jobs, &running, now),
+    ) {
         plan.then(completed(cron_job, jobs));
         plan.then([patch_status(cron_job, patch)]);
         // The next decision needs the new status.
@@ -109,7 +116,7 @@ fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp
     plan
 }
 
-fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>]) -> Value {
+fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>], now: Timestamp) -> Value {
     let old = cron_job.status.clone().unwrap_or_default();
     let reference = |job: &&Arc<Job>| {
         let mut reference = object::reference(&Resource::JOB, job.as_ref());
@@ -130,19 +137,28 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>]) -> Value
         .map(|time| time.0)
         .into_iter()
         .chain(completed)
-        .max();
-    let scheduled = jobs.iter().filter_map(|job| scheduled_at(job));
-    let last_schedule = old
-        .last_schedule_time
-        .map(|time| time.0)
-        .into_iter()
-        .chain(scheduled)
+        .filter(|time| !is_from_wrong_clock(*time, now))
         .max();
     json!({
         "active": running.iter().map(reference).collect::<Vec<_>>(),
-        "lastScheduleTime": last_schedule.map(object::time),
+        "lastScheduleTime": last_schedule(cron_job, jobs, now).map(object::time),
         "lastSuccessfulTime": last_success.map(object::time),
     })
+}
+
+/// The time from which the schedule goes on.
+fn last_schedule(cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Option<Timestamp> {
+    let status = cron_job.status.as_ref();
+    let recorded = status.and_then(|status| Some(status.last_schedule_time.as_ref()?.0));
+
+    // Or nothing would start until the clock has reached that time again.
+    let since = recorded.or(cron_job.created_at());
+    if since.is_some_and(|time| is_from_wrong_clock(time, now)) {
+        return Some(now);
+    }
+
+    let scheduled = jobs.iter().filter_map(|job| scheduled_at(job));
+    scheduled.filter(|time| *time <= now).chain(recorded).max()
 }
 
 fn patch_status(cron_job: &CronJob, status: Value) -> Step {

@@ -124,3 +124,7 @@ pub(crate) const FORCED_DETACH_S: i64 = 360;
 
 /// How long a leader's controllers may take to start, or be stuck. Then `/readyz` fails.
 pub const CONTROLLERS_SILENCE_MAX: Duration = Duration::from_secs(15);
+
+/// A CronJob whose last time is further in the future goes on from the present. Up to this, it
+/// waits, so that leaders whose clocks differ start no Job twice.
+pub(crate) const CRON_CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);

@@ -79,6 +79,24 @@ fn after_a_week_only_the_latest_job_is_started() {
 }
 
 #[test]
+fn a_schedule_goes_on_after_the_clock_is_set_back_and_repeats_no_job() {
+    const DAY_S: i64 = 24 * 3600;
+    let mut simulation = Simulation::new([cron_job(&json!({}))]);
+
+    for (second, expected) in [
+        (DAY_S, &["create Job tick-29455920"][..]),
+        (DAY_S - 70, &[]),
+        (DAY_S - 60, &[]),
+        (10, &[]),
+        (60, &["create Job tick-29454481"]),
+        (DAY_S, &[]),
+    ] {
+        simulation.now = at(second);
+        assert_eq!(simulation.settle(&CronJobs, &key()), expected, "{second}");
+    }
+}
+
+#[test]
 fn an_interval_counts_from_the_last_time() {
     let simulation = Simulation::new([cron_job(&json!({"schedule": "@every 10m"}))]);
     let plan = CronJobs.reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
