@@ -39,7 +39,7 @@ use rustls_pki_types::{CertificateDer, UnixTime};
 use tokio::sync::watch;
 
 use self::ca::{CertificateAuthority, Subject};
-pub use self::ca::{expiry, names_address, renewal_time, request};
+pub use self::ca::{expiry, is_valid_at, names_address, renewal_time, request};
 pub use self::cluster_keys::{ClusterKeys, StoreTransport};
 pub use self::current::CurrentTls;
 pub use self::keys::{ServerKeys, adopt_keys, private_folder};

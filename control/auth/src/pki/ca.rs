@@ -5,6 +5,7 @@
 mod holders;
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
@@ -21,6 +22,9 @@ use super::signer::CertificateOrder;
 use super::{Identity, PkiError, pem, requested};
 use crate::authentication::certificate::Mark;
 use crate::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
+
+/// 1 January 2026 in Unix time. A clock that shows less has not been set.
+const PLAUSIBLE_SINCE: Duration = Duration::from_secs(1_767_225_600);
 
 /// The CA certificate and its key, both PEM.
 #[derive(Clone, Serialize, Deserialize)]
@@ -63,6 +67,10 @@ impl CaKeyPair {
 
 fn ca_params(name: &str) -> CertificateParams {
     let mut params = params(name, &[], CA_LIFETIME);
+    let validity = ca_validity(SystemTime::now());
+    params.not_before = validity.start.into();
+    params.not_after = validity.end.into();
+
     params.is_ca = IsCa::Ca(BasicConstraints::Unconstrained);
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
@@ -70,6 +78,11 @@ fn ca_params(name: &str) -> CertificateParams {
         KeyUsagePurpose::CrlSign,
     ];
     params
+}
+
+/// A CA is not issued again, so it has to stay valid when its founder's clock is corrected.
+fn ca_validity(now: SystemTime) -> Range<SystemTime> {
+    SystemTime::UNIX_EPOCH..now.max(SystemTime::UNIX_EPOCH + PLAUSIBLE_SINCE) + CA_LIFETIME
 }
 
 /// Issues certificates with the given lifetime.
@@ -222,6 +235,12 @@ pub fn expiry(cert_pem: &str) -> Result<SystemTime, PkiError> {
     Ok(validity(cert_pem)?.1)
 }
 
+/// Whether the first certificate in a PEM text is valid at this time.
+#[must_use]
+pub fn is_valid_at(cert_pem: &str, time: SystemTime) -> bool {
+    validity(cert_pem).is_ok_and(|(begins, ends)| (begins..ends).contains(&time))
+}
+
 /// Whether the first certificate in a PEM text is valid for this address.
 #[must_use]
 pub fn names_address(cert_pem: &str, address: IpAddr) -> bool {
@@ -258,4 +277,20 @@ fn params(name: &str, groups: &[&str], lifetime: Duration) -> CertificateParams 
     params.not_before = (now - lifetime.min(CERTIFICATE_BACKDATING_MAX)).into();
     params.not_after = (now + lifetime).into();
     params
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_ca_outlasts_the_correction_of_its_founders_clock() {
+        let corrected = SystemTime::UNIX_EPOCH + PLAUSIBLE_SINCE + CA_LIFETIME / 2;
+        for founded in [SystemTime::UNIX_EPOCH, corrected + CA_LIFETIME] {
+            assert!(ca_validity(founded).contains(&corrected));
+        }
+
+        let ca = CaKeyPair::create("ca").unwrap();
+        assert!(is_valid_at(&ca.cert, SystemTime::UNIX_EPOCH));
+    }
 }
