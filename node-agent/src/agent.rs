@@ -6,10 +6,12 @@
 pub mod erase;
 mod former_paths;
 mod lock_out;
+mod restart;
 
 use std::collections::HashMap;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
 use futures::future::{LocalBoxFuture, OptionFuture};
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
@@ -21,6 +23,7 @@ use tokio_util::sync::CancellationToken;
 
 #[doc(hidden)]
 pub use self::former_paths::*;
+use self::restart::Restart;
 use crate::check;
 pub use crate::client::access::ClusterAccess;
 use crate::client::known_cluster::KnownCluster;
@@ -52,9 +55,9 @@ use crate::network::siblings::Siblings;
 use crate::network::{ingress, policies, routes};
 use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
-use crate::node::reporter;
 use crate::node::reporter::{NetworkReports, NodeReporter};
 use crate::node::usage::driver::UsageMonitor;
+use crate::node::{holder, reporter};
 use crate::pod::driver::api::KubeApi;
 use crate::pod::driver::context::Context;
 use crate::pod::driver::pod_table::PodTable;
@@ -67,8 +70,8 @@ use crate::volume::csi::Csi;
 use crate::volume::{kubelet_dir, nfs};
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails
-/// only if the machine or the configuration prevents a start, or the cluster revokes the node's
-/// certificate.
+/// only if the machine or the configuration prevents a start, if the cluster revokes the node's
+/// certificate, or with [`AgentError::Outdated`].
 #[inline(never)]
 pub fn run(
     config: AgentConfig,
@@ -111,20 +114,27 @@ pub fn run(
         let restored = recover(&runtime, files).await?;
 
         let config = Arc::new(config);
+        let (restart, mut restarts) = watch::channel(None);
         let agent = Agent {
             config: config.clone(),
             client,
             runtime: runtime.clone(),
             images,
             devices,
+            restart,
         };
 
-        let lock_out = tokio::select! {
+        let leaving = tokio::select! {
             served = Box::pin(agent.serve(restored, shutdown)) => return served,
-            Ok(lock_out) = locked_out.wait_for(Option::is_some) => lock_out.clone().expect("waited for"),
+            Ok(lock_out) = locked_out.wait_for(Option::is_some) => {
+                lock_out::leave(&config, lock_out.clone().expect("waited for")).boxed_local()
+            }
+            Ok(restart) = restarts.wait_for(Option::is_some) => {
+                restart.clone().expect("waited for").prepare(&config).boxed_local()
+            }
         };
         runtime.hand_over();
-        Err(lock_out::leave(&config, lock_out).await)
+        Err(leaving.await)
     })
 }
 
@@ -210,6 +220,7 @@ struct Agent {
     runtime: Runtime,
     images: Arc<dyn Images>,
     devices: Arc<Devices>,
+    restart: watch::Sender<Option<Restart>>,
 }
 
 impl Agent {
@@ -274,6 +285,7 @@ impl Agent {
 
         // Large futures are boxed. Each level would copy them on the stack, which stays resident.
         let work = async {
+            Box::pin(self.await_vacancy(!restored.is_empty())).await;
             let node = reporter.register().await;
             recorder.record_node(&config.node_name, starting());
             let (client, runtime) = (self.client.clone(), self.runtime.clone());
@@ -309,10 +321,15 @@ impl Agent {
                     ),
                 );
             };
+            let reporting = async {
+                let why = reporter.keep_reporting().await;
+                self.restart(Restart::KeepPods(why)).await;
+            };
             tokio::join!(
                 lease.keep(),
                 pods,
-                Box::pin(reporter.keep_reporting()),
+                Box::pin(reporting),
+                reporter.keep_probing_disk(),
                 evictor.run(),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),
@@ -339,6 +356,23 @@ impl Agent {
             _ = features => Ok(()),
             () = self.await_shutdown(&shutdown, &reporter, &evictor) => Ok(()),
         }
+    }
+
+    /// Never returns: [`run`] drops the agent.
+    async fn restart(&self, restart: Restart) {
+        self.restart.send_replace(Some(restart));
+        std::future::pending().await
+    }
+
+    /// Waits while another machine holds the Node. That one runs the same pods, so these stop.
+    async fn await_vacancy(&self, has_pods: bool) {
+        let on_alive = || {
+            if has_pods {
+                let why = "another machine has taken over the Node".to_owned();
+                self.restart.send_replace(Some(Restart::StopPods(why)));
+            }
+        };
+        holder::await_vacancy(&self.client, &self.config, on_alive).await;
     }
 
     fn context(
@@ -521,7 +555,13 @@ impl Agent {
     ) -> Option<Networks> {
         let range = match self.config.pod_cidr {
             Some(ranges) => chosen_range(ranges, node),
-            None => self.await_range(node, outcome).await,
+            None => {
+                let range = self.await_range(node, outcome).await;
+                if let Err(restart) = restart::adopt_range(&self.config, &range) {
+                    self.restart(restart).await;
+                }
+                range
+            }
         };
         let set_up = async {
             let ranges = range

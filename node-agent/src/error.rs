@@ -14,4 +14,7 @@ pub enum AgentError {
     Runtime(#[from] RuntimeError),
     #[error("cannot create the API client: {0}")]
     Client(#[source] Box<kube::Error>),
+    /// What the agent has derived from its Node no longer holds. The caller starts it again.
+    #[error("{why}")]
+    Outdated { why: String },
 }

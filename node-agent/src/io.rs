@@ -1,6 +1,7 @@
 //! Thin edges that several features share: directories, files, calls to plugins and facts about the
 //! machine.
 
+pub(crate) mod clock;
 pub(crate) mod confined;
 pub mod directory;
 pub mod files;

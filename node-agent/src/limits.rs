@@ -61,6 +61,21 @@ pub const API_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const API_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Requested duration of a watch; bounds how long a dead connection stays unnoticed.
 pub const WATCH_TIMEOUT_S: u32 = 60;
+/// A watch is resumed on a new connection after this many intervals without a promised bookmark.
+pub(crate) const BOOKMARKS_MISSED_MAX: u32 = 2;
+
+/// Interval at which an agent reads the Lease of a Node that another machine holds.
+pub(crate) const HOLDER_POLL_INTERVAL: Duration = Duration::from_millis(500);
+/// Pause between two writes that probe the data disk.
+pub(crate) const DISK_PROBE_INTERVAL: Duration = Duration::from_secs(5);
+/// The Node is not ready once such a write has not succeeded for this many intervals.
+pub(crate) const DISK_PROBE_INTERVALS_MAX: u32 = 4;
+/// The wall clock is compared with the monotonic one this often.
+pub(crate) const CLOCK_CHECK_INTERVAL: Duration = Duration::from_secs(2);
+/// After a larger step of the wall clock, pods set their timers and check their tokens again.
+pub(crate) const CLOCK_STEP_MAX: Duration = Duration::from_secs(10);
+/// Servers refuse a token whose issue is further in the future, so it is replaced.
+pub(crate) const TOKEN_CLOCK_SKEW_S: i64 = 60;
 
 /// Size of the chunks in which a log is sent.
 pub const LOG_CHUNK_BYTES: usize = 64 * 1024;

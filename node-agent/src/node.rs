@@ -1,7 +1,9 @@
 //! This machine as a Node: its status, its Lease, its resource usage, and eviction when it runs
 //! short.
 
+pub(crate) mod disk_probe;
 pub mod eviction;
+pub(crate) mod holder;
 pub(crate) mod lease;
 pub(crate) mod reporter;
 pub(crate) mod usage;

@@ -37,7 +37,7 @@ pub(super) async fn leave(config: &AgentConfig, lock_out: LockOut) -> AgentError
     }
 }
 
-async fn stop_pods(config: &AgentConfig) -> Result<(), AgentError> {
+pub(super) async fn stop_pods(config: &AgentConfig) -> Result<(), AgentError> {
     let runtime = Runtime::open(runtime_config(config)).await?;
     let mut events = runtime.events();
     let containers = runtime

@@ -7,7 +7,8 @@
 //!
 //! A server that has lost power closes no connections, and only a request notices that. So watches
 //! stay with the requests: they end, and thus resume on the current server, when a request times out
-//! or another server has taken over.
+//! or another server has taken over. A watch also ends when the bookmarks that its server has
+//! promised stay away, as after a firewall has forgotten its connection.
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
@@ -22,7 +23,7 @@ use futures::future::BoxFuture;
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
-use http_body_util::{BodyExt as _, BodyStream, StreamBody};
+use http_body_util::{BodyExt as _, StreamBody};
 use hyper_util::client::legacy;
 use kontiki_encodings::metrics::standard;
 use kontiki_http_client::{BoxError, causes};
@@ -34,7 +35,7 @@ use tokio_util::sync::{CancellationToken, DropGuard};
 use super::access::ClusterAccess;
 use super::known_cluster::KnownCluster;
 use super::outage::Outage;
-use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT};
+use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT, BOOKMARKS_MISSED_MAX};
 
 /// A request extension that shortens the timeout, provided that there is another server to try.
 #[derive(Clone, Copy, Debug)]
@@ -200,7 +201,7 @@ impl Failover {
             let (cause, may_retry, response) = match answer {
                 Ok(Ok(response)) if !is_unavailable(response.status()) => {
                     self.answered(server, response.status(), is_read, sent_at);
-                    return Ok(response.map(|body| until(end, body)));
+                    return Ok(until(end, response));
                 }
                 Ok(Ok(response)) => match self.state.lock().cluster.mismatch(response.headers()) {
                     // The server has not looked at the request.
@@ -222,7 +223,7 @@ impl Failover {
                 .lock()
                 .outage
                 .failed(&server.name, &cause, sent_at, Instant::now());
-            let response = response.map(|response| response.map(|body| until(end, body)));
+            let response = response.map(|response| until(end, response));
             last =
                 Some(response.ok_or_else(|| BoxError::from(format!("{}: {cause}", server.name))));
             if !may_retry {
@@ -308,13 +309,29 @@ impl Failover {
     }
 }
 
-fn until(end: Option<CancellationToken>, body: Body) -> ResponseBody {
-    match end {
-        Some(end) => {
-            StreamBody::new(BodyStream::new(body).take_until(end.cancelled_owned())).boxed_unsync()
-        }
-        None => body.boxed_unsync(),
-    }
+/// Ends the body of a watch at `end`, or when it has been silent for too long.
+fn until(end: Option<CancellationToken>, response: Response<Body>) -> Response<ResponseBody> {
+    let Some(end) = end else {
+        return response.map(Body::boxed_unsync);
+    };
+    let silence_max = silence_max(&response).unwrap_or(Duration::MAX);
+
+    response.map(|body| {
+        let frames = futures::stream::unfold(body, move |mut body| async move {
+            let frame = tokio::time::timeout(silence_max, body.frame())
+                .await
+                .ok()??;
+            Some((frame, body))
+        });
+        StreamBody::new(frames.take_until(end.cancelled_owned()).fuse()).boxed_unsync()
+    })
+}
+
+/// `None` if the server promises no bookmarks, as those of release 0.3.0.
+fn silence_max(response: &Response<Body>) -> Option<Duration> {
+    let header = response.headers().get(kontiki_rules::BOOKMARK_HEADER)?;
+    let interval_s = header.to_str().ok()?.parse().ok()?;
+    Duration::from_secs(interval_s).checked_mul(BOOKMARKS_MISSED_MAX)
 }
 
 /// Whether the server is up but cannot serve, e.g. because the store has no leader.
@@ -467,6 +484,23 @@ mod tests {
         sender.send_replace(access(vec![first, second]));
         send(&client, Method::POST).await.unwrap();
         assert!(!is_open(&mut watch));
+    }
+
+    #[tokio::test]
+    async fn a_silent_watch_ends_only_if_bookmarks_were_promised() {
+        let without = client(vec![watched_server(StatusCode::OK).await]).unwrap();
+        let mut unpromised = open_watch(&without).await;
+        assert!(is_open(&mut unpromised));
+
+        let response = Response::builder().header(kontiki_rules::BOOKMARK_HEADER, 1);
+        let response = response.body(open_watch(&without).await).unwrap();
+        let promised = until(Some(CancellationToken::new()), response).collect();
+
+        tokio::time::timeout(Duration::from_secs(60), promised)
+            .await
+            .unwrap()
+            .unwrap();
+        assert!(is_open(&mut unpromised));
     }
 
     #[tokio::test]

@@ -44,9 +44,37 @@ pub(crate) fn watch_namespace<K: Kind>(
 
 /// Each version of a Node, while it exists.
 pub(crate) fn watch_node(client: &Client, name: &str) -> BoxStream<'static, Node> {
+    watch_node_or_absence(client, name)
+        .filter_map(ready)
+        .boxed()
+}
+
+/// Like [`watch_node`], with `None` for each list that lacks the Node, as after a restore.
+pub(crate) fn watch_node_or_absence(
+    client: &Client,
+    name: &str,
+) -> BoxStream<'static, Option<Node>> {
     let config = Config::default().fields(&format!("metadata.name={name}"));
-    let versions = watch_all(client, config).applied_objects();
-    versions.filter_map(|node| ready(node.ok())).boxed()
+    let mut listed = None;
+
+    let version = move |event| {
+        ready(match event {
+            Ok(Event::Init) => {
+                listed = None;
+                None
+            }
+            Ok(Event::InitApply(node)) => {
+                listed = Some(node);
+                None
+            }
+            Ok(Event::InitDone) => Some(listed.take()),
+            Ok(Event::Apply(node)) => Some(Some(node)),
+            Ok(Event::Delete(_)) | Err(_) => None,
+        })
+    };
+    watch_all::<Node>(client, config)
+        .filter_map(version)
+        .boxed()
 }
 
 fn events<K: Kind>(client: &Client, namespace: Option<String>, config: Config) -> Events<K> {

@@ -6,14 +6,14 @@
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::fs::File;
-use std::io;
+use std::io::{self, Read as _};
 use std::path::Path;
 
 use super::directory::Directory;
-use super::files::{read_start, write_text};
+use super::files::write_text;
 
 const SUFFIX: &str = ".started";
-const SIZE_MAX: usize = 256;
+const SIZE_MAX: u64 = 256;
 
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct StartRecord {
@@ -43,18 +43,22 @@ impl StartRecord {
         Directory::open(pod_dir)?.remove(self.file_name().as_ref())
     }
 
-    pub(crate) fn all(pod_dir: &Path) -> Vec<Self> {
-        let names = Directory::open(pod_dir).and_then(|dir| dir.names());
-        let names = names.unwrap_or_default();
-        names
-            .iter()
-            .filter_map(|name| Self::read(pod_dir, name.to_str()?))
-            .collect()
+    /// `None` if the record is missing or torn.
+    pub(crate) fn read(pod_dir: &Path, container: &str) -> io::Result<Option<Self>> {
+        let name = format!("{container}{SUFFIX}");
+        // Needs no descriptor, so a shortage of those fails no new pod.
+        if !pod_dir.join(&name).try_exists()? {
+            return Ok(None);
+        }
+
+        let mut bytes = Vec::new();
+        let file = Directory::open(pod_dir)?.open_file(name)?;
+        file.take(SIZE_MAX).read_to_end(&mut bytes)?;
+        Ok(Self::parse(container, &bytes))
     }
 
-    fn read(pod_dir: &Path, file_name: &str) -> Option<Self> {
-        let container = file_name.strip_suffix(SUFFIX)?;
-        let text = String::from_utf8(read_start(&pod_dir.join(file_name), SIZE_MAX)).ok()?;
+    fn parse(container: &str, bytes: &[u8]) -> Option<Self> {
+        let text = str::from_utf8(bytes).ok()?;
         let (attempt, container_id) = text.strip_suffix('\n')?.split_once(' ')?;
 
         Some(Self {
@@ -82,15 +86,16 @@ mod tests {
             attempt,
             container_id: format!("id{attempt}"),
         };
-        assert_eq!(StartRecord::all(&dir), []);
+        let read = |container| StartRecord::read(&dir, container).unwrap();
+        assert_eq!(read("job"), None);
 
         record(0).write(&dir).unwrap();
         record(1).write(&dir).unwrap();
         std::fs::write(dir.join("torn.started"), "0 i").unwrap();
-        std::fs::write(dir.join("etc-hosts"), "0 id\n").unwrap();
-        assert_eq!(StartRecord::all(&dir), [record(1)]);
+        assert_eq!(read("job"), Some(record(1)));
+        assert_eq!(read("torn"), None);
 
         record(1).remove(&dir).unwrap();
-        assert_eq!(StartRecord::all(&dir), []);
+        assert_eq!(read("job"), None);
     }
 }

@@ -40,7 +40,7 @@ use crate::limits::{
 use crate::runtime::lease::FencedPod;
 use crate::runtime::{Runtime, lease};
 
-const NAMESPACE: &str = "kube-node-lease";
+pub(super) const NAMESPACE: &str = "kube-node-lease";
 
 pub(crate) struct NodeLease {
     leases: Api<Lease>,

@@ -4,8 +4,8 @@
 
 use std::collections::BTreeMap;
 use std::pin::pin;
-use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, OnceLock};
 
 use async_trait::async_trait;
 use base64::Engine as _;
@@ -26,9 +26,10 @@ use serde_json::json;
 use tokio::sync::watch;
 
 use super::eviction::availability;
+use super::{disk_probe, holder};
 use crate::client::api_backoff::retry;
 use crate::client::recorder::{Note, Recorder};
-use crate::client::watch::watch_node;
+use crate::client::watch::watch_node_or_absence;
 use crate::config::{AgentConfig, Mode};
 use crate::device::Count;
 use crate::eviction::EVICTED;
@@ -37,7 +38,8 @@ use crate::eviction::threshold::Signal;
 use crate::image::Images;
 use crate::io::machine;
 use crate::limits::{
-    CNI_POLL_INTERVAL, NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT, SHUTDOWN_REPORT_TIME,
+    CNI_POLL_INTERVAL, DISK_PROBE_INTERVAL, NODE_IMAGES_MAX, NODE_READ_TIMEOUT, PODS_MAX_DEFAULT,
+    SHUTDOWN_REPORT_TIME,
 };
 use crate::network::host::driver::Obstacle;
 use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
@@ -130,6 +132,9 @@ pub(crate) struct NodeReporter {
     /// Why CNI plugins cannot connect pods yet. Once they could, it stays `None`: an upgrade of the
     /// plugins may remove their configuration for a moment, which is no reason to replace pods.
     cni_problem: Mutex<Option<String>>,
+    disk_problem: watch::Sender<Option<String>>,
+    /// Of the Node that this agent has registered.
+    uid: OnceLock<Option<String>>,
     /// Name and labels of the Node, as last seen.
     seen: Mutex<Node>,
 }
@@ -163,13 +168,38 @@ impl NodeReporter {
             devices,
             is_shutting_down: false.into(),
             cni_problem,
+            disk_problem: watch::Sender::default(),
+            uid: OnceLock::new(),
             seen: Mutex::default(),
         }
     }
 
     /// Creates or updates the Node object and returns it. Retries until it succeeds.
     pub(crate) async fn register(&self) -> Node {
-        retry("register the node", || self.try_register()).await
+        let node = retry("register the node", || self.try_register()).await;
+
+        self.uid.get_or_init(|| node.metadata.uid.clone());
+        holder::record_address(&self.config);
+        node
+    }
+
+    /// Why this is no longer the Node that the agent has registered.
+    fn why_outdated(&self, node: &Node) -> Option<String> {
+        if *self.uid.get()? != node.metadata.uid {
+            return Some("the Node has been replaced, as by a restore".to_owned());
+        }
+        let address = holder::other_address(node, &self.config)?;
+        Some(format!("the Node has been registered at {address}"))
+    }
+
+    /// Never returns.
+    pub(crate) async fn keep_probing_disk(&self) {
+        disk_probe::keep_probing(
+            &self.config.data_dir,
+            DISK_PROBE_INTERVAL,
+            &self.disk_problem,
+        )
+        .await;
     }
 
     async fn try_register(&self) -> Result<Node, kube::Error> {
@@ -222,6 +252,11 @@ impl NodeReporter {
     /// Reports the Node as not ready from now on, so that it gets no more pods.
     pub(crate) async fn report_shutdown(&self) {
         self.is_shutting_down.store(true, Ordering::Relaxed);
+        if self.uid.get().is_none() {
+            // The Node may be another machine's.
+            return;
+        }
+
         if !matches!(
             tokio::time::timeout(
                 SHUTDOWN_REPORT_TIME,
@@ -238,6 +273,10 @@ impl NodeReporter {
         let name = &self.config.node_name;
         loop {
             let existing = nodes.get(name).await?;
+            if self.why_outdated(&existing).is_some() {
+                return Ok(existing);
+            }
+
             let status = self
                 .status(existing.status.as_ref(), Timestamp::now())
                 .await;
@@ -257,13 +296,18 @@ impl NodeReporter {
     }
 
     /// Updates the Node's status periodically, and at once if the network or the devices change,
-    /// the node runs short of something or the cluster took it for dead. Never returns.
-    pub(crate) async fn keep_reporting(&self) {
+    /// the node runs short of something or the cluster took it for dead. Returns, with the reason,
+    /// once the Node is no longer the one that this agent has registered.
+    pub(crate) async fn keep_reporting(&self) -> String {
+        let mut disk = self.disk_problem.subscribe();
         let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
         let (mut pressures, mut devices) = (self.pressures.clone(), self.devices.clone());
         let nodes = Api::<Node>::all(self.client.clone());
-        let updates = watch_node(&self.client, &self.config.node_name);
-        let mut taken_for_dead = pin!(updates.filter(|node| {
+        let updates = watch_node_or_absence(&self.client, &self.config.node_name);
+        let mut needs_report = pin!(updates.filter(|node| {
+            let Some(node) = node else {
+                return std::future::ready(true);
+            };
             self.seen.lock().metadata = ObjectMeta {
                 name: node.metadata.name.clone(),
                 labels: node.metadata.labels.clone(),
@@ -271,17 +315,18 @@ impl NodeReporter {
             };
 
             let is_unready = !is_ready(node) && self.why_not_ready().is_none();
-            async move { is_unready }
+            std::future::ready(is_unready || self.why_outdated(node).is_some())
         }));
         loop {
             tokio::select! {
                 () = tokio::time::sleep(self.config.status_interval) => {}
-                _ = taken_for_dead.next() => {}
+                _ = needs_report.next() => {}
                 // The agent keeps the senders.
                 Ok(()) = network.changed() => {}
                 Ok(()) = firewall.changed() => {}
                 Ok(()) = pressures.changed() => {}
                 Ok(()) = devices.changed() => {}
+                Ok(()) = disk.changed() => {}
                 () = self.cni_problem_changed() => {}
             }
             // Until it succeeds: nothing else would make the node ready again before the next
@@ -295,7 +340,10 @@ impl NodeReporter {
                     result => result,
                 }
             };
-            retry("update the node's status", report).await;
+            let node = retry("update the node's status", report).await;
+            if let Some(why) = self.why_outdated(&node) {
+                return why;
+            }
         }
     }
 
@@ -303,7 +351,9 @@ impl NodeReporter {
         let shutdown = self
             .is_shutting_down()
             .then(|| "node is shutting down".to_owned());
-        shutdown.or_else(|| self.cni_problem.lock().clone())
+        shutdown
+            .or_else(|| self.disk_problem.borrow().clone())
+            .or_else(|| self.cni_problem.lock().clone())
     }
 
     /// Polls, because the directory of the configuration may not exist yet.
@@ -348,8 +398,15 @@ impl NodeReporter {
             .collect()
     }
 
-    async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
-        let mut images = self.images.list().await;
+    /// `None` if the disk hangs, which must not hold up the report that says so.
+    async fn largest_images(&self) -> Option<Vec<ContainerImage>> {
+        let mut disk = self.disk_problem.subscribe();
+        let mut images = tokio::select! {
+            biased;
+            _ = disk.wait_for(Option::is_some) => return None,
+            images = self.images.list() => images,
+        };
+
         images.sort_by_key(|image| std::cmp::Reverse(image.size_bytes));
         let image = |image: crate::image::Image| ContainerImage {
             names: Some(
@@ -361,6 +418,18 @@ impl NodeReporter {
             ),
             size_bytes: i64::try_from(image.size_bytes).ok(),
         };
+        Some(
+            images
+                .into_iter()
+                .take(NODE_IMAGES_MAX)
+                .map(image)
+                .collect(),
+        )
+    }
+
+    async fn status(&self, existing: Option<&NodeStatus>, now: Timestamp) -> NodeStatus {
+        let images = self.largest_images().await;
+
         NodeStatus {
             addresses: Some(addresses(&self.config)),
             allocatable: Some(self.with_devices(&self.allocatable, |count| count.healthy)),
@@ -378,13 +447,7 @@ impl NodeReporter {
                     port: i32::from(self.port),
                 }),
             }),
-            images: Some(
-                images
-                    .into_iter()
-                    .take(NODE_IMAGES_MAX)
-                    .map(image)
-                    .collect(),
-            ),
+            images,
             features: Some(NodeFeatures {
                 supplemental_groups_policy: Some(true),
             }),
@@ -408,6 +471,15 @@ impl OwnNode for NodeReporter {
 
     fn is_shutting_down(&self) -> bool {
         self.is_shutting_down.load(Ordering::Relaxed)
+    }
+
+    async fn await_working_disk(self: Arc<Self>) {
+        // Cannot fail: `self` holds the sender.
+        let _ = self
+            .disk_problem
+            .subscribe()
+            .wait_for(Option::is_none)
+            .await;
     }
 
     async fn read(self: Arc<Self>) -> Option<Node> {

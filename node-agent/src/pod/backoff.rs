@@ -6,7 +6,7 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_rules::backoff;
 
-use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, RETRY_FIRST, RETRY_MAX};
+use crate::limits::{BACKOFF_FIRST, BACKOFF_MAX, CLOCK_STEP_MAX, RETRY_FIRST, RETRY_MAX};
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Backoff {
@@ -18,7 +18,8 @@ impl Backoff {
     /// The end of a delay that began at `since`, if it is in the future.
     pub fn until(&self, since: Timestamp, now: Timestamp) -> Option<Timestamp> {
         let until = after(since, self.delay());
-        (!self.is_expired(now) && until > now).then_some(until)
+        let was_clock_set_back = since.duration_since(now) > signed(CLOCK_STEP_MAX);
+        (!self.is_expired(now) && !was_clock_set_back && until > now).then_some(until)
     }
 
     pub fn delay(&self) -> SignedDuration {
@@ -66,7 +67,10 @@ impl Retry {
 
     /// The time of the next attempt, if it is in the future.
     pub fn until(&self, now: Timestamp) -> Option<Timestamp> {
-        self.not_before.filter(|until| *until > now)
+        // It is further away only after the clock was set back.
+        let latest = after(now, signed(RETRY_MAX));
+        self.not_before
+            .filter(|until| now < *until && *until <= latest)
     }
 }
 
@@ -122,5 +126,16 @@ mod tests {
         assert_eq!(retry.until(at(1)), Some(at(2)));
         retry.succeeded();
         assert_eq!(retry, Retry::default());
+    }
+
+    #[test]
+    fn a_clock_that_is_set_back_ends_the_delays() {
+        let mut backoff = Backoff::default();
+        backoff.step(at(9000));
+        assert_eq!(backoff.until(at(9000), at(0)), None);
+
+        let mut retry = Retry::default();
+        retry.failed(at(9000));
+        assert_eq!(retry.until(at(0)), None);
     }
 }

@@ -4,7 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 use std::sync::Arc;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
@@ -27,7 +27,6 @@ use crate::limits::{
 };
 use crate::node::usage::PodAccount;
 use crate::node::usage::driver::UsageMonitor;
-use crate::pod::backoff::after;
 use crate::pod::driver::pod_table::PodTable;
 
 pub(crate) struct Evictor {
@@ -47,16 +46,17 @@ impl Evictor {
     pub(crate) async fn run(&self) {
         // Before, the images of running pods look unused.
         self.pod_table.wait_until_complete().await;
-        let (mut observed, mut measure_at) = (Pressures::default(), Timestamp::now());
+        let mut observed = Pressures::default();
+        let mut measure_at = Instant::now();
         let mut collector = ImageCollector::new(self);
         loop {
             collector.collect_if_due().await;
             let mut stopping = Vec::new();
-            if measure_at <= Timestamp::now() {
-                let started = Timestamp::now();
+            if measure_at <= Instant::now() {
+                let started = Instant::now();
                 stopping = self.enforce_limits().await;
-                let took = Timestamp::now().duration_since(started);
-                measure_at = after(Timestamp::now(), took.saturating_mul(DISK_MEASURING_PAUSE));
+                measure_at =
+                    Instant::now() + started.elapsed() * DISK_MEASURING_PAUSE.unsigned_abs();
             }
             if stopping.is_empty() {
                 let shortages = self.shortages(&mut collector).await;

@@ -5,7 +5,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
-use k8s_openapi::jiff::{SignedDuration, Timestamp};
+use std::time::{Duration, Instant};
+
+use k8s_openapi::jiff::Timestamp;
 
 use super::availability;
 use super::driver::Evictor;
@@ -13,12 +15,11 @@ use crate::eviction::images;
 use crate::eviction::images::History;
 use crate::image::{Image, pinned_images};
 use crate::limits::IMAGE_COLLECTION_INTERVAL_S;
-use crate::pod::backoff::after;
 
 pub(crate) struct ImageCollector<'a> {
     evictor: &'a Evictor,
     history: History,
-    due: Timestamp,
+    due: Instant,
     has_failed: bool,
 }
 
@@ -27,20 +28,17 @@ impl<'a> ImageCollector<'a> {
         Self {
             evictor,
             history: History::default(),
-            due: Timestamp::MIN,
+            due: Instant::now(),
             has_failed: false,
         }
     }
 
     /// Like [`Self::collect`], and reports a disk that stays too full.
     pub(crate) async fn collect_if_due(&mut self) {
-        if Timestamp::now() < self.due {
+        if Instant::now() < self.due {
             return;
         }
-        self.due = after(
-            Timestamp::now(),
-            SignedDuration::from_secs(IMAGE_COLLECTION_INTERVAL_S),
-        );
+        self.due = Instant::now() + Duration::from_secs(IMAGE_COLLECTION_INTERVAL_S.unsigned_abs());
         let has_failed = !self.collect().await;
         if has_failed {
             let low = self.evictor.config.image_collection.low_percent;

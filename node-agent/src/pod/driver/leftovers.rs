@@ -1,6 +1,7 @@
 //! What previous agents have left of pods. The disk may be slow, so it is used from other threads.
 
 use std::collections::BTreeMap;
+use std::path::Path;
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::Pod;
@@ -9,7 +10,10 @@ use super::context::Context;
 use crate::io::blocking;
 use crate::io::start_records::StartRecord;
 use crate::pod::machine::{RestoredContainer, RestoredState};
-use crate::spec::containers_of;
+use crate::spec::{all_containers, containers_of};
+
+/// The id of a container whose start record cannot be read.
+const UNKNOWN_ID: &str = "unknown";
 
 /// The uids of pods with files or NFS shares on this node.
 pub(super) async fn pods(context: &Context) -> Vec<String> {
@@ -19,40 +23,69 @@ pub(super) async fn pods(context: &Context) -> Vec<String> {
         .unwrap_or_default()
 }
 
-/// The containers whose start is on record, for a pod that the runtime has forgotten.
-pub(super) async fn recorded_starts(context: &Context, uid: &str) -> Vec<RestoredContainer> {
-    let pod_dir = context.files.pod_dir(uid);
-    let records = blocking(move || Ok(StartRecord::all(&pod_dir))).await;
-
-    let unknown = |record: StartRecord| RestoredContainer {
-        name: record.container,
-        attempt: record.attempt,
-        container_id: record.container_id,
-        started_at: None,
-        state: RestoredState::Unknown,
-    };
-    records.into_iter().flatten().map(unknown).collect()
+/// What the disk knows of a pod's earlier containers.
+#[derive(Default)]
+pub(super) struct Traces {
+    /// The containers whose start is on record.
+    pub starts: Vec<RestoredContainer>,
+    /// The attempt of each container's newest log.
+    pub log_attempts: BTreeMap<String, u32>,
 }
 
-/// The attempt of each container's newest log.
-pub(super) async fn log_attempts(context: &Context, pod: &Arc<Pod>) -> BTreeMap<String, u32> {
-    let (files, pod) = (context.files.clone(), pod.clone());
+pub(super) async fn traces(context: &Context, pod: &Arc<Pod>, wants_starts: bool) -> Traces {
+    let files = context.files.clone();
+    let pod = pod.clone();
+
     let read = move || {
-        let lasting = pod
-            .spec
-            .iter()
-            .flat_map(containers_of)
-            .map(|(_, container)| &container.name);
-        let ephemeral = pod
-            .spec
-            .iter()
-            .flat_map(|spec| spec.ephemeral_containers.iter().flatten());
-        let names = lasting.chain(ephemeral.map(|container| &container.name));
-        Ok(names
-            .filter_map(|name| Some((name.clone(), files.newest_attempt(&pod, name)?)))
-            .collect())
+        let pod_dir = files.pod_dir(pod.metadata.uid.as_deref().unwrap_or_default());
+        let mut traces = Traces::default();
+
+        for name in container_names(&pod) {
+            if let Some(attempt) = files.newest_attempt(&pod, name) {
+                traces.log_attempts.insert(name.clone(), attempt);
+            }
+            if wants_starts {
+                traces.starts.extend(recorded_start(&pod_dir, &pod, name));
+            }
+        }
+        Ok(traces)
     };
     blocking(read).await.unwrap_or_default()
+}
+
+fn container_names(pod: &Pod) -> impl Iterator<Item = &String> {
+    let lasting = pod
+        .spec
+        .iter()
+        .flat_map(containers_of)
+        .map(|(_, container)| &container.name);
+    let ephemeral = pod
+        .spec
+        .iter()
+        .flat_map(|spec| spec.ephemeral_containers.iter().flatten());
+    lasting.chain(ephemeral.map(|container| &container.name))
+}
+
+/// A record that cannot be read counts as a start, unless the pod's status has that already.
+fn recorded_start(pod_dir: &Path, pod: &Pod, name: &str) -> Option<RestoredContainer> {
+    let mut reported = pod.status.iter().flat_map(all_containers);
+    let is_reported = reported.any(|status| status.name == name && status.container_id.is_some());
+
+    let (attempt, container_id) = match StartRecord::read(pod_dir, name) {
+        Ok(record) => record.map(|record| (record.attempt, record.container_id))?,
+        Err(_) if is_reported => return None,
+        Err(error) => {
+            tracing::error!(pod = pod.metadata.name, container = name, %error, "cannot read a start record: the container may have run");
+            (0, UNKNOWN_ID.to_owned())
+        }
+    };
+    Some(RestoredContainer {
+        name: name.to_owned(),
+        attempt,
+        container_id,
+        started_at: None,
+        state: RestoredState::Unknown,
+    })
 }
 
 /// Removes a pod that the API no longer has.
@@ -73,4 +106,26 @@ pub(super) async fn remove(context: &Context, uid: &str) {
         tracing::warn!(pod = uid, error, "cannot remove all files of an orphan");
     }
     super::volumes::unmount(context, uid).await;
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "uses the disk")]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn an_unreadable_record_counts_as_a_start_but_replaces_no_reported_one() {
+        let dir = tempfile::tempdir().unwrap();
+        let state = |pod: &Pod| recorded_start(dir.path(), pod, "job").map(|start| start.state);
+        assert_eq!(state(&Pod::default()), None);
+
+        std::fs::create_dir(dir.path().join("job.started")).unwrap();
+        assert_eq!(state(&Pod::default()), Some(RestoredState::Unknown));
+
+        let status = json!({"containerStatuses": [{"name": "job", "containerID": "kontiki://a"}]});
+        let reported = serde_json::from_value(json!({"status": status})).unwrap();
+        assert_eq!(state(&reported), None);
+    }
 }

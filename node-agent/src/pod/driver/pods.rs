@@ -9,7 +9,7 @@ use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
 use async_trait::async_trait;
-use futures::TryStreamExt as _;
+use futures::{StreamExt as _, TryStreamExt as _};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::Client;
@@ -23,6 +23,7 @@ use super::worker::{Message, Worker};
 use super::{leftovers, quarantine};
 use crate::client::watch::watch_all;
 use crate::eviction::Order;
+use crate::io::clock;
 use crate::limits::POD_QUEUE_LEN;
 use crate::network::pod_rules::OwnPod;
 use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
@@ -53,6 +54,9 @@ pub(crate) struct Pods {
     buffered: Vec<RuntimeEvent>,
     listed: HashSet<String>,
     is_listed: bool,
+    /// Pods that the node controller has marked as not ready. While the disk hangs, it would do so
+    /// again after each correction.
+    overruled: HashSet<String>,
 }
 
 impl Pods {
@@ -73,6 +77,7 @@ impl Pods {
             buffered: Vec::new(),
             listed: HashSet::new(),
             is_listed: false,
+            overruled: HashSet::new(),
         }
     }
 
@@ -85,6 +90,7 @@ impl Pods {
     ) {
         let config = watcher::Config::default().fields(&format!("spec.nodeName={node_name}"));
         let mut watch = watch_all::<Pod>(&client, config);
+        let mut clock_steps = std::pin::pin!(clock::steps());
 
         loop {
             tokio::select! {
@@ -102,6 +108,16 @@ impl Pods {
                         if let Err(panic) = contain_async(self.add(&uid, pod.clone(), node.as_ref())).await {
                             self.quarantine(uid, pod, panic);
                         }
+                    }
+                }
+                () = self.node.clone().await_working_disk(), if !self.overruled.is_empty() => {
+                    for uid in std::mem::take(&mut self.overruled) {
+                        self.send(&uid, Message::StatusOverwritten).await;
+                    }
+                }
+                Some(()) = clock_steps.next() => {
+                    for uid in self.workers.keys() {
+                        self.send(uid, Message::ClockStepped).await;
                     }
                 }
                 Some(ended) = self.tasks.join_next(), if !self.tasks.is_empty() => match ended {
@@ -206,7 +222,7 @@ impl Pods {
                 .await;
             // A node that shuts down is not ready indeed.
             if is_marked_not_ready(&pod) && !self.node.is_shutting_down() {
-                self.send(&uid, Message::StatusOverwritten).await;
+                self.overruled.insert(uid.clone());
             }
 
             let before = self.workers[&uid].grant.usage;
@@ -270,11 +286,12 @@ impl Pods {
 
         // The runtime's journal is exact, whereas a recorded start may not have happened.
         let has_journal = self.restored.contains_key(uid);
+        let wants_starts = !has_journal && !is_terminal(&pod);
+        let traces = leftovers::traces(&self.context, &pod, wants_starts).await;
+
         let restored = self.restored.entry(uid.to_owned()).or_default();
-        if !has_journal && !is_terminal(&pod) {
-            restored.containers = leftovers::recorded_starts(&self.context, uid).await;
-        }
-        restored.log_attempts = leftovers::log_attempts(&self.context, &pod).await;
+        restored.containers.extend(traces.starts);
+        restored.log_attempts = traces.log_attempts;
 
         self.spawn(
             uid,
@@ -515,6 +532,7 @@ pub(crate) trait OwnNode: Send + Sync {
     /// Whether the pod selects the Node as it was last seen.
     fn is_selected_by(&self, pod: &Pod) -> bool;
     fn is_shutting_down(&self) -> bool;
+    async fn await_working_disk(self: Arc<Self>);
     /// The current Node, if the API responds in time.
     async fn read(self: Arc<Self>) -> Option<Node>;
 }

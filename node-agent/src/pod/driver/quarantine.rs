@@ -58,6 +58,7 @@ pub(super) async fn run(
             Some(Message::Pod(new)) => pod = new,
             // Without probes, nothing shows that the pod is ready again.
             Some(Message::ResizeDeferred(_) | Message::StatusOverwritten) => {}
+            Some(Message::ClockStepped) => {}
             Some(Message::Exited { .. } | Message::SandboxLost | Message::Evicted { .. }) => {
                 if !std::mem::replace(&mut has_failed, true) {
                     failing.push(contain_async(fail(context, pod.clone(), panic)));

@@ -44,8 +44,8 @@ pub(crate) type States = Arc<[Mutex<State>]>;
 #[derive(Debug, Default)]
 pub(crate) struct State {
     is_ready: bool,
-    /// Issued tokens with their renewal time, by path.
-    tokens: BTreeMap<String, (String, Timestamp)>,
+    /// Issued tokens with the period in which they need no renewal, by path.
+    tokens: BTreeMap<String, (String, std::ops::Range<Timestamp>)>,
     /// By the index of their source.
     credentials: BTreeMap<usize, pod_certificate::Credential>,
     /// The size of a claim's volume, as far as this node has expanded it.

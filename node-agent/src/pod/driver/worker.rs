@@ -57,6 +57,8 @@ pub enum Message {
         exit: Exit,
     },
     SandboxLost,
+    /// Timers have to be set again, and tokens may be invalid.
+    ClockStepped,
     Evicted {
         eviction: Eviction,
         stopped: Stopped,
@@ -209,6 +211,7 @@ impl Worker {
                 self.handle(Input::Evicted(eviction), now);
                 self.evicted = Some(stopped);
             }
+            Message::ClockStepped => self.refresh_at = now,
             Message::SandboxLost => self.handle(Input::SandboxLost, now),
             Message::Exited { container, exit } => self.handle_exit(container, exit),
         }

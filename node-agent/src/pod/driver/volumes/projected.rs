@@ -4,6 +4,7 @@
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
 use std::collections::BTreeMap;
+use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -13,7 +14,8 @@ use parking_lot::Mutex;
 
 use super::{State, fs_group, with_path};
 use crate::io::blocking;
-use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_LIFETIME_S};
+use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_CLOCK_SKEW_S, TOKEN_LIFETIME_S};
+use crate::pod::backoff::after;
 use crate::pod::driver::context::Context;
 use crate::spec::spec_of;
 use crate::volume::mount_points::MountPoints;
@@ -70,7 +72,7 @@ async fn current_tokens(
             .lock()
             .tokens
             .get(&source.path)
-            .filter(|(_, due)| *due > now)
+            .filter(|(_, fresh)| fresh.contains(&now))
             .map(|(token, _)| token.clone());
         let token = match current {
             Some(token) => token,
@@ -83,22 +85,27 @@ async fn current_tokens(
                 let response = context.api.token(pod, audience, lifetime_s).await;
                 let (token, expires) =
                     response.map_err(|error| format!("failed to fetch token: {error}"))?;
-                let life_s =
-                    expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
-                let due = crate::pod::backoff::after(
-                    now,
-                    SignedDuration::from_secs((life_s * 4 / 5).min(TOKEN_AGE_MAX_S)),
-                );
+                let fresh = fresh_period(now, lifetime_s, expires);
                 state
                     .lock()
                     .tokens
-                    .insert(source.path.clone(), (token.clone(), due));
+                    .insert(source.path.clone(), (token.clone(), fresh));
                 token
             }
         };
         out.insert(source.path.clone(), token);
     }
     Ok(out)
+}
+
+/// While a token needs no renewal. That begins at its issue by the server's clock: a token from a
+/// clock that ran ahead is not valid yet once that is corrected.
+fn fresh_period(now: Timestamp, lifetime_s: i64, expires: Option<Timestamp>) -> Range<Timestamp> {
+    let left_s = expires.map_or(lifetime_s, |expires| expires.duration_since(now).as_secs());
+    let server_ahead_s = (left_s - lifetime_s).max(0);
+
+    let at = |seconds| after(now, SignedDuration::from_secs(seconds));
+    at(server_ahead_s - TOKEN_CLOCK_SKEW_S)..at((left_s * 4 / 5).min(TOKEN_AGE_MAX_S))
 }
 
 /// The trust bundles, keys and certificates of a projected volume by path.
@@ -139,4 +146,26 @@ async fn pem_files(
         }
     }
     Ok(files)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_token_is_renewed_when_it_is_old_or_comes_from_the_future() {
+        let at = |second| Timestamp::from_second(second).unwrap();
+
+        // All are fetched at second 0 of the node's clock.
+        for (issued, now, is_fresh) in [
+            (0, 2800, true),
+            (30, 0, true),
+            (0, 2900, false),
+            (0, -7200, false),
+            (7200, 60, false),
+        ] {
+            let fresh = fresh_period(at(0), 3600, Some(at(issued + 3600)));
+            assert_eq!(fresh.contains(&at(now)), is_fresh, "{issued} {now}");
+        }
+    }
 }
