@@ -1,4 +1,5 @@
 //! What every process of this program needs, whatever its command.
+pub mod address;
 pub mod allocator;
 pub mod config_file;
 pub mod logging;

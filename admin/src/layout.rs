@@ -13,6 +13,8 @@ pub const AGENT_DIR: &str = "/var/lib/kontiki/node-agent";
 
 /// In a server's directory: the address at which it last ran.
 pub const ADDRESS_FILE: &str = "address";
+/// In a server's or an agent's directory: the address that it last had to give up.
+pub const LOST_ADDRESS_FILE: &str = "lost-address";
 /// In a server's directory: a link to `--wal-dir`, for `kontiki reset`.
 pub const WAL_LINK: &str = "wal-dir.link";
 /// In an agent's directory: what it got by joining.

@@ -28,8 +28,14 @@ pub fn routed_address() -> Option<IpAddr> {
 /// Whether other machines can reach this one at `address`. Binding to it would also succeed with
 /// `ip_nonlocal_bind`.
 pub fn is_own(address: IpAddr) -> bool {
-    !address.is_loopback()
-        && source_address(SocketAddr::new(address, 9)).is_ok_and(|source| source == address)
+    let to = SocketAddr::new(address, 9);
+    let source = match address {
+        // The route to a secondary address names the primary one as its source. IPv4 checks a
+        // chosen source when it connects; IPv6 does not.
+        IpAddr::V4(_) => connect(address, to),
+        IpAddr::V6(_) => source_address(to),
+    };
+    !address.is_loopback() && source.is_ok_and(|source| source == address)
 }
 
 /// The source address of the default route, or loopback without one.
@@ -58,14 +64,18 @@ pub fn address_towards(url: &str) -> Result<IpAddr> {
     source_address(address).with_context(|| format!("no route to {address}"))
 }
 
-/// Connecting a datagram socket looks up the route without sending anything.
 fn source_address(to: SocketAddr) -> io::Result<IpAddr> {
     let any: IpAddr = if to.is_ipv4() {
         Ipv4Addr::UNSPECIFIED.into()
     } else {
         Ipv6Addr::UNSPECIFIED.into()
     };
-    let socket = UdpSocket::bind((any, 0))?;
+    connect(any, to)
+}
+
+/// Connecting a datagram socket looks up the route without sending anything. Returns the source.
+fn connect(from: IpAddr, to: SocketAddr) -> io::Result<IpAddr> {
+    let socket = UdpSocket::bind((from, 0))?;
     socket.connect(to)?;
     Ok(socket.local_addr()?.ip())
 }

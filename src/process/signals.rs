@@ -1,14 +1,11 @@
 //! Graceful shutdown on SIGINT and SIGTERM, and restarts.
 
-use std::net::IpAddr;
 use std::os::unix::process::CommandExt as _;
 use std::process::ExitCode;
 use std::sync::OnceLock;
 use std::sync::atomic::{AtomicBool, Ordering};
-use std::time::Duration;
 
 use anyhow::{Context, Result};
-use kontiki_admin::machine::is_own;
 use tokio::signal::unix::{SignalKind, signal};
 use tokio_util::sync::CancellationToken;
 
@@ -133,34 +130,4 @@ pub fn execute_again() -> anyhow::Error {
         .args(words)
         .exec();
     anyhow::Error::new(error).context("cannot restart")
-}
-
-/// How often a server or an agent checks that the machine still has its address.
-const ADDRESS_INTERVAL: Duration = Duration::from_secs(2);
-
-/// Restarts the program once the machine has lost the address `current`, or had none, and `find`
-/// returns another. Listeners, certificates and what the cluster knows of this machine all depend
-/// on it.
-pub fn restart_on_move(
-    current: IpAddr,
-    find: impl Fn() -> Option<IpAddr> + Send + 'static,
-    shutdown: CancellationToken,
-) -> Result<()> {
-    let watch = move || {
-        while !shutdown.is_cancelled() {
-            std::thread::sleep(ADDRESS_INTERVAL);
-            if !is_own(current)
-                && let Some(new) = find().filter(|new| *new != current && !new.is_loopback())
-            {
-                tracing::warn!(old = %current, %new, "this machine's address has changed: restarting");
-                restart(&shutdown);
-            }
-        }
-    };
-    // `find` may wait for DNS.
-    std::thread::Builder::new()
-        .name("address".into())
-        .spawn(watch)
-        .map(drop)
-        .context("cannot start a thread")
 }

@@ -16,7 +16,7 @@ use kontiki_admin::layout::AGENT_DIR;
 use kontiki_admin::{local, machine, net};
 use kontiki_data_dir::format;
 use kontiki_node_agent::agent;
-use kontiki_node_agent::agent::ClusterAccess;
+use kontiki_node_agent::agent::{AgentError, ClusterAccess};
 use kontiki_node_agent::config::{AgentConfig, Mode, PodLimits, flags};
 use kontiki_node_agent::eviction::images::Policy;
 use kontiki_node_agent::eviction::threshold;
@@ -31,10 +31,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use self::credentials::Credentials;
-pub use self::credentials::are_foreign as has_foreign_credentials;
+pub use self::credentials::{
+    are_foreign as has_foreign_credentials, are_out_of_date as are_credentials_out_of_date,
+};
 use self::footprint::Footprint;
 use super::joining::Join;
 use crate::commands::operate::image;
+use crate::process::address::{LostAddress, restart_on_move};
 use crate::process::{config_file, logging, notify, signals};
 
 /// The kubelet's port, at which API servers connect.
@@ -274,9 +277,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         let images = registries.open_store(&arguments.data_dir)?;
         // Not later, or an agent whose servers are away would hold up the machine's boot.
         notify::State::Ready.send();
-        let ended = agent::run(config.clone(), Arc::new(images), shutdown)
-            .await
-            .context("node agent");
+        let ended = match agent::run(config.clone(), Arc::new(images), shutdown.clone()).await {
+            Err(AgentError::Outdated { why }) => {
+                tracing::warn!("{why}: restarting");
+                signals::restart(&shutdown);
+                Ok(())
+            }
+            ended => ended.context("node agent"),
+        };
         if arguments.remove_pods_at_exit && !signals::is_restarting() {
             agent::remove_pods(&config).await.context("node agent")?;
         }
@@ -296,10 +304,14 @@ impl Arguments {
 
     async fn config(&self, shutdown: &CancellationToken) -> Result<AgentConfig> {
         let (node_name, cluster, renewal) = self.identity().await?;
+        let lost = LostAddress::open(&self.data_dir);
         let address = match self.address {
-            Some(address) => address,
+            Some(address) => {
+                lost.forget();
+                address
+            }
             None if self.only_remove_pods => Ipv4Addr::LOCALHOST.into(),
-            None => follow_address(cluster.clone(), shutdown).await?,
+            None => follow_address(cluster.clone(), lost, shutdown).await?,
         };
         let shutdown = shutdown.clone();
         match renewal {
@@ -420,6 +432,7 @@ enum Renewal {
 /// the agent restarts.
 async fn follow_address(
     cluster: watch::Receiver<ClusterAccess>,
+    lost: LostAddress,
     shutdown: &CancellationToken,
 ) -> Result<IpAddr> {
     let find = move || {
@@ -442,14 +455,10 @@ async fn follow_address(
     };
     let mut is_logged = false;
     loop {
-        match find() {
+        match lost.returned().map_or_else(&find, Ok) {
             Ok(address) => {
-                return crate::process::signals::restart_on_move(
-                    address,
-                    move || find().ok(),
-                    shutdown.clone(),
-                )
-                .map(|()| address);
+                return restart_on_move(address, lost, move || find().ok(), shutdown.clone())
+                    .map(|()| address);
             }
             Err(error) if !std::mem::replace(&mut is_logged, true) => {
                 tracing::warn!(

@@ -9,7 +9,7 @@ mod part;
 
 use std::ffi::OsString;
 use std::path::{Path, PathBuf};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
 use futures::future::OptionFuture;
@@ -22,6 +22,7 @@ use tokio_util::sync::CancellationToken;
 
 pub use self::flags::Arguments;
 use self::part::Part;
+use super::node_agent::are_credentials_out_of_date;
 use crate::commands::operate::token;
 use crate::process::notify::State;
 use crate::process::{logging, signals};
@@ -29,6 +30,8 @@ use crate::process::{logging, signals};
 const TOKEN_LIFETIME: Duration = Duration::from_secs(300);
 /// A server that does not answer delays the restart of the agent by this much.
 const LOCK_OUT_CHECK_TIMEOUT: Duration = Duration::from_secs(2);
+/// How often the agent's certificate is compared with the clock.
+const VALIDITY_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 const TOKEN_RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 pub fn run(arguments: &Arguments) -> Result<()> {
@@ -152,13 +155,17 @@ impl Up<'_> {
             let token = token.map(|token| OsString::from(token.reveal()));
             let interrupt = stop.child_token();
             let check = async {
-                if !is_checked && self.is_locked_out(&credentials).await {
-                    tracing::warn!(
-                        "the cluster does not accept the node agent's certificate: joining again"
-                    );
-                    interrupt.cancel();
-                }
+                let is_refused = !is_checked && self.is_locked_out(&credentials).await;
                 is_checked = true;
+                if !is_refused {
+                    self.await_invalid_certificate(&credentials, must_join)
+                        .await;
+                }
+
+                tracing::warn!(
+                    "the cluster does not accept the node agent's certificate: joining again"
+                );
+                interrupt.cancel();
                 std::future::pending().await
             };
             let exit = tokio::select! {
@@ -169,14 +176,14 @@ impl Up<'_> {
                 None if stop.is_cancelled() => return Ok(()),
                 Some(status) if self.agent.state() > State::Starting => {
                     self.agent.pause_after(status, stop).await;
-                    must_join = false;
+                    must_join = are_credentials_out_of_date(&credentials).await;
                     // The agent exits when its Node is deleted. To join again at once would undo
                     // that.
                     let check = tokio::time::timeout(
                         LOCK_OUT_CHECK_TIMEOUT,
                         self.is_locked_out(&credentials),
                     );
-                    if is_checked && check.await.unwrap_or(false) {
+                    if is_checked && !must_join && check.await.unwrap_or(false) {
                         tracing::warn!(
                             "this machine is no longer a node: restart `kontiki up` to make it one again"
                         );
@@ -189,6 +196,22 @@ impl Up<'_> {
                 Some(status) if must_join => self.agent.pause_after(status, stop).await,
                 // Its certificate is revoked, or may have expired.
                 None | Some(_) => (must_join, is_checked) = (true, true),
+            }
+        }
+    }
+
+    /// Waits until a step of the clock has made the agent's certificate invalid. The agent cannot
+    /// renew such a one, and the token of its start has expired.
+    async fn await_invalid_certificate(&self, credentials: &Path, mut is_joining: bool) {
+        let started = Instant::now();
+        loop {
+            tokio::time::sleep(VALIDITY_CHECK_INTERVAL).await;
+            let is_invalid = are_credentials_out_of_date(credentials).await;
+
+            // A join has to wait until the Node is no longer Ready.
+            is_joining &= is_invalid && started.elapsed() < TOKEN_LIFETIME;
+            if is_invalid && !is_joining && self.is_locked_out(credentials).await {
+                return;
             }
         }
     }

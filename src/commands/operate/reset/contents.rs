@@ -6,7 +6,7 @@
 use std::ffi::OsStr;
 use std::path::{Path, PathBuf};
 
-use kontiki_admin::layout::{ADDRESS_FILE, CREDENTIALS, WAL_LINK};
+use kontiki_admin::layout::{ADDRESS_FILE, CREDENTIALS, LOST_ADDRESS_FILE, WAL_LINK};
 use kontiki_admin::{ballast, local};
 use kontiki_backup;
 use kontiki_data_dir::identity;
@@ -15,7 +15,12 @@ use super::entries;
 use crate::commands::run::node_agent::footprint;
 use crate::commands::run::server::founding;
 
-const OF_BOTH: &[&str] = &["format", identity::FILE, local::BEING_RESET];
+const OF_BOTH: &[&str] = &[
+    "format",
+    identity::FILE,
+    local::BEING_RESET,
+    LOST_ADDRESS_FILE,
+];
 const OF_SERVER: &[&str] = &[
     ADDRESS_FILE,
     WAL_LINK,
@@ -53,6 +58,7 @@ const OF_AGENT: &[&str] = &[
     "cni",
     "csi-volumes.json",
     "devices.json",
+    "disk-probe",
     "images",
     "join-url",
     "kubelet",

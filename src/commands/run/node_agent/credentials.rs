@@ -9,7 +9,8 @@ use std::time::{Duration, Instant, SystemTime};
 use anyhow::{Context, Result, bail};
 use kontiki_admin::layout::CREDENTIALS;
 use kontiki_auth::pki::{
-    Identity, agent_kubeconfig, expiry, fingerprints, names_address, renewal_time, write_private,
+    Identity, agent_kubeconfig, expiry, fingerprints, is_valid_at, names_address, renewal_time,
+    write_private,
 };
 use kontiki_control::join::client::{Agent, JoinError, Joined, join_agent};
 use kontiki_data_dir::identity::{self, ClusterIdentity};
@@ -87,9 +88,16 @@ impl Credentials {
         };
         match kept {
             Some(kept) if kept.is_valid()? => {
+                kept.check_name(node_name)?;
+
                 // The token is no longer needed; its file may be gone.
-                kept.check(join.target().ok().flatten().as_ref(), node_name)?;
-                return Ok(kept.replace_if_revoked(join).await);
+                return match join.target() {
+                    Ok(Some(target)) if kept.knows(&target.token.authority) => {
+                        Ok(kept.replace_if_revoked(&target).await)
+                    }
+                    Ok(Some(target)) => kept.follow_rotation(&target).await,
+                    _ => Ok(kept),
+                };
             }
             Some(_) => tracing::warn!(
                 "the certificate in {} has expired: joining again",
@@ -109,7 +117,14 @@ server, or --kubeconfig",
                     .with_context(|| format!("cannot remove {}", known.display()))?;
             }
         }
-        Self::fetch(file, &target, node_name.unwrap_or(host_name)).await
+
+        // After a step of the clock, a certificate expires while its Node is still Ready.
+        let timeout = if is_new {
+            Duration::ZERO
+        } else {
+            NAME_RELEASE_TIMEOUT
+        };
+        Self::fetch_when_free(&file, &target, node_name.unwrap_or(host_name), timeout).await
     }
 
     async fn fetch(file: PathBuf, target: &Target, node_name: &str) -> Result<Self> {
@@ -126,10 +141,9 @@ server, or --kubeconfig",
     /// Joins again if the cluster has revoked the certificate, or has been restored to a time
     /// before its CA. Without an answer or a valid token, the agent starts with the certificate
     /// that it has: only then can it stop its pods, should it be locked out.
-    async fn replace_if_revoked(self, join: &Join) -> Self {
-        let Ok(Some(target)) = join.target() else {
-            return self;
-        };
+    async fn replace_if_revoked(self, target: &Target) -> Self {
+        let is_premature = !is_valid_at(&self.joined.identity.cert_pem, SystemTime::now());
+
         // All at once: a dead server must not delay the start, or the node would be taken for dead
         // too.
         let asking = self.joined.servers.iter().chain([&target.url]).map(|url| {
@@ -141,6 +155,10 @@ server, or --kubeconfig",
             Box::pin(async move {
                 match Agent(&joined).servers().await {
                     Err(error @ JoinError::Untrusted { .. }) if is_target => {
+                        Ok(Some((error.to_string(), NAME_RELEASE_TIMEOUT)))
+                    }
+                    // A certificate from a clock that ran ahead fails in the handshake.
+                    Err(error @ JoinError::Unreachable { .. }) if is_premature && is_target => {
                         Ok(Some((error.to_string(), NAME_RELEASE_TIMEOUT)))
                     }
                     // A revoked agent does not wait: it has pods to stop.
@@ -158,14 +176,45 @@ server, or --kubeconfig",
             return self;
         };
         tracing::warn!("{message}: joining again");
-        let joined = self.rejoin(&target, timeout).await;
+        let joined = Self::fetch_when_free(&self.file, target, &self.node_name, timeout).await;
         joined
             .inspect_err(|error| tracing::warn!("{error:#}"))
             .unwrap_or(self)
     }
 
+    /// Joins with a token of an unknown CA, provided that it is this node's cluster that has
+    /// rotated to it. In any other, the agent would stop its pods.
+    async fn follow_rotation(self, target: &Target) -> Result<Self> {
+        let refusal = format!(
+            "this node agent seems to belong to a different cluster than the token: delete {} to join the new one",
+            self.file.display()
+        );
+        let Some(cluster) = self.joined.cluster else {
+            bail!(refusal);
+        };
+        let joined =
+            retry(async || join_agent(&target.url, &target.token, &self.node_name).await).await?;
+
+        // A server refuses a request that names another cluster.
+        let probe = Joined {
+            servers: vec![target.url.clone()],
+            cluster: Some(cluster),
+            ..joined.clone()
+        };
+        Agent(&probe).servers().await.context(refusal)?;
+
+        write(&self.file, &self.node_name, &joined)?;
+        tracing::info!("joined the cluster again, after a rotation of its CA");
+        Self::read(&self.file).await
+    }
+
     /// Retries for at most `timeout` while a Ready Node has this node's name.
-    async fn rejoin(&self, target: &Target, timeout: Duration) -> Result<Self> {
+    async fn fetch_when_free(
+        file: &Path,
+        target: &Target,
+        node_name: &str,
+        timeout: Duration,
+    ) -> Result<Self> {
         let is_conflict = |error: &anyhow::Error| {
             matches!(
                 error.downcast_ref(),
@@ -175,7 +224,7 @@ server, or --kubeconfig",
         let deadline = Instant::now() + timeout;
 
         loop {
-            match Self::fetch(self.file.clone(), target, &self.node_name).await {
+            match Self::fetch(file.to_owned(), target, node_name).await {
                 Err(error) if is_conflict(&error) && Instant::now() < deadline => {
                     tokio::time::sleep(NAME_RELEASE_INTERVAL).await;
                 }
@@ -214,14 +263,9 @@ server, or --kubeconfig",
         Ok(expiry(&self.joined.identity.cert_pem)? > SystemTime::now())
     }
 
-    /// Rejects flags that name another cluster or node, rather than ignoring them.
-    fn check(&self, target: Option<&Target>, node_name: Option<&str>) -> Result<()> {
+    /// Rejects a flag that names another node, rather than ignoring it.
+    fn check_name(&self, node_name: Option<&str>) -> Result<()> {
         let file = self.file.display();
-        if target.is_some_and(|target| !self.knows(&target.token.authority)) {
-            bail!(
-                "this node agent belongs to a different cluster than the token: delete {file} to join the new one"
-            );
-        }
         if node_name.is_some_and(|name| name != self.node_name) {
             bail!(
                 "this node agent has joined as {}: delete {file} to change its name",
@@ -407,6 +451,13 @@ pub async fn are_foreign(data_dir: &Path, ca_pem: &str) -> bool {
     !fingerprints(ca_pem)
         .iter()
         .any(|authority| kept.knows(authority))
+}
+
+/// Whether the certificate in this file has expired, or is not valid yet.
+pub async fn are_out_of_date(file: &Path) -> bool {
+    let access = ClusterAccess::from_kubeconfig(file).await;
+    access
+        .is_ok_and(|access| !is_valid_at(&joined_of(&access).identity.cert_pem, SystemTime::now()))
 }
 
 fn write(file: &Path, node_name: &str, joined: &Joined) -> Result<()> {

@@ -40,7 +40,7 @@ pub async fn keep_address(access: watch::Sender<ClusterAccess>, address: IpAddr)
                 });
                 failures = 0;
 
-                machine::wait_until(due).await;
+                machine::wait_during(SystemTime::now()..due).await;
                 RETRY_INTERVAL_FIRST
             }
             Err(error) if error.is_temporary() => {

@@ -16,6 +16,8 @@ use kontiki_store::error::StoreError;
 use kontiki_store::member::Member;
 use tokio_util::sync::CancellationToken;
 
+use crate::process::address::{LostAddress, restart_on_move};
+
 const MOVE_RETRY_PAUSE: Duration = Duration::from_secs(3);
 
 #[derive(clap::Args, Clone, Debug)]
@@ -62,13 +64,14 @@ impl Place {
     ) -> Result<Self> {
         let file = data_dir.join(ADDRESS_FILE);
         let earlier = std::fs::read_to_string(&file).unwrap_or_default();
-        let earlier = Vec::from_iter(earlier.split_whitespace().map(str::to_owned));
+        let mut earlier = Vec::from_iter(earlier.split_whitespace().map(str::to_owned));
         // The default route may have moved to a VPN, or may not be there yet.
         let kept = earlier.first().and_then(|address| address.parse().ok());
-        let address = match (
-            flags.address.or(kept.filter(|kept| machine::is_own(*kept))),
-            join_url,
-        ) {
+        let mut lost = LostAddress::open(data_dir);
+        let known = lost
+            .returned()
+            .or(kept.filter(|kept| machine::is_own(*kept)));
+        let address = match (flags.address.or(known), join_url) {
             (Some(address), _) => address,
             (None, Some(url)) if earlier.is_empty() => {
                 machine::address_towards(url).context("--join")?
@@ -77,6 +80,15 @@ impl Place {
                 .and_then(|url| machine::address_towards(url).ok())
                 .unwrap_or_else(machine::primary_address),
         };
+
+        // The cluster may learn of this address, and the machine move on, before `settle` ends.
+        if kept.is_some() && !address.is_loopback() && !earlier.contains(&address.to_string()) {
+            earlier.push(address.to_string());
+            if let Err(error) = durable::write(&file, earlier.join("\n").as_bytes()) {
+                tracing::warn!(%error, "cannot record this server's address");
+            }
+        }
+
         let join_url = join_url.map(str::to_owned);
         if flags.address.is_none() {
             let url = join_url.clone();
@@ -89,8 +101,14 @@ impl Place {
                     .or_else(&towards_cluster)
                     .or_else(machine::routed_address)
             };
-            crate::process::signals::restart_on_move(address, find, shutdown.clone())?;
+            if let Some(kept) = kept {
+                lost.record(kept, address);
+            }
+            restart_on_move(address, lost, find, shutdown.clone())?;
+        } else {
+            lost.forget();
         }
+
         Ok(Self {
             address,
             name: flags.advertise_name.clone(),
