@@ -22,8 +22,10 @@ pub(crate) mod lease;
 mod protocol;
 mod shim;
 
+mod background;
 mod cgroup;
 pub(crate) mod container;
+mod disk_stall;
 pub(crate) mod network;
 mod sys;
 
@@ -34,8 +36,9 @@ pub use client::{
     RuntimeEvent,
 };
 pub use container::{User, UserError, lookup_user};
+pub use disk_stall::DiskStall;
 pub use error::{RuntimeError, Stage, StartError};
-pub use network::{Cni, Netlink, Partition, announce, hold_address};
+pub use network::{Cni, ImpairedNetwork, Impairment, Netlink, Partition, announce, hold_address};
 pub use shim::shim_main;
 pub(crate) use sys::is_clock_synchronised;
 pub use sys::{

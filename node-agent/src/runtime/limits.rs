@@ -105,3 +105,6 @@ pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);
 /// Time without a new pod after which the spare sandbox is replaced. Most pods have started by
 /// then.
 pub(super) const SPARE_DELAY: Duration = Duration::from_millis(25);
+
+/// Packets that one `kontiki dev delay` holds back. Further ones are dropped, as by a router.
+pub(super) const DELAYED_PACKETS_MAX: u32 = 8192;

@@ -14,6 +14,7 @@
 mod arp;
 pub(crate) mod boundary_rules;
 mod cni;
+mod delay;
 pub(crate) mod firewall;
 mod ipam;
 pub(crate) mod iptables;
@@ -41,7 +42,7 @@ pub use self::cni::Cni;
 use self::ipam::Ipam;
 pub use self::netlink::Netlink;
 use self::nftables::Socket;
-pub use self::partition::Partition;
+pub use self::partition::{ImpairedNetwork, Impairment, Partition};
 use self::sysctls::set;
 pub use self::virtual_address::hold_address;
 use super::error::RuntimeError;

@@ -14,6 +14,7 @@ mod namespace;
 mod packet;
 mod process;
 mod socket;
+mod trace;
 
 use std::ffi::c_long;
 use std::io;
@@ -31,6 +32,7 @@ pub(super) use process::{
     reset_signals, signal_pidfd, take_stdin, watch_pidfd, watch_terminal,
 };
 pub(super) use socket::{attach_socket_filter, receive_descriptors};
+pub(super) use trace::{SYSCALL_STOP, interrupt_tracee, resume_until_syscall, seize};
 
 fn check(result: c_long) -> io::Result<c_long> {
     if result < 0 {

@@ -334,7 +334,7 @@ pub(crate) fn list(
 }
 
 /// Splits a datagram into messages: their type, and what follows their header.
-fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
+pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let [a, b, c, d, kind @ .., _, _] = *bytes.first_chunk::<8>()?;
         let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(16);

@@ -5,7 +5,7 @@
 mod expression;
 
 use std::io;
-use std::os::fd::OwnedFd;
+use std::os::fd::{AsFd, BorrowedFd, OwnedFd};
 
 use kontiki_rules::network::Family;
 use rustix::net::netlink::NETFILTER;
@@ -89,6 +89,12 @@ impl Socket {
         let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
         netlink::bind_as_agent(&socket)?;
         Ok(Self(socket))
+    }
+}
+
+impl AsFd for Socket {
+    fn as_fd(&self) -> BorrowedFd<'_> {
+        self.0.as_fd()
     }
 }
 

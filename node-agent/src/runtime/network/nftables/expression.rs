@@ -137,6 +137,10 @@ pub(crate) enum Expression<'a> {
     Refuse,
     /// The same for TCP, which ignores other answers while it sends the first packet.
     Reset,
+    /// Continues with the next rule unless the IP packet has more bytes. Uses the first register.
+    LongerThan(u16),
+    /// Hands the packet to the program that reads this queue, or accepts it if there is none.
+    Queue(u16),
 }
 
 impl Expression<'_> {
@@ -253,6 +257,8 @@ impl Expression<'_> {
                     ],
                 );
             }
+            Self::LongerThan(bytes) => compare_length(out, family, bytes),
+            Self::Queue(queue) => enqueue(out, queue),
             Self::Masquerade => numbers(out, "masq", &[]),
             Self::Refuse => {
                 let kind = libc::NFT_REJECT_ICMP_UNREACH.cast_unsigned();
@@ -295,6 +301,34 @@ fn numbers(out: &mut Encoder, name: &str, attributes: &[(u16, u32)]) {
 fn compare(out: &mut Encoder, from: u32, operator: i32, value: &[u8]) {
     let attributes = [(1, register(from)), (2, operator.cast_unsigned())];
     expression(out, "cmp", &attributes, |data| encode_data(data, 3, value));
+}
+
+fn compare_length(out: &mut Encoder, family: Family, bytes: u16) {
+    // IPv6 does not count its header.
+    let (offset, uncounted) = match family {
+        Family::V4 => (2, 0),
+        Family::V6 => (4, 40),
+    };
+    load(out, libc::NFT_PAYLOAD_NETWORK_HEADER, offset, 2, 0);
+    compare(
+        out,
+        0,
+        libc::NFT_CMP_GT,
+        &bytes.saturating_sub(uncounted).to_be_bytes(),
+    );
+}
+
+/// Uses the target of iptables, since some kernels have that but lack `nft_queue`.
+fn enqueue(out: &mut Encoder, queue: u16) {
+    const REVISION: u32 = 3;
+    const BYPASS: u16 = 1;
+
+    // A padded `struct xt_NFQ_info_v3`.
+    let info = [queue, 1, BYPASS, 0].map(u16::to_ne_bytes);
+    expression(out, "target", &[(2, REVISION)], |data| {
+        data.string(1, "NFQUEUE");
+        data.attribute(3, info.as_flattened());
+    });
 }
 
 fn look_up(out: &mut Encoder, set: &str, from: u32, to: Option<u32>) {
