@@ -28,15 +28,26 @@ mod view;
 use std::ffi::OsString;
 use std::path::PathBuf;
 use std::process::ExitCode;
+use std::time::Duration;
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
+use kontiki_encodings::duration;
+use kontiki_node_agent::runtime::Impairment;
 
 use self::control::Request;
+pub use self::directory::is_cluster;
 use self::faults::Fault;
 use self::named::{Chosen, Name};
+pub use self::named::{VARIABLE, describe, describe_context};
 use self::ready::Output;
+pub use self::ready::Ready;
 use self::shape::Shape;
 use self::supervisor::{Launch, Mode};
+
+/// More is a partition to every timeout.
+const DELAY_MAX: Duration = Duration::from_secs(10);
+/// What every IPv4 host must accept.
+const MTU_MIN: i64 = 576;
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -95,7 +106,38 @@ enum Command {
     Pause(Victim),
     /// Drop all packets between a server, or a node with its pods, and the rest.
     Partition(Victim),
-    /// Start, thaw and reconnect a server or node again.
+    /// Delay the packets to and from a server, or a node with its pods.
+    Delay {
+        #[command(flatten)]
+        victim: Victim,
+        /// In each direction, up to 10s.
+        #[arg(default_value = "100ms", value_parser = delay)]
+        duration: Duration,
+    },
+    /// Drop random packets to and from a server, or a node with its pods.
+    Loss {
+        #[command(flatten)]
+        victim: Victim,
+        /// In each direction, from 1 to 100.
+        #[arg(default_value_t = 10, value_parser = percent)]
+        percent: u8,
+    },
+    /// Silently drop large packets to and from a server, or a node with its pods.
+    Mtu {
+        #[command(flatten)]
+        victim: Victim,
+        /// The largest IP packet that passes.
+        #[arg(default_value_t = 1300, value_parser = clap::value_parser!(u16).range(MTU_MIN..))]
+        bytes: u16,
+    },
+    /// Make the next write of a server's log hang, while the server keeps running.
+    StallDisk {
+        /// Such as server-1.
+        server: String,
+        #[command(flatten)]
+        cluster: Chosen,
+    },
+    /// End all faults of a server or node, and start it if it was killed.
     Heal {
         /// Such as server-1 or node-2 [default: all].
         process: Option<String>,
@@ -144,6 +186,19 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         Command::Kill(victim) => victim.suffer(Fault::Kill),
         Command::Pause(victim) => victim.suffer(Fault::Pause),
         Command::Partition(victim) => victim.suffer(Fault::Partition),
+        Command::Delay { victim, duration } => {
+            victim.suffer(Fault::Impair(Impairment::Delay(*duration)))
+        }
+        Command::Loss { victim, percent } => {
+            victim.suffer(Fault::Impair(Impairment::Loss { percent: *percent }))
+        }
+        Command::Mtu { victim, bytes } => {
+            victim.suffer(Fault::Impair(Impairment::Mtu { bytes: *bytes }))
+        }
+        Command::StallDisk { server, cluster } => control::tell(
+            &cluster.find()?,
+            &Request::Fault(server.clone(), Fault::StallDisk),
+        ),
         Command::Heal { process, cluster } => {
             control::tell(&cluster.find()?, &Request::Heal(process.clone()))
         }
@@ -151,6 +206,22 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         Command::Supervise { launch } => supervisor::run(serde_json::from_str(launch)?),
     }?;
     Ok(ExitCode::SUCCESS)
+}
+
+fn delay(text: &str) -> Result<Duration> {
+    let delay = duration::parse(text).map_err(anyhow::Error::msg)?;
+    ensure!(
+        !delay.is_zero() && delay <= DELAY_MAX,
+        "it must be above 0, and at most {DELAY_MAX:?}"
+    );
+    Ok(delay)
+}
+
+fn percent(text: &str) -> Result<u8> {
+    let number = text.strip_suffix('%').unwrap_or(text).parse().ok();
+    number
+        .filter(|number| (1..=100).contains(number))
+        .context("it must be a whole number from 1 to 100")
 }
 
 fn in_foreground(

@@ -111,7 +111,7 @@ impl Child {
         self.pid
     }
 
-    pub fn describe(&self, is_partitioned: bool) -> Process {
+    pub fn describe(&self, is_partitioned: bool, impairments: Vec<String>) -> Process {
         let state = match (self.has_exited(), self.is_paused, is_partitioned) {
             (true, ..) => "killed",
             (false, true, _) => "paused",
@@ -122,6 +122,7 @@ impl Child {
             name: self.name().to_owned(),
             pid: self.pid,
             state: state.to_owned(),
+            impairments,
             client_url: None,
             api_url: None,
             arguments: self

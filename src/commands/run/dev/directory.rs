@@ -67,8 +67,7 @@ fn reuse(root: &Path) -> Result<()> {
 fn is_reusable(root: &Path, found: &Metadata) -> bool {
     let others_may_write = found.mode() & 0o022 != 0;
     let is_empty = || fs::read_dir(root).is_ok_and(|mut entries| entries.next().is_none());
-    is_ours(root)
-        && (root.join(MARKER).is_file() || (!others_may_write && (is_format_1(root) || is_empty())))
+    is_ours(root) && (is_cluster(root) || (!others_may_write && (is_format_1(root) || is_empty())))
 }
 
 /// Whether it is a directory of this user, or of the one who ran sudo. A link is none.
@@ -79,6 +78,10 @@ pub fn is_ours(root: &Path) -> bool {
     ];
     fs::symlink_metadata(root)
         .is_ok_and(|found| found.is_dir() && owners.contains(&Some(found.uid())))
+}
+
+pub fn is_cluster(root: &Path) -> bool {
+    root.join(MARKER).is_file()
 }
 
 fn is_format_1(root: &Path) -> bool {

@@ -1,14 +1,15 @@
-//! Kills, pauses and partitions the servers and nodes of a development cluster, and heals them.
+//! Injects faults into the servers and nodes of a development cluster, and heals them.
 //!
 //! A node stands for a machine, so its pods share its fate.
 
 use std::collections::BTreeMap;
 use std::fs;
+use std::io::ErrorKind;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use anyhow::{Context, Result, bail, ensure};
-use kontiki_node_agent::runtime::Partition;
+use kontiki_node_agent::runtime::{DiskStall, ImpairedNetwork, Impairment};
 use rustix::process::Signal;
 use serde::{Deserialize, Serialize};
 
@@ -17,18 +18,36 @@ use super::layout::Layout;
 
 /// Where the unified hierarchy is with cgroup v2, and beside v1.
 const UNIFIED: [&str; 2] = ["/sys/fs/cgroup", "/sys/fs/cgroup/unified"];
+/// The thread that writes a server's log.
+const LOG_THREAD: &str = "wal";
 
 #[derive(Clone, Copy, Debug, Serialize, Deserialize)]
 pub enum Fault {
     Kill,
     Pause,
     Partition,
+    Impair(Impairment),
+    StallDisk,
 }
 
 pub struct Faults {
-    /// Has a cgroup for each process, by which a partition knows its sockets.
+    /// Has a cgroup for each process, by which network faults know its sockets.
     cgroups: Option<PathBuf>,
-    partitions: BTreeMap<String, Partition>,
+    victims: BTreeMap<String, Injected>,
+}
+
+/// Dropping it ends the faults.
+#[derive(Default)]
+struct Injected {
+    /// By their kind.
+    network: BTreeMap<&'static str, (Impairment, ImpairedNetwork)>,
+    disk: Option<DiskStall>,
+}
+
+impl Injected {
+    fn has_stalled_disk(&self) -> bool {
+        self.disk.as_ref().is_some_and(DiskStall::is_active)
+    }
 }
 
 impl Faults {
@@ -38,7 +57,7 @@ impl Faults {
             .map(|root| root.join(format!("kontiki-dev-{}-processes", std::process::id())));
         Self {
             cgroups: parent.filter(|parent| fs::create_dir_all(parent).is_ok()),
-            partitions: BTreeMap::new(),
+            victims: BTreeMap::new(),
         }
     }
 
@@ -49,7 +68,28 @@ impl Faults {
     }
 
     pub fn is_partitioned(&self, name: &str) -> bool {
-        self.partitions.contains_key(name)
+        self.victims
+            .get(name)
+            .is_some_and(|injected| injected.network.contains_key(Impairment::Cut.kind()))
+    }
+
+    /// The faults that leave a process running and connected, in the words of their commands.
+    pub fn impairments(&self, name: &str) -> Vec<String> {
+        let Some(injected) = self.victims.get(name) else {
+            return Vec::new();
+        };
+
+        let network = injected
+            .network
+            .values()
+            .filter_map(|(impairment, _)| match impairment {
+                Impairment::Cut => None,
+                Impairment::Delay(delay) => Some(format!("delay {delay:?}")),
+                Impairment::Loss { percent } => Some(format!("loss {percent}%")),
+                Impairment::Mtu { bytes } => Some(format!("mtu {bytes}")),
+            });
+        let disk = injected.has_stalled_disk().then(|| "stall-disk".to_owned());
+        network.chain(disk).collect()
     }
 
     pub async fn inject(
@@ -74,21 +114,59 @@ impl Faults {
                 freeze_pods(name, layout, true);
             }
             Fault::Partition if self.is_partitioned(name) => {}
-            Fault::Partition => {
-                let Some(cgroup) = self.cgroup_for(name) else {
-                    bail!(
-                        "a partition needs a cluster of `kontiki dev start` or `run`, and root or a delegated cgroup"
-                    );
-                };
-                let bridge = layout.agent(name).map(|agent| agent.bridge.as_str());
-                let partition = Partition::cut(fs::metadata(cgroup)?.ino(), bridge);
-                self.partitions.insert(
-                    name.to_owned(),
-                    partition.context(
-                        "a partition needs root or agents, and Linux 5.13 with nft_socket",
-                    )?,
+            Fault::Partition => self.impair(name, Impairment::Cut, layout)?,
+            Fault::Impair(impairment) => self.impair(name, impairment, layout)?,
+            Fault::StallDisk => {
+                ensure!(
+                    layout.agent(name).is_none(),
+                    "only a server's disk can stall: the pods of {name} write to this machine's file system"
                 );
+                ensure!(!child.has_exited(), "{name} is not running");
+                self.stall_disk(name, child.pid())?;
             }
+        }
+        Ok(())
+    }
+
+    /// Replaces an earlier impairment of the same kind.
+    fn impair(&mut self, name: &str, impairment: Impairment, layout: &Layout) -> Result<()> {
+        let kind = impairment.kind();
+        let Some(cgroup) = self.cgroup_for(name) else {
+            bail!(
+                "`{kind}` needs a cluster of `kontiki dev start` or `run`, and root or a delegated cgroup"
+            );
+        };
+        let bridge = layout.agent(name).map(|agent| agent.bridge.as_str());
+        let modules = match impairment {
+            Impairment::Cut | Impairment::Mtu { .. } => "nft_socket",
+            Impairment::Loss { .. } => "nft_socket and nft_numgen",
+            Impairment::Delay(_) => "nft_socket, nft_compat, nfnetlink_queue and xt_NFQUEUE",
+        };
+
+        let injected = self.victims.entry(name.to_owned()).or_default();
+        injected.network.remove(kind);
+        let network = ImpairedNetwork::new(fs::metadata(cgroup)?.ino(), bridge, impairment)
+            .with_context(|| {
+                format!("`{kind}` needs root or agents, and Linux 5.13 with {modules}")
+            })?;
+        injected.network.insert(kind, (impairment, network));
+        Ok(())
+    }
+
+    fn stall_disk(&mut self, name: &str, pid: u32) -> Result<()> {
+        let injected = self.victims.entry(name.to_owned()).or_default();
+        if injected.has_stalled_disk() {
+            return Ok(());
+        }
+
+        match DiskStall::begin(pid, LOG_THREAD) {
+            Ok(stall) => injected.disk = Some(stall),
+            Err(error) if error.kind() == ErrorKind::NotFound => {
+                bail!("{name} has not opened its log yet")
+            }
+            Err(error) => bail!(
+                "`stall-disk` needs ptrace, which a debugger, seccomp or kernel.yama.ptrace_scope may prevent: {error}"
+            ),
         }
         Ok(())
     }
@@ -112,10 +190,10 @@ impl Faults {
         Ok(())
     }
 
-    /// Ends pauses and partitions.
+    /// Ends all faults but kills.
     pub fn release(&mut self, children: &mut [Child], layout: &Layout) {
         for child in children {
-            self.partitions.remove(child.name());
+            self.victims.remove(child.name());
             freeze_pods(child.name(), layout, false);
             child.signal(Signal::CONT);
         }

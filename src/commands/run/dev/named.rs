@@ -105,6 +105,20 @@ pub fn find(given: Option<&str>) -> Result<PathBuf> {
     }
 }
 
+/// The cluster that [`find`] finds, which must be running.
+pub fn describe(given: Option<&str>) -> Result<Ready> {
+    control::ask(&find(given)?, &Request::Describe)
+}
+
+/// The running cluster that a kubeconfig's context belongs to.
+pub fn describe_context(context: &str) -> Option<Ready> {
+    let all = all().ok()?;
+    let mut running = all
+        .iter()
+        .filter_map(|(_, root)| control::describe_if_ready(root));
+    running.find(|ready| ready.context == context)
+}
+
 impl Chosen {
     pub fn find(&self) -> Result<PathBuf> {
         find(self.cluster.as_deref())
@@ -298,13 +312,7 @@ impl Listed {
             None => "stopped",
         };
 
-        let faulty = ready
-            .iter()
-            .flat_map(Ready::processes)
-            .filter(|process| process.state != "running");
-        let faults = faulty
-            .map(|process| format!("{} {}", process.name, process.state))
-            .collect();
+        let faults = ready.iter().flat_map(Ready::faults).collect();
         Self {
             name,
             state,

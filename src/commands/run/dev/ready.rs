@@ -42,6 +42,9 @@ pub struct Process {
     pub pid: u32,
     /// `running`, `killed`, `paused` or `partitioned`.
     pub state: String,
+    /// Further faults, such as `delay 100ms`.
+    #[serde(default)]
+    pub impairments: Vec<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub client_url: Option<String>,
     #[serde(default, skip_serializing_if = "Option::is_none")]
@@ -77,6 +80,16 @@ impl Ready {
 
     pub fn processes(&self) -> impl Iterator<Item = &Process> {
         self.servers.iter().chain(&self.agents)
+    }
+
+    /// Such as `node-1 paused`.
+    pub fn faults(&self) -> Vec<String> {
+        let faults = self.processes().flat_map(|process| {
+            let state = (process.state != "running").then_some(&process.state);
+            let all = state.into_iter().chain(&process.impairments);
+            all.map(|fault| format!("{} {fault}", process.name))
+        });
+        faults.collect()
     }
 
     fn lines(&self, kubectl: &str) -> Vec<String> {

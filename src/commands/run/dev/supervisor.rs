@@ -341,10 +341,12 @@ impl Cluster {
     }
 
     fn describe(&self, link: &str, took: Duration) -> Ready {
-        let processes = self
-            .children
-            .iter()
-            .map(|child| child.describe(self.faults.is_partitioned(child.name())));
+        let processes = self.children.iter().map(|child| {
+            child.describe(
+                self.faults.is_partitioned(child.name()),
+                self.faults.impairments(child.name()),
+            )
+        });
         Ready {
             ui: link.to_owned(),
             ready_ms: u64::try_from(took.as_millis()).unwrap_or(u64::MAX),
