@@ -78,7 +78,8 @@ enum Command {
     Member(member::Arguments),
     /// Remove Kontiki's pods, links, rules, cgroups and data from this machine.
     Reset(reset::Arguments),
-    /// Examine whether this machine can run a cluster, and print the remedy for each problem.
+    /// Examine whether this machine can run a cluster, and print the remedy for each problem. In a
+    /// cluster, also test the path MTU, the clocks and fsync.
     Check(check::Arguments),
     /// Give kubectl one local address that fails over between the API servers.
     Proxy(proxy::Arguments),

@@ -4,6 +4,7 @@ mod api_address;
 mod backup;
 mod drill;
 mod identity;
+mod inspect;
 mod keys;
 mod lifetime;
 mod lock_out;

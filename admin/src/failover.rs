@@ -249,7 +249,7 @@ impl Server {
 }
 
 /// `host:port` of the current cluster, and of all entries with the same certificate authority.
-fn servers_of(file: &Kubeconfig) -> Option<Vec<String>> {
+pub fn servers_of(file: &Kubeconfig) -> Option<Vec<String>> {
     let context = file
         .contexts
         .iter()

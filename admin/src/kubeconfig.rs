@@ -41,6 +41,11 @@ struct Places {
 }
 
 impl Source {
+    /// Whether a flag chooses the cluster.
+    pub fn is_given(&self) -> bool {
+        self.kubeconfig.is_some() || self.context.is_some()
+    }
+
     pub async fn load(&self) -> Result<kube::Config> {
         self.choose()?.config().await
     }
@@ -113,7 +118,7 @@ impl Source {
         self.context.as_ref().is_none_or(has)
     }
 
-    fn at(path: Option<&Path>) -> Self {
+    pub fn at(path: Option<&Path>) -> Self {
         Self {
             kubeconfig: path.map(Path::to_owned),
             context: None,

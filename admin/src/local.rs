@@ -44,6 +44,10 @@ pub struct Intent {
 }
 
 impl Intent {
+    pub fn is_named(self) -> bool {
+        self.is_named
+    }
+
     /// For a command that is about to change the server's whole cluster: names it.
     ///
     /// # Errors

@@ -27,7 +27,7 @@ pub fn cannot_listen(address: SocketAddr, error: io::Error) -> anyhow::Error {
 }
 
 /// The process that listens on a TCP port.
-fn holder(port: u16) -> Option<u32> {
+pub fn holder(port: u16) -> Option<u32> {
     let inode = listening_inode("/proc/net/tcp", port)
         .or_else(|| listening_inode("/proc/net/tcp6", port))?;
     let wanted = format!("socket:[{inode}]");

@@ -46,7 +46,15 @@ pub type Report = Vec<(&'static str, Vec<Finding>)>;
 /// load modules.
 #[must_use]
 pub fn examine(data_dir: &Path, bridge: &str) -> Report {
-    judge(&Facts::read(data_dir).with_probes(bridge))
+    examine_running(data_dir, bridge, &|_| false)
+}
+
+/// [`examine`] for a machine on which Kontiki may have its ports already.
+#[must_use]
+pub fn examine_running(data_dir: &Path, bridge: &str, is_own_port: &dyn Fn(u16) -> bool) -> Report {
+    let mut facts = Facts::read(data_dir).with_probes(bridge);
+    facts.taken_ports.retain(|(port, ..)| !is_own_port(*port));
+    judge(&facts)
 }
 
 pub(crate) fn log_findings(data_dir: &Path) {

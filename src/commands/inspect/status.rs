@@ -2,12 +2,15 @@
 //!
 //! It asks each member on its peer port, so it needs neither quorum nor a running server on this
 //! machine. [`survey`] asks, [`report`] judges, [`text`] prints. [`note`] is the server's side.
-//! [`applications`] adds what `kontiki why` finds.
+//! [`applications`] adds what `kontiki why` finds. Away from a server, [`remote`] has one do the
+//! asking.
 
 mod applications;
 mod bundle;
 pub mod note;
+mod remote;
 pub mod report;
+pub mod silence;
 pub mod stall;
 pub mod survey;
 pub mod text;
@@ -15,10 +18,10 @@ pub mod text;
 use std::path::PathBuf;
 use std::process::ExitCode;
 
-use anyhow::Result;
+use anyhow::{Result, anyhow};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::diff::print;
-use kontiki_admin::net;
+use kontiki_admin::{local, net};
 use kontiki_backup;
 
 use self::report::{Report, Severity};
@@ -27,7 +30,11 @@ use self::report::{Report, Severity};
 #[group(skip)]
 pub struct Arguments {
     #[command(flatten)]
+    intent: local::Intent,
+    #[command(flatten)]
     access: survey::Access,
+    #[command(flatten)]
+    remote: remote::Flags,
     /// Output format.
     #[arg(short, long, default_value = "text")]
     output: Format,
@@ -58,14 +65,14 @@ pub fn run(arguments: &Arguments) -> ExitCode {
 
 fn show(arguments: &Arguments) -> Result<Severity> {
     let runtime = net::current_thread()?;
-    let report = runtime.block_on(assess(&arguments.access));
+    let assessed = runtime.block_on(assess(arguments));
 
     // Also without a report: that is when it is needed most.
     if let Some(file) = &arguments.bundle {
         runtime.block_on(bundle::write(
             file,
             &arguments.access.server,
-            report.as_ref(),
+            assessed.as_ref().map(|(report, _)| report),
         ))?;
         eprintln!(
             "Wrote {}. It has names and addresses: read it before you pass it on.",
@@ -73,8 +80,8 @@ fn show(arguments: &Arguments) -> Result<Severity> {
         );
     }
 
-    let report = report?;
-    let found = runtime.block_on(applications::find(&arguments.access.server, &report));
+    let (report, api) = assessed?;
+    let found = runtime.block_on(applications::find(api, &report));
     match arguments.output {
         Format::Text => print(applications::text(&report, &found, Timestamp::now())),
         Format::Json => {
@@ -86,14 +93,24 @@ fn show(arguments: &Arguments) -> Result<Severity> {
     Ok(report.status)
 }
 
-async fn assess(access: &survey::Access) -> Result<Report> {
-    let members = access.members().await?;
-    let nodes = access.nodes(&members).await;
-    let local_backup = kontiki_backup::summary(&access.server.data_dir).newest_unix_s;
+/// The report, and the API to ask about applications.
+async fn assess(arguments: &Arguments) -> Result<(Report, Result<kube::Config>)> {
+    let access = &arguments.access;
+    if let Some(cluster) = arguments.remote.choose(&access.server, arguments.intent)? {
+        let (report, api) = cluster.assess().await?;
+        return Ok((report, Ok(api)));
+    }
 
-    let mut report = Report::new(&members, nodes, local_backup, Timestamp::now());
+    let members = access.members().await?;
+    let local_backup = kontiki_backup::summary(&access.server.data_dir).newest_unix_s;
+    let mut report = Report::of_servers(&members, local_backup, Timestamp::now());
+
+    // The API refuses its kubeconfig, which says nothing about the API's health.
     if access.is_removed(&members) {
         report.add_own_removal();
+        return Ok((report, Err(anyhow!("a removed server may not use the API"))));
     }
-    Ok(report)
+
+    report.add_nodes(access.nodes(&members).await, Some(crate::version::VERSION));
+    Ok((report, access.server.api_config().await))
 }

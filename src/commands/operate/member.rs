@@ -171,10 +171,11 @@ mod tests {
             id: String::new(),
             peer_urls: vec!["https://x".to_owned()],
             state: if word.starts_with(char::is_uppercase) {
-                "leader"
+                "leader".to_owned()
             } else {
-                "follower"
+                "follower".to_owned()
             },
+            silence: None,
             is_voter: true,
             is_up: !word.ends_with('-'),
             is_stalled: word.ends_with('~'),

@@ -1,4 +1,6 @@
-//! What users' pods see of `kontiki dev kill`, `pause`, `partition` and `heal`.
+//! What users' pods and `kontiki status` see of the faults of `kontiki dev`, and of `heal`.
+
+use std::time::{Duration, Instant};
 
 use super::*;
 use crate::support::dev::TIMEOUT;
@@ -95,4 +97,82 @@ fn a_partitioned_server_loses_the_others() {
     wait_for("a majority", TIMEOUT, || {
         through(0, "delete --ignore-not-found").then_some(())
     });
+}
+
+#[test]
+fn an_impaired_network_hits_only_its_victim_and_leaves_no_rules() {
+    let desk = Desk::new();
+    desk.start("--servers=1");
+    desk.serve("here", "node-1");
+    desk.serve("there", "node-2");
+    let address = desk.kubectl("get pod there -ojsonpath={.status.podIP}");
+    let small = format!("http://{address}:8000/etc/group");
+    let large = format!("{small}?{}", "a".repeat(1400));
+    let await_answer = |url: &str| {
+        wait_for("an answer", TIMEOUT, || {
+            desk.reaches("here", url).then_some(())
+        })
+    };
+    let tables = || text(&succeed(&mut desk.at_home("nft", "list tables")).stdout);
+    await_answer(&large);
+
+    // A request takes two round trips.
+    desk.kontiki("dev delay node-2 250ms");
+    let begun = Instant::now();
+    await_answer(&small);
+    assert!(begun.elapsed() >= Duration::from_secs(1));
+
+    desk.kontiki("dev delay node-2 1ms");
+    desk.kontiki("dev mtu node-2");
+    assert!(!desk.reaches("here", &large));
+    await_answer(&small);
+
+    desk.kontiki("dev loss node-2 100%");
+    assert!(!desk.reaches("here", &small));
+    desk.kontiki("dev loss node-2 5");
+    await_answer(&small);
+    assert_eq!(
+        desk.list()[0]["faults"],
+        serde_json::json!(["node-2 delay 1ms", "node-2 loss 5%", "node-2 mtu 1300"])
+    );
+
+    desk.kontiki("dev heal");
+    await_answer(&large);
+    assert!(
+        ["delay", "loss", "mtu"]
+            .iter()
+            .all(|kind| !tables().contains(kind))
+    );
+    assert!(
+        desk.refused("dev stall-disk node-2")
+            .contains("only a server's")
+    );
+}
+
+#[test]
+fn status_sees_a_stalled_disk_until_it_is_healed() {
+    let desk = Desk::new();
+    desk.start("--agents=0");
+    // Each survey through the API also writes.
+    let await_status = |words: &str| {
+        wait_for(words, TIMEOUT, || {
+            let output = desk.command("status --cluster=default").output().unwrap();
+            Some(text(&output.stdout)).filter(|said| said.contains(words))
+        })
+    };
+    await_status("No problems");
+
+    desk.kontiki("dev stall-disk server-2");
+    let said = await_status("the disk of server server-2 hangs");
+    assert!(
+        said.contains("server-2 stall-disk\n  Fix: run `kontiki dev heal`"),
+        "{said}"
+    );
+    desk.kontiki("dev heal");
+    await_status("No problems");
+
+    // The tracer must not keep the dead process from being reaped.
+    desk.kontiki("dev stall-disk server-1");
+    desk.kontiki("dev kill server-1");
+    await_status("injected faults: server-1 killed\n");
 }

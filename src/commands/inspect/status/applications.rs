@@ -6,7 +6,6 @@ use std::time::Duration;
 use anyhow::{Context as _, Result, ensure};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::diagnosis::{Finding, diagnose};
-use kontiki_admin::local;
 use kontiki_rules::text::escaped;
 
 use super::report::Report;
@@ -16,12 +15,10 @@ const TIMEOUT: Duration = Duration::from_secs(5);
 /// `kontiki why -A` has the rest.
 const SHOWN_MAX: usize = 10;
 
-pub async fn find(server: &local::Server, report: &Report) -> Result<Vec<Finding>> {
+pub async fn find(api: Result<kube::Config>, report: &Report) -> Result<Vec<Finding>> {
     ensure!(report.quorum.has_quorum, "there is no quorum");
 
-    let mut config = server.api_config().await?;
-    config.default_retry = false;
-    let client = kube::Client::try_from(config)?;
+    let client = super::survey::client(api?)?;
     let diagnosis = tokio::time::timeout(TIMEOUT, diagnose(&client, "")).await;
     let diagnosis = diagnosis
         .ok()

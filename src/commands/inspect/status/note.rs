@@ -1,6 +1,7 @@
 //! What a server adds to the overview of its member: release, backups, certificates, and unfinished
 //! work.
 
+use std::collections::VecDeque;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
@@ -18,6 +19,8 @@ use tokio::sync::watch;
 
 const INTERVAL: Duration = Duration::from_secs(5);
 const STORE_TIMEOUT: Duration = Duration::from_secs(1);
+/// A minute, while something is written.
+const FSYNC_INTERVALS: usize = 12;
 
 /// JSON. Other releases read it, so new fields need defaults.
 #[derive(Clone, Debug, Default, Serialize, Deserialize)]
@@ -34,6 +37,8 @@ pub struct Note {
     /// The identity of its cluster.
     pub cluster: Option<String>,
     pub disk_free_bytes: Option<u64>,
+    /// The mean of its log's recent ones.
+    pub fsync: Option<Duration>,
     /// The digest of its `--encryption-provider-config`.
     pub encryption: Option<String>,
     /// Why it cannot decrypt objects.
@@ -82,6 +87,7 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
         findings.undecryptable.subscribe(),
     );
     let (started_unix_s, mut rotation) = (Timestamp::now().as_second(), None);
+    let mut fsyncs = Fsyncs::default();
     loop {
         let dir = data_dir.clone();
         let on_disk = tokio::task::spawn_blocking(move || of_directory(&dir))
@@ -90,8 +96,11 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
         let manifest_errors = manifests.borrow_and_update().clone();
         let release = crate::version::VERSION.to_owned();
         let encryption = Some(findings.encryption.clone());
+        let histogram = &member.metrics().wal.fsync;
+        let fsync = fsyncs.recent_mean(histogram.get_sample_count(), histogram.get_sample_sum());
         let note = Note {
             release,
+            fsync,
             started_unix_s,
             rotation,
             manifest_errors,
@@ -112,6 +121,25 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
             .await
             .ok()
             .flatten();
+    }
+}
+
+/// The count and the seconds of all fsyncs so far, after each of the last intervals that had any.
+#[derive(Default)]
+struct Fsyncs(VecDeque<(u64, f64)>);
+
+impl Fsyncs {
+    fn recent_mean(&mut self, count: u64, sum_s: f64) -> Option<Duration> {
+        if self.0.back().is_none_or(|(before, _)| *before < count) {
+            self.0.push_back((count, sum_s));
+        }
+        if self.0.len() > FSYNC_INTERVALS {
+            self.0.pop_front();
+        }
+
+        let is_full = self.0.len() == FSYNC_INTERVALS;
+        let (old_count, old_sum_s) = if is_full { self.0[0] } else { (0, 0.0) };
+        Duration::try_from_secs_f64((sum_s - old_sum_s) / (count - old_count) as f64).ok()
     }
 }
 
@@ -136,5 +164,26 @@ fn of_directory(data_dir: &Path) -> Note {
             .map(|identity| identity.to_string()),
         disk_free_bytes: ballast::free_bytes(data_dir),
         ..Note::default()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_fast_past_does_not_hide_slow_fsyncs() {
+        let mut fsyncs = Fsyncs::default();
+        assert_eq!(fsyncs.recent_mean(0, 0.0), None);
+        assert_eq!(
+            fsyncs.recent_mean(1000, 1.0),
+            Some(Duration::from_millis(1))
+        );
+
+        let mut mean = None;
+        for slow in 1..=FSYNC_INTERVALS as u64 {
+            mean = fsyncs.recent_mean(1000 + slow, 1.0 + slow as f64);
+        }
+        assert_eq!(mean, Some(Duration::from_secs(1)));
     }
 }

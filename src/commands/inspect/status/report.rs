@@ -5,10 +5,11 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::quota::{DISARM_BELOW_PERCENT, NEAR_PERCENT};
 use kontiki_admin::text::size;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::note::{Expiry, Note};
-use super::stall::{PROGRESS_TIMEOUT, Stall};
+use super::silence::{Silence, remedy_without_quorum};
+use super::stall::Stall;
 use super::survey::{Answer, Asked, newest};
 use crate::version::{VERSION, Version};
 
@@ -34,8 +35,9 @@ const PRESSURES: [(&str, &str); 3] = [
 ];
 /// Shown for a member that has no overview.
 const OLDER: &str = "older";
+const SKEW: &str = "version skew";
 
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
+#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "lowercase")]
 pub enum Severity {
     Ok,
@@ -43,7 +45,8 @@ pub enum Severity {
     Critical,
 }
 
-#[derive(Debug, Serialize)]
+/// JSON. Other releases read it from the API, so new fields need defaults.
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Report {
     pub status: Severity,
@@ -58,7 +61,7 @@ pub struct Report {
     pub problems: Vec<Problem>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Quorum {
     pub has_quorum: bool,
@@ -66,12 +69,13 @@ pub struct Quorum {
     pub voters: usize,
     pub voters_up: usize,
     /// Those of them that answer, but store no entries.
+    #[serde(default)]
     pub voters_stalled: usize,
     /// Further servers that may fail.
     pub survives_failures: usize,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct Member {
     /// Empty until it has started.
@@ -79,11 +83,14 @@ pub struct Member {
     pub id: String,
     pub peer_urls: Vec<String>,
     /// `leader`, `follower`, `learner`, `unstarted` or `down`; `up` for an older release.
-    pub state: &'static str,
+    pub state: String,
     pub is_voter: bool,
     pub is_up: bool,
     /// It answers, but stores no entries.
+    #[serde(default)]
     pub is_stalled: bool,
+    /// Why it is not up.
+    pub silence: Option<Silence>,
     /// Log entries that it has not applied yet.
     pub lag: Option<u64>,
     /// Its Raft term.
@@ -94,7 +101,7 @@ pub struct Member {
     pub quota_bytes: Option<u64>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 #[serde(rename_all = "camelCase")]
 pub struct NodeRow {
     pub name: String,
@@ -106,7 +113,7 @@ pub struct NodeRow {
     pub release: Option<String>,
 }
 
-#[derive(Debug, Serialize)]
+#[derive(Debug, Serialize, Deserialize)]
 pub struct Problem {
     pub severity: Severity,
     pub message: String,
@@ -157,10 +164,15 @@ impl Member {
                 name: listed.name.clone(),
                 id: listed.id.to_string(),
                 peer_urls: listed.peer_urls.clone(),
-                state,
+                state: state.to_owned(),
                 is_voter,
                 is_up: one.is_up(),
                 is_stalled: one.stall.is_some(),
+                silence: match one.answer {
+                    Answer::Silent(silence, _) => Some(silence),
+                    Answer::Restored => Some(Silence::Foreign),
+                    Answer::Overview(_) | Answer::Older => None,
+                },
                 lag: overview
                     .zip(committed)
                     .map(|(overview, committed)| committed.saturating_sub(overview.applied.0)),
@@ -176,6 +188,10 @@ impl Member {
 
     pub fn counts_for_quorum(&self) -> bool {
         self.is_voter && self.is_up && !self.is_stalled
+    }
+
+    fn removal(&self) -> String {
+        format!("`kontiki member remove {}`", self.label())
     }
 
     /// What `kontiki member remove` takes.
@@ -230,7 +246,7 @@ impl Quorum {
         self.voters_up > self.voters / 2 && self.voters_working() <= self.voters / 2
     }
 
-    fn problem(&self) -> Option<Problem> {
+    fn problem(&self, members: &[Member]) -> Option<Problem> {
         let Self {
             voters, voters_up, ..
         } = *self;
@@ -239,10 +255,12 @@ impl Quorum {
                 "no quorum: {voters_up} of {voters} servers answer, and writes need {}",
                 voters / 2 + 1
             );
-            return Some(critical(
-                message,
-                "start the others; if they are lost for good, run `kontiki recover`",
-            ));
+            let silent: Vec<_> = members
+                .iter()
+                .filter(|member| member.is_voter)
+                .filter_map(|member| member.silence)
+                .collect();
+            return Some(critical(message, remedy_without_quorum(&silent, voters)));
         }
         if self.is_stalled() {
             let message = format!(
@@ -255,7 +273,7 @@ impl Quorum {
         if !self.has_quorum {
             return Some(critical(
                 "the servers have no leader",
-                "run `kontiki check` on each: port 2380 must be open",
+                "run `kontiki check` on each: port 2380 must be open, also for large packets",
             ));
         }
         let remedy = "add a third with the command of `kontiki token create --role server`";
@@ -275,6 +293,12 @@ impl Report {
         local_backup_s: Option<u64>,
         now: Timestamp,
     ) -> Self {
+        let mut report = Self::of_servers(asked, local_backup_s, now);
+        report.add_nodes(nodes, Some(VERSION));
+        report
+    }
+
+    pub fn of_servers(asked: &[Asked], local_backup_s: Option<u64>, now: Timestamp) -> Self {
         let members = Member::all(asked);
         let quorum = Quorum::of(&members);
         let notes: Vec<Note> = asked
@@ -288,23 +312,11 @@ impl Report {
             .chain(local_backup_s)
             .max();
         let last_backup = last_backup.and_then(|unix_s| i64::try_from(unix_s).ok());
-        let nodes = nodes.map(|nodes| nodes.iter().map(NodeRow::of).collect::<Vec<_>>());
 
-        let mut problems = Vec::from_iter(quorum.problem());
+        let mut problems = Vec::from_iter(quorum.problem(&members));
         for (member, asked) in members.iter().zip(asked) {
             problems.extend(problems_of_member(member, asked, &quorum, now));
         }
-        match &nodes {
-            Ok(nodes) => problems.extend(unready(nodes).into_iter().chain(under_pressure(nodes))),
-            Err(why) if quorum.has_quorum => {
-                problems.push(critical(
-                    format!("no API server answers: {why}"),
-                    "read the servers' logs",
-                ));
-            }
-            Err(_) => {}
-        }
-        problems.extend(skew(&members, nodes.as_deref().unwrap_or_default()));
         problems.extend(differing_keys(&notes));
         problems.extend(overdue_backup(&notes, last_backup, now));
         let authority = notes.iter().filter_map(|note| note.authority.clone()).min();
@@ -320,60 +332,112 @@ impl Report {
                 "run `kontiki rotate`",
             )
         }));
-        problems.sort_by_key(|problem| std::cmp::Reverse(problem.severity));
 
         let time = |unix_s: i64| Timestamp::from_second(unix_s).ok();
         let certificate = notes
             .iter()
             .filter_map(|note| note.certificate.as_ref())
             .min();
-        Self {
-            status: problems
-                .first()
-                .map_or(Severity::Ok, |problem| problem.severity),
+        let mut report = Self {
+            status: Severity::Ok,
             quorum,
             members,
-            nodes: nodes.ok(),
+            nodes: None,
             last_backup: last_backup.and_then(time),
             certificate_expiry: certificate.and_then(|expiry| time(expiry.unix_s)),
             authority_expiry: authority.and_then(|expiry| time(expiry.unix_s)),
-            problems,
+            problems: Vec::new(),
+        };
+        report.add(problems);
+        report
+    }
+
+    /// `installed` is the version of a program that the cluster is meant to run.
+    pub fn add_nodes(&mut self, nodes: Result<Vec<Node>, String>, installed: Option<&str>) {
+        if let (Err(why), true) = (&nodes, self.quorum.has_quorum) {
+            self.add([critical(
+                format!("no API server answers: {why}"),
+                "read the servers' logs",
+            )]);
+        }
+        let rows: Vec<_> = nodes.iter().flatten().map(NodeRow::of).collect();
+
+        self.spare_live_machines(&rows);
+        self.add(unready(&rows).into_iter().chain(under_pressure(&rows)));
+
+        // A server that has made the report has compared only the servers.
+        self.problems
+            .retain(|problem| !problem.message.starts_with(SKEW));
+        self.add(skew(&self.members, &rows, installed));
+        self.nodes = nodes.is_ok().then_some(rows);
+    }
+
+    /// A machine whose Node is ready reaches the cluster, even if this one cannot reach it.
+    fn spare_live_machines(&mut self, nodes: &[NodeRow]) {
+        let live = self.members.iter().filter(|member| {
+            member.silence == Some(Silence::Unreachable)
+                && nodes
+                    .iter()
+                    .any(|node| node.is_ready && node.name == member.name)
+        });
+        for removal in live.map(Member::removal) {
+            for problem in &mut self.problems {
+                if problem.remedy.contains(&removal) {
+                    problem.remedy = Silence::Unreachable.remedy(None);
+                }
+            }
         }
     }
 
     /// The others may be fine without the server on this machine.
     pub fn add_own_removal(&mut self) {
-        self.problems.push(warning(
+        self.add([warning(
             "the server on this machine is no longer a member",
             JOIN_AGAIN,
-        ));
-        self.status = self.status.max(Severity::Warning);
+        )]);
+    }
+
+    /// Those of `kontiki dev`. The usual remedies would act on this machine's real cluster.
+    pub fn add_injected_faults(&mut self, faults: &[String]) {
+        if faults.is_empty() {
+            return;
+        }
+
+        let heal = "run `kontiki dev heal`";
+        for problem in &mut self.problems {
+            problem.remedy = format!("{heal} first");
+        }
+        self.add([warning(
+            format!("injected faults: {}", faults.join(", ")),
+            heal,
+        )]);
+    }
+
+    fn add(&mut self, problems: impl IntoIterator<Item = Problem>) {
+        self.problems.extend(problems);
+        self.problems
+            .sort_by_key(|problem| std::cmp::Reverse(problem.severity));
+        self.status = self
+            .problems
+            .first()
+            .map_or(Severity::Ok, |worst| worst.severity);
     }
 }
 
-fn stalled(name: &str, stall: Stall, quorum: &Quorum) -> Problem {
-    if let Stall::Disk(wait) = stall {
-        return warning(
+fn stalled(name: &str, stall: Stall) -> Problem {
+    match stall {
+        Stall::Disk(wait) => warning(
             format!(
                 "the disk of server {name} hangs: a write has waited for {} s",
                 wait.as_secs()
             ),
             "read `dmesg` there, and mend the disk",
-        );
+        ),
+        Stall::Replication(wait) => warning(
+            format!("server {name} is behind, and has stored no entry within {wait:.0?}"),
+            "run `kontiki check` there, which tests its disk and the path MTU; wait if the leader logs that it is sending a snapshot",
+        ),
     }
-
-    let mut remedy =
-        "wait if the leader logs that it is sending a snapshot, or else run `kontiki check` there"
-            .to_owned();
-    if quorum.has_quorum {
-        remedy += &format!(
-            "; if its disk was rolled back, run `kontiki member remove {name}` and let it join again"
-        );
-    }
-    warning(
-        format!("server {name} is behind, and has stored no entry within {PROGRESS_TIMEOUT:?}"),
-        remedy,
-    )
 }
 
 fn problems_of_member(
@@ -383,7 +447,7 @@ fn problems_of_member(
     now: Timestamp,
 ) -> Vec<Problem> {
     let (name, urls) = (member.label(), member.peer_urls.join(","));
-    let remove = format!("`kontiki member remove {name}`");
+    let remove = member.removal();
     let overview = match &asked.answer {
         _ if member.name.is_empty() => {
             return vec![warning(
@@ -391,15 +455,10 @@ fn problems_of_member(
                 format!("start it, or run {remove}"),
             )];
         }
-        Answer::Silent(why) => {
-            let or_remove = if quorum.has_quorum {
-                format!("; if it is lost, run {remove}")
-            } else {
-                String::new()
-            };
+        Answer::Silent(silence, why) => {
             return vec![warning(
                 format!("server {name} at {urls} does not answer: {why}"),
-                format!("start it{or_remove}"),
+                silence.remedy(quorum.has_quorum.then_some(&remove)),
             )];
         }
         Answer::Restored => {
@@ -416,7 +475,7 @@ fn problems_of_member(
     };
     let (note, read_log) = (Note::of(overview), format!("read the log of {name}"));
     let mut problems = Vec::new();
-    problems.extend(asked.stall.map(|stall| stalled(name, stall, quorum)));
+    problems.extend(asked.stall.map(|stall| stalled(name, stall)));
     if quorum.has_quorum && overview.leader.is_none() {
         problems.push(warning(
             format!("server {name} has no contact with the leader"),
@@ -434,6 +493,12 @@ fn problems_of_member(
             "NOSPACE" => format!(
                 "{make_room}; writes go on by themselves below {DISARM_BELOW_PERCENT} % of the quota"
             ),
+            // The others would have no quorum without it.
+            _ if quorum.voters_working() - usize::from(member.counts_for_quorum())
+                <= quorum.voters.saturating_sub(1) / 2 =>
+            {
+                read_log.clone()
+            }
             _ => format!(
                 "{read_log}; if it does not repair itself, run {remove} and let it join again"
             ),
@@ -555,7 +620,7 @@ fn under_pressure(nodes: &[NodeRow]) -> impl Iterator<Item = Problem> {
     })
 }
 
-fn skew(members: &[Member], nodes: &[NodeRow]) -> Option<Problem> {
+fn skew(members: &[Member], nodes: &[NodeRow], installed: Option<&str>) -> Option<Problem> {
     let servers = members
         .iter()
         .filter_map(|member| Some((&member.name, member.release.as_ref()?)));
@@ -570,7 +635,7 @@ fn skew(members: &[Member], nodes: &[NodeRow]) -> Option<Problem> {
     // This program may have been installed, but not started yet. Commits have no order, so it also
     // wins among builds of the same release, by coming last.
     let releases = all.iter().map(|(_, release)| release.as_str());
-    let newest = releases.chain([VERSION]).max_by_key(|release| {
+    let newest = releases.chain(installed).max_by_key(|release| {
         let version = Version::parse(release);
         (version.release, version.commit.is_some())
     })?;
@@ -585,8 +650,8 @@ fn skew(members: &[Member], nodes: &[NodeRow]) -> Option<Problem> {
     all.dedup_by_key(|(name, _)| *name);
     let names = listed(all.iter().map(|(name, _)| name.as_str()))?;
     let message = match are_older {
-        true => format!("version skew: a release before {newest} runs on {names}"),
-        false => format!("version skew: a build other than {newest} runs on {names}"),
+        true => format!("{SKEW}: a release before {newest} runs on {names}"),
+        false => format!("{SKEW}: a build other than {newest} runs on {names}"),
     };
     Some(warning(
         message,
@@ -607,7 +672,7 @@ fn listed<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
 }
 
 impl NodeRow {
-    fn of(node: &Node) -> Self {
+    pub fn of(node: &Node) -> Self {
         let status = node.status.as_ref();
         let mut addresses = status
             .and_then(|status| status.addresses.as_ref())

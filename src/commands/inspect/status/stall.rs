@@ -7,17 +7,24 @@ use kontiki_store::member::Overview;
 use tokio::time::Instant;
 
 /// A slow disk takes a fraction of this.
-const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
+pub const DISK_WAIT_MAX: Duration = Duration::from_secs(5);
 /// A follower learns of a commit with the next heartbeat at the latest.
-pub const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
+const PROGRESS_TIMEOUT: Duration = Duration::from_secs(3);
+/// What a timeout grows by: enough to connect, shake hands and ask, with a retransmission.
+const ROUND_TRIPS: u32 = 10;
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub enum Stall {
     /// A write of its log has been waiting for this long.
     Disk(Duration),
-    /// It is behind the leader, and receives nothing.
-    Replication,
+    /// It is behind the leader, and has received nothing for this long.
+    Replication(Duration),
+}
+
+/// A timeout for a LAN, on a path with this round trip.
+pub fn stretched(timeout: Duration, round_trip: Duration) -> Duration {
+    timeout + ROUND_TRIPS * round_trip
 }
 
 impl Stall {
@@ -26,6 +33,7 @@ impl Stall {
     pub async fn of<F: Future<Output = Option<LogIndex>>>(
         overview: &Overview,
         of_leader: Option<LogIndex>,
+        round_trip: Duration,
         mut committed: impl FnMut() -> F,
     ) -> Option<Self> {
         if overview.disk_wait > DISK_WAIT_MAX {
@@ -35,10 +43,11 @@ impl Stall {
             return None;
         }
 
-        let deadline = Instant::now() + PROGRESS_TIMEOUT;
+        let patience = stretched(PROGRESS_TIMEOUT, round_trip);
+        let deadline = Instant::now() + patience;
         while committed().await <= Some(overview.committed) {
             if Instant::now() > deadline {
-                return Some(Self::Replication);
+                return Some(Self::Replication(patience));
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;
         }
@@ -60,7 +69,13 @@ mod tests {
 
         let mut later = later.iter().copied();
         let committed = || std::future::ready(Some(LogIndex(later.next().unwrap_or(10))));
-        Stall::of(&overview, of_leader.map(LogIndex), committed).await
+        Stall::of(
+            &overview,
+            of_leader.map(LogIndex),
+            Duration::from_millis(10),
+            committed,
+        )
+        .await
     }
 
     #[tokio::test]
@@ -69,7 +84,11 @@ mod tests {
         assert_eq!(stall(0, None, &[]).await, None, "nobody could send entries");
         assert_eq!(stall(1, Some(99), &[10, 11]).await, None, "it catches up");
 
-        assert_eq!(stall(0, Some(11), &[]).await, Some(Stall::Replication));
+        assert_eq!(
+            stall(0, Some(11), &[]).await,
+            Some(Stall::Replication(Duration::from_millis(3100))),
+            "the wait grows with the round trip"
+        );
         assert_eq!(
             stall(6, None, &[]).await,
             Some(Stall::Disk(Duration::from_secs(6)))

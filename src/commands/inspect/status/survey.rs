@@ -1,7 +1,8 @@
 //! Asks all members for their overview, and an API server for the nodes.
 
+use std::io;
 use std::path::PathBuf;
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, anyhow, bail};
 use futures::future::{join_all, select_ok};
@@ -18,12 +19,21 @@ use kontiki_store::wal;
 use kube::api::{Api, ListParams};
 use kube::config::KubeConfigOptions;
 use serde_json::json;
+use tokio::net::TcpStream;
+use tokio::time::{sleep, timeout};
 
 use super::note::Note;
-use super::stall::Stall;
+use super::silence::Silence;
+use super::stall::{Stall, stretched};
 
 const MEMBER_TIMEOUT: Duration = Duration::from_secs(3);
-const NODES_TIMEOUT: Duration = Duration::from_secs(10);
+/// Allows for one lost SYN.
+const KNOCK_TIMEOUT: Duration = Duration::from_millis(1500);
+/// TCP, TLS and HTTP.
+const REQUEST_ROUND_TRIPS: u32 = 3;
+/// A longer one stretches no timeout further.
+const ROUND_TRIP_MAX: Duration = Duration::from_secs(1);
+pub const NODES_TIMEOUT: Duration = Duration::from_secs(10);
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -46,6 +56,8 @@ pub struct Asked {
     pub member: ListedMember,
     pub answer: Answer,
     pub stall: Option<Stall>,
+    /// From this machine; zero if it is unknown.
+    pub round_trip: Duration,
 }
 
 #[derive(Clone, Debug)]
@@ -56,19 +68,19 @@ pub enum Answer {
     /// At its address is a server of a later epoch of this cluster.
     Restored,
     /// With the reason.
-    Silent(String),
+    Silent(Silence, String),
 }
 
 impl Asked {
     pub fn overview(&self) -> Option<&Overview> {
         match &self.answer {
             Answer::Overview(overview) => Some(overview),
-            Answer::Older | Answer::Restored | Answer::Silent(_) => None,
+            Answer::Older | Answer::Restored | Answer::Silent(..) => None,
         }
     }
 
     pub fn is_up(&self) -> bool {
-        !matches!(self.answer, Answer::Restored | Answer::Silent(_))
+        !matches!(self.answer, Answer::Restored | Answer::Silent(..))
     }
 }
 
@@ -142,11 +154,19 @@ impl Access {
             .map(|leader| leader.committed)
             .max();
 
+        // The stalled member may be this machine's, and the leader far away.
+        let round_trip = asked
+            .iter()
+            .map(|one| one.round_trip)
+            .max()
+            .unwrap_or_default();
+
         let mut examinations = Vec::new();
         for Asked {
             member,
             answer,
             stall,
+            ..
         } in asked
         {
             let Answer::Overview(overview) = answer else {
@@ -154,7 +174,7 @@ impl Access {
             };
             examinations.push(async move {
                 let committed = || self.committed(member.clone(), cluster);
-                *stall = Stall::of(overview, of_leader, committed).await;
+                *stall = Stall::of(overview, of_leader, round_trip, committed).await;
             });
         }
         join_all(examinations).await;
@@ -165,23 +185,17 @@ impl Access {
     }
 
     async fn ask(&self, member: ListedMember, cluster: ClusterId) -> Asked {
-        let mut answer = Answer::Silent("it has no address".to_owned());
+        let mut answer = Answer::Silent(Silence::Unreachable, "it has no address".to_owned());
+        let mut round_trip = Duration::ZERO;
         for url in &member.peer_urls {
-            answer = match tokio::time::timeout(MEMBER_TIMEOUT, self.overview(url)).await {
-                Ok(Ok(Some(overview)))
-                    if (overview.id, overview.cluster) != (member.id, cluster) =>
-                {
-                    match self.is_succeeded_by(&overview) && overview.cluster != cluster {
-                        true => Answer::Restored,
-                        false => Answer::Silent("another member has its address".to_owned()),
-                    }
-                }
-                Ok(Ok(Some(overview))) => Answer::Overview(Box::new(overview)),
-                Ok(Ok(None)) => Answer::Older,
-                Ok(Err(error)) => Answer::Silent(error.root_cause().to_string()),
-                Err(_) => Answer::Silent(format!("no answer within {MEMBER_TIMEOUT:?}")),
+            let begun = Instant::now();
+            answer = tokio::select! {
+                answer = self.answer(url, &member, cluster) => answer,
+                silence = give_up(url) => silence,
             };
-            if !matches!(answer, Answer::Silent(_)) {
+
+            if !matches!(answer, Answer::Silent(..)) {
+                round_trip = (begun.elapsed() / REQUEST_ROUND_TRIPS).min(ROUND_TRIP_MAX);
                 break;
             }
         }
@@ -189,6 +203,30 @@ impl Access {
             member,
             answer,
             stall: None,
+            round_trip,
+        }
+    }
+
+    async fn answer(&self, url: &str, member: &ListedMember, cluster: ClusterId) -> Answer {
+        match self.overview(url).await {
+            Ok(Some(overview)) if (overview.id, overview.cluster) != (member.id, cluster) => {
+                match self.is_succeeded_by(&overview) && overview.cluster != cluster {
+                    true => Answer::Restored,
+                    false => Answer::Silent(
+                        Silence::Foreign,
+                        "another member has its address".to_owned(),
+                    ),
+                }
+            }
+            Ok(Some(overview)) => Answer::Overview(Box::new(overview)),
+            Ok(None) => Answer::Older,
+            Err(error) => {
+                let why = error.root_cause().to_string();
+                match knock(url).await {
+                    Ok(_) => Answer::Silent(Silence::of_failure(&why), why),
+                    Err(silence) => Answer::Silent(silence, why),
+                }
+            }
         }
     }
 
@@ -214,8 +252,8 @@ impl Access {
         })
     }
 
-    /// `None` if the member has no such page.
-    async fn overview(&self, url: &str) -> Result<Option<Overview>> {
+    /// For the pages of a peer port.
+    pub async fn peer_config(&self, url: &str) -> Result<kube::Config> {
         let own = StoreFiles::in_folder(&self.server.data_dir.join("pki"));
         let file = |given: &Option<PathBuf>, own: &PathBuf| given.as_ref().unwrap_or(own).clone();
         let user = json!({
@@ -229,8 +267,12 @@ impl Access {
             "contexts": [{"name": "", "context": {"cluster": "", "user": ""}}],
             "current-context": "",
         }))?;
-        let config = kontiki_kubeconfig::direct(kubeconfig, &KubeConfigOptions::default()).await?;
-        match client(config)?
+        Ok(kontiki_kubeconfig::direct(kubeconfig, &KubeConfigOptions::default()).await?)
+    }
+
+    /// `None` if the member has no such page.
+    async fn overview(&self, url: &str) -> Result<Option<Overview>> {
+        match client(self.peer_config(url).await?)?
             .request_text(http::Request::get(OVERVIEW_PATH).body(Vec::new())?)
             .await
         {
@@ -243,12 +285,6 @@ impl Access {
     /// From the first API server that answers: that of this machine, or one beside a running
     /// member. Their caches answer without quorum too.
     pub async fn nodes(&self, members: &[Asked]) -> Result<Vec<Node>, String> {
-        let list = async |config: kube::Config| -> Result<Vec<Node>> {
-            Ok(Api::<Node>::all(client(config)?)
-                .list(&ListParams::default().match_any())
-                .await?
-                .items)
-        };
         let first = async {
             let own = self.server.api_config().await?;
             let port = own.cluster_url.port_u16().unwrap_or(443);
@@ -266,26 +302,68 @@ impl Access {
                 .filter(|asked| asked.is_up())
                 .flat_map(|asked| &asked.member.peer_urls);
             let others: Vec<kube::Config> = running.filter_map(beside).collect();
-            match tokio::time::timeout(MEMBER_TIMEOUT, list(own.clone())).await {
+            match timeout(MEMBER_TIMEOUT, list_nodes(own.clone())).await {
                 Ok(Ok(nodes)) => Ok(nodes),
                 Ok(Err(error)) if others.is_empty() => Err(error),
                 _ => Ok(select_ok(
                     others
                         .into_iter()
                         .chain([own])
-                        .map(|config| Box::pin(list(config))),
+                        .map(|config| Box::pin(list_nodes(config))),
                 )
                 .await?
                 .0),
             }
         };
-        let nodes = tokio::time::timeout(NODES_TIMEOUT, first).await;
+        let nodes = timeout(NODES_TIMEOUT, first).await;
         let nodes = nodes.unwrap_or_else(|_| Err(anyhow!("no answer within {NODES_TIMEOUT:?}")));
         nodes.map_err(|error| error.root_cause().to_string())
     }
 }
 
-fn client(mut config: kube::Config) -> Result<kube::Client> {
+/// Connects to the host and port of a URL.
+pub async fn connect(url: &str) -> io::Result<TcpStream> {
+    let url: http::Uri = url.parse().map_err(io::Error::other)?;
+    let address = format!(
+        "{}:{}",
+        url.host().unwrap_or_default(),
+        url.port_u16().unwrap_or(443)
+    );
+
+    let connected = timeout(MEMBER_TIMEOUT, TcpStream::connect(address)).await;
+    connected.map_err(|_| io::Error::other(format!("no answer within {MEMBER_TIMEOUT:?}")))?
+}
+
+/// Returns when a request that has just begun is overdue.
+async fn give_up(url: &str) -> Answer {
+    let begun = Instant::now();
+    // Not for a member that answers in time, since it logs each knock.
+    sleep(MEMBER_TIMEOUT - KNOCK_TIMEOUT).await;
+
+    let (silence, patience) = match knock(url).await {
+        Ok(round_trip) => (Silence::Hung, stretched(MEMBER_TIMEOUT, round_trip)),
+        Err(silence) => (silence, MEMBER_TIMEOUT),
+    };
+    sleep(patience.saturating_sub(begun.elapsed())).await;
+    Answer::Silent(silence, format!("no answer within {patience:.0?}"))
+}
+
+/// The round trip of a bare TCP connection, for which only the other machine's kernel has to work.
+async fn knock(url: &str) -> Result<Duration, Silence> {
+    let begun = Instant::now();
+    match timeout(KNOCK_TIMEOUT, connect(url)).await {
+        Ok(Ok(_)) => Ok(begun.elapsed().min(ROUND_TRIP_MAX)),
+        Ok(Err(error)) if error.kind() == io::ErrorKind::ConnectionRefused => Err(Silence::Stopped),
+        Ok(Err(_)) | Err(_) => Err(Silence::Unreachable),
+    }
+}
+
+pub async fn list_nodes(config: kube::Config) -> Result<Vec<Node>> {
+    let nodes = Api::<Node>::all(client(config)?);
+    Ok(nodes.list(&ListParams::default().match_any()).await?.items)
+}
+
+pub fn client(mut config: kube::Config) -> Result<kube::Client> {
     config.default_retry = false;
     Ok(kube::Client::try_from(config)?)
 }

@@ -90,7 +90,7 @@ pub fn members(members: &[Member]) -> String {
             Some(member.name.clone()).filter(|name| !name.is_empty()),
             Some(member.id.clone()),
             Some(member.peer_urls.join(",")),
-            Some(member.state.to_owned()),
+            Some(member.state.clone()),
             member.lag.map(|lag| lag.to_string()),
             member.release.clone(),
             member.database_bytes.map(size),

@@ -1,3 +1,5 @@
+use std::time::Duration;
+
 use expect_test::{Expect, expect};
 use kontiki_store::cluster::join::ListedMember;
 use kontiki_store::ids::{LogIndex, MemberId};
@@ -38,6 +40,7 @@ fn servers(count: u64) -> Vec<Asked> {
             member: listed(n),
             answer: Answer::Overview(Box::new(overview(n))),
             stall: None,
+            round_trip: Duration::ZERO,
         })
         .collect()
 }
@@ -108,14 +111,14 @@ fn a_stalled_server_does_not_count() {
     };
     let mut asked = servers(3);
 
-    asked[1].stall = Some(Stall::Replication);
+    asked[1].stall = Some(Stall::Replication(Duration::from_secs(3)));
     expect![[r#"
         Servers:              3 of 3 up, 1 stalled; the cluster survives no further failure
         WARNING: server b is behind, and has stored no entry within 3s
-          Fix: wait if the leader logs that it is sending a snapshot, or else run `kontiki check` there; if its disk was rolled back, run `kontiki member remove b` and let it join again
+          Fix: run `kontiki check` there, which tests its disk and the path MTU; wait if the leader logs that it is sending a snapshot
     "#]].assert_eq(&verdict(&asked));
 
-    asked[0].stall = Some(Stall::Disk(std::time::Duration::from_secs(25)));
+    asked[0].stall = Some(Stall::Disk(Duration::from_secs(25)));
     expect![[r#"
         Servers:              3 of 3 up, 2 stalled; no quorum
         CRITICAL: no quorum: 1 of 3 servers store entries, and writes need 2
@@ -123,7 +126,7 @@ fn a_stalled_server_does_not_count() {
         WARNING: the disk of server a hangs: a write has waited for 25 s
           Fix: read `dmesg` there, and mend the disk
         WARNING: server b is behind, and has stored no entry within 3s
-          Fix: wait if the leader logs that it is sending a snapshot, or else run `kontiki check` there
+          Fix: run `kontiki check` there, which tests its disk and the path MTU; wait if the leader logs that it is sending a snapshot
     "#]].assert_eq(&verdict(&asked));
 }
 
@@ -132,7 +135,7 @@ fn a_leader_without_followers_is_no_quorum() {
     let mut asked = servers(3);
     asked[1..]
         .iter_mut()
-        .for_each(|one| one.answer = Answer::Silent("refused".to_owned()));
+        .for_each(|one| one.answer = Answer::Silent(Silence::Stopped, "refused".to_owned()));
     check(
         &asked,
         Err("timed out".to_owned()),
@@ -158,11 +161,81 @@ fn a_leader_without_followers_is_no_quorum() {
     );
 }
 
+/// The remedies for three servers, of which the last are silent.
+fn remedies(silences: &[Silence], nodes: Vec<Node>) -> String {
+    let mut asked = servers(3);
+    for (one, silence) in asked.iter_mut().rev().zip(silences) {
+        one.answer = Answer::Silent(*silence, String::new());
+    }
+
+    let report = Report::new(
+        &asked,
+        Ok(nodes),
+        None,
+        Timestamp::from_second(NOW_S).unwrap(),
+    );
+    report.problems.into_iter().map(|it| it.remedy).collect()
+}
+
+#[test]
+fn recovery_is_advised_only_if_the_others_cannot_have_a_quorum() {
+    use Silence::*;
+
+    let all = [Stopped, Unreachable, Hung, Clock, Foreign];
+    for pair in all.into_iter().flat_map(|b| all.map(|c| [b, c])) {
+        let remedies = remedies(&pair, Vec::new());
+        assert_eq!(
+            remedies.contains("recover"),
+            pair == [Stopped; 2],
+            "{pair:?}"
+        );
+        assert!(!remedies.contains("remove"), "{pair:?}");
+    }
+}
+
+#[test]
+fn removal_is_not_advised_for_a_server_with_signs_of_life() {
+    for (silence, ready, is_advised) in [
+        (Silence::Stopped, "True", true),
+        (Silence::Unreachable, "Unknown", true),
+        (Silence::Unreachable, "True", false),
+        (Silence::Hung, "Unknown", false),
+        (Silence::Clock, "Unknown", false),
+    ] {
+        let remedies = remedies(&[silence], vec![node("c", ready, "10.0.0")]);
+        assert_eq!(remedies.contains("member remove"), is_advised, "{remedies}");
+    }
+}
+
+#[test]
+fn certificates_that_are_out_of_date_point_to_the_clock() {
+    use rustls::CertificateError::{ExpiredContext, NotValidYetContext, UnknownIssuer};
+
+    let of = |error: rustls::Error| Silence::of_failure(&error.to_string());
+    let time = rustls::pki_types::UnixTime::since_unix_epoch(Duration::ZERO);
+    for error in [
+        ExpiredContext {
+            time,
+            not_after: time,
+        }
+        .into(),
+        NotValidYetContext {
+            time,
+            not_before: time,
+        }
+        .into(),
+        rustls::Error::AlertReceived(rustls::AlertDescription::CertificateExpired),
+    ] {
+        assert_eq!(of(error), Silence::Clock);
+    }
+    assert_eq!(of(UnknownIssuer.into()), Silence::Foreign);
+}
+
 #[test]
 fn each_problem_has_its_remedy() {
     let mut asked = servers(5);
     asked[1].answer = Answer::Older;
-    asked[2].answer = Answer::Silent("\x1b[2Jrefused".to_owned());
+    asked[2].answer = Answer::Silent(Silence::Stopped, "\x1b[2Jrefused".to_owned());
     let lagging = overview(&mut asked[3]);
     (lagging.applied, lagging.size_bytes) = (LogIndex(1), 90_000_000);
     lagging.note["certificate"]["unix_s"] = (NOW_S + 3 * DAY_S).into();
@@ -176,39 +249,39 @@ fn each_problem_has_its_remedy() {
         Ok(nodes),
         Severity::Warning,
         &expect![[r#"
-        SERVER  ID  ADDRESS                STATE     LAG    RELEASE  DATABASE
-        a       1   https://10.0.0.1:2380  leader    0      10.0.0   12 MB
-        b       2   https://10.0.0.2:2380  follower  -      older    -
-        c       3   https://10.0.0.3:2380  down      -      -        -
-        d       4   https://10.0.0.4:2380  follower  49999  10.0.0   90 MB
-        e       5   https://10.0.0.5:2380  follower  4      10.0.0   12 MB
+            SERVER  ID  ADDRESS                STATE     LAG    RELEASE  DATABASE
+            a       1   https://10.0.0.1:2380  leader    0      10.0.0   12 MB
+            b       2   https://10.0.0.2:2380  follower  -      older    -
+            c       3   https://10.0.0.3:2380  down      -      -        -
+            d       4   https://10.0.0.4:2380  follower  49999  10.0.0   90 MB
+            e       5   https://10.0.0.5:2380  follower  4      10.0.0   12 MB
 
-        NODE  ADDRESS   STATE     RELEASE
-        b     10.0.0.9  Ready     9.0.0
-        c     10.0.0.9  NotReady  10.0.0
+            NODE  ADDRESS   STATE     RELEASE
+            b     10.0.0.9  Ready     9.0.0
+            c     10.0.0.9  NotReady  10.0.0
 
-        Servers:              4 of 5 up; the cluster survives 1 more failure
-        Nodes:                1 of 2 ready
-        Last backup:          2027-01-13T08:00:00Z (2 days ago)
-        Certificates expire:  the servers' on 2027-01-18, the CA's on 2035-04-03
+            Servers:              4 of 5 up; the cluster survives 1 more failure
+            Nodes:                1 of 2 ready
+            Last backup:          2027-01-13T08:00:00Z (2 days ago)
+            Certificates expire:  the servers' on 2027-01-18, the CA's on 2035-04-03
 
-        WARNING: server c at https://10.0.0.3:2380 does not answer: \u001b[2Jrefused
-          Fix: start it; if it is lost, run `kontiki member remove c`
-        WARNING: server d is 49999 entries behind
-          Fix: check its disk and network
-        WARNING: the database of d is at 90 % of its quota
-          Fix: delete objects, or restart the servers with a larger --quota-backend-bytes
-        WARNING: the certificate member.pem expires in 3 days
-          Fix: read the log of d, which could not renew it
-        WARNING: a backup of d has failed: disk full
-          Fix: run `kontiki backup save` on d once the cause is fixed
-        WARNING: nodes that are not ready: c
-          Fix: start the machine, or run `kontiki check` there; if it is lost, run `kubectl delete node NAME`
-        WARNING: version skew: a release before 10.0.0 runs on b
-          Fix: install the new release there and restart it, one machine at a time
-        WARNING: the scheduled backups are overdue
-          Fix: run `kontiki backup save`
-    "#]],
+            WARNING: server c at https://10.0.0.3:2380 does not answer: \u001b[2Jrefused
+              Fix: start it; if it is lost, run `kontiki member remove c`
+            WARNING: server d is 49999 entries behind
+              Fix: check its disk and network
+            WARNING: the database of d is at 90 % of its quota
+              Fix: delete objects, or restart the servers with a larger --quota-backend-bytes
+            WARNING: the certificate member.pem expires in 3 days
+              Fix: read the log of d, which could not renew it
+            WARNING: a backup of d has failed: disk full
+              Fix: run `kontiki backup save` on d once the cause is fixed
+            WARNING: the scheduled backups are overdue
+              Fix: run `kontiki backup save`
+            WARNING: nodes that are not ready: c
+              Fix: start the machine, or run `kontiki check` there; if it is lost, run `kubectl delete node NAME`
+            WARNING: version skew: a release before 10.0.0 runs on b
+              Fix: install the new release there and restart it, one machine at a time
+        "#]],
     );
 }
 
@@ -274,7 +347,7 @@ fn a_cluster_with_a_quorum_may_still_be_broken() {
 
 fn skew_between(a: &str, b: &str) -> Option<String> {
     let nodes = [node("a", "True", a), node("b", "True", b)];
-    skew(&[], &nodes.each_ref().map(NodeRow::of)).map(|problem| problem.message)
+    skew(&[], &nodes.each_ref().map(NodeRow::of), Some(VERSION)).map(|problem| problem.message)
 }
 
 #[test]

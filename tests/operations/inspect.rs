@@ -1,0 +1,86 @@
+//! What `kontiki check` and `kontiki status` say on each machine of a cluster, and on a laptop.
+
+use crate::support::dev::TIMEOUT;
+use crate::support::machines::{Machine, Network};
+use crate::support::{poll, text};
+
+/// Repeats a command until it prints all these words.
+#[track_caller]
+fn await_words(machine: &Machine, line: &str, words: &[&str]) -> String {
+    let mut said = String::new();
+    let found = poll(TIMEOUT, || {
+        said = text(&machine.run(&format!("{line} 2>&1")).stdout);
+        words.iter().all(|it| said.contains(it)).then_some(())
+    });
+    assert!(found.is_some(), "{line} does not say {words:?}:\n{said}");
+    said
+}
+
+fn drop_incoming(machine: &Machine, condition: &str) {
+    machine.succeed(&format!(
+        "nft 'add table ip test; add chain ip test in {{ type filter hook input priority 0; }}; \
+         add rule ip test in iifname eth0 {condition} drop'"
+    ));
+}
+
+#[test]
+fn check_and_status_tell_the_truth_wherever_they_run() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let [first, second, third, worker] = &["first", "second", "third", "worker"]
+        .map(|name| Machine::boot(&mut network, dir.path(), name));
+    let join = first.create_cluster("");
+    second.spawn("server", &join[0]);
+    third.spawn("server", &join[0]);
+    worker.spawn_agent(&join[1]);
+    first.await_node("worker");
+    first.await_status(0, |report| report["votersUp"] == 3);
+
+    let all = "ok: first, second, third, worker";
+    let tested = format!("path MTU     {all}\nclock skew   {all}\nfsync");
+    await_words(first, "kontiki check", &["ports        ok", &tested]);
+    await_words(
+        worker,
+        "kontiki check",
+        &["ports        ok", "clock skew   ok"],
+    );
+
+    // To `status`, a machine without a server is a laptop.
+    for (group, words) in [
+        ("system:masters", "1 of 1 ready"),
+        ("staff", "needs an administrator's kubeconfig"),
+    ] {
+        let file = dir
+            .path()
+            .join(group.replace(':', "-"))
+            .display()
+            .to_string();
+        first.succeed(&format!(
+            "kontiki kubeconfig --user alice --group {group} --out {file} --servers https://{}:6443", second.address
+        ));
+        await_words(
+            worker,
+            &format!("KUBECONFIG={file} kontiki status"),
+            &[words],
+        );
+    }
+
+    drop_incoming(worker, "ip length > 1300");
+    await_words(
+        first,
+        "kontiki check",
+        &["error: packets of 1300 bytes reach worker"],
+    );
+
+    drop_incoming(third, "");
+    let said = await_words(third, "kontiki status", &["may be cut off"]);
+    assert!(
+        !said.contains("recover") && !said.contains("remove"),
+        "{said}"
+    );
+
+    first.succeed("kontiki member remove third --yes");
+    third.succeed("nft delete table ip test");
+    let said = await_words(third, "kontiki status", &["no longer a member"]);
+    assert!(!said.contains("no API server"), "{said}");
+}
