@@ -8,7 +8,7 @@
 use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::{Pod, Service};
+use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
@@ -56,13 +56,10 @@ impl Controller for Slices {
                     keys.push(key);
                 }
             }
-            Changed::Node(Change {
-                old,
-                new: Some(new),
-            }) if old.as_ref().and_then(|old| old.label(ZONE)) != new.label(ZONE) => {
+            Changed::Node(change) if changes_endpoints(change) => {
                 cluster
                     .pods
-                    .by(&Index::Node(new.name().to_owned()))
+                    .by(&Index::Node(change.object().name().to_owned()))
                     .for_each(|pod| services_of(cluster, pod, keys));
             }
             Changed::Pod(change) => change
@@ -100,6 +97,14 @@ impl Controller for Slices {
             batches,
             wake_at: None,
         }
+    }
+}
+
+/// Whether the Node has come, gone or changed its zone.
+fn changes_endpoints(change: &Change<Node>) -> bool {
+    match (&change.old, &change.new) {
+        (Some(old), Some(new)) => old.label(ZONE) != new.label(ZONE),
+        _ => true,
     }
 }
 
@@ -229,6 +234,13 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
         .filter(|families| !families.is_empty())
         .unwrap_or_else(|| vec!["IPv4".into()]);
     for pod in pods.into_iter().filter(|pod| !pods::is_finished(pod)) {
+        // The pod of a deleted Node stays ready until it is collected, but no route leads to it.
+        let is_orphan = pods::node_name(pod)
+            .is_some_and(|node| cluster.nodes.get(&Key::cluster(node)).is_none());
+        if is_orphan && !publishes_all {
+            continue;
+        }
+
         let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
         for (family, address) in addresses(pod)
             .into_iter()

@@ -31,8 +31,12 @@ fn pod(number: usize, is_ready: bool) -> Value {
     })
 }
 
+fn node() -> Value {
+    json!({"kind": "Node", "metadata": {"name": "n"}})
+}
+
 fn settled(objects: impl IntoIterator<Item = Value>) -> Simulation {
-    let mut simulation = Simulation::new(objects);
+    let mut simulation = Simulation::new(objects.into_iter().chain([node()]));
     simulation.settle(&Slices, &Key::new("a", "web"));
     simulation
 }
@@ -79,6 +83,23 @@ fn a_slice_holds_a_limited_number_of_endpoints() {
         .clone();
     simulation.apply(&pods::delete_action(&gone, None));
     assert_eq!(simulation.settle(&Slices, &Key::new("a", "web")).len(), 1);
+}
+
+#[test]
+fn the_pod_of_a_deleted_node_is_no_endpoint_unless_all_are_published() {
+    for (all, expected) in [(false, 0), (true, 1)] {
+        let service = service(&json!({"publishNotReadyAddresses": all}));
+        let mut simulation = Simulation::new([pod(1, true), service]);
+        let deletion = Changed::Node(Change {
+            old: Some(Arc::new(serde_json::from_value(node()).unwrap())),
+            new: None,
+        });
+
+        let mut keys = Vec::new();
+        Slices.affected(&simulation.cluster, &deletion, &mut keys);
+        simulation.settle(&Slices, &keys[0]);
+        assert_eq!(slices(&simulation)[0].0, expected);
+    }
 }
 
 #[test]
@@ -157,7 +178,7 @@ fn the_empty_slice_gets_the_first_endpoint_in_one_write() {
 fn endpoints_are_mirrored_while_the_service_has_no_selector() {
     let subsets = json!([{"addresses": [{"ip": "10.9.9.9"}], "ports": [{"port": 5432}]}]);
     let endpoints = json!({"kind": "Endpoints", "metadata": {"name": "web", "namespace": "a"}, "subsets": subsets});
-    let mut simulation = Simulation::new([service(&json!({})), pod(1, true), endpoints]);
+    let mut simulation = Simulation::new([service(&json!({})), node(), pod(1, true), endpoints]);
     let key = Key::new("a", "web");
     for (selector, expected) in [
         (json!(null), "10.9.9.9"),
