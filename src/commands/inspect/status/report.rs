@@ -433,6 +433,10 @@ fn stalled(name: &str, stall: Stall) -> Problem {
             ),
             "read `dmesg` there, and mend the disk",
         ),
+        Stall::Rollback => warning(
+            format!("the disk of server {name} was rolled back, and it has not caught up yet"),
+            "it does so by itself once all other servers run; if one is lost, follow the runbook \"A machine was restored or cloned\"",
+        ),
         Stall::Replication(wait) => warning(
             format!("server {name} is behind, and has stored no entry within {wait:.0?}"),
             "run `kontiki check` there, which tests its disk and the path MTU; wait if the leader logs that it is sending a snapshot",

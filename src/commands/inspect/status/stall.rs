@@ -20,6 +20,8 @@ pub enum Stall {
     Disk(Duration),
     /// It is behind the leader, and has received nothing for this long.
     Replication(Duration),
+    /// Its disk is older than what it has promised, so it does not vote.
+    Rollback,
 }
 
 /// A timeout for a LAN, on a path with this round trip.
@@ -38,6 +40,9 @@ impl Stall {
     ) -> Option<Self> {
         if overview.disk_wait > DISK_WAIT_MAX {
             return Some(Self::Disk(overview.disk_wait));
+        }
+        if overview.is_rolled_back {
+            return Some(Self::Rollback);
         }
         if overview.committed >= of_leader? {
             return None;
@@ -76,6 +81,17 @@ mod tests {
             committed,
         )
         .await
+    }
+
+    #[tokio::test]
+    async fn a_rolled_back_member_stalls_also_without_a_leader() {
+        let overview = Overview {
+            is_rolled_back: true,
+            ..Overview::default()
+        };
+
+        let stall = Stall::of(&overview, None, Duration::ZERO, async || None).await;
+        assert_eq!(stall, Some(Stall::Rollback));
     }
 
     #[tokio::test]
