@@ -1,6 +1,7 @@
 //! Simulated machines on a common network. Each has its own network, host name, `/var/lib`,
 //! `/var/log`, `/run` and processes, which are removed on drop.
 
+use std::fs::File;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
@@ -8,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::dev::TIMEOUT;
-use super::{KONTIKI, Process, poll, text, wait_for};
+use super::{KONTIKI, Process, poll, succeed, text, wait_for};
 
 use kontiki_bench::netns::Link;
 pub use kontiki_bench::netns::Network;
@@ -20,20 +21,24 @@ const NO_DISK_THRESHOLDS: &str =
     "--eviction-hard 'memory.available<100Mi' --image-gc-high-threshold 100";
 
 /// `$0` is the host name, `$1` the machine's directory. The shell keeps running to reap orphaned
-/// processes.
+/// processes, until the test closes the FIFO `cord`. So a machine also ends if its test is killed.
 const BOOT: &str = "hostname \"$0\" && mount --bind \"$1/lib\" /var/lib && mount --bind \"$1/run\" /run \
                     && mount --bind \"$1/log\" /var/log \
-                    && busybox ip route add default via 10.0.0.1 && touch \"$1/up\" && while true; do sleep 1000 & wait; done";
+                    && busybox ip route add default via 10.0.0.1 && exec 3<\"$1/cord\" && touch \"$1/up\" \
+                    && until cat <&3; do :; done 2>/dev/null";
 
 pub struct Machine {
     pub address: String,
     pub link: Link,
     /// Parent cgroup of its pods. All machines share the cgroups of this one.
     pub cgroup: String,
+    /// A shared library that its commands load first.
+    pub preload: Option<PathBuf>,
     dir: PathBuf,
     /// Process ID of its init in this namespace; all other processes die with it.
     init: u32,
     _power: Process,
+    _cord: File,
 }
 
 impl Machine {
@@ -43,6 +48,11 @@ impl Machine {
             std::fs::create_dir_all(dir.join(folder)).unwrap();
         }
         std::os::unix::fs::symlink(KONTIKI, dir.join("bin/kontiki")).unwrap();
+
+        let cord = dir.join("cord");
+        succeed(Command::new("mkfifo").arg(&cord));
+        let cord = File::options().read(true).write(true).open(cord).unwrap();
+
         let link = network.link().unwrap();
         let mut command = Command::new("unshare");
         command.args([
@@ -69,9 +79,11 @@ impl Machine {
             address: link.address.to_string(),
             link,
             cgroup: format!("kontiki-test-{init}"),
+            preload: None,
             dir,
             init,
             _power: power,
+            _cord: cord,
         }
     }
 
@@ -80,6 +92,15 @@ impl Machine {
         let link = self.dir.join("bin/kontiki");
         std::fs::remove_file(&link).unwrap();
         std::os::unix::fs::symlink(program, link).unwrap();
+    }
+
+    pub fn program(&self) -> PathBuf {
+        self.dir.join("bin/kontiki").read_link().unwrap()
+    }
+
+    /// The working directory of its commands.
+    pub fn home(&self) -> PathBuf {
+        self.dir.join("home")
     }
 
     /// A shell command on this machine, with `kontiki` on its PATH.
@@ -103,7 +124,8 @@ impl Machine {
             .into_iter()
             .chain(super::kubectls::tool_folders());
         let path = std::env::join_paths(first.chain(std::env::split_paths(&path))).unwrap();
-        command.env("PATH", path).env("HOME", self.dir.join("home"));
+        command.env("PATH", path).env("HOME", self.home());
+        command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
         command.stdin(Stdio::null());
         command
     }
@@ -265,6 +287,14 @@ impl Machine {
         self.succeed(&format!("kill -{signal} $(cat '{}')", self.pid(name)));
     }
 
+    /// Sends it to the command's children, such as the server and the agent of `kontiki up`.
+    pub fn signal_children(&self, name: &str, signal: &str) {
+        let pid = format!("$(cat '{}')", self.pid(name));
+        self.succeed(&format!(
+            "kill -{signal} $(cat /proc/{pid}/task/*/children)"
+        ));
+    }
+
     /// Stops a command of [`Machine::spawn`] with SIGTERM, and waits for it.
     pub fn stop(&self, name: &str) {
         self.end(name, "TERM");
@@ -276,10 +306,8 @@ impl Machine {
 
     /// Kills `kontiki up` with its server and its agent, so that none of them stops in order.
     pub fn kill_up(&self) {
-        let pid = format!("$(cat '{}')", self.pid("up"));
-        self.succeed(&format!(
-            "kill -STOP {pid} && kill -KILL $(cat /proc/{pid}/task/*/children)"
-        ));
+        self.signal("up", "STOP");
+        self.signal_children("up", "KILL");
         self.kill("up");
     }
 

@@ -1,7 +1,7 @@
 //! A client that creates ConfigMaps without pause, at whichever server answers.
 
 use std::collections::BTreeSet;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, Mutex, MutexGuard};
 use std::thread::JoinHandle;
@@ -24,6 +24,7 @@ pub struct Writer {
     written: Arc<Mutex<Vec<String>>>,
     /// Held during a request.
     turn: Arc<Mutex<()>>,
+    must_reconnect: Arc<AtomicBool>,
     must_end: Arc<AtomicBool>,
     thread: Option<JoinHandle<()>>,
 }
@@ -38,6 +39,7 @@ impl Writer {
         let mut writer = Self {
             written: Arc::default(),
             turn: Arc::default(),
+            must_reconnect: Arc::default(),
             must_end: Arc::default(),
             thread: None,
         };
@@ -46,6 +48,7 @@ impl Writer {
             writer.turn.clone(),
             writer.must_end.clone(),
         );
+        let must_reconnect = writer.must_reconnect.clone();
         writer.thread = Some(std::thread::spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread()
                 .enable_all()
@@ -58,7 +61,10 @@ impl Writer {
             {
                 std::thread::sleep(pace);
                 let _turn = turn.lock();
-                api = api.or_else(|| runtime.block_on(connect(files.next().unwrap())));
+                if must_reconnect.swap(false, Ordering::Relaxed) || api.is_none() {
+                    let client = runtime.block_on(connect(files.next().unwrap()));
+                    api = client.map(Api::<ConfigMap>::default_namespaced);
+                }
                 api = api.filter(|api| runtime.block_on(create(api, &name)));
                 written
                     .lock()
@@ -100,6 +106,11 @@ impl Writer {
         });
     }
 
+    /// For when another server answers at the address that it has read.
+    pub fn reconnect(&self) {
+        self.must_reconnect.store(true, Ordering::Relaxed);
+    }
+
     pub fn pause(&self) -> MutexGuard<'_, ()> {
         self.turn.lock().unwrap()
     }
@@ -139,16 +150,14 @@ pub fn assert_stored(written: &[String], servers: &[Machine]) {
     }
 }
 
-async fn connect(file: &PathBuf) -> Option<Api<ConfigMap>> {
+pub async fn connect(file: &Path) -> Option<kube::Client> {
     let config = kontiki_kubeconfig::direct(
         Kubeconfig::read_from(file).ok()?,
         &KubeConfigOptions::default(),
     )
     .await
     .ok()?;
-    Some(Api::default_namespaced(
-        kube::Client::try_from(config).ok()?,
-    ))
+    kube::Client::try_from(config).ok()
 }
 
 async fn create(api: &Api<ConfigMap>, name: &str) -> bool {
