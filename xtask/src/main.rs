@@ -87,7 +87,7 @@ cargo xtask <command>
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
-           takes --seed N, --seeds FIRST..END, and --program with another program or commit
+           takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit
   flood [--minutes M | --seed N]  flood every port of a cluster as a client without credentials, for an hour, and check
                    its memory and that its users are served
   soak     churn pods and custom resources under faults for 36 minutes, or for --minutes M, and check that no resource

@@ -3,7 +3,8 @@
 use rand::Rng as _;
 
 use super::advice::Advice;
-use super::lab::{DATA_DIR, Lab, NAMES, TIMEOUT, others};
+use super::fault::on_switch;
+use super::lab::{DATA_DIR, Lab, NAMES, TIMEOUT, note, others};
 use crate::support::machines::KUBECONFIG;
 use crate::support::wait_for;
 
@@ -36,18 +37,46 @@ pub fn partition(lab: &mut Lab, at: usize) {
 }
 
 pub fn change_address(lab: &mut Lab, at: usize) {
-    // Each machine has a range of its own.
-    let address = format!("10.0.0.{}", 50 * (at + 1) + lab.random.random_range(0..50));
-    let is_off = lab.coin();
-    if is_off {
-        lab.lose_power(at);
+    let address = std::iter::repeat_with(|| format!("10.0.0.{}", lab.random.random_range(50..200)))
+        .find(|address| lab.machines.iter().all(|it| it.address != *address));
+    assign_addresses(lab, &[(at, address.unwrap())]);
+}
+
+/// Each old address still answers, but as another member.
+pub fn swap_addresses(lab: &mut Lab, at: usize) {
+    let [other, _] = lab.shuffled_others(at);
+    let address = |of: usize| lab.machines[of].address.clone();
+    let moves = [(at, address(other)), (other, address(at))];
+    assign_addresses(lab, &moves);
+
+    for moved in [at, other] {
+        lab.await_health(moved);
+        lab.writers[moved].reconnect();
+    }
+}
+
+/// While the machines run, or across a reboot.
+fn assign_addresses(lab: &mut Lab, moves: &[(usize, String)]) {
+    let are_off = lab.coin();
+    if are_off {
+        moves.iter().for_each(|(at, _)| lab.lose_power(*at));
     }
 
-    let change = format!("ip address flush dev eth0 && ip address add {address}/24 dev eth0");
-    lab.machines[at].succeed(&format!("{change} && ip route add default via 10.0.0.1"));
-    lab.machines[at].address = address;
-    if is_off {
-        lab.boot(at);
+    for (at, address) in moves {
+        note(&format!("{} moves to {address}", NAMES[*at]));
+        let change = format!("ip address flush dev eth0 && ip address add {address}/24 dev eth0");
+        lab.machines[*at].succeed(&format!("{change} && ip route add default via 10.0.0.1"));
+        lab.machines[*at].address.clone_from(address);
+    }
+
+    // A DHCP client would announce its address.
+    on_switch("ip neighbour flush dev bridge");
+    for machine in &lab.machines {
+        machine.succeed("ip neighbour flush dev eth0");
+    }
+
+    if are_off {
+        moves.iter().for_each(|(at, _)| lab.boot(*at));
     }
 }
 

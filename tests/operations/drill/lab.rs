@@ -1,12 +1,19 @@
 //! The drill's three machines, their workload, and what must hold after each step.
 
+use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use k8s_openapi::jiff::Timestamp;
 use rand::Rng as _;
 use rand::rngs::StdRng;
+use rand::seq::SliceRandom as _;
 
 use super::advice::Advice;
+use super::clients::{self, APPLICATION, Clients, Gaps, Promise};
+use super::clock;
+use super::disk::{self, FileSystem};
+use super::runs::Runs;
 use crate::support::images::busybox_image;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
 use crate::support::writer::{Writer, assert_stored};
@@ -18,12 +25,12 @@ pub const DATA_DIR: &str = "/var/lib/kontiki";
 pub const TIMEOUT: Duration = Duration::from_secs(150);
 
 const WRITE_PACE: Duration = Duration::from_secs(1);
-/// Slow heartbeats leave the cores to other seeds.
-const FLAGS: &str = "--quota-backend-bytes 12000000 --heartbeat-interval 100 --election-timeout 1000 --lease-renew 2";
+/// Timing is the default, for which the bounds on gaps are promised.
+const FLAGS: &str = "--quota-backend-bytes 12000000";
 /// Somebody else's, below [`DATA_DIR`].
 const FOREIGN_FILES: &str = "server/notes server/backups/notes node-agent/volumes/notes";
 
-/// One for each machine. It notes each of its starts in its volume.
+/// One for each machine. It notes each of its starts in its volume, and that it runs in [`Runs`].
 const DATABASE: &str = r#"---
 apiVersion: apps/v1
 kind: StatefulSet
@@ -37,12 +44,17 @@ spec:
     spec:
       nodeSelector: {kubernetes.io/hostname: NAME}
       terminationGracePeriodSeconds: 1
+      volumes: [{name: runs, hostPath: {path: RUNS}}]
       containers:
       - name: c
         image: busybox
         imagePullPolicy: Never
-        command: [sh, -c, "cat /proc/sys/kernel/random/uuid >> /data/starts; exec sleep 100000"]
-        volumeMounts: [{name: data, mountPath: /data}]
+        command:
+        - sh
+        - -c
+        - read id < /proc/sys/kernel/random/uuid; echo $id >> /data/starts;
+          while echo $id >> /runs/NAME-0; do sleep 1; done
+        volumeMounts: [{name: data, mountPath: /data}, {name: runs, mountPath: /runs}]
 "#;
 
 /// A backup in [`Lab::share`], and how many writes of each writer it is sure to have.
@@ -63,8 +75,16 @@ pub struct Lab {
     /// The backups from this index on have the claims that exist now.
     pub first_current_backup: usize,
     pub random: StdRng,
+    pub runs: Runs,
+    /// What the clients have seen during this step.
+    pub gaps: Vec<Gaps>,
+    /// Broken promises after which the run can go on. They fail it at its end.
+    pub violations: Vec<String>,
+    clients: Option<Clients>,
     flags: String,
     databases: [Database; 3],
+    /// Last, because the thread leaves the bridge's network namespace when this is dropped.
+    pub network: Network,
 }
 
 #[derive(Default)]
@@ -79,9 +99,15 @@ pub fn others(at: usize) -> [usize; 2] {
     [1, 2].map(|step| (at + step) % NAMES.len())
 }
 
+/// Prints a line with the time as the machines' logs have it.
+pub fn note(line: &str) {
+    println!("        {:.1} {line}", Timestamp::now());
+}
+
 impl Lab {
-    pub fn start(network: &mut Network, dir: &Path, program: &Path, random: StdRng) -> Self {
-        let machines = NAMES.map(|name| Machine::boot(network, dir, name));
+    pub fn start(dir: &Path, program: &Path, file_system: FileSystem, random: StdRng) -> Self {
+        let mut network = Network::enter().unwrap();
+        let machines = NAMES.map(|name| Machine::boot(&mut network, dir, name));
         let write = |at: usize| {
             Writer::start_at(WRITE_PACE, NAMES[at], vec![machines[at].path(KUBECONFIG)])
         };
@@ -93,6 +119,11 @@ impl Lab {
             backups: Vec::new(),
             first_current_backup: 0,
             random,
+            runs: Runs::new(dir),
+            gaps: Vec::new(),
+            violations: Vec::new(),
+            clients: None,
+            network,
             flags: format!("{FLAGS} --image busybox={}", busybox_image(dir).display()),
             databases: NAMES.map(|_| Database {
                 may_restart: true,
@@ -102,9 +133,9 @@ impl Lab {
 
         for at in 0..NAMES.len() {
             lab.machines[at].install(program);
-            lab.machines[at].succeed(&format!(
-                "mkdir disk {DATA_DIR} && mount -t tmpfs -o size=500m disk disk"
-            ));
+            clock::install(&mut lab.machines[at]);
+            disk::create(&lab.machines[at], file_system);
+            lab.machines[at].succeed(&format!("mkdir {DATA_DIR}"));
             lab.mount(at);
             lab.add_foreign_files(at);
         }
@@ -114,10 +145,12 @@ impl Lab {
         for at in others(0) {
             lab.join(at, join.clone());
         }
+
         lab.machines[0].kubectl("create secret generic password --from-literal word=horse");
-        lab.machines[0].apply(&String::from_iter(
-            NAMES.map(|name| DATABASE.replace("NAME", name)),
-        ));
+        let databases = NAMES.map(|name| DATABASE.replace("NAME", name)).concat();
+        let databases = databases.replace("RUNS", lab.runs.dir.to_str().unwrap());
+        lab.machines[0].apply(&(databases + APPLICATION));
+
         lab.check();
         lab
     }
@@ -134,7 +167,11 @@ impl Lab {
     }
 
     pub fn boot(&self, at: usize) {
-        self.machines[at].spawn_up(&format!("{} {}", self.units[at], self.flags));
+        self.machines[at].spawn_up(&self.command_line(at));
+    }
+
+    pub fn command_line(&self, at: usize) -> String {
+        format!("{} {}", self.units[at], self.flags)
     }
 
     /// Waits until `kontiki up` gives up, and returns why.
@@ -237,6 +274,45 @@ impl Lab {
         self.random.random()
     }
 
+    pub fn shuffled_others(&mut self, at: usize) -> [usize; 2] {
+        let mut others = others(at);
+        others.shuffle(&mut self.random);
+        others
+    }
+
+    /// Replaces the clients with new ones at these machines.
+    pub fn start_clients(&mut self, machines: &[usize], promise: Promise) {
+        self.stop_clients();
+
+        let machines = machines.iter().map(|at| &self.machines[*at]);
+        self.clients = Some(Clients::start(machines, promise));
+    }
+
+    pub fn clients(&self) -> &Clients {
+        self.clients.as_ref().expect("every step has clients")
+    }
+
+    /// Judges what they have seen.
+    pub fn stop_clients(&mut self) {
+        let Some(clients) = self.clients.take() else {
+            return;
+        };
+
+        let gaps = clients.observe(Duration::ZERO);
+        if gaps.are_too_long() {
+            self.violate(gaps.to_string());
+        } else {
+            note(&gaps.to_string());
+        }
+        self.gaps.push(gaps);
+    }
+
+    pub fn violate(&mut self, violation: String) {
+        note(&format!("VIOLATION: {violation}"));
+        self.violations
+            .extend(violation.lines().next().map(str::to_owned));
+    }
+
     pub fn write_counts(&self) -> [usize; 3] {
         self.writers.each_ref().map(Writer::count)
     }
@@ -249,12 +325,14 @@ impl Lab {
         );
     }
 
-    /// The cluster becomes healthy, and has lost nothing that no command has given up.
+    /// The cluster becomes healthy, has lost nothing that no command has given up, and has run
+    /// nothing twice.
     pub fn check(&mut self) {
         for at in 0..NAMES.len() {
             self.await_health(at);
             self.check_database(at);
         }
+        self.await_application();
 
         let before = self.write_counts();
         let have_all_written = || {
@@ -270,6 +348,7 @@ impl Lab {
             have_all_written,
         );
         self.assert_has_all_writes(&self.machines);
+        self.runs.assert_none_twice();
 
         for machine in &self.machines {
             assert_eq!(
@@ -286,7 +365,18 @@ impl Lab {
         );
     }
 
-    fn await_health(&self, at: usize) {
+    /// Each machine reaches each replica, which answers with its pod's name.
+    fn await_application(&self) {
+        for (name, machine) in NAMES.iter().zip(&self.machines) {
+            let mut replicas = BTreeSet::new();
+            wait_for(&format!("{name} to reach all replicas"), TIMEOUT, || {
+                replicas.extend(clients::call_once(&machine.address));
+                (replicas.len() >= NAMES.len()).then_some(())
+            });
+        }
+    }
+
+    pub fn await_health(&self, at: usize) {
         let machine = &self.machines[at];
         let is_healthy = || {
             assert!(
@@ -346,9 +436,11 @@ impl Lab {
 impl Drop for Lab {
     /// The machines' own clean-up needs their data directories, which a step may have taken away.
     fn drop(&mut self) {
-        for machine in &self.machines {
-            // A second panic would abort, and skip the other machines.
-            let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| machine.lose_power()));
-        }
+        self.machines.iter().for_each(switch_off);
     }
+}
+
+/// For use in a drop, where a second panic would abort and skip the other machines.
+pub fn switch_off(machine: &Machine) {
+    let _ = std::panic::catch_unwind(std::panic::AssertUnwindSafe(|| machine.lose_power()));
 }
