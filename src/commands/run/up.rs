@@ -202,15 +202,20 @@ impl Up<'_> {
 
     /// Waits until a step of the clock has made the agent's certificate invalid. The agent cannot
     /// renew such a one, and the token of its start has expired.
-    async fn await_invalid_certificate(&self, credentials: &Path, mut is_joining: bool) {
+    async fn await_invalid_certificate(&self, credentials: &Path, has_token: bool) {
         let started = Instant::now();
+        let read = || std::fs::read(credentials).ok();
+        let at_start = read();
+
         loop {
             tokio::time::sleep(VALIDITY_CHECK_INTERVAL).await;
-            let is_invalid = are_credentials_out_of_date(credentials).await;
 
             // A join has to wait until the Node is no longer Ready.
-            is_joining &= is_invalid && started.elapsed() < TOKEN_LIFETIME;
-            if is_invalid && !is_joining && self.is_locked_out(credentials).await {
+            let is_joining = has_token && started.elapsed() < TOKEN_LIFETIME && read() == at_start;
+            if !is_joining
+                && are_credentials_out_of_date(credentials).await
+                && self.is_locked_out(credentials).await
+            {
                 return;
             }
         }
