@@ -9,3 +9,4 @@ mod keys;
 mod lifetime;
 mod lock_out;
 mod lost_store;
+mod nodes;
