@@ -51,12 +51,13 @@ const APPLICATION_GAP_MAX: Duration = Duration::from_secs(30);
 
 const CALL_PACE: Duration = Duration::from_millis(100);
 const CALL_TIMEOUT: Duration = Duration::from_secs(1);
-const WRITE_PACE: Duration = Duration::from_millis(250);
+const WRITE_PACE: Duration = Duration::from_millis(500);
 const WRITE_TIMEOUT: Duration = Duration::from_secs(5);
+/// More than are under way at once. Writes to one object would conflict, and their retries would
+/// keep a slow cluster slow.
+const LEASES: usize = 16;
 /// Only every third call meets a dead replica, so an outage ends after this long without a failure.
 const CALM: Duration = Duration::from_secs(3);
-/// More than a packet holds.
-const LARGE_WRITE_BYTES: usize = 2000;
 
 /// What goes on through a step. The rest is only measured.
 #[derive(Clone, Copy, PartialEq, Eq)]
@@ -87,6 +88,7 @@ struct Client {
     kubeconfig: PathBuf,
     api: Mutex<Option<Api<Lease>>>,
     padding_bytes: AtomicUsize,
+    writes: AtomicUsize,
     started: Instant,
     acknowledgements: Mutex<Vec<Instant>>,
     failed_calls: Mutex<Vec<Instant>>,
@@ -112,12 +114,10 @@ impl Clients {
         }
     }
 
-    /// Not the default, because the store's quota is small.
-    pub fn enlarge_writes(&self) {
+    /// Only while a fault needs it, because the store's quota is small.
+    pub fn pad_writes(&self, bytes: usize) {
         for client in &self.clients {
-            client
-                .padding_bytes
-                .store(LARGE_WRITE_BYTES, Ordering::Relaxed);
+            client.padding_bytes.store(bytes, Ordering::Relaxed);
         }
     }
 
@@ -217,6 +217,7 @@ impl Client {
             kubeconfig: machine.path(KUBECONFIG),
             api: Mutex::default(),
             padding_bytes: AtomicUsize::default(),
+            writes: AtomicUsize::default(),
             started: Instant::now(),
             acknowledgements: Mutex::default(),
             failed_calls: Mutex::default(),
@@ -248,14 +249,17 @@ impl Client {
         };
         *self.api.lock().unwrap() = Some(api.clone());
 
+        let turn = self.writes.fetch_add(1, Ordering::Relaxed) % LEASES;
+        let name = format!("{}-{turn}", self.address);
+
         // A write that changes nothing never reaches the log.
         let padding = "x".repeat(self.padding_bytes.load(Ordering::Relaxed));
         let holder = format!("{:?}{padding}", self.started.elapsed());
         let lease = Patch::Apply(json!({
             "apiVersion": "coordination.k8s.io/v1", "kind": "Lease",
-            "metadata": {"name": self.address}, "spec": {"holderIdentity": holder},
+            "metadata": {"name": name}, "spec": {"holderIdentity": holder},
         }));
-        api.patch(&self.address, &PatchParams::apply("drill"), &lease)
+        api.patch(&name, &PatchParams::apply("drill"), &lease)
             .await
             .ok()
     }

@@ -13,6 +13,7 @@ pub const DURATION: Duration = Duration::from_secs(10);
 
 /// As in a tunnel whose MTU is wrong.
 const PACKET_BYTES_MAX: usize = 1300;
+const LARGE_WRITE_BYTES: usize = 3 * PACKET_BYTES_MAX;
 /// Enough for heartbeats, but not for the clients' writes. Many kernels lack netem.
 const TRICKLE: &str = "tbf rate 128kbit burst 4k latency 500ms";
 
@@ -54,7 +55,7 @@ impl Fault {
         let mut frozen = None;
         match self {
             Self::LargePacketsLost => {
-                lab.clients().enlarge_writes();
+                lab.clients().pad_writes(LARGE_WRITE_BYTES);
                 let lose = format!("meta length > {PACKET_BYTES_MAX} drop");
                 on_switch(&format!(
                     "nft 'add table bridge {port}; \
@@ -64,7 +65,7 @@ impl Fault {
                 ));
             }
             Self::Trickle => {
-                lab.clients().enlarge_writes();
+                lab.clients().pad_writes(LARGE_WRITE_BYTES);
                 on_switch(&format!("tc qdisc add dev {port} root {TRICKLE}"));
                 machine.succeed(&format!("tc qdisc add dev eth0 root {TRICKLE}"));
             }
@@ -93,6 +94,9 @@ impl Ongoing {
         let machine = &lab.machines[at];
         let port = port(at);
 
+        if matches!(fault, Fault::LargePacketsLost | Fault::Trickle) {
+            lab.clients().pad_writes(0);
+        }
         match fault {
             Fault::LargePacketsLost => on_switch(&format!("nft delete table bridge {port}")),
             Fault::Trickle => {
