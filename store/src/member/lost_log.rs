@@ -224,12 +224,7 @@ impl LostLog {
             return Ok(());
         }
 
-        let (marker, dir) = (
-            file(&self.replica.config, UNCONFIRMED),
-            self.replica.config.data_dir.join("member"),
-        );
-        blocking(move || present(disk().remove(&marker)).and_then(|_| disk().sync_dir(&dir)))
-            .await?;
+        remove_marker(&self.replica.config, UNCONFIRMED).await?;
         self.origin.is_unconfirmed.store(false, Ordering::Release);
         Ok(())
     }
@@ -298,6 +293,13 @@ fn duplicate(config: &MemberConfig) -> String {
 
 pub(super) fn file(config: &MemberConfig, name: &str) -> PathBuf {
     config.data_dir.join("member").join(name)
+}
+
+/// Durably.
+pub(super) async fn remove_marker(config: &MemberConfig, name: &str) -> io::Result<()> {
+    let marker = file(config, name);
+    let dir = config.data_dir.join("member");
+    blocking(move || present(disk().remove(&marker)).and_then(|_| disk().sync_dir(&dir))).await
 }
 
 /// `None` only for what does not exist, and never for what cannot be read.

@@ -16,14 +16,13 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::MemberConfig;
-use super::lost_log::{LostLog, file, present};
+use super::lost_log::{LostLog, file, present, remove_marker};
 use super::replica::Replica;
 use super::report::{Details, Position, Promise};
 use crate::codec;
@@ -33,6 +32,9 @@ use crate::io::disk::disk;
 use crate::io::offload::blocking;
 use crate::io::time::{Instant, sleep, timeout};
 use crate::limits::{PEER_PROBE_INTERVAL, ROLLBACK_REMINDER};
+use crate::transport::ANY_MEMBER;
+
+const MARKER: &str = "rolled-back";
 
 pub(super) struct Rollback {
     replica: Arc<Replica>,
@@ -70,7 +72,7 @@ struct Horizon {
 
 /// Whether an earlier process has left a recovery unfinished.
 pub(super) async fn is_marked(config: &MemberConfig) -> io::Result<bool> {
-    let marker = marker(config);
+    let marker = file(config, MARKER);
     Ok(blocking(move || present(disk().stat(&marker)))
         .await?
         .is_some())
@@ -215,11 +217,20 @@ impl Rollback {
     }
 
     async fn recover(&self) -> io::Result<()> {
-        let path = marker(&self.replica.config);
+        let path = file(&self.replica.config, MARKER);
         blocking(move || disk().replace(&path, b"")).await?;
 
         let horizon = self.poll_voters().await;
-        if let Some(LeaderId { term, node_id }) = horizon.vote {
+
+        // A campaign that nobody has joined leaves a promised term above all votes. Without that
+        // term, each later start would look like another rollback.
+        let promised = LeaderId {
+            term: self.state.lock().settled.term,
+            node_id: ANY_MEMBER,
+        };
+        if let Some(vote) = horizon.vote {
+            let LeaderId { term, node_id } = vote.max(promised);
+
             // The answer goes to nobody, so this elects nobody. It is refused only if this member
             // has a higher vote already.
             let request = VoteRequest::new(
@@ -241,9 +252,7 @@ impl Rollback {
             }
         }
 
-        // Not synced: a marker that comes back only repeats the recovery.
-        let path = marker(&self.replica.config);
-        blocking(move || disk().remove(&path)).await?;
+        remove_marker(&self.replica.config, MARKER).await?;
         self.enter(Stage::Intact);
         tracing::info!("recovered from the rollback: this member votes again");
         Ok(())
@@ -331,10 +340,6 @@ fn horizon(
     } else {
         Err(missing)
     }
-}
-
-fn marker(config: &MemberConfig) -> PathBuf {
-    file(config, "rolled-back")
 }
 
 #[cfg(test)]

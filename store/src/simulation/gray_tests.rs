@@ -157,6 +157,21 @@ fn a_recovery_outlasts_the_restart_of_all_who_knew_of_it() {
 }
 
 #[test]
+fn a_recovery_that_has_ended_does_not_return_with_a_power_loss() {
+    check(async |_, [leader, follower, _]| {
+        let image = images::take(&follower);
+        write(&leader, 1).await;
+        sleep(MOMENT).await;
+
+        images::restore(&follower, &image, async {}).await;
+        images::await_recovery(&follower).await;
+
+        let durable = images::take(&follower).paths();
+        !durable.iter().any(|path| path.ends_with("rolled-back"))
+    });
+}
+
+#[test]
 fn two_members_that_are_rolled_back_together_recover_from_the_third() {
     check(async |cluster, [leader, follower, _]| {
         let between = both_ways(&leader, &follower);
