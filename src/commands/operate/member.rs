@@ -175,6 +175,7 @@ mod tests {
             } else {
                 "follower".to_owned()
             },
+            is_followed: false,
             silence: None,
             is_voter: true,
             is_up: !word.ends_with('-'),

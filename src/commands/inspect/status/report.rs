@@ -89,6 +89,9 @@ pub struct Member {
     /// It answers, but stores no entries.
     #[serde(default)]
     pub is_stalled: bool,
+    /// The others name it as their leader.
+    #[serde(skip)]
+    pub is_followed: bool,
     /// Why it is not up.
     pub silence: Option<Silence>,
     /// Log entries that it has not applied yet.
@@ -147,13 +150,12 @@ impl Member {
             let is_voter = newest(asked).map_or(!listed.name.is_empty(), |newest| {
                 newest.voters.contains(&listed.id)
             });
+            let is_followed = newest(asked).is_some_and(|newest| newest.leader == Some(listed.id));
             let state = match overview {
                 _ if listed.name.is_empty() => "unstarted",
                 _ if !one.is_up() => "down",
                 _ if !is_voter => "learner",
-                _ if newest(asked).is_some_and(|newest| newest.leader == Some(listed.id)) => {
-                    "leader"
-                }
+                _ if is_followed => "leader",
                 Some(_) => "follower",
                 None if newest(asked).is_some() => "follower",
                 None => "up",
@@ -168,6 +170,7 @@ impl Member {
                 is_voter,
                 is_up: one.is_up(),
                 is_stalled: one.stall.is_some(),
+                is_followed,
                 silence: match one.answer {
                     Answer::Silent(silence, _) => Some(silence),
                     Answer::Restored => Some(Silence::Foreign),
@@ -188,6 +191,13 @@ impl Member {
 
     pub fn counts_for_quorum(&self) -> bool {
         self.is_voter && self.is_up && !self.is_stalled
+    }
+
+    /// An older release does not say who leads. A leader whose new connections fail, as under a
+    /// wrong clock, goes on over its old ones.
+    fn may_lead_unseen(&self) -> bool {
+        let is_alive = matches!(self.silence, Some(Silence::Clock | Silence::Hung));
+        self.state == "up" || (self.is_followed && is_alive)
     }
 
     fn removal(&self) -> String {
@@ -220,7 +230,7 @@ impl Quorum {
             .iter()
             .find(|member| member.state == "leader")
             .map(|member| member.name.clone());
-        let may_have_leader = leader.is_some() || members.iter().any(|member| member.state == "up");
+        let may_have_leader = leader.is_some() || members.iter().any(Member::may_lead_unseen);
         let has_quorum = working > voters / 2 && may_have_leader;
         let survives_failures = if has_quorum {
             working - (voters / 2 + 1)

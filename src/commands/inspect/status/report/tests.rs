@@ -131,6 +131,18 @@ fn a_stalled_server_does_not_count() {
 }
 
 #[test]
+fn a_leader_that_only_refuses_new_connections_still_leads() {
+    for (silence, has_quorum) in [(Silence::Clock, true), (Silence::Stopped, false)] {
+        let mut asked = servers(3);
+        asked[0].answer = Answer::Silent(silence, String::new());
+
+        let quorum = Quorum::of(&Member::all(&asked));
+        assert_eq!(quorum.has_quorum, has_quorum);
+        assert_eq!(quorum.survives_failures, 0);
+    }
+}
+
+#[test]
 fn a_leader_without_followers_is_no_quorum() {
     let mut asked = servers(3);
     asked[1..]
