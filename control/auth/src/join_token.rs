@@ -88,7 +88,6 @@ impl JoinToken {
     }
 
     /// The full text, including the secret.
-    #[must_use]
     pub fn reveal(&self) -> String {
         let digits: String = self
             .authority
@@ -99,13 +98,11 @@ impl JoinToken {
     }
 
     /// The bootstrap token without the fingerprint, as sent to the server.
-    #[must_use]
     pub fn bootstrap(&self) -> String {
         format!("{}.{}", self.id, self.secret)
     }
 
     /// The Secret that stores and activates the token.
-    #[must_use]
     pub fn object(&self, role: Role, expires: Option<Timestamp>, description: &str) -> Value {
         let group = match role {
             Role::Agent => AGENT_GROUP,
@@ -123,6 +120,7 @@ impl JoinToken {
         if !description.is_empty() {
             data["description"] = description.into();
         }
+
         json!({
             "apiVersion": "v1",
             "kind": "Secret",
@@ -143,6 +141,7 @@ impl FromStr for JoinToken {
             .and_then(|rest| rest.split_once('.'))
             .ok_or(Malformed)?;
         let (id, secret) = parts(bootstrap).ok_or(Malformed)?;
+
         let mut authority = Fingerprint::default();
         if digits.len() != 2 * authority.len() || !digits.is_ascii() {
             return Err(Malformed);
@@ -150,6 +149,7 @@ impl FromStr for JoinToken {
         for (at, byte) in authority.iter_mut().enumerate() {
             *byte = u8::from_str_radix(&digits[2 * at..2 * at + 2], 16).map_err(|_| Malformed)?;
         }
+
         Ok(Self {
             authority,
             id: id.to_owned(),
@@ -159,7 +159,6 @@ impl FromStr for JoinToken {
 }
 
 /// Splits a bootstrap token into id and secret.
-#[must_use]
 pub fn parts(bootstrap: &str) -> Option<(&str, &str)> {
     let (id, secret) = bootstrap.split_once('.')?;
     let is_made_of = |part: &str, length| {
@@ -169,7 +168,6 @@ pub fn parts(bootstrap: &str) -> Option<(&str, &str)> {
 }
 
 /// The name of a token's Secret.
-#[must_use]
 pub fn object_name(id: &str) -> String {
     format!("{SECRET_PREFIX}{id}")
 }
@@ -186,7 +184,6 @@ pub struct StoredToken {
 
 impl StoredToken {
     /// `None` for a Secret that is not a valid join token.
-    #[must_use]
     pub fn read(object: &Value) -> Option<Self> {
         let id =
             field(object, "token-id").filter(|id| object["metadata"]["name"] == object_name(id))?;
@@ -199,6 +196,7 @@ impl StoredToken {
         if object["metadata"]["deletionTimestamp"].is_string() {
             return None;
         }
+
         // An invalid time counts as expired, so that a typo does not make a token permanent.
         let expires =
             field(object, "expiration").map(|text| text.parse().unwrap_or(Timestamp::MIN));
@@ -209,6 +207,7 @@ impl StoredToken {
         } else {
             Role::Agent
         };
+
         Some(Self {
             id,
             role,
@@ -217,7 +216,6 @@ impl StoredToken {
         })
     }
 
-    #[must_use]
     pub fn has_expired(&self, now: Timestamp) -> bool {
         self.expires.is_some_and(|expires| expires <= now)
     }
@@ -256,6 +254,8 @@ pub fn admit(
     if !bool::from(expected.as_bytes().ct_eq(secret.as_bytes())) {
         return Err(Refusal::Unknown);
     }
+
+    // Only those who know the secret learn that the token has expired, or what its role is.
     if stored.has_expired(now) {
         return Err(Refusal::Expired);
     }

@@ -193,6 +193,7 @@ impl ClusterPki {
             lifetime,
         )?);
         let trusted = watch::Sender::new(&*keys.ca_cert.clone().leak());
+
         Ok(Self {
             ca,
             signing_key,
@@ -226,7 +227,6 @@ impl ClusterPki {
     }
 
     /// The CA certificate, PEM. During a rotation, a second one follows, which is also trusted.
-    #[must_use]
     pub fn ca_pem(&self) -> &'static str {
         *self.trusted.borrow()
     }
@@ -257,17 +257,16 @@ impl ClusterPki {
                 return;
             }
         }
+        // A client without a certificate is never distrusted.
         std::future::pending().await
     }
 
     /// The key for ServiceAccount tokens.
-    #[must_use]
     pub fn signing_key(&self) -> Arc<SigningKey> {
         Arc::clone(&self.signing_key)
     }
 
     /// Signs certificates for controllers.
-    #[must_use]
     pub fn signer(&self) -> Signer {
         self.signer_with_epochs(|_| 0)
     }
@@ -290,7 +289,6 @@ impl ClusterPki {
     }
 
     /// An authenticator that uses these keys.
-    #[must_use]
     pub fn authenticator(&self) -> Authenticator {
         Authenticator::new(self.signing_key())
     }
@@ -425,7 +423,6 @@ pub const AGENT_CLIENT_NAME: &str = "kube-apiserver-kubelet-client";
 /// The DNS name in a node agent's certificate. It has a separate domain, because the cluster CA
 /// also signs API servers: an agent chooses its node name, and must not obtain a certificate for an
 /// API server's name.
-#[must_use]
 pub fn agent_server_name(node_name: &str) -> String {
     format!("{node_name}{NODE_DOMAIN}")
 }
@@ -449,12 +446,14 @@ fn issue_server(
     let mut dns_names: Vec<String> = own.iter().map(|name| (*name).to_owned()).collect();
     dns_names.push("kubernetes.default.svc.cluster.local".to_owned());
     dns_names.extend(hostnames.iter().cloned());
+
     let own = [
         IpAddr::V4(Ipv4Addr::LOCALHOST),
         IpAddr::V6(Ipv6Addr::LOCALHOST),
         SERVICE_ADDRESS,
     ];
     let addresses: Vec<IpAddr> = own.iter().chain(addresses).copied().collect();
+
     let usages = &[ExtendedKeyUsagePurpose::ServerAuth];
     let subject = Subject {
         name: "kube-apiserver",
@@ -491,7 +490,8 @@ fn as_agent<T>(
         ExtendedKeyUsagePurpose::ClientAuth,
         ExtendedKeyUsagePurpose::ServerAuth,
     ];
-    let (name, dns_names) = (user::of_node(node_name), [agent_server_name(node_name)]);
+    let name = user::of_node(node_name);
+    let dns_names = [agent_server_name(node_name)];
     sign(&Subject {
         name: &name,
         groups: &[NODES],

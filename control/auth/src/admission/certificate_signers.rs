@@ -85,6 +85,7 @@ impl Plugin for ClusterTrustBundleAttest {
         {
             return Ok(());
         }
+
         // The garbage collector may still change owners and finalizers. Labels count, because pods
         // select bundles by them.
         let parts = ["/spec", "/metadata/labels", "/metadata/annotations"];
@@ -96,6 +97,7 @@ impl Plugin for ClusterTrustBundleAttest {
         if is_same || is_allowed(write, "attest", signer, view) {
             return Ok(());
         }
+
         Err(write.forbidden(&format!(
             "user not permitted to attest for signerName {signer:?}"
         )))
@@ -104,14 +106,14 @@ impl Plugin for ClusterTrustBundleAttest {
 
 /// The request that is updated through this subresource.
 fn updated<'a>(write: &Attributes<'a>, subresource: &str) -> Option<&'a Value> {
-    let Attributes {
-        kind, operation, ..
-    } = *write;
-    let is_request = kind.group == GROUP
-        && ["certificatesigningrequests", POD_REQUESTS].contains(&kind.resource.as_str());
-    write.old.filter(|_| {
-        is_request && operation == Operation::Update && write.subresource == subresource
-    })
+    let is_request = write.kind.group == GROUP
+        && ["certificatesigningrequests", POD_REQUESTS].contains(&write.kind.resource.as_str());
+    let is_update = write.operation == Operation::Update && write.subresource == subresource;
+    if is_request && is_update {
+        write.old
+    } else {
+        None
+    }
 }
 
 fn require(
@@ -143,6 +145,7 @@ fn is_allowed(write: &Attributes<'_>, verb: &str, signer: &str, view: &dyn View)
         let request = authorization::Attributes::Resource(request);
         authorize(write.user, &request, &*policy, &NoPods) == Decision::Allowed
     };
+
     let domain = signer.split_once('/').map_or(signer, |(domain, _)| domain);
     may(signer) || may(&format!("{domain}/*"))
 }

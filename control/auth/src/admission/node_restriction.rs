@@ -48,7 +48,7 @@ impl Plugin for NodeRestriction {
         } = *write;
         let Some(old) = write.old else {
             if let Some(node) = node_name(user)
-                .filter(|_| write.is("certificates.k8s.io", "podcertificaterequests"))
+                && write.is("certificates.k8s.io", "podcertificaterequests")
             {
                 let get = |resource: &str, namespace: Option<&str>, name: &str| {
                     view.get("", resource, namespace, name)
@@ -60,12 +60,14 @@ impl Plugin for NodeRestriction {
                 )
                 .map_or(Ok(()), |why| Err(write.forbidden(&why)));
             }
+
             let uid = |node: &str| {
                 view.get("", "nodes", None, node)
                     .map(|node| typed::metadata(&node).uid().to_owned())
             };
             return check_new(user, kind, object, uid);
         };
+
         check_existing(user, kind, old, operation)?;
         if operation == Operation::Update {
             check_change(user, kind, old, object)
@@ -94,6 +96,7 @@ pub(crate) fn check_existing(
         ("coordination.k8s.io", "leases") => is_own_lease(node, old),
         _ => true,
     };
+
     let why = || match (kind.resource.as_str(), operation) {
         ("pods", Operation::Update) => {
             format!(
@@ -110,6 +113,7 @@ pub(crate) fn check_existing(
             typed::metadata(old).name()
         ),
     };
+
     if is_own {
         Ok(())
     } else {
@@ -131,46 +135,37 @@ pub(crate) fn check_change(
     let Some(node) = node_name(user) else {
         return Ok(());
     };
-    let (old_node, new_node) = (core_v1::Node::of(old), core_v1::Node::of(new));
+    let old_node = core_v1::Node::of(old);
+    let new_node = core_v1::Node::of(new);
+
+    let refuse = |why: &str| Err(forbidden(kind, old, &format!("node \"{node}\" {why}")));
     match (kind.group.as_str(), kind.resource.as_str()) {
-        ("", "pods") if !changed_labels(old, new).is_empty() => Err(forbidden(
-            kind,
-            old,
-            &format!("node \"{node}\" cannot update labels through pod status"),
-        )),
+        ("", "pods") if !changed_labels(old, new).is_empty() => {
+            refuse("cannot update labels through pod status")
+        }
         // With them, a node could read the claims of other pods.
         ("", "pods")
             if CLAIM_STATUSES
                 .iter()
                 .any(|field| old["status"][field] != new["status"][field]) =>
         {
-            Err(forbidden(
-                kind,
-                old,
-                &format!("node \"{node}\" cannot update resource claim statuses"),
-            ))
+            refuse("cannot update resource claim statuses")
         }
         ("", "persistentvolumeclaims") if without_expansion(old) != without_expansion(new) => {
-            let why =
-                "is not allowed to update fields other than status.quantity and status.conditions";
-            Err(forbidden(kind, old, &format!("node \"{node}\" {why}")))
+            refuse(
+                "is not allowed to update fields other than status.quantity and status.conditions",
+            )
         }
         // The garbage collector would delete the Node, which could then register without its taints
         // (CVE-2025-5187).
         ("", "nodes")
             if old_node.metadata().owner_references() != new_node.metadata().owner_references() =>
         {
-            Err(forbidden(
-                kind,
-                old,
-                &format!("node \"{node}\" is not allowed to modify ownerReferences"),
-            ))
+            refuse("is not allowed to modify ownerReferences")
         }
-        ("", "nodes") if old_node.spec().taints() != new_node.spec().taints() => Err(forbidden(
-            kind,
-            old,
-            &format!("node \"{node}\" is not allowed to modify taints"),
-        )),
+        ("", "nodes") if old_node.spec().taints() != new_node.spec().taints() => {
+            refuse("is not allowed to modify taints")
+        }
         ("", "nodes") if pod_ranges(old_node) != pod_ranges(new_node) => {
             Err(forbidden(kind, old, &chooses_pod_range(node)))
         }
@@ -191,6 +186,7 @@ fn without_expansion(claim: &Value) -> Value {
     let mut claim = claim.clone();
     let status = json!({"capacity": null, "conditions": null, "allocatedResources": null, "allocatedResourceStatuses": null});
 
+    // In a merge patch, `null` removes a field.
     json_patch::merge(
         &mut claim,
         &json!({"metadata": {"resourceVersion": null, "managedFields": null}, "status": status}),
@@ -212,6 +208,7 @@ pub(crate) fn check_new(
     let Some(node) = node_name(user) else {
         return Ok(());
     };
+
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => {
             match mirror_pod_error(node, core_v1::Pod::of(new), node_uid(node).as_deref()) {
@@ -292,16 +289,19 @@ fn pod_certificate_error(
     request: certificates_v1::PodCertificateRequest<'_>,
     get: impl Fn(&str, Option<&str>, &str) -> Option<Value>,
 ) -> Option<String> {
-    let (spec, namespace) = (request.spec(), Some(request.metadata().namespace()));
+    let spec = request.spec();
+    let namespace = Some(request.metadata().namespace());
     let named = |resource: &str, namespace: Option<&str>, name: &str, uid: &str| {
         get(resource, namespace, name).filter(|object| typed::metadata(object).uid() == uid)
     };
+
     if spec.node_name() != node || named("nodes", None, spec.node_name(), spec.node_uid()).is_none()
     {
         return Some(format!(
             "spec.nodeName and spec.nodeUID must be those of node \"{node}\""
         ));
     }
+
     let is_own = |pod: &Value| core_v1::Pod::of(pod).spec().node_name() == node && !is_mirror(pod);
     let Some(pod) = named("pods", namespace, spec.pod_name(), spec.pod_uid()).filter(is_own) else {
         return Some(format!(
@@ -322,6 +322,7 @@ fn pod_certificate_error(
                 .to_owned(),
         );
     }
+
     let mut sources = pod
         .spec()
         .volumes()
@@ -374,9 +375,10 @@ fn token_error(
 ) -> Option<String> {
     let reference = request.spec().bound_object_ref();
     let is_pod = reference.kind() == "Pod" && reference.api_version() == "v1";
-    let Some(pod) = pod.filter(|_| is_pod).map(core_v1::Pod::of) else {
+    let (true, Some(pod)) = (is_pod, pod.map(core_v1::Pod::of)) else {
         return Some("node requested token not bound to a pod".to_owned());
     };
+
     let uid = reference.uid();
     if uid.is_empty() {
         return Some("node requested token with a pod binding without a uid".to_owned());
@@ -392,11 +394,13 @@ fn token_error(
     if pod.spec().service_account_name() != account {
         return Some(account_mismatch(account));
     }
+
     let audience = match request.spec().audiences().to_vec()[..] {
         [] => "",
         [audience] => audience,
         _ => return Some("node may only request 0 or 1 audiences".to_owned()),
     };
+
     (!mounts_token(pod, audience) && !driver_audiences.iter().any(|wanted| wanted == audience)).then(|| {
         format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this \
@@ -424,6 +428,7 @@ fn mirror_pod_error(node: &str, pod: core_v1::Pod<'_>, node_uid: Option<&str>) -
             "pod does not have {MIRROR:?} annotation, node {node:?} can only create mirror pods"
         ));
     }
+
     let only = |what: &str| {
         Some(format!(
             "node {node:?} can only create pods with {what} set to itself"
@@ -432,6 +437,7 @@ fn mirror_pod_error(node: &str, pod: core_v1::Pod<'_>, node_uid: Option<&str>) -
     if pod.spec().node_name() != node {
         return only("spec.nodeName");
     }
+
     let owner = match pod.metadata().owner_references().as_slice() {
         [owner] => meta_v1::OwnerReference::of(owner),
         [] => return only("an owner reference"),
@@ -448,12 +454,15 @@ fn mirror_pod_error(node: &str, pod: core_v1::Pod<'_>, node_uid: Option<&str>) -
             "node {node:?} must not set blockOwnerDeletion on an owner reference"
         ));
     }
-    let (expected, got) = (owner.uid(), node_uid.unwrap_or_default());
+    let expected = owner.uid();
+    let got = node_uid.unwrap_or_default();
     if expected != got || got.is_empty() {
         return Some(format!(
             "node {node} UID mismatch: expected {expected} got {got}"
         ));
     }
+
+    // Otherwise a node could give itself access to any object by naming it in a pod.
     first_reference(pod.json())
         .map(|what| format!("node {node:?} can not create pods that reference {what}"))
 }
@@ -473,10 +482,12 @@ fn forbidden_labels(old: &Value, new: &Value) -> Option<String> {
 
 /// Keys of added, removed and changed labels.
 fn changed_labels<'a>(old: &'a Value, new: &'a Value) -> BTreeSet<&'a str> {
-    let (old, new) = (labels(old), labels(new));
+    let old = labels(old);
+    let new = labels(new);
     let value = |labels: Option<&'a Map<String, Value>>, key: &str| {
         labels.and_then(|l| l.get(key)).cloned()
     };
+
     let keys = old
         .iter()
         .chain(&new)

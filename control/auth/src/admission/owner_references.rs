@@ -40,7 +40,7 @@ impl Plugin for OwnerReferencesPermissionEnforcement {
             return Ok(());
         }
 
-        // Who creates an object could as well have left it out.
+        // The creator of an object gains nothing by having it deleted.
         if write.operation != Operation::Create {
             let deletion = ResourceRequest {
                 verb: "delete",
@@ -90,7 +90,7 @@ fn check_blocking(
         name: "*",
         ..ResourceRequest::default()
     };
-    // Then the owner's kind need not be served.
+    // Checked first: with this right, the owner's kind need not be served.
     if require(write, of_anything, refusal, view).is_ok() {
         return Ok(());
     }
@@ -106,7 +106,11 @@ fn check_blocking(
         )));
     };
 
-    let namespace = write.namespace.filter(|_| served.namespaced);
+    let namespace = if served.namespaced {
+        write.namespace
+    } else {
+        None
+    };
     let of_owner = ResourceRequest {
         group,
         resource: &served.resource,

@@ -40,6 +40,7 @@ impl Credentials {
     pub fn of_certificate(certificate: Option<&Certificate>) -> Result<Self, ApiError> {
         let named = certificate.filter(|certificate| !certificate.user.is_empty());
         let Certificate { user, groups, .. } = named.ok_or_else(ApiError::unauthorized)?;
+
         let groups = groups
             .iter()
             .cloned()
@@ -63,6 +64,7 @@ impl Credentials {
         let Some(claims) = &self.token else {
             return Some(user);
         };
+
         user.uid.clone_from(&claims.service_account_uid);
         let mut add = |key: &str, value: &str| {
             if !value.is_empty() {
@@ -74,24 +76,26 @@ impl Credentials {
         };
         add("credential-id", &format!("JTI={}", claims.id));
         add("node-uid", &claims.node_uid);
-        for RequiredObject {
-            resource,
-            namespace,
-            name,
-            uid,
-        } in claims.objects()
-        {
+
+        for required in claims.objects() {
+            let RequiredObject {
+                resource,
+                namespace,
+                name,
+                uid,
+            } = required;
             // Another server's clock set the end of the pod's grace period.
             let skew_s = if resource == "pods" {
                 limits::TOKEN_CLOCK_SKEW_S
             } else {
                 0
             };
-            let is_valid = |object: &Value| {
-                typed::metadata(object).uid() == uid && !is_deleted(object, now_s, skew_s)
-            };
             let found = find(resource, namespace, name)?;
-            let object = Some(found.borrow()).filter(|object| is_valid(object))?;
+            let object: &Value = found.borrow();
+            if typed::metadata(object).uid() != uid || is_deleted(object, now_s, skew_s) {
+                return None;
+            }
+
             let extra: &[(&str, &str)] = match resource {
                 "pods" => &[
                     ("pod-name", name),
@@ -103,12 +107,12 @@ impl Credentials {
             };
             extra.iter().for_each(|(key, value)| add(key, value));
         }
+
         Some(user)
     }
 }
 
 impl Authenticator {
-    #[must_use]
     pub fn new(signing_key: Arc<SigningKey>) -> Self {
         Self { signing_key }
     }
@@ -126,14 +130,11 @@ impl Authenticator {
             (Some(leaf), _) => Credentials::of_certificate(Certificate::from_der(leaf).as_ref()),
             (None, Some(token)) => {
                 let credentials = self.read_token(token, now_s)?;
-                let audiences = credentials
+                let mut audiences = credentials
                     .token
                     .iter()
                     .flat_map(|claims| &claims.audiences);
-                let is_for_us = audiences
-                    .into_iter()
-                    .any(|audience| audience == token::ISSUER);
-                if is_for_us {
+                if audiences.any(|audience| audience == token::ISSUER) {
                     Ok(credentials)
                 } else {
                     Err(ApiError::unauthorized())

@@ -72,7 +72,6 @@ pub struct Certificate {
 }
 
 impl Certificate {
-    #[must_use]
     pub fn from_der(der: &[u8]) -> Option<Self> {
         let certificate = x509::Certificate::parse(der).ok()?;
         let id: String = Sha256::digest(certificate.key_info())[..8]
@@ -100,7 +99,6 @@ impl Certificate {
     }
 
     /// The first certificate in a PEM text.
-    #[must_use]
     pub fn from_pem(pem: &[u8]) -> Option<Self> {
         Self::from_der(&CertificateDer::from_pem_slice(pem).ok()?)
     }
@@ -114,7 +112,6 @@ impl Certificate {
     }
 
     /// The node whose agent holds it.
-    #[must_use]
     pub fn node_name(&self) -> Option<&str> {
         self.user.strip_prefix(user::NODE_PREFIX)
     }

@@ -44,7 +44,6 @@ struct Condition {
 }
 
 impl Anonymous {
-    #[must_use]
     pub fn admits(&self, path: &str) -> bool {
         let is_listed = self.conditions.iter().any(|listed| listed.path == path);
         self.enabled && (is_listed || self.conditions.is_empty())
@@ -115,7 +114,8 @@ struct Extra {
 /// What is wrong with the file, and in which field.
 pub fn read(text: &str) -> Result<Configuration, String> {
     let file: File = yaml::from_slice(text.as_bytes()).map_err(|error| error.to_string())?;
-    let (api_version, kind) = (&file.api_version, &file.kind);
+    let api_version = &file.api_version;
+    let kind = &file.kind;
     if kind != "AuthenticationConfiguration" || !VERSIONS.contains(&api_version.as_str()) {
         return Err(format!(
             "{api_version} {kind} is not an AuthenticationConfiguration of {}",
@@ -255,7 +255,8 @@ impl ClaimRule {
 impl Source {
     /// `None` if it is empty.
     fn compile(self, has_prefix: bool) -> Result<Option<Mapping>, Invalid> {
-        let (is_claim, is_expression) = (!self.claim.is_empty(), !self.expression.is_empty());
+        let is_claim = !self.claim.is_empty();
+        let is_expression = !self.expression.is_empty();
         if is_claim && is_expression {
             return Err(Invalid::at(
                 "claim",

@@ -44,7 +44,6 @@ impl fmt::Debug for Keys {
 
 impl Keys {
     /// Leaves out keys that do not verify signatures, or of an unknown kind.
-    #[must_use]
     pub fn new(set: &Value) -> Self {
         let keys = set["keys"].as_array().into_iter().flatten();
         let keys = keys.filter(|key| key.get("use").is_none_or(|purpose| purpose == "sig"));
@@ -69,7 +68,6 @@ impl Keys {
 }
 
 /// The issuer that a token claims to have. Nothing is verified.
-#[must_use]
 pub fn claimed_issuer(token: &str) -> Option<String> {
     jwt::unverified_claims(token)?["iss"]
         .as_str()
@@ -90,7 +88,9 @@ fn key(key: &Value) -> Option<Key> {
                 .collect(),
         )
     };
+    // 4 is SEC 1's tag for an uncompressed point.
     let point = || Some([vec![4], number("x")?, number("y")?].concat());
+
     let material = match (key["kty"].as_str()?, key["crv"].as_str()) {
         ("RSA", _) => Material::Rsa {
             modulus: unsigned("n")?,
@@ -101,6 +101,7 @@ fn key(key: &Value) -> Option<Key> {
         ("EC", Some("P-521")) => Material::P521(point()?),
         _ => return None,
     };
+
     Some(Key {
         id: key["kid"].as_str().unwrap_or_default().to_owned(),
         material,

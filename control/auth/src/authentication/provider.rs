@@ -108,6 +108,7 @@ impl Provider {
         // Some providers quote them.
         let seconds = |claim: &str| match &claims[claim] {
             Value::String(text) => text.parse().ok().filter(|it: &f64| it.is_finite()),
+            // Without `exp` a token has expired; without `nbf` it is valid at once.
             Value::Null => Some(0.0),
             number => number.as_f64(),
         };

@@ -31,7 +31,6 @@ pub struct Record {
 
 /// The epoch that a deletion starts. Counting would be enough, but a restore rewinds the count,
 /// while certificates keep theirs. The time of day carries on.
-#[must_use]
 pub fn next_epoch(previous: u64, now_ms: u64) -> u64 {
     now_ms.max(previous.saturating_add(1))
 }
@@ -80,17 +79,18 @@ impl Revoked {
     /// # Errors
     /// 401 with the cause. Node agents act on its reason.
     pub fn check(&self, certificate: &Certificate) -> Result<(), ApiError> {
-        let epoch = if let Some(Mark::Epoch(epoch)) = certificate.mark {
-            epoch
-        } else {
-            0
+        let epoch = match certificate.mark {
+            Some(Mark::Epoch(epoch)) => epoch,
+            _ => 0,
         };
+
         if let Some(node) = certificate.node_name()
             && epoch < self.epoch(node)
         {
             let why = format!("the Node {node} was deleted, which has revoked its certificates");
             return Err(ApiError::new(401, kontiki_rules::NODE_DELETED, why));
         }
+
         let revoked = |why: String| Err(ApiError::new(401, kontiki_rules::REVOKED, why));
         if self.certificates.contains_key(&certificate.id) {
             return revoked(format!(
@@ -98,7 +98,9 @@ impl Revoked {
                 certificate.id
             ));
         }
+
         match certificate.mark {
+            // Testing for emptiness first saves formatting the ID on every request.
             Some(Mark::Member(id))
                 if !self.members.is_empty() && self.members.contains_key(&format!("{id:x}")) =>
             {

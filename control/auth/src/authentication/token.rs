@@ -28,7 +28,6 @@ use crate::limits;
 pub const ISSUER: &str = "https://kubernetes.default.svc.cluster.local";
 
 /// The discovery document through which other programs find the keys that verify tokens.
-#[must_use]
 pub fn openid_configuration() -> Value {
     json!({
         "issuer": ISSUER,
@@ -123,13 +122,13 @@ impl Claims {
     /// The account and the bound object.
     pub fn objects(&self) -> impl Iterator<Item = RequiredObject<'_>> {
         let namespace = self.namespace.as_str();
-        let (name, uid) = (&self.service_account, &self.service_account_uid);
         let account = RequiredObject {
             resource: "serviceaccounts",
             namespace,
-            name,
-            uid,
+            name: &self.service_account,
+            uid: &self.service_account_uid,
         };
+
         let bound = self
             .bound
             .iter()
@@ -146,6 +145,7 @@ impl Claims {
                     uid,
                 }
             });
+
         std::iter::once(account).chain(bound)
     }
 }
@@ -217,9 +217,9 @@ impl SigningKey {
     }
 
     /// The public keys as a JSON Web Key Set.
-    #[must_use]
     pub fn key_set(&self) -> Value {
-        json!({"keys": Vec::from_iter(self.pairs.read().iter().map(Pair::web_key))})
+        let keys: Vec<Value> = self.pairs.read().iter().map(Pair::web_key).collect();
+        json!({"keys": keys})
     }
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.
@@ -238,6 +238,7 @@ impl SigningKey {
             bound,
             node,
         } = request;
+
         let mut kubernetes = json!({
             "namespace": namespace,
             "serviceaccount": {"name": service_account, "uid": service_account_uid},
@@ -245,6 +246,7 @@ impl SigningKey {
         for BoundObject { kind, name, uid } in bound.iter().chain(node) {
             kubernetes[kind.as_str()] = json!({"name": name, "uid": uid});
         }
+
         let expires_s = now_s.saturating_add((*expiration_s).min(limits::TOKEN_EXPIRATION_S_MAX));
         let payload = Payload {
             aud: if audiences.is_empty() {
@@ -260,6 +262,7 @@ impl SigningKey {
             nbf: now_s,
             sub: format!("system:serviceaccount:{namespace}:{service_account}"),
         };
+
         let token = self
             .sign(&payload)
             .ok_or_else(|| ApiError::internal("cannot sign a token"))?;
@@ -292,8 +295,10 @@ impl SigningKey {
         if payload.iss != ISSUER || !is_current {
             return Err(ApiError::unauthorized());
         }
+
         let text = |value: &Value| value.as_str().unwrap_or_default().to_owned();
         let about = &payload.kubernetes;
+        // The order matters: a pod's token also names its node, but is not bound to it.
         let bound = ["pod", "secret", "node"].iter().find_map(|kind| {
             let object = about.get(kind)?;
             Some(BoundObject {
@@ -312,8 +317,9 @@ impl SigningKey {
             id: payload.jti,
             node_uid: text(&about["node"]["uid"]),
         };
-        let is_whole = !claims.namespace.is_empty() && !claims.service_account.is_empty();
-        if is_whole {
+
+        let names_account = !claims.namespace.is_empty() && !claims.service_account.is_empty();
+        if names_account {
             Ok(claims)
         } else {
             Err(ApiError::unauthorized())

@@ -49,6 +49,7 @@ pub fn respond(
     let expiration_s = wanted
         .as_u64()
         .unwrap_or(limits::TOKEN_EXPIRATION_S_DEFAULT);
+
     let bound = bound_object(&spec["boundObjectRef"], bound_uid)?;
     let audiences: Vec<String> = match spec["audiences"].as_array() {
         Some(list) if !list.is_empty() => list
@@ -58,6 +59,7 @@ pub fn respond(
             .collect(),
         _ => vec![ISSUER.to_owned()],
     };
+
     let request = TokenRequest {
         namespace: subject.namespace.to_owned(),
         service_account: subject.name.to_owned(),
@@ -72,6 +74,7 @@ pub fn respond(
         }),
     };
     let (token, expires_s) = key.mint(&request, now_s, id)?;
+
     let rfc3339 = |unix_s: u64| {
         let time = i64::try_from(unix_s)
             .ok()
@@ -79,6 +82,7 @@ pub fn respond(
         time.map(kontiki_kinds::time::format)
             .ok_or_else(|| ApiError::internal("the clock is past the year 9999"))
     };
+    // The lifetime may be shorter than requested: `mint` caps it.
     let mut spec = json!({"audiences": audiences, "expirationSeconds": expires_s - now_s});
     spec["boundObjectRef"] = body["spec"]["boundObjectRef"].clone();
     Ok(json!({
@@ -95,24 +99,20 @@ pub fn respond(
 /// # Errors
 /// 400 if it does not.
 pub fn check_account(name: &str, reference: &Value, bound: Option<&Value>) -> Result<(), ApiError> {
-    let Some(pod) = bound.filter(|_| reference["kind"] == "Pod") else {
-        return Ok(());
-    };
-    if pod["spec"]["serviceAccountName"] == name {
-        Ok(())
-    } else {
-        Err(ApiError::bad_request(account_mismatch(name)))
+    match bound {
+        Some(pod) if reference["kind"] == "Pod" && pod["spec"]["serviceAccountName"] != name => {
+            Err(ApiError::bad_request(account_mismatch(name)))
+        }
+        _ => Ok(()),
     }
 }
 
-#[must_use]
 pub(crate) fn account_mismatch(name: &str) -> String {
     format!(
         "cannot bind token for serviceaccount \"{name}\" to pod running with different serviceaccount name."
     )
 }
 
-#[must_use]
 pub(crate) fn uid_mismatch(uid: &str) -> String {
     format!(
         "the UID in the bound object reference ({uid}) does not match the UID in record. The object might have been \
@@ -125,7 +125,7 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
     let Some(kind) = reference["kind"].as_str() else {
         return Ok(None);
     };
-    let Some(uid) = uid.filter(|_| ["Pod", "Secret", "Node"].contains(&kind)) else {
+    let ("Pod" | "Secret" | "Node", Some(uid)) = (kind, uid) else {
         let api_version = reference["apiVersion"].as_str().unwrap_or_default();
         let Gvk {
             group,
@@ -135,6 +135,7 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
         let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
         return Err(ApiError::bad_request(why));
     };
+
     let name = reference["name"].as_str().unwrap_or_default();
     match reference["uid"].as_str() {
         Some(wanted) if !wanted.is_empty() && wanted != uid => {

@@ -8,12 +8,12 @@ use super::Credentials;
 use super::token::ISSUER;
 
 /// The status of a TokenReview. `user` is `None` if the token is no longer valid.
-#[must_use]
 pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Value {
     let error = |why: &str| json!({"user": {}, "error": why});
     let Some(user) = user else {
         return error("the token's service account or bound object has been deleted");
     };
+
     // Tokens of other providers are for the API server.
     let claims = credentials.token.as_ref();
     let own = claims.map_or_else(
@@ -27,11 +27,11 @@ pub fn status(spec: &Value, credentials: &Credentials, user: Option<User>) -> Va
     if audiences.is_empty() {
         return error("the token is not valid for the requested audiences");
     }
+
     json!({"authenticated": true, "user": user.info(), "audiences": audiences})
 }
 
 /// The audiences that a TokenReview asks about; by default the API server's.
-#[must_use]
 pub fn audiences(spec: &Value) -> Vec<&str> {
     let requested: Vec<&str> = items(spec, "/audiences")
         .iter()

@@ -26,20 +26,17 @@ pub const NODE_PREFIX: &str = "system:node:";
 pub(crate) const BOOTSTRAPPERS: &str = "system:bootstrappers";
 pub const BOOTSTRAP_PREFIX: &str = "system:bootstrap:";
 
-#[must_use]
 pub fn is_in(user: &User, group: &str) -> bool {
     user.groups.iter().any(|own| own == group)
 }
 
 /// Whether the name of a user or group reads the same everywhere: in a terminal, where an approver
 /// sees it, and in a header, whose reader trims it.
-#[must_use]
 pub fn is_unambiguous(name: &str) -> bool {
     kontiki_rules::text::is_plain(name) && name.trim() == name
 }
 
 /// The node whose agent this user is: `system:node:NAME` in group `system:nodes`.
-#[must_use]
 pub fn node_name(user: &User) -> Option<&str> {
     let name = user
         .name
@@ -49,12 +46,10 @@ pub fn node_name(user: &User) -> Option<&str> {
 }
 
 /// The user name of a node agent.
-#[must_use]
 pub fn of_node(node_name: &str) -> String {
     format!("{NODE_PREFIX}{node_name}")
 }
 
-#[must_use]
 pub fn service_account(namespace: &str, name: &str) -> User {
     let groups = vec![
         SERVICE_ACCOUNTS.to_owned(),
@@ -65,7 +60,6 @@ pub fn service_account(namespace: &str, name: &str) -> User {
 }
 
 /// The user of a control-plane component: `system:kube-…`, or the service account of a controller.
-#[must_use]
 pub fn component(name: &str) -> User {
     if name.starts_with("system:") {
         return User::new(name, vec![AUTHENTICATED.to_owned()]);

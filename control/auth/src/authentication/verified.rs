@@ -9,7 +9,7 @@ use sha2::{Digest as _, Sha256};
 
 use crate::limits;
 
-/// Lives and ends with its keys. It has hashes, so that it holds no credentials.
+/// Dropped with its keys. Stores hashes, so that it holds no credentials.
 #[derive(Default)]
 pub(super) struct Verified(Mutex<HashSet<[u8; 32]>>);
 
@@ -20,9 +20,11 @@ impl Verified {
         if self.0.lock().contains(&hash) {
             return true;
         }
+        // Outside the lock, so that requests verify in parallel.
         if !verify() {
             return false;
         }
+
         let mut known = self.0.lock();
         if known.len() >= limits::VERIFIED_TOKENS_MAX {
             known.clear();

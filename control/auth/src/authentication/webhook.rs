@@ -78,6 +78,7 @@ pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, St
             .filter(|error| !error.is_empty())
             .map_or(Ok(None), Err);
     }
+
     // A webhook that knows nothing of audiences vouches for the API server's only.
     let valid = audiences
         .filter(|valid| !valid.is_empty())
@@ -89,6 +90,7 @@ pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, St
     if audiences.is_empty() {
         return Ok(None);
     }
+
     let UserInfo {
         username,
         uid,
@@ -107,6 +109,7 @@ pub fn verdict(answer: Value, requested: &[&str]) -> Result<Option<Accepted>, St
             .map(|(key, values)| (key, values.unwrap_or_default()))
             .collect(),
     };
+
     if user.name != ANONYMOUS
         && !user::is_in(&user, AUTHENTICATED)
         && !user::is_in(&user, UNAUTHENTICATED)

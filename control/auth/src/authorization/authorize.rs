@@ -42,7 +42,6 @@ pub struct ResourceRequest<'a> {
 }
 
 impl Attributes<'_> {
-    #[must_use]
     pub fn verb(&self) -> &str {
         match self {
             Self::Resource(ResourceRequest { verb, .. }) | Self::Path { verb, .. } => verb,
@@ -52,7 +51,6 @@ impl Attributes<'_> {
 
 impl ResourceRequest<'_> {
     /// `pods` or `pods/log`.
-    #[must_use]
     pub fn full_resource(&self) -> String {
         match self.subresource {
             "" => self.resource.to_owned(),
@@ -86,6 +84,7 @@ pub fn authorize(
     if user::is_in(user, MASTERS) {
         return Decision::Allowed;
     }
+
     if let Attributes::Path {
         verb: "get" | "head",
         path,
@@ -97,6 +96,7 @@ pub fn authorize(
     {
         return Decision::Allowed;
     }
+
     if BUILT_IN.allows(user, request) || policy.allows(user, request) {
         return Decision::Allowed;
     }
@@ -108,11 +108,11 @@ pub fn authorize(
 
 /// The error for a denied request: 401 for anonymous users, who may log in, otherwise 403 with
 /// Kubernetes' message.
-#[must_use]
 pub fn denial(user: &User, request: &Attributes<'_>, why: &str) -> ApiError {
     if user.name == ANONYMOUS {
         return ApiError::unauthorized();
     }
+
     let who = &user.name;
     let colon = if why.is_empty() { "" } else { ": " };
     match request {
@@ -130,12 +130,12 @@ pub fn denial(user: &User, request: &Attributes<'_>, why: &str) -> ApiError {
                 ..
             } = resource;
             let what = resource.full_resource();
-            let place = match *namespace {
+            let scope = match *namespace {
                 "" => "at the cluster scope".to_owned(),
                 namespace => format!("in the namespace \"{namespace}\""),
             };
             let message = format!(
-                "User \"{who}\" cannot {verb} resource \"{what}\" in API group \"{group}\" {place}{colon}{why}"
+                "User \"{who}\" cannot {verb} resource \"{what}\" in API group \"{group}\" {scope}{colon}{why}"
             );
             ApiError::forbidden(group, resource.resource, name, &message)
         }
@@ -153,14 +153,13 @@ pub mod testing {
     pub fn on<'a>(verb: &'a str, place: &'a str) -> Attributes<'a> {
         let parts: Vec<&str> = place.split(':').collect();
         let (resource, subresource) = parts[2].split_once('/').unwrap_or((parts[2], ""));
-        let (group, namespace, name) = (parts[0], parts[1], parts[3]);
         Attributes::Resource(ResourceRequest {
             verb,
-            group,
+            group: parts[0],
             resource,
             subresource,
-            namespace,
-            name,
+            namespace: parts[1],
+            name: parts[3],
             version: "v1",
             fields: None,
         })

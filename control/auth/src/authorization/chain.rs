@@ -90,7 +90,6 @@ struct Condition {
 pub struct Span(pub Duration);
 
 /// The chain without a configuration file.
-#[must_use]
 pub fn built_in() -> Vec<Authorizer> {
     vec![Authorizer::Node, Authorizer::Rbac]
 }
@@ -115,18 +114,16 @@ pub fn read(text: &str) -> Result<Vec<Authorizer>, String> {
             versions[0]
         ));
     }
+
     for required in ["Node", "RBAC"] {
-        if authorizers
-            .iter()
-            .filter(|entry| entry.r#type == required)
-            .count()
-            != 1
-        {
+        let entries = authorizers.iter().filter(|entry| entry.r#type == required);
+        if entries.count() != 1 {
             return Err(format!(
                 "authorizers: must have exactly one of type {required}"
             ));
         }
     }
+
     let parse = |(index, entry): (usize, Entry)| {
         entry
             .parse()
@@ -211,7 +208,6 @@ impl Webhook {
     }
 
     /// How long a verdict may be cached. The defaults are upstream's.
-    #[must_use]
     pub fn ttl(&self, verdict: Option<&Decision>) -> Duration {
         let (is_cached, ttl, default_s) = match verdict {
             Some(Decision::Allowed) => (self.cache_authorized_requests, self.authorized_ttl, 300),
@@ -225,7 +221,6 @@ impl Webhook {
     }
 
     /// The verdict when the webhook cannot be asked.
-    #[must_use]
     pub fn on_failure(&self) -> Option<Decision> {
         let denies = self.failure_policy == FailurePolicy::Deny;
         denies.then(|| Decision::Denied(format!("authorization webhook {:?} failed", self.name)))
@@ -233,7 +228,6 @@ impl Webhook {
 }
 
 /// The SubjectAccessReview for a request.
-#[must_use]
 pub fn review(user: &User, request: &Attributes<'_>) -> Value {
     let mut spec =
         json!({"user": user.name, "groups": user.groups, "uid": user.uid, "extra": user.extra});
@@ -257,12 +251,13 @@ pub fn review(user: &User, request: &Attributes<'_>) -> Value {
             });
         }
     }
+
     json!({"apiVersion": "authorization.k8s.io/v1", "kind": "SubjectAccessReview", "spec": spec})
 }
 
 /// Reads a webhook's response. `None` if it has no opinion.
-#[must_use]
 pub fn verdict(response: &Value) -> Option<Decision> {
+    // A denial wins if the response sets both.
     if flag(response, "/status/denied") {
         return Some(Decision::Denied(
             text(response, "/status/reason").to_owned(),

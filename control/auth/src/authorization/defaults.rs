@@ -18,7 +18,6 @@ pub struct Default {
 }
 
 /// All default objects: roles before bindings.
-#[must_use]
 pub fn objects() -> Vec<Default> {
     let mut objects: Vec<Default> = Vec::new();
     for line in TEXT
@@ -45,6 +44,8 @@ pub fn objects() -> Vec<Default> {
             _ => panic!("unknown line in default_roles.txt: {line}"),
         }
     }
+
+    // The file lists no bindings for controllers: each role goes to the account of the same name.
     let controllers: Vec<String> = objects
         .iter()
         .filter_map(|role| controller(&role.object))
@@ -62,9 +63,10 @@ pub fn objects() -> Vec<Default> {
 
 /// The controller of a ClusterRole `system:controller:NAME`.
 fn controller(object: &Value) -> Option<String> {
-    let name = object["metadata"]["name"]
-        .as_str()
-        .filter(|_| object["kind"] == "ClusterRole")?;
+    if object["kind"] != "ClusterRole" {
+        return None;
+    }
+    let name = object["metadata"]["name"].as_str()?;
     name.strip_prefix(CONTROLLER).map(str::to_owned)
 }
 

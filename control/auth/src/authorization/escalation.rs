@@ -40,117 +40,142 @@ impl Plugin for RoleEscalation {
         object: &Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
-        let Attributes {
-            kind,
-            user,
-            operation,
-            ..
-        } = *write;
-        if kind.group != GROUP
-            || operation == Operation::Delete
-            || user.name == APISERVER
-            || is_in(user, MASTERS)
-        {
+        if is_exempt(write) || !changes_grants(write, object) {
             return Ok(());
         }
-        let is_role = kind.resource.ends_with("roles");
-        // By its labels, a role adds its rules to others.
-        let granting: &[&str] = if is_role {
-            &["/rules", "/aggregationRule", "/metadata/labels"]
-        } else {
-            &["/subjects"]
-        };
-        if write.old.is_some_and(|old| {
-            granting
-                .iter()
-                .all(|field| old.pointer(field) == object.pointer(field))
-        }) {
-            return Ok(());
-        }
+
         let policy = roles_in(view);
         let namespace = write.namespace.unwrap_or_default();
-        let (verb, resource, name, wanted) = if is_role {
-            let rules: Vec<PolicyRule> =
-                serde_json::from_value(object["rules"].clone()).unwrap_or_default();
-            ("escalate", kind.resource.as_str(), write.name, rules)
-        } else {
-            let (role_kind, name) = (text(object, "/roleRef/kind"), text(object, "/roleRef/name"));
-            let in_namespace = write.namespace.filter(|_| role_kind == "Role");
-            let resource = if role_kind == "Role" {
-                "roles"
-            } else {
-                "clusterroles"
-            };
-            (
-                "bind",
-                resource,
-                name,
-                policy
-                    .role(&role_key(in_namespace, name))
-                    .unwrap_or_default()
-                    .to_vec(),
-            )
-        };
-        let exempt = ResourceRequest {
-            verb,
-            group: GROUP,
-            resource,
-            namespace,
-            name,
-            ..ResourceRequest::default()
-        };
         let roles = [
-            BUILT_IN.rules(user, namespace),
-            policy.rules(user, namespace),
+            BUILT_IN.rules(write.user, namespace),
+            policy.rules(write.user, namespace),
         ]
         .concat();
-        let own = || roles.iter().flat_map(|rules| rules.iter());
-        if own().any(|rule| allows(rule, &Request::Resource(exempt))) {
+        let held: Vec<&PolicyRule> = roles.iter().flat_map(|rules| rules.iter()).collect();
+
+        let waiver = waiver(write, object);
+        if held
+            .iter()
+            .any(|rule| allows(rule, &Request::Resource(waiver)))
+        {
             return Ok(());
         }
-        // Whoever creates the role later would decide what this binding grants.
-        if !is_role
-            && view
-                .get(
-                    GROUP,
-                    resource,
-                    write.namespace.filter(|_| resource == "roles"),
-                    name,
-                )
-                .is_none()
-        {
-            return Err(ApiError::not_found(GROUP, resource, name));
-        }
-        if wanted.iter().map(grants).fold(0, usize::saturating_add) > GRANTS_MAX {
-            let why = format!(
-                "granting more than {GRANTS_MAX} permissions at once requires the verb {verb:?}"
-            );
-            return Err(ApiError::forbidden(GROUP, &kind.resource, write.name, &why));
-        }
-        let missing: Vec<String> = wanted
-            .iter()
-            .flat_map(single)
-            .filter(|rule| !own().any(|own| covers(own, rule)))
-            .map(shown)
-            .collect();
-        if !missing.is_empty() {
-            return Err(refused(write, user, &missing));
-        }
-        let aggregates = |role: &Value| is_set(role, "/aggregationRule/clusterRoleSelectors");
-        let may_gather = || {
-            full_authority()
-                .iter()
-                .all(|rule| own().any(|own| covers(own, rule)))
+
+        let granted: Vec<PolicyRule> = if is_role(write) {
+            serde_json::from_value(object["rules"].clone()).unwrap_or_default()
+        } else {
+            let ResourceRequest { resource, name, .. } = waiver;
+            let namespace = (resource == "roles").then_some(namespace);
+            let rules = policy.role(&role_key(namespace, name));
+            // Whoever creates the role later would decide what this binding grants.
+            view.get(GROUP, resource, namespace, name)
+                .ok_or_else(|| ApiError::not_found(GROUP, resource, name))?;
+            rules.unwrap_or_default().to_vec()
         };
-        if (aggregates(object) || write.old.is_some_and(aggregates)) && !may_gather() {
-            let why = "must have cluster-admin privileges to use the aggregationRule";
-            return Err(ApiError::forbidden(GROUP, &kind.resource, write.name, why));
-        }
-        Ok(())
+
+        require_held(write, &held, &granted, waiver.verb)?;
+        check_aggregation(write, &held, object)
     }
 }
 
-/// What an aggregation rule may gather.
+fn is_exempt(write: &Attributes<'_>) -> bool {
+    write.kind.group != GROUP
+        || write.operation == Operation::Delete
+        || write.user.name == APISERVER
+        || is_in(write.user, MASTERS)
+}
+
+fn is_role(write: &Attributes<'_>) -> bool {
+    write.kind.resource.ends_with("roles")
+}
+
+fn changes_grants(write: &Attributes<'_>, object: &Value) -> bool {
+    // By its labels, a role adds its rules to others. A binding's `roleRef` is immutable.
+    let fields: &[&str] = if is_role(write) {
+        &["/rules", "/aggregationRule", "/metadata/labels"]
+    } else {
+        &["/subjects"]
+    };
+    let differs = |old: &Value| {
+        fields
+            .iter()
+            .any(|it| old.pointer(it) != object.pointer(it))
+    };
+    write.old.is_none_or(differs)
+}
+
+/// The permission that waives the checks: to `escalate` this role, or to `bind` that of a binding.
+fn waiver<'a>(write: &Attributes<'a>, object: &'a Value) -> ResourceRequest<'a> {
+    let (verb, resource, name) = if is_role(write) {
+        ("escalate", write.kind.resource.as_str(), write.name)
+    } else if text(object, "/roleRef/kind") == "Role" {
+        ("bind", "roles", text(object, "/roleRef/name"))
+    } else {
+        ("bind", "clusterroles", text(object, "/roleRef/name"))
+    };
+
+    ResourceRequest {
+        verb,
+        group: GROUP,
+        resource,
+        namespace: write.namespace.unwrap_or_default(),
+        name,
+        ..ResourceRequest::default()
+    }
+}
+
+/// Refuses permissions that the user does not hold. `verb` is that of the [`waiver`].
+fn require_held(
+    write: &Attributes<'_>,
+    held: &[&PolicyRule],
+    granted: &[PolicyRule],
+    verb: &str,
+) -> Result<(), ApiError> {
+    // Counted before splitting: a small rule can have a huge product.
+    let counts = granted.iter().map(permission_count);
+    if counts.fold(0, usize::saturating_add) > GRANTS_MAX {
+        let why = format!(
+            "granting more than {GRANTS_MAX} permissions at once requires the verb {verb:?}"
+        );
+        return Err(forbidden(write, &why));
+    }
+
+    let missing: Vec<String> = granted
+        .iter()
+        .flat_map(split_rule)
+        .filter(|rule| !held.iter().any(|own| covers(own, rule)))
+        .map(format_rule)
+        .collect();
+    if missing.is_empty() {
+        return Ok(());
+    }
+
+    let User { name, groups, .. } = write.user;
+    let why = format!(
+        "user {name:?} (groups={groups:?}) is attempting to grant RBAC permissions not currently held:\n{}",
+        missing.join("\n")
+    );
+    Err(forbidden(write, &why))
+}
+
+/// An aggregation rule can select any role, so it takes every permission.
+fn check_aggregation(
+    write: &Attributes<'_>,
+    held: &[&PolicyRule],
+    role: &Value,
+) -> Result<(), ApiError> {
+    let aggregates = |role: &Value| is_set(role, "/aggregationRule/clusterRoleSelectors");
+    let is_held = |rule: &PolicyRule| held.iter().any(|own| covers(own, rule));
+
+    if (aggregates(role) || write.old.is_some_and(aggregates))
+        && !full_authority().iter().all(is_held)
+    {
+        let why = "must have cluster-admin privileges to use the aggregationRule";
+        return Err(forbidden(write, why));
+    }
+    Ok(())
+}
+
 fn full_authority() -> [PolicyRule; 2] {
     let any = || vec!["*".to_owned()];
     [
@@ -168,24 +193,19 @@ fn full_authority() -> [PolicyRule; 2] {
     ]
 }
 
-fn refused(write: &Attributes<'_>, user: &User, missing: &[String]) -> ApiError {
-    let why = format!(
-        "user {:?} (groups={:?}) is attempting to grant RBAC permissions not currently held:\n{}",
-        user.name,
-        user.groups,
-        missing.join("\n")
-    );
-    ApiError::forbidden(GROUP, &write.kind.resource, write.name, &why)
+fn forbidden(write: &Attributes<'_>, why: &str) -> ApiError {
+    ApiError::forbidden(GROUP, &write.kind.resource, write.name, why)
 }
 
-/// The size of what [`single`] makes of a rule: the product of its lists.
-fn grants(rule: &PolicyRule) -> usize {
+/// The size of what [`split_rule`] makes of a rule: the product of its lists.
+fn permission_count(rule: &PolicyRule) -> usize {
     let count = |list: &Option<Vec<String>>| list.as_ref().map_or(0, Vec::len);
     let resources = [
         count(&rule.api_groups),
         count(&rule.resources),
         count(&rule.resource_names).max(1),
     ];
+
     let targets = resources
         .into_iter()
         .fold(1, usize::saturating_mul)
@@ -194,7 +214,7 @@ fn grants(rule: &PolicyRule) -> usize {
 }
 
 /// Splits a rule into rules of one verb and one resource or URL each.
-fn single(rule: &PolicyRule) -> Vec<PolicyRule> {
+fn split_rule(rule: &PolicyRule) -> Vec<PolicyRule> {
     let mut single = Vec::new();
     for verb in &rule.verbs {
         let verbs = vec![verb.clone()];
@@ -206,6 +226,7 @@ fn single(rule: &PolicyRule) -> Vec<PolicyRule> {
                 ..PolicyRule::default()
             });
         }
+
         for group in rule.api_groups.iter().flatten() {
             for resource in rule.resources.iter().flatten() {
                 single.push(PolicyRule {
@@ -221,13 +242,15 @@ fn single(rule: &PolicyRule) -> Vec<PolicyRule> {
     single
 }
 
-/// Whether a rule grants everything that a [`single`] one does.
+/// Whether a rule grants everything that one from [`split_rule`] does.
 fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
     let has =
         |own: &[String], wanted: &str| own.iter().any(|entry| entry == "*" || entry == wanted);
+
     if !has(&own.verbs, &wanted.verbs[0]) {
         return false;
     }
+
     if let Some(url) = wanted
         .non_resource_urls
         .as_ref()
@@ -244,19 +267,22 @@ fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
             .flatten()
             .any(|entry| entry == url || is_below(entry));
     }
+
     let first = |list: &Option<Vec<String>>| {
         list.as_ref()
             .and_then(|list| list.first())
             .cloned()
             .unwrap_or_default()
     };
-    let (group, resource) = (first(&wanted.api_groups), first(&wanted.resources));
+    let group = first(&wanted.api_groups);
+    let resource = first(&wanted.resources);
     let subresource = resource
         .split_once('/')
         .map(|(_, subresource)| format!("*/{subresource}"));
     let resources = own.resources.as_deref().unwrap_or_default();
     let names = own.resource_names.as_deref().unwrap_or_default();
     let wanted_names = wanted.resource_names.as_deref().unwrap_or_default();
+
     has(own.api_groups.as_deref().unwrap_or_default(), &group)
         && (has(resources, &resource) || subresource.is_some_and(|any| resources.contains(&any)))
         && (names.is_empty()
@@ -264,7 +290,7 @@ fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
 }
 
 /// `{APIGroups:["apps"], Resources:["deployments"], Verbs:["get"]}`.
-fn shown(rule: PolicyRule) -> String {
+fn format_rule(rule: PolicyRule) -> String {
     let parts = [
         ("APIGroups", rule.api_groups),
         ("Resources", rule.resources),

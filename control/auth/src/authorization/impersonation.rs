@@ -34,6 +34,7 @@ impl Impersonation {
                 ..ResourceRequest::default()
             })
         });
+
         let extra = self
             .user
             .extra
@@ -66,7 +67,8 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
             .map(str::to_owned)
             .collect::<Vec<_>>()
     };
-    let (requested_groups, uid) = (values("impersonate-group"), values("impersonate-uid"));
+    let requested_groups = values("impersonate-group");
+    let uid = values("impersonate-uid");
     let Some(name) = values("impersonate-user").into_iter().next() else {
         let is_partial = headers
             .keys()
@@ -75,6 +77,7 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
             || ApiError::bad_request("requested groups or uid without impersonating a user");
         return if is_partial { Err(error()) } else { Ok(None) };
     };
+
     let account = name
         .strip_prefix("system:serviceaccount:")
         .and_then(|rest| rest.split_once(':'));
@@ -88,6 +91,8 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
             .map(|group| ("groups", String::new(), group.clone())),
     );
     parts.extend(uid.iter().map(|uid| ("uids", String::new(), uid.clone())));
+
+    // A service account has its usual groups, unless the request names others.
     let mut groups = match account {
         Some((namespace, account)) if requested_groups.is_empty() => {
             service_account(namespace, account).groups
@@ -102,6 +107,7 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
     if !groups.iter().any(|group| group == everyone) {
         groups.push(everyone.to_owned());
     }
+
     let extra = headers.keys().filter_map(|header| {
         let key = header.as_str().strip_prefix("impersonate-extra-")?;
         Some((

@@ -57,10 +57,9 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
 
     /// The first binding that allows a request.
     fn granting(&self, user: &User, request: &Attributes<'_>) -> Option<Arc<Binding>> {
-        let namespace = if let Attributes::Resource(resource) = request {
-            resource.namespace
-        } else {
-            ""
+        let namespace = match request {
+            Attributes::Resource(resource) => resource.namespace,
+            Attributes::Path { .. } => "",
         };
         let grants = |rules: Rules| rules.iter().any(|rule| allows(rule, request));
         self.bindings(user, namespace)
@@ -77,6 +76,7 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
         if is_in(user, MASTERS) {
             return None;
         }
+
         let granting = self.granting(user, request)?;
         let Binding {
             name,
@@ -84,6 +84,7 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
             role,
             namespace,
         } = &*granting;
+
         let binding = match namespace {
             Some(namespace) => format!("RoleBinding \"{name}/{namespace}\""),
             None => format!("ClusterRoleBinding {name:?}"),
@@ -102,6 +103,7 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
                 None => format!("User {name:?}"),
             },
         };
+
         Some(format!("RBAC: allowed by {binding} of {role} to {subject}"))
     }
 }
@@ -114,6 +116,7 @@ pub(crate) fn roles_in(view: &dyn View) -> Arc<dyn Roles> {
     {
         return roles.clone();
     }
+
     let mut policy = Policy::default();
     for resource in [
         "clusterroles",
@@ -143,7 +146,6 @@ struct Subjects {
 }
 
 impl Policy {
-    #[must_use]
     pub fn new(
         roles: impl IntoIterator<Item = (String, Vec<PolicyRule>)>,
         bindings: impl IntoIterator<Item = Binding>,
@@ -156,14 +158,13 @@ impl Policy {
             roles,
             bindings: HashMap::new(),
         };
-        bindings
-            .into_iter()
-            .for_each(|binding| policy.bind(binding));
+        for binding in bindings {
+            policy.bind(binding);
+        }
         policy
     }
 
     /// The policy of a new cluster.
-    #[must_use]
     pub fn defaults() -> Self {
         let mut policy = Self::default();
         defaults::objects()
@@ -180,13 +181,9 @@ impl Policy {
                 .into_iter()
                 .for_each(|binding| self.bind(binding));
         } else if let Ok(rules) = Vec::<PolicyRule>::deserialize(&object["rules"]) {
-            self.roles.insert(
-                role_key(
-                    namespace_of(resource, object),
-                    typed::metadata(object).name(),
-                ),
-                rules.into(),
-            );
+            let name = typed::metadata(object).name();
+            let key = role_key(namespace_of(resource, object), name);
+            self.roles.insert(key, rules.into());
         }
     }
 
@@ -226,6 +223,7 @@ impl Policy {
         let Some(bound) = by_name.get_mut(name) else {
             return;
         };
+
         bound.retain(|other| other.name != binding.name);
         if bound.is_empty() {
             by_name.remove(name);
@@ -247,14 +245,8 @@ impl Roles for Policy {
         let mut found = Vec::new();
         for Subjects { users, groups } in scopes.filter_map(|scope| self.bindings.get(scope)) {
             let of_groups = user.groups.iter().filter_map(|group| groups.get(group));
-            found.extend(
-                users
-                    .get(&user.name)
-                    .into_iter()
-                    .chain(of_groups)
-                    .flatten()
-                    .cloned(),
-            );
+            let of_user = users.get(&user.name).into_iter();
+            found.extend(of_user.chain(of_groups).flatten().cloned());
         }
         found
     }
@@ -278,8 +270,11 @@ fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
     let (Ok(role), Ok(subjects)) = (RoleRef::deserialize(&object["roleRef"]), subjects) else {
         return Vec::new();
     };
+
     let namespace = namespace_of(resource, object);
-    let role = role_key(namespace.filter(|_| role.kind == "Role"), &role.name);
+    let role_namespace = if role.kind == "Role" { namespace } else { None };
+    let role = role_key(role_namespace, &role.name);
+
     let bind = |subject: rbac::Subject| {
         let subject = match subject.kind.as_str() {
             "User" => Subject::User(subject.name),

@@ -22,7 +22,6 @@ pub struct AccessReview<'a> {
 }
 
 impl<'a> AccessReview<'a> {
-    #[must_use]
     pub fn new(spec: &'a Value) -> Self {
         Self {
             spec,
@@ -34,7 +33,6 @@ impl<'a> AccessReview<'a> {
         }
     }
 
-    #[must_use]
     pub fn attributes(&self) -> Attributes<'_> {
         let spec = authorization_v1::SubjectAccessReviewSpec::of(self.spec);
         let resource = spec.resource_attributes();
@@ -45,6 +43,7 @@ impl<'a> AccessReview<'a> {
                 path: path.path(),
             };
         }
+
         Attributes::Resource(ResourceRequest {
             verb: resource.verb(),
             group: resource.group(),
@@ -74,6 +73,7 @@ fn selector(selector: authorization_v1::FieldSelectorAttributes<'_>) -> FieldSel
         ("In", [value]) => Some(format!("{}={}", requirement.key(), escaped(value))),
         _ => None,
     };
+
     let terms: Vec<String> = selector
         .requirements()
         .iter()
@@ -84,6 +84,7 @@ fn selector(selector: authorization_v1::FieldSelectorAttributes<'_>) -> FieldSel
     } else {
         terms.join(",")
     };
+    // An invalid selector counts as none, which asks about more objects and so allows no more.
     FieldSelector::parse(&written).unwrap_or_default()
 }
 
@@ -93,20 +94,19 @@ fn selector(selector: authorization_v1::FieldSelectorAttributes<'_>) -> FieldSel
 /// 422 if not.
 pub fn check(spec: &Value, namespace: Option<&str>) -> Result<(), ApiError> {
     let spec = authorization_v1::SubjectAccessReviewSpec::of(spec);
-    let (resource, path) = (spec.resource_attributes(), spec.non_resource_attributes());
+    let resource = spec.resource_attributes();
+    let path = spec.non_resource_attributes();
     if resource.is_present() == path.is_present() {
         let detail = "exactly one of nonResourceAttributes or resourceAttributes must be specified";
         return Err(invalid(&FieldError::invalid("spec", path.json(), detail)));
     }
+
     match namespace {
-        Some(namespace) if resource.namespace() != namespace => {
-            let (path, asked) = ("spec.resourceAttributes.namespace", resource.namespace());
-            Err(invalid(&FieldError::invalid(
-                path,
-                &asked.into(),
-                "must match metadata.namespace",
-            )))
-        }
+        Some(namespace) if resource.namespace() != namespace => Err(invalid(&FieldError::invalid(
+            "spec.resourceAttributes.namespace",
+            &resource.namespace().into(),
+            "must match metadata.namespace",
+        ))),
         _ => Ok(()),
     }
 }
@@ -133,6 +133,7 @@ pub fn subject(spec: &Value) -> Result<User, ApiError> {
         extra: serde_json::from_value(spec.extra().json().clone()).unwrap_or_default(),
         ..User::new(spec.user(), groups)
     };
+
     if user.name.is_empty() && user.groups.is_empty() {
         let error = FieldError::invalid(
             "spec.user",
@@ -145,7 +146,6 @@ pub fn subject(spec: &Value) -> Result<User, ApiError> {
 }
 
 /// The status of a SelfSubjectRulesReview.
-#[must_use]
 pub fn rules(user: &User, namespace: &str, policy: &dyn Roles) -> Value {
     let roles = [
         BUILT_IN.rules(user, namespace),
@@ -156,6 +156,7 @@ pub fn rules(user: &User, namespace: &str, policy: &dyn Roles) -> Value {
         .iter()
         .flat_map(|rules| rules.iter())
         .partition(|rule| rule.non_resource_urls.is_some());
+
     let mut status =
         json!({"resourceRules": resources, "nonResourceRules": paths, "incomplete": false});
     if user::node_name(user).is_some() && !user::is_in(user, MASTERS) {

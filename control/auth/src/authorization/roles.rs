@@ -461,12 +461,14 @@ pub(crate) static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
         .iter()
         .map(|(name, rows)| ((*name).to_owned(), rules(rows)))
         .collect();
+
     let bind = |subject, role: String| Binding {
         name: String::new(),
         subject,
         role,
         namespace: None,
     };
+
     // They look up the served kinds before the default roles exist.
     let discovery = PolicyRule {
         non_resource_urls: Some(words("/api /api/* /apis /apis/* /openapi/v3/*")),
@@ -477,6 +479,7 @@ pub(crate) static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
         .iter_mut()
         .filter(|(name, _)| name != NODE_ROLE)
         .for_each(|(_, rules)| rules.push(discovery.clone()));
+
     let mut bindings: Vec<Binding> = [CONTROLLER_MANAGER, SCHEDULER]
         .map(|user| bind(Subject::User(user.to_owned()), user.to_owned()))
         .into();

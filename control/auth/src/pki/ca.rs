@@ -45,14 +45,13 @@ impl CaKeyPair {
     /// Creates the successor of a CA. Also returns a certificate of the old CA for the new one.
     pub(super) fn succeed(name: &str, old: &Self) -> Result<(Self, String), PkiError> {
         // Verifiers look for an issuer by its name, so each CA has its own.
-        let (mut params, key) = (
-            ca_params(&format!("{name}-{}", &pem::id(&old.cert)[..8])),
-            KeyPair::generate()?,
-        );
+        let mut params = ca_params(&format!("{name}-{}", &pem::id(&old.cert)[..8]));
+        let key = KeyPair::generate()?;
         let new = Self {
             cert: params.self_signed(&key)?.pem(),
             key: key.serialize_pem(),
         };
+
         params.use_authority_key_identifier_extension = true;
         Ok((new, params.signed_by(&key, &old.issuer()?)?.pem()))
     }
@@ -198,6 +197,7 @@ fn leaf_params(subject: &Subject<'_>, lifetime: Duration) -> CertificateParams {
     params
         .subject_alt_names
         .extend(subject.addresses.iter().copied().map(SanType::IpAddress));
+
     params.key_usages = vec![
         KeyUsagePurpose::DigitalSignature,
         KeyUsagePurpose::KeyEncipherment,
@@ -236,13 +236,11 @@ pub fn expiry(cert_pem: &str) -> Result<SystemTime, PkiError> {
 }
 
 /// Whether the first certificate in a PEM text is valid at this time.
-#[must_use]
 pub fn is_valid_at(cert_pem: &str, time: SystemTime) -> bool {
     validity(cert_pem).is_ok_and(|(begins, ends)| (begins..ends).contains(&time))
 }
 
 /// Whether the first certificate in a PEM text is valid for this address.
-#[must_use]
 pub fn names_address(cert_pem: &str, address: IpAddr) -> bool {
     let addresses = x509::read_first(cert_pem.as_bytes(), |it| it.names.addresses);
     addresses.is_some_and(|addresses| addresses.contains(&address))
@@ -273,6 +271,7 @@ fn params(name: &str, groups: &[&str], lifetime: Duration) -> CertificateParams 
             .push(DnType::OrganizationName, *group);
     }
     params.distinguished_name.push(DnType::CommonName, name);
+
     let now = SystemTime::now();
     params.not_before = (now - lifetime.min(CERTIFICATE_BACKDATING_MAX)).into();
     params.not_after = (now + lifetime).into();

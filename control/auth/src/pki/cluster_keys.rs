@@ -120,6 +120,7 @@ impl ClusterKeys {
         for (name, pem) in self.named() {
             write_private(&folder.join(name), pem)?;
         }
+
         if self.ca_chain.is_empty() {
             // There is one only if the folder was another cluster's.
             let _ = fs::remove_file(folder.join(CA_CHAIN));
@@ -142,15 +143,11 @@ impl ClusterKeys {
         mut store: KvClient<T>,
     ) -> Result<Self, PkiError> {
         // Read first: a full store refuses every transaction that may write.
-        match stored_keys(
-            store
-                .txn(TxnRequest {
-                    success: reads(),
-                    ..TxnRequest::default()
-                })
-                .await?
-                .into_inner(),
-        ) {
+        let read = TxnRequest {
+            success: reads(),
+            ..TxnRequest::default()
+        };
+        match stored_keys(store.txn(read).await?.into_inner()) {
             Err(PkiError::Incomplete(CA_CERT)) => {}
             stored => return stored,
         }
@@ -171,6 +168,7 @@ impl ClusterKeys {
             target_union: Some(TargetUnion::CreateRevision(0)),
             ..Compare::default()
         };
+
         let put = |(name, pem): (&str, &String)| {
             let value = Bytes::from(pem.clone());
             request_op::Request::RequestPut(PutRequest {
@@ -228,13 +226,13 @@ fn stored_keys(answer: TxnResponse) -> Result<ClusterKeys, PkiError> {
         }
         _ => None,
     });
+
+    // In the order of `reads`.
     let mut next = |name| values.next().flatten().ok_or(PkiError::Incomplete(name));
-    let (ca_cert, ca_key, service_account_key) =
-        (next(CA_CERT)?, next(CA_KEY)?, next(SERVICE_ACCOUNT_KEY)?);
     Ok(ClusterKeys {
-        ca_cert,
-        ca_key,
-        service_account_key,
+        ca_cert: next(CA_CERT)?,
+        ca_key: next(CA_KEY)?,
+        service_account_key: next(SERVICE_ACCOUNT_KEY)?,
         ca_chain: next(CA_CHAIN).unwrap_or_default(),
     })
 }

@@ -32,7 +32,8 @@ impl<T> CurrentTls<T> {
     }
 
     pub fn get(&self) -> Arc<T> {
-        let (mut made, authorities) = (self.made.lock(), self.pki.ca_pem());
+        let mut made = self.made.lock();
+        let authorities = self.pki.ca_pem();
         if made.0 != authorities {
             match (self.make)(&self.pki) {
                 Ok(newer) => *made = (authorities, Arc::new(newer)),

@@ -58,6 +58,7 @@ impl ServerKeys {
         if let Some(keys) = Self::read(folder)? {
             return Ok(keys);
         }
+
         let cluster = ClusterKeys::cached(folder)?.map_or_else(ClusterKeys::create, Ok)?;
         let store = store_keys(folder)?.map_or_else(|| CaKeyPair::create(STORE_CA_NAME), Ok)?;
         let keys = Self {
@@ -84,6 +85,7 @@ impl ServerKeys {
         // An encryption key is never overwritten: it may be the last one for some backup.
         keyring.add(Keyring::read(folder)?.keys);
         keyring.write(folder)?;
+
         self.cluster.cache(folder)?;
         write_private(&folder.join(STORE_CA_CERT), &self.store.cert)?;
         write_private(&folder.join(STORE_CA_KEY), &self.store.key)
@@ -103,9 +105,8 @@ pub fn adopt_keys(old: &Path, folder: &Path) -> Result<(), PkiError> {
 }
 
 fn encryption_keys(folder: &Path) -> Result<Option<String>, PkiError> {
-    Ok(Some(Keyring::read(folder)?)
-        .filter(|keyring| !keyring.keys.is_empty())
-        .map(|keyring| keyring.text()))
+    let keyring = Keyring::read(folder)?;
+    Ok((!keyring.keys.is_empty()).then(|| keyring.text()))
 }
 
 pub(super) fn store_keys(folder: &Path) -> Result<Option<CaKeyPair>, PkiError> {

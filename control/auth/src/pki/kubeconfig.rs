@@ -16,18 +16,11 @@ use crate::authentication::user;
 
 /// A kubeconfig with embedded credentials. Each server gets a context (`kontiki`, `kontiki-2`, …),
 /// because kubectl uses one server per cluster. The first is current.
-#[must_use]
 pub fn kubeconfig(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> String {
     let key_pem = as_sec1(&identity.key_pem).unwrap_or_else(|| identity.key_pem.clone());
-    yaml::to_string(&value(
-        ca_pem,
-        user,
-        &Identity {
-            key_pem,
-            cert_pem: identity.cert_pem.clone(),
-        },
-        servers,
-    ))
+    let cert_pem = identity.cert_pem.clone();
+    let identity = Identity { cert_pem, key_pem };
+    yaml::to_string(&value(ca_pem, user, &identity, servers))
 }
 
 /// An EC key as `EC PRIVATE KEY` (RFC 5915). The Java client fabric8 takes any key in PKCS #8 for
@@ -66,7 +59,6 @@ fn sequence(elements: &[Vec<u8>]) -> Vec<u8> {
 }
 
 /// A node agent's kubeconfig. It verifies API servers by their common name, so any address works.
-#[must_use]
 pub fn agent_kubeconfig(
     ca_pem: &str,
     node_name: &str,
@@ -89,6 +81,7 @@ fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> V
         }
     };
     let embedded = |pem: &str| STANDARD.encode(pem);
+
     let clusters: Vec<Value> = servers
         .iter()
         .enumerate()
@@ -103,6 +96,7 @@ fn value(ca_pem: &str, user: &str, identity: &Identity, servers: &[String]) -> V
         "client-certificate-data": embedded(&identity.cert_pem),
         "client-key-data": embedded(&identity.key_pem),
     });
+
     json!({
         "apiVersion": "v1",
         "kind": "Config",

@@ -22,7 +22,11 @@ pub fn blocks(text: &str) -> Vec<String> {
 
 pub(super) fn block(label: &str, der: &[u8]) -> String {
     let text = STANDARD.encode(der);
-    let lines = Vec::from_iter(text.as_bytes().chunks(64).map(String::from_utf8_lossy));
+    let lines: Vec<_> = text
+        .as_bytes()
+        .chunks(64)
+        .map(String::from_utf8_lossy)
+        .collect();
     format!(
         "-----BEGIN {label}-----\n{}\n-----END {label}-----\n",
         lines.join("\n")
@@ -30,7 +34,6 @@ pub(super) fn block(label: &str, der: &[u8]) -> String {
 }
 
 /// The fingerprints of all certificates in a text.
-#[must_use]
 pub fn fingerprints(text: &str) -> Vec<Fingerprint> {
     blocks(text)
         .iter()
@@ -56,6 +59,7 @@ pub(super) fn issuing(keys: &CaKeyPair) -> Option<CaKeyPair> {
         let key = x509::read_first(block.as_bytes(), |certificate| certificate.key());
         key.flatten().is_some_and(|key| key.bytes == public)
     };
+
     Some(CaKeyPair {
         cert: blocks(&keys.cert).into_iter().find(certifies)?,
         key,
@@ -65,13 +69,11 @@ pub(super) fn issuing(keys: &CaKeyPair) -> Option<CaKeyPair> {
 /// SHA-256 of a DER certificate.
 pub type Fingerprint = [u8; 32];
 
-#[must_use]
 pub fn fingerprint(certificate: &[u8]) -> Fingerprint {
     Sha256::digest(certificate).into()
 }
 
 /// Fingerprint of the first certificate in a PEM text.
-#[must_use]
 pub fn fingerprint_of_pem(pem: &str) -> Option<Fingerprint> {
     CertificateDer::from_pem_slice(pem.as_bytes())
         .ok()

@@ -45,7 +45,6 @@ pub struct StoreFiles {
 }
 
 impl StoreFiles {
-    #[must_use]
     pub fn in_folder(folder: &Path) -> Self {
         Self {
             authority: folder.join(STORE_CA_CERT),
@@ -61,6 +60,7 @@ impl StorePki {
     /// # Errors
     /// When the keys are invalid.
     pub fn new(keys: &ServerKeys, folder: &Path, lifetime: Duration) -> Result<Self, PkiError> {
+        // Only to fail early on invalid keys: `write` reads them from the folder.
         CertificateAuthority::new(&keys.store, "", lifetime)?;
         Ok(Self {
             folder: folder.to_owned(),
@@ -68,7 +68,6 @@ impl StorePki {
         })
     }
 
-    #[must_use]
     pub fn files(&self) -> StoreFiles {
         StoreFiles::in_folder(&self.folder)
     }
@@ -113,11 +112,13 @@ impl StorePki {
     /// Keeps the key: the store and `etcdctl` read the file twice, for certificate and key, and a
     /// renewal may happen in between.
     fn write(&self, path: &Path, subject: &Subject<'_>) -> Result<SystemTime, PkiError> {
+        // A missing or damaged file gets a new key.
         let present = std::fs::read_to_string(path).unwrap_or_default();
         let key = present
             .find(KEY_HEADER)
             .and_then(|at| KeyPair::from_pem(&present[at..]).ok());
         let key = key.map_or_else(KeyPair::generate, Ok)?;
+
         // Read each time, because a rotation replaces it.
         let ca = store_keys(&self.folder)?.ok_or(PkiError::Incomplete(STORE_CA_KEY))?;
         let Identity { cert_pem, key_pem } =

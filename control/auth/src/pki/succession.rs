@@ -16,6 +16,8 @@ impl ClusterKeys {
     pub fn add_authority(&mut self) -> Result<(), PkiError> {
         let old = pem::issuing(&self.authority()).ok_or(PkiError::Unreadable)?;
         let (new, cross) = CaKeyPair::succeed(CLUSTER_CA_NAME, &old)?;
+
+        // Each former CA has two blocks: its certificate for its successor, and its own.
         let earlier = pem::blocks(&self.ca_chain)
             .into_iter()
             .take(2 * (FORMER_CAS_MAX - 1));
@@ -23,16 +25,20 @@ impl ClusterKeys {
             .into_iter()
             .chain(earlier)
             .collect();
-        (self.ca_cert, self.ca_key) = (old.cert + &new.cert, old.key + &new.key);
+
+        self.ca_cert = old.cert + &new.cert;
+        self.ca_key = old.key + &new.key;
         Ok(())
     }
 
     pub fn switch_authority(&mut self) {
-        (self.ca_cert, self.ca_key) = (newest_first(&self.ca_cert), newest_first(&self.ca_key));
+        self.ca_cert = newest_first(&self.ca_cert);
+        self.ca_key = newest_first(&self.ca_key);
     }
 
     pub fn retire_authority(&mut self) {
-        (self.ca_cert, self.ca_key) = (first(&self.ca_cert), first(&self.ca_key));
+        self.ca_cert = first(&self.ca_cert);
+        self.ca_key = first(&self.ca_key);
     }
 
     pub fn add_token_key(&mut self) -> Result<(), PkiError> {

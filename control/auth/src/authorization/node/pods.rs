@@ -54,7 +54,6 @@ impl BoundPods for NoPods {
 
 /// Whether an encoded object may refer to a name. JSON escapes none of the characters that names of
 /// objects have.
-#[must_use]
 pub fn mentions(json: &[u8], name: &str) -> bool {
     str::from_utf8(json).is_ok_and(|json| json.contains(name))
 }
@@ -69,7 +68,6 @@ fn references(json: &[u8]) -> Vec<(Referent, String)> {
 
 /// The first kind of object that the pod's spec refers to, in NodeRestriction's words. Issued
 /// tokens and certificates count.
-#[must_use]
 pub fn first_reference(pod: &Value) -> Option<&'static str> {
     let pod = core_v1::Pod::of(pod);
     let named = named_by(pod);
@@ -85,6 +83,7 @@ pub fn first_reference(pod: &Value) -> Option<&'static str> {
     {
         return Some(what);
     }
+
     let mut sources = pod
         .spec()
         .volumes()
@@ -113,10 +112,12 @@ fn named_by(pod: core_v1::Pod<'_>) -> Vec<(Referent, String)> {
             found.push((referent, name.to_owned()));
         }
     };
+
     add(Referent::ServiceAccount, spec.service_account_name());
     spec.image_pull_secrets()
         .iter()
         .for_each(|secret| add(Referent::Secret, secret.name()));
+
     for container in spec.all_containers() {
         for variable in container.env() {
             add(
@@ -133,6 +134,7 @@ fn named_by(pod: core_v1::Pod<'_>) -> Vec<(Referent, String)> {
             add(Referent::ConfigMap, source.config_map_ref().name());
         }
     }
+
     for volume in spec.volumes() {
         volume_references(volume, pod.metadata().name(), &mut add);
     }
@@ -156,7 +158,7 @@ const SECRETS_OF_VOLUMES: [&str; 10] = [
 fn volume_references(volume: core_v1::Volume<'_>, pod: &str, add: &mut impl FnMut(Referent, &str)) {
     SECRETS_OF_VOLUMES
         .iter()
-        .for_each(|place| add(Referent::Secret, text(volume.json(), place)));
+        .for_each(|path| add(Referent::Secret, text(volume.json(), path)));
     add(Referent::ConfigMap, volume.config_map().name());
     for source in volume.projected().sources() {
         add(Referent::Secret, source.secret().name());

@@ -88,6 +88,7 @@ impl Configuration {
         if parsed.resources.is_empty() {
             return Err("resources: at least one entry is required".to_owned());
         }
+
         let mut configuration = Self {
             file: file.to_owned(),
             rules: Vec::new(),
@@ -106,12 +107,14 @@ impl Configuration {
                 "at least one resource and one provider are required",
             ));
         }
+
         let providers = entry
             .providers
             .into_iter()
             .map(Choice::providers)
             .collect::<Result<Vec<_>, _>>()?
             .concat();
+
         for name in &entry.resources {
             let (resource, group) = split(name)?;
             if let Some(mask) = self
@@ -124,20 +127,19 @@ impl Configuration {
                     mask.group
                 )));
             }
+
+            // A resource that is listed twice gets the providers of both entries.
             match self
                 .rules
                 .iter_mut()
                 .find(|rule| rule.covers(group, resource))
             {
                 Some(rule) => rule.providers.extend(providers.clone()),
-                None => {
-                    let (resource, group) = (resource.to_owned(), group.to_owned());
-                    self.rules.push(Rule {
-                        resource,
-                        group,
-                        providers: providers.clone(),
-                    });
-                }
+                None => self.rules.push(Rule {
+                    resource: resource.to_owned(),
+                    group: group.to_owned(),
+                    providers: providers.clone(),
+                }),
             }
         }
         Ok(())
@@ -161,30 +163,18 @@ impl Configuration {
 
 /// Equal for configurations that encrypt and decrypt alike, however their files are laid out. Empty
 /// without one.
-#[must_use]
 pub fn digest(configuration: Option<&Configuration>) -> String {
     let Some(configuration) = configuration else {
         return String::new();
     };
 
     let describe = |key: &Key| format!("{key:?}{}", bytes::encode(key.secret()));
-    let mut rules = Vec::from_iter(configuration.rules.iter().map(
-        |Rule {
-             resource,
-             group,
-             providers,
-         }| {
-            (
-                resource,
-                group,
-                Vec::from_iter(
-                    providers
-                        .iter()
-                        .map(|provider| provider.as_ref().map(describe)),
-                ),
-            )
-        },
-    ));
+    let mut rules = Vec::new();
+    for rule in &configuration.rules {
+        let providers = rule.providers.iter();
+        let keys: Vec<_> = providers.map(|key| key.as_ref().map(describe)).collect();
+        rules.push((&rule.resource, &rule.group, keys));
+    }
     rules.sort();
 
     let text = serde_json::to_vec(&rules).expect("strings serialize to JSON");
@@ -229,16 +219,17 @@ impl Choice {
                 "the provider kms is not supported: use aesgcm, aescbc or secretbox",
             ));
         }
+
         let ciphers = [
             (Cipher::AesGcm, aesgcm),
             (Cipher::AesCbc, aescbc),
             (Cipher::Secretbox, secretbox),
         ];
-        let given = Vec::from_iter(
-            ciphers
-                .into_iter()
-                .filter_map(|(cipher, keys)| Some((cipher, keys?.keys))),
-        );
+        let given: Vec<_> = ciphers
+            .into_iter()
+            .filter_map(|(cipher, keys)| Some((cipher, keys?.keys)))
+            .collect();
+
         match (identity, &given[..]) {
             (Some(Identity {}), []) => Ok(vec![None]),
             (None, [(cipher, keys)]) if keys.is_empty() => {
@@ -263,6 +254,7 @@ impl NamedSecret {
                 cipher.name()
             )));
         }
+
         let secret = bytes::decode(&self.secret)
             .map_err(|_| Invalid::new(format!("the key {:?} is not base64", self.name)))?;
         Key::new(cipher, &self.name, secret).map_err(Invalid::new)

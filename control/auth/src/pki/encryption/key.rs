@@ -62,13 +62,15 @@ impl fmt::Debug for Key {
 
 impl Key {
     pub fn new(cipher: Cipher, name: &str, secret: Vec<u8>) -> Result<Self, String> {
-        let (provider, sizes) = (cipher.name(), cipher.key_sizes());
+        let provider = cipher.name();
+        let sizes = cipher.key_sizes();
         if !sizes.contains(&secret.len()) {
             return Err(format!(
                 "the key {name:?} has {} bytes, but {provider} takes {sizes:?}",
                 secret.len()
             ));
         }
+
         Ok(Self {
             name: name.to_owned(),
             cipher,
@@ -98,7 +100,8 @@ impl Key {
         let prefix = self.prefix.as_bytes();
         match self.cipher {
             Cipher::AesGcm => {
-                let (nonce, mut data) = (random::<NONCE_LEN>(), plain.to_vec());
+                let nonce = random::<NONCE_LEN>();
+                let mut data = plain.to_vec();
                 self.gcm()
                     .seal_in_place_append_tag(
                         Nonce::assume_unique_for_key(nonce),
@@ -128,7 +131,8 @@ impl Key {
         match self.cipher {
             Cipher::AesGcm => {
                 let (nonce, data) = rest.split_first_chunk()?;
-                let (nonce, mut data) = (Nonce::assume_unique_for_key(*nonce), data.to_vec());
+                let nonce = Nonce::assume_unique_for_key(*nonce);
+                let mut data = data.to_vec();
                 let size = self
                     .gcm()
                     .open_in_place(nonce, Aad::from(path), &mut data)

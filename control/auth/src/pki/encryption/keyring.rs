@@ -30,10 +30,8 @@ pub struct Keyring {
 impl Keyring {
     /// The keys of both files.
     pub fn read(folder: &Path) -> Result<Self, PkiError> {
-        let (mut keyring, copy) = (
-            Self::read_file(&folder.join(FILE))?,
-            Self::read_file(&folder.join(COPY))?,
-        );
+        let mut keyring = Self::read_file(&folder.join(FILE))?;
+        let copy = Self::read_file(&folder.join(COPY))?;
         keyring.primary = keyring.primary.or(copy.primary);
         keyring.add(copy.keys);
         Ok(keyring)
@@ -66,6 +64,7 @@ impl Keyring {
         if self.keys.is_empty() {
             return Ok(());
         }
+
         let text = self.text();
         for path in [COPY, FILE].map(|name| folder.join(name)) {
             if !std::fs::read(&path).is_ok_and(|present| present == text.as_bytes()) {
@@ -84,13 +83,16 @@ impl Keyring {
             }
             None => json!({"identity": {}}),
         };
-        let providers = Vec::from_iter(self.providers().iter().map(entry));
+
+        let providers: Vec<_> = self.providers().iter().map(entry).collect();
         let resources = json!([{"resources": ["secrets"], "providers": providers}]);
         yaml::to_string(&json!({"apiVersion": API_VERSION, "kind": KIND, "resources": resources}))
     }
 
+    /// The primary comes first, because the first provider encrypts. `identity` is always included,
+    /// so that plain Secrets stay readable.
     pub fn providers(&self) -> Vec<Provider> {
-        let mut providers = Vec::from_iter(self.keys.iter().cloned().map(Some).chain([None]));
+        let mut providers: Vec<_> = self.keys.iter().cloned().map(Some).chain([None]).collect();
         let name = |provider: &Provider| provider.as_ref().map(|key| key.name.clone());
         providers.sort_by_key(|provider| {
             (

@@ -47,7 +47,8 @@ impl StoreAuthority {
     }
 
     pub fn trust(&self, name: &str) -> Result<(), PkiError> {
-        let (trusted, new) = (self.files()?.cert, self.find(name)?.cert);
+        let trusted = self.files()?.cert;
+        let new = self.find(name)?.cert;
         if trusted.contains(&new) {
             Ok(())
         } else {
@@ -60,6 +61,7 @@ impl StoreAuthority {
     pub fn issue_with(&self, name: &str) -> Result<(), PkiError> {
         let new = self.find(name)?;
         self.update(STORE_CA_KEY, &new.key)?;
+
         let files = StoreFiles::in_folder(&self.folder);
         let text = |path: &Path| {
             std::fs::read_to_string(path).map_err(|source| PkiError::File {
@@ -67,13 +69,12 @@ impl StoreAuthority {
                 source,
             })
         };
-        let (pki, member) = (
-            StorePki {
-                folder: self.folder.clone(),
-                lifetime: self.lifetime,
-            },
-            text(&files.member)?,
-        );
+        let pki = StorePki {
+            folder: self.folder.clone(),
+            lifetime: self.lifetime,
+        };
+        let member = text(&files.member)?;
+
         // Each chain ends with its CA.
         if !member.contains(&new.cert) {
             let names = x509::read_first(member.as_bytes(), |certificate| certificate.names);
