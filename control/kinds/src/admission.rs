@@ -75,24 +75,20 @@ pub struct Attributes<'a> {
 
 impl Attributes<'_> {
     /// Whether the object itself is written, not a subresource.
-    #[must_use]
     pub fn is(&self, group: &str, resource: &str) -> bool {
         self.subresource.is_empty() && self.kind.group == group && self.kind.resource == resource
     }
 
-    #[must_use]
     pub fn creates(&self, group: &str, resource: &str) -> bool {
         self.operation == Operation::Create && self.is(group, resource)
     }
 
     /// Whether containers of a running pod get other requests and limits.
-    #[must_use]
     pub fn resizes_pod(&self) -> bool {
         self.subresource == "resize" && self.operation == Operation::Update
     }
 
     /// Rejects the write.
-    #[must_use]
     pub fn forbidden(&self, why: &str) -> ApiError {
         ApiError::forbidden(&self.kind.group, &self.kind.resource, self.name, why)
     }
@@ -111,8 +107,10 @@ pub trait View: Sync {
         namespace: Option<&str>,
         name: &str,
     ) -> Option<Value>;
+
     /// All objects of a namespace, or of the cluster.
     fn list(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Value>;
+
     /// Like [`Self::get`], for configuration that many writes read and few change.
     fn get_shared(
         &self,
@@ -123,6 +121,7 @@ pub trait View: Sync {
     ) -> Option<Arc<Value>> {
         self.get(group, resource, namespace, name).map(Arc::new)
     }
+
     /// Like [`Self::list`], for configuration that many writes read and few change.
     fn list_shared(&self, group: &str, resource: &str, namespace: Option<&str>) -> Vec<Arc<Value>> {
         self.list(group, resource, namespace)
@@ -130,6 +129,7 @@ pub trait View: Sync {
             .map(Arc::new)
             .collect()
     }
+
     /// The objects of a built-in resource that hold any of the claims, in the order of a list.
     fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {
         let strategy = &catalog::kind(group, resource).strategy;
@@ -142,14 +142,17 @@ pub trait View: Sync {
         });
         all
     }
+
     fn node_label(&self, node: &str, key: &str) -> Option<String> {
         let node = self.get("", "nodes", None, node)?;
         typed::metadata(&node).labels().get(key).map(str::to_owned)
     }
+
     /// The API server's index of roles and bindings, whose type only its own plugins know.
     fn roles(&self) -> Option<&dyn Any> {
         None
     }
+
     /// The name of a kind's resource, and whether it is namespaced.
     fn resource(&self, group: &str, kind: &str) -> Option<(String, bool)> {
         let found = catalog::kinds()
@@ -157,10 +160,12 @@ pub trait View: Sync {
             .find(|known| known.group == group && known.kind == kind)?;
         Some((found.resource.clone(), found.namespaced))
     }
+
     /// A kind at one version. As in client-go's discovery, its name may also be in lower case.
     fn served_kind(&self, group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
         find_kind(catalog::kinds(), group, version, kind)
     }
+
     /// The cluster's defaults and exemptions, if it has any.
     fn pod_security(&self) -> Option<&pod_security::Settings> {
         None
@@ -168,7 +173,6 @@ pub trait View: Sync {
 }
 
 /// [`View::served_kind`] among these `kinds`.
-#[must_use]
 pub fn find_kind(kinds: &[Arc<Kind>], group: &str, version: &str, kind: &str) -> Option<Arc<Kind>> {
     let mut served = kinds
         .iter()
@@ -236,7 +240,6 @@ impl AuditAnnotations {
         *text = Value::from(list).to_string();
     }
 
-    #[must_use]
     pub fn all(&self) -> BTreeMap<String, String> {
         self.0.lock().clone()
     }
@@ -266,7 +269,6 @@ impl Warnings {
         }
     }
 
-    #[must_use]
     pub fn take(&self) -> Vec<String> {
         std::mem::take(&mut self.0.lock())
     }

@@ -117,7 +117,6 @@ impl Default for Ranges {
 }
 
 /// `v1` or `coordination.k8s.io/v1`.
-#[must_use]
 pub fn group_version(group: &str, version: &str) -> String {
     if group.is_empty() {
         version.to_owned()

@@ -90,10 +90,11 @@ fn field_text(text: &str) -> bool {
 fn label_object(text: &str, labels: &Value) -> bool {
     let requirements = text.lines().take(SELECTOR_TERMS_MAX).map(|line| {
         let mut words = line.split(' ');
-        let (key, operator) = (words.next(), words.next());
-        json!({"key": key, "operator": operator, "values": Vec::from_iter(words)})
+        let key = words.next();
+        let operator = words.next();
+        json!({"key": key, "operator": operator, "values": words.collect::<Vec<_>>()})
     });
-    let object = json!({"matchExpressions": Vec::from_iter(requirements)});
+    let object = json!({"matchExpressions": requirements.collect::<Vec<_>>()});
     if !label_selector::errors(&object, "selector").is_empty() {
         return false;
     }

@@ -1,7 +1,6 @@
 //! Timestamps in the API's format: RFC 3339, UTC, whole seconds.
 
 /// Adds seconds to `time`; `None` if it is not RFC 3339.
-#[must_use]
 pub fn add_s(time: &str, seconds: i64) -> Option<String> {
     let timestamp: jiff::Timestamp = time.parse().ok()?;
     let moved = timestamp
@@ -11,7 +10,6 @@ pub fn add_s(time: &str, seconds: i64) -> Option<String> {
 }
 
 /// `2026-01-31T12:00:00Z`.
-#[must_use]
 pub fn format(timestamp: jiff::Timestamp) -> String {
     timestamp.strftime("%Y-%m-%dT%H:%M:%SZ").to_string()
 }

@@ -67,6 +67,7 @@ pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<St
     else {
         return prune(kind, new);
     };
+
     let mut changed = serde_json::Map::new();
     for (name, value) in members.iter_mut() {
         let is_head = matches!(name.as_str(), "apiVersion" | "kind" | "metadata");
@@ -77,6 +78,7 @@ pub fn prune_patched(kind: &Kind, new: &mut Value, old: &Value) -> Result<Vec<St
     let taken: HashSet<String> = changed.keys().cloned().collect();
     let mut changed = Value::Object(changed);
     let unknown = prune(kind, &mut changed)?;
+
     members.retain(|name, value| {
         let mut put_back = || changed.get_mut(name).map(|pruned| *value = pruned.take());
         !taken.contains(name) || put_back().is_some()
@@ -169,12 +171,14 @@ pub fn check_type_of(
             "the object provided is unrecognized: it must be a JSON object",
         ));
     };
+
     let is =
         |field: &str, wanted: &str| json::member(map, field).is_some_and(|value| value == wanted);
     let is_expected = is("apiVersion", &wanted_version) && is("kind", kind);
     if !is_expected && let Some(why) = unregistered(&Gvk::new(group, version, kind), map) {
         return Err(ApiError::bad_request(why));
     }
+
     for (field, wanted) in [("apiVersion", wanted_version.as_str()), ("kind", kind)] {
         if map
             .get(field)
@@ -206,6 +210,7 @@ pub fn check_type_of(
             }
         }
     }
+
     match map.get("metadata") {
         Some(Value::Object(_)) => Ok(()),
         None => {
@@ -225,11 +230,10 @@ fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option
             .filter(|text| !text.is_empty())
     };
     let expected = group_version(&wanted.group, &wanted.version);
-    let (api_version, kind) = (
-        text("apiVersion").unwrap_or(&expected),
-        text("kind").unwrap_or(&wanted.kind),
-    );
+    let api_version = text("apiVersion").unwrap_or(&expected);
+    let kind = text("kind").unwrap_or(&wanted.kind);
     let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
+
     let exists = |gvk: &Gvk| Table::get().kind(gvk).is_some();
     (exists(wanted) && !exists(&Gvk::new(group, version, kind))).then(|| {
         format!(
@@ -241,9 +245,9 @@ fn unregistered(wanted: &Gvk, object: &serde_json::Map<String, Value>) -> Option
 }
 
 /// Whether two objects are equal apart from their `resourceVersion`, so that no write is needed.
-#[must_use]
 pub fn same(a: &Value, b: &Value) -> bool {
-    let (first, second) = (&a["metadata"], &b["metadata"]);
+    let first = &a["metadata"];
+    let second = &b["metadata"];
     if !first.is_object() || !second.is_object() {
         return json::equal(a, b);
     }
@@ -259,12 +263,13 @@ fn have_same_managers(a: Option<&Value>, b: Option<&Value>) -> bool {
         return a == b;
     };
     let [a, b] = [a, b].map(|entries| {
-        let mut sorted = Vec::from_iter(entries);
+        let mut sorted: Vec<_> = entries.iter().collect();
         sorted.sort_by_key(|entry| {
             ["manager", "operation", "subresource"].map(|key| entry[key].as_str())
         });
         sorted
     });
+
     a.len() == b.len()
         && a.iter()
             .zip(b)

@@ -28,9 +28,11 @@ impl Plugin for CertificateSubjectRestriction {
         if !applies || request.spec().signer_name() != SIGNER {
             return Ok(());
         }
+
         let subject = subject(request.spec().json());
         let subject =
             subject.map_err(|error| write.forbidden(&format!("failed to parse CSR: {error}")))?;
+
         if subject
             .organizations
             .iter()

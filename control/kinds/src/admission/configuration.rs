@@ -55,6 +55,7 @@ impl Configuration {
                 versions[0]
             ));
         }
+
         let mut all = Self::default();
         for (index, entry) in plugins.iter().enumerate() {
             let in_entry = |invalid: Invalid| invalid.within_item("plugins", index);
@@ -65,6 +66,7 @@ impl Configuration {
                 let twice = Invalid::at("name", format!("{:?} is listed twice", entry.name));
                 return Err(in_entry(twice).into());
             }
+
             all.add(entry, &load).map_err(in_entry)?;
         }
         Ok(all)

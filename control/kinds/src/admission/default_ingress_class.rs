@@ -38,17 +38,15 @@ impl Plugin for DefaultIngressClass {
         if !write.creates(GROUP, "ingresses") || has_class {
             return Ok(());
         }
+
         let is_default = |class: &&Value| {
             typed::metadata(class)
                 .annotations()
                 .get(ingress_class::DEFAULT_ANNOTATION)
                 == Some("true")
         };
-        if let Some(name) = newest(
-            view.list(GROUP, "ingressclasses", None)
-                .iter()
-                .filter(is_default),
-        ) {
+        let classes = view.list(GROUP, "ingressclasses", None);
+        if let Some(name) = newest(classes.iter().filter(is_default)) {
             object_mut(object, "spec");
             set(object, "/spec", "ingressClassName", name);
         }

@@ -41,12 +41,12 @@ impl Plugin for DefaultStorageClass {
         if !write.creates("", "persistentvolumeclaims") || has_class {
             return Ok(());
         }
+
         let classes = view.list("storage.k8s.io", "storageclasses", None);
-        if let Some(name) = newest(
-            classes
-                .iter()
-                .filter(|class| storage_class::is_default(class)),
-        ) {
+        let defaults = classes
+            .iter()
+            .filter(|class| storage_class::is_default(class));
+        if let Some(name) = newest(defaults) {
             object_mut(object, "spec");
             set(object, "/spec", "storageClassName", name);
         }
@@ -56,20 +56,12 @@ impl Plugin for DefaultStorageClass {
 
 /// The name of the newest object; of several, the first in the alphabet.
 pub(super) fn newest<'a>(objects: impl Iterator<Item = &'a Value>) -> Option<&'a str> {
-    let mut names: Vec<(Reverse<&str>, &str)> = objects
-        .map(|object| {
-            (
-                Reverse(
-                    typed::metadata(object)
-                        .creation_timestamp()
-                        .unwrap_or_default(),
-                ),
-                typed::metadata(object).name(),
-            )
-        })
-        .collect();
-    names.sort_unstable();
-    names.first().map(|(_, name)| *name)
+    // RFC 3339 timestamps in UTC sort like their text.
+    let newest = objects.map(typed::metadata).min_by_key(|metadata| {
+        let created = metadata.creation_timestamp().unwrap_or_default();
+        (Reverse(created), metadata.name())
+    });
+    newest.map(|metadata| metadata.name())
 }
 
 #[cfg(test)]

@@ -36,6 +36,7 @@ impl Plugin for DefaultTolerationSeconds {
         let Some(spec) = object_mut(object, "spec") else {
             return Ok(());
         };
+
         for key in [NOT_READY, UNREACHABLE] {
             let covers = |toleration: core_v1::Toleration<'_>| {
                 matches!(toleration.effect(), "NoExecute" | "")
@@ -44,6 +45,7 @@ impl Plugin for DefaultTolerationSeconds {
             if core_v1::PodSpec::of(spec).tolerations().iter().any(covers) {
                 continue;
             }
+
             set_default(spec, "tolerations", Value::Array(Vec::new()));
             if let Some(tolerations) = spec["tolerations"].as_array_mut() {
                 tolerations.push(json!({
@@ -51,6 +53,7 @@ impl Plugin for DefaultTolerationSeconds {
                 }));
             }
         }
+
         if write.old.is_some_and(|old| {
             asks_for_fencing_late(core_v1::Pod::of(old), core_v1::Pod::of(object))
         }) {
@@ -83,6 +86,7 @@ fn asks_for_fencing_late(old: core_v1::Pod<'_>, new: core_v1::Pod<'_>) -> bool {
 
         fencing::delay(&typed)
     };
+
     !old.spec().node_name().is_empty()
         && delay(new).is_some_and(|new| delay(old).is_none_or(|old| new < old))
 }

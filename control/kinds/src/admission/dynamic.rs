@@ -19,22 +19,20 @@ use serde_json::{Value, json};
 use super::Attributes;
 
 /// What to do when a webhook or a policy cannot decide: `Fail` is the default.
-#[must_use]
 pub fn fails_closed(configuration: &Value) -> bool {
     configuration["failurePolicy"] != "Ignore"
 }
 
 /// The error for a write that a policy denies. `reason` may be empty.
-#[must_use]
 pub fn denied(write: &Attributes<'_>, message: &str, reason: &str) -> ApiError {
-    let mut error =
-        ApiError::forbidden(&write.kind.group, &write.kind.resource, write.name, message);
+    let mut error = write.forbidden(message);
     (error.code, error.reason) = match reason {
         "Unauthorized" => (401, "Unauthorized"),
         "Forbidden" => (403, "Forbidden"),
         "RequestEntityTooLarge" => (413, "RequestEntityTooLarge"),
         _ => (422, "Invalid"),
     };
+
     if let Some(Value::Object(details)) = &mut error.details {
         details.insert("causes".into(), json!([{"message": message}]));
     }

@@ -31,18 +31,15 @@ impl Plugin for HostImage {
         let Some(spec) = object_mut(object, "spec") else {
             return Ok(());
         };
+
         let given = core_v1::PodSpec::of(spec);
         let is_used = given
             .containers()
             .iter()
             .chain(given.init_containers())
             .any(|container| container.image() == HOST_IMAGE);
-        if is_used
-            && !given
-                .volumes()
-                .iter()
-                .any(|volume| volume.host_path().path() == "/")
-        {
+        let is_root = |volume: core_v1::Volume<'_>| volume.host_path().path() == "/";
+        if is_used && !given.volumes().iter().any(is_root) {
             let volume =
                 json!({"name": "kontiki-host-image", "hostPath": {"path": "/", "type": ""}});
             spec["volumes"] = given

@@ -39,11 +39,10 @@ impl Plugin for IngressWarnings {
 
 fn warnings(ingress: &Ingress, view: &dyn View) -> Vec<String> {
     let classes = view.list(NETWORKING, "ingressclasses", None);
-    let classes = Vec::from_iter(
-        classes
-            .iter()
-            .filter_map(|class| IngressClass::deserialize(class).ok()),
-    );
+    let classes: Vec<_> = classes
+        .iter()
+        .filter_map(|class| IngressClass::deserialize(class).ok())
+        .collect();
     if !OwnClasses::of(&classes).serve(ingress) {
         let exists = |name: &&String| {
             classes

@@ -50,20 +50,20 @@ impl Plugin for LimitRanger {
         if !write.creates("", "pods") && !write.resizes_pod() && !is_claim {
             return Ok(());
         }
+        // A newer limit must not block the removal of a finalizer.
         if write
             .old
             .is_some_and(|old| typed::metadata(old).deletion_timestamp().is_some())
         {
             return Ok(());
         }
+
         for range in view.list_shared("", "limitranges", write.namespace) {
+            let range = core_v1::LimitRange::of(&range);
             let errors = if is_claim {
-                claim_errors(
-                    core_v1::PersistentVolumeClaim::of(object),
-                    core_v1::LimitRange::of(&range),
-                )
+                claim_errors(core_v1::PersistentVolumeClaim::of(object), range)
             } else {
-                pod_errors(core_v1::Pod::of(object), core_v1::LimitRange::of(&range))
+                pod_errors(core_v1::Pod::of(object), range)
             };
             if !errors.is_empty() {
                 return Err(write.forbidden(&aggregate(&errors)));
@@ -74,7 +74,8 @@ impl Plugin for LimitRanger {
 }
 
 fn set_defaults(pod: &mut Value, range: core_v1::LimitRange<'_>) {
-    let (mut requests, mut limits) = (Map::new(), Map::new());
+    let mut requests = Map::new();
+    let mut limits = Map::new();
     for limit in range
         .spec()
         .limits()
@@ -92,6 +93,7 @@ fn set_defaults(pod: &mut Value, range: core_v1::LimitRange<'_>) {
             );
         }
     }
+
     let mut done = Vec::new();
     let Some(spec) = object_mut(pod, "spec") else {
         return;
@@ -117,6 +119,7 @@ fn set_defaults(pod: &mut Value, range: core_v1::LimitRange<'_>) {
             }
         }
     }
+
     if !done.is_empty()
         && let Some(annotations) =
             object_mut(pod, "metadata").and_then(|metadata| object_mut(metadata, "annotations"))
@@ -133,6 +136,7 @@ fn fill(resources: &mut Value, field: &str, defaults: &Map<String, Value>) -> Ve
     let Some(Value::Object(list)) = object_mut(resources, field) else {
         return Vec::new();
     };
+
     let mut missing: Vec<String> = defaults
         .keys()
         .filter(|name| !list.contains_key(*name))
@@ -176,23 +180,17 @@ fn pod_errors(pod: core_v1::Pod<'_>, range: core_v1::LimitRange<'_>) -> Vec<Stri
             }],
             _ => Vec::new(),
         };
+
         for check in checks {
-            errors.extend(
-                amounts(limit.min())
-                    .iter()
-                    .filter_map(|(name, min)| check.below(name, *min)),
-            );
-            errors.extend(
-                amounts(limit.max())
-                    .iter()
-                    .filter_map(|(name, max)| check.above(name, *max)),
-            );
-            let ratios = amounts(limit.max_limit_request_ratio());
-            errors.extend(
-                ratios
-                    .iter()
-                    .filter_map(|(name, ratio)| check.ratio_above(name, *ratio)),
-            );
+            for (name, min) in &amounts(limit.min()) {
+                errors.extend(check.below(name, *min));
+            }
+            for (name, max) in &amounts(limit.max()) {
+                errors.extend(check.above(name, *max));
+            }
+            for (name, ratio) in &amounts(limit.max_limit_request_ratio()) {
+                errors.extend(check.ratio_above(name, *ratio));
+            }
         }
     }
     errors
@@ -209,6 +207,7 @@ fn claim_errors(
         requests,
         limits: BTreeMap::new(),
     };
+
     let mut errors = Vec::new();
     for limit in range
         .spec()
@@ -216,16 +215,12 @@ fn claim_errors(
         .iter()
         .filter(|limit| limit.type_() == kind)
     {
-        errors.extend(
-            amounts(limit.min())
-                .iter()
-                .filter_map(|(name, min)| check.below(name, *min)),
-        );
-        errors.extend(
-            amounts(limit.max())
-                .iter()
-                .filter_map(|(name, max)| check.request_above(name, *max)),
-        );
+        for (name, min) in &amounts(limit.min()) {
+            errors.extend(check.below(name, *min));
+        }
+        for (name, max) in &amounts(limit.max()) {
+            errors.extend(check.request_above(name, *max));
+        }
     }
     errors
 }
@@ -289,6 +284,7 @@ impl Check<'_> {
         let Some(limit) = positive(&self.limits) else {
             return Some(format!("{rule}, but no limit is specified or limit is 0"));
         };
+
         #[expect(
             clippy::cast_precision_loss,
             reason = "only the displayed ratio is inexact"

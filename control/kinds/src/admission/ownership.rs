@@ -20,7 +20,6 @@ const NETWORKING: &str = "networking.k8s.io";
 
 /// Group and name of the other resources that [`check`] reads. Empty if the write cannot claim
 /// anything.
-#[must_use]
 pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str, &'static str)] {
     let service = core_v1::Service::of(object);
     let is_changed = |part: &str| {
@@ -32,6 +31,7 @@ pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str,
         !service.spec().external_ips().is_empty()
             || !service.status().load_balancer().ingress().is_empty()
     };
+
     if write.is(NETWORKING, "ingresses")
         && (is_changed("/spec") || is_changed("/metadata/annotations"))
     {
@@ -54,6 +54,7 @@ pub fn check(
     if reads(write, object).is_empty() {
         return Ok(());
     }
+
     let refusal = if write.is("", "services") {
         services::refusal(write, object, view, ranges)
     } else {

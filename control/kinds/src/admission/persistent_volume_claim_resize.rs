@@ -35,6 +35,7 @@ impl Plugin for PersistentVolumeClaimResize {
         {
             return Ok(());
         }
+
         if old.status().phase() != "Bound" {
             return Err(write.forbidden("Only bound persistent volume claims can be expanded"));
         }

@@ -35,6 +35,7 @@ impl Plugin for PodResizeValidator {
         if !write.resizes_pod() || node_name.is_empty() || is_unchanged {
             return Ok(());
         }
+
         let Some(node) = view.get("", "nodes", None, node_name) else {
             return Err(write.forbidden(&format!("node {node_name:?} not found")));
         };
@@ -50,6 +51,7 @@ impl Plugin for PodResizeValidator {
             );
             return Err(with_cause(write.forbidden(&why), "UnsupportedPlatform"));
         }
+
         let mut requested = of_pod(pod.spec(), Requirement::Requests);
         add(&mut requested, &amounts(pod.spec().overhead()));
         let allocatable = amounts(node.status().allocatable());
@@ -67,6 +69,7 @@ impl Plugin for PodResizeValidator {
         if exceeded.is_empty() {
             return Ok(());
         }
+
         let why = format!(
             "node didn't have enough allocatable resources: {}",
             exceeded.join("; ")

@@ -88,20 +88,24 @@ impl Plugin for PodSecurity {
         if write.operation == Operation::Delete {
             return Ok(());
         }
+
         let unconfigured = Settings::default();
         let settings = view.pod_security().unwrap_or(&unconfigured);
         if write.is("", "namespaces") {
             return validate_namespace(write, object, settings, view);
         }
+
         let is_pod = write.kind.group.is_empty() && write.kind.resource == "pods";
         let template = WORKLOADS
             .into_iter()
             .find(|(group, resource, _)| write.is(group, resource));
         let pod = match template {
             Some((_, _, pointer)) => object.pointer(pointer),
-            None => Some(object).filter(|_| is_pod && !HARMLESS.contains(&write.subresource)),
+            None if is_pod && !HARMLESS.contains(&write.subresource) => Some(object),
+            None => None,
         };
         let Some(pod) = pod else { return Ok(()) };
+
         if let Some(reason) = exemption(write, pod, settings) {
             write.audit.set(format!("{PREFIX}exempt"), reason);
             return Ok(());
@@ -113,6 +117,7 @@ impl Plugin for PodSecurity {
         {
             return Ok(());
         }
+
         let namespace = view
             .get_shared("", "namespaces", None, write.namespace.unwrap_or_default())
             .unwrap_or_default();
@@ -128,7 +133,9 @@ impl Plugin for PodSecurity {
                 .audit
                 .set(format!("{PREFIX}audit-violations"), message);
         }
+
         let enforced = checks::evaluate(policy.enforce, core_v1::Pod::of(pod));
+        // A workload is only warned about. Its pods are rejected when they are created.
         if is_pod && !enforced.is_empty() {
             let why = format!(
                 "violates PodSecurity \"{}\": {}",
@@ -181,7 +188,9 @@ fn validate_namespace(
     if !errors.is_empty() && errors != old_errors {
         return Err(ApiError::invalid("", "Namespace", write.name, &errors));
     }
-    let (new, old) = (policy.enforce, old_policy.enforce);
+
+    let new = policy.enforce;
+    let old = old_policy.enforce;
     let is_laxer = new.minor == old.minor && new.level <= old.level;
     let is_tightened =
         write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer;
@@ -235,6 +244,7 @@ fn existing_pods(namespace: &str, standard: Standard, pods: &[Value]) -> Vec<Str
                 .push(typed::metadata(pod).name());
         }
     }
+
     let describe = |(reasons, pods): (String, Vec<&str>)| {
         let first = pods.iter().min().copied().unwrap_or_default();
         match pods.len() {
@@ -292,7 +302,8 @@ impl Policy {
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = typed::metadata(namespace).labels();
         let label = |name: &str| labels.get(&format!("{PREFIX}{name}"));
-        let (mut policy, mut errors) = (defaults, Vec::new());
+        let mut policy = defaults;
+        let mut errors = Vec::new();
         let mut read = |mode: &str, standard: &mut Standard, fallback: Level| -> bool {
             let mut invalid = |name: &str, value: &str, detail: &str| {
                 errors.push(FieldError::invalid(
@@ -310,6 +321,7 @@ impl Policy {
                 }
                 None => {}
             }
+
             let name = format!("{mode}-version");
             if let Some(value) = label(&name) {
                 match parse_version(value) {
@@ -319,9 +331,13 @@ impl Policy {
             }
             matches!(level, Some((_, Some(_))))
         };
+
         let has_enforce = read("enforce", &mut policy.enforce, Level::Restricted);
         read("warn", &mut policy.warn, Level::Privileged);
         read("audit", &mut policy.audit, Level::Privileged);
+
+        // Warnings follow the enforced level, so that a workload's author hears of its rejected
+        // pods.
         if label("warn").is_none() && has_enforce && policy.enforce.level > policy.warn.level {
             policy.warn.level = policy.enforce.level;
             if label("warn-version").is_none() {
@@ -351,7 +367,10 @@ fn parse_version(text: &str) -> Option<Option<u32>> {
     let minor = text.strip_prefix("v1.")?;
     let is_number = minor.bytes().all(|byte| byte.is_ascii_digit())
         && (minor == "0" || !minor.starts_with('0'));
-    minor.parse().ok().filter(|_| is_number).map(Some)
+    if !is_number {
+        return None;
+    }
+    minor.parse().ok().map(Some)
 }
 
 impl fmt::Display for Standard {

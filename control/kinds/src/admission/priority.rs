@@ -38,6 +38,7 @@ impl Plugin for Priority {
         if !write.is("", "pods") {
             return Ok(());
         }
+
         match (write.operation, write.old) {
             (Operation::Create, _) => set_priority(write, object, view),
             // Clients may send a pod without the fields that were computed for it.
@@ -69,6 +70,7 @@ impl Plugin for Priority {
         {
             return Ok(());
         }
+
         match default_class(view) {
             Some(class)
                 if write.operation == Operation::Create
@@ -102,26 +104,21 @@ fn set_priority(write: &Attributes<'_>, pod: &mut Value, view: &dyn View) -> Res
         value,
         policy,
     } = class;
-    if let Some(given) = core_v1::Pod::of(pod)
-        .spec()
-        .priority()
-        .filter(|given| *given != value)
-    {
+
+    let spec = core_v1::Pod::of(pod).spec();
+    if let Some(given) = spec.priority().filter(|given| *given != value) {
         return Err(write.forbidden(&format!(
             "the integer value of priority ({given}) must not be provided in pod spec; priority admission controller \
              computed {value} from the given PriorityClass name"
         )));
     }
-    if let Some(given) = core_v1::Pod::of(pod)
-        .spec()
-        .preemption_policy()
-        .filter(|given| *given != policy)
-    {
+    if let Some(given) = spec.preemption_policy().filter(|given| *given != policy) {
         return Err(write.forbidden(&format!(
             "the string value of PreemptionPolicy ({given}) must not be provided in pod spec; priority admission controller \
              computed {policy} from the given PriorityClass name"
         )));
     }
+
     if !name.is_empty() {
         set(pod, "/spec", "priorityClassName", name);
     }

@@ -45,14 +45,12 @@ impl Plugin for ResourceQuota {
 }
 
 /// Whether any quota limits this write.
-#[must_use]
 pub fn applies(write: &Attributes<'_>, view: &dyn View) -> bool {
     !quotas(write, view).is_empty()
 }
 
 /// Whether the write is one of the frequent updates that concern quotas only by a change of scope,
 /// and changes none.
-#[must_use]
 pub fn keeps_scopes(write: &Attributes<'_>, object: &Value) -> bool {
     let scopes = |object| Scopes::of(&write.kind.resource, object);
     (write.is("", "pods") || write.subresource == "status")
@@ -60,20 +58,15 @@ pub fn keeps_scopes(write: &Attributes<'_>, object: &Value) -> bool {
 }
 
 /// The quotas that limit this write.
-#[must_use]
 pub fn quotas(write: &Attributes<'_>, view: &dyn View) -> Vec<Arc<Value>> {
-    let mut quotas = if is_charged(write) {
-        view.list_shared("", "resourcequotas", write.namespace)
-    } else {
-        Vec::new()
-    };
+    if !is_charged(write) {
+        return Vec::new();
+    }
+
+    let mut quotas = view.list_shared("", "resourcequotas", write.namespace);
     quotas.retain(|quota| {
-        !limited(
-            &hard(core_v1::ResourceQuota::of(quota)),
-            &write.kind.group,
-            &write.kind.resource,
-        )
-        .is_empty()
+        let hard = hard(core_v1::ResourceQuota::of(quota));
+        !limited(&hard, &write.kind.group, &write.kind.resource).is_empty()
     });
     quotas
 }
@@ -88,10 +81,9 @@ pub fn check(
     quotas: &[Arc<Value>],
     present: &Totals,
 ) -> Result<Usage, ApiError> {
-    let (new, old) = (
-        Usage::of(write.kind, object),
-        write.old.map(|old| Usage::of(write.kind, old)),
-    );
+    let new = Usage::of(write.kind, object);
+    let old = write.old.map(|old| Usage::of(write.kind, old));
+
     for quota in quotas.iter().filter(|quota| new.scopes.match_all(quota)) {
         let name = typed::metadata(quota).name();
         let limits = limited(
@@ -100,6 +92,7 @@ pub fn check(
             &write.kind.resource,
         );
         let counted = old.as_ref().filter(|old| old.scopes.match_all(quota));
+
         // A pod that is older than the quota may lack requests, and still be updated.
         if write.is("", "pods")
             && counted.is_none()
@@ -107,6 +100,8 @@ pub fn check(
         {
             return Err(write.forbidden(&format!("failed quota: {name}: {why}")));
         }
+
+        // Only growth is charged, so an object can shrink in a namespace that is over its quota.
         let mut requested = masked(&new.amounts, &limits);
         if let Some(old) = counted {
             for (resource, amount) in &mut requested {
@@ -114,6 +109,7 @@ pub fn check(
             }
         }
         requested.retain(|_, amount| amount.nanos > 0);
+
         let mut used = zeroed(&limits);
         present
             .within(quota)
@@ -130,6 +126,7 @@ pub fn check(
             )));
         }
     }
+
     Ok(new)
 }
 
@@ -154,7 +151,6 @@ fn is_charged(write: &Attributes<'_>) -> bool {
 }
 
 /// The status of a quota, given the namespace's kinds by group and resource, and their objects.
-#[must_use]
 pub fn status<'a>(
     quota: &Value,
     kinds: impl IntoIterator<Item = (&'a str, &'a str)>,
@@ -195,18 +191,11 @@ fn used(
 }
 
 fn zeroed(amounts: &Amounts) -> Amounts {
-    amounts
-        .keys()
-        .map(|name| {
-            (
-                name.clone(),
-                Quantity {
-                    nanos: 0,
-                    format: Format::DecimalSi,
-                },
-            )
-        })
-        .collect()
+    let zero = Quantity {
+        nanos: 0,
+        format: Format::DecimalSi,
+    };
+    amounts.keys().map(|name| (name.clone(), zero)).collect()
 }
 
 /// The quota's limits. Its status has them once a controller has seen the quota.

@@ -48,7 +48,7 @@ impl Plugin for RuntimeClass {
             }
             set(object, "/spec", "overhead", overhead.json().clone());
         }
-        place(write, object, class.scheduling())
+        add_scheduling(write, object, class.scheduling())
     }
 
     fn validate(
@@ -61,15 +61,14 @@ impl Plugin for RuntimeClass {
         if !write.creates("", "pods") {
             return Ok(());
         }
+
         let class = class_of(write, pod, view)?.unwrap_or_default();
-        let (wanted, given) = (
-            node_v1::RuntimeClass::of(&class).overhead().pod_fixed(),
-            pod.spec().overhead(),
-        );
-        match (wanted.is_present(), given.is_present()) { (false, true) => {
-                Err(write
-                    .forbidden("pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead"))
-            }
+        let wanted = node_v1::RuntimeClass::of(&class).overhead().pod_fixed();
+        let given = pod.spec().overhead();
+        match (wanted.is_present(), given.is_present()) {
+        (false, true) => Err(write.forbidden(
+        "pod rejected: Pod Overhead set without corresponding RuntimeClass defined Overhead",
+        )),
             (true, _) if amounts(wanted) != amounts(given) => Err(write.forbidden(MISMATCH)),
             _ => Ok(()),
         }
@@ -90,7 +89,7 @@ fn class_of(
     }
 }
 
-fn place(
+fn add_scheduling(
     write: &Attributes<'_>,
     pod: &mut Value,
     scheduling: node_v1::Scheduling<'_>,
@@ -98,6 +97,7 @@ fn place(
     let Some(spec) = object_mut(pod, "spec") else {
         return Ok(());
     };
+
     let selector: Map<String, Value> = scheduling
         .node_selector()
         .iter()
@@ -118,6 +118,7 @@ fn place(
             own.insert(key, value);
         }
     }
+
     let added: Vec<Value> = scheduling.tolerations().as_slice().to_vec();
     if !added.is_empty() {
         set_default(spec, "tolerations", Value::Array(Vec::new()));

@@ -42,6 +42,7 @@ impl Plugin for ServiceAccount {
         if !write.creates("", "pods") || is_mirror(object) {
             return Ok(());
         }
+
         let uid = typed::metadata(object).uid().to_owned();
         let Some(spec) = object_mut(object, "spec") else {
             return Ok(());
@@ -84,16 +85,15 @@ impl Plugin for ServiceAccount {
         if !write.creates("", "pods") && !adds_containers {
             return Ok(());
         }
+
         let spec = core_v1::Pod::of(object).spec();
         if is_mirror(object) {
             return mirror_error(spec).map_or(Ok(()), |why| Err(write.forbidden(why)));
         }
+
         let account = account(write, spec, view)?;
-        if typed::metadata(&account)
-            .annotations()
-            .get(ENFORCE_ANNOTATION)
-            != Some("true")
-        {
+        let annotations = typed::metadata(&account).annotations();
+        if annotations.get(ENFORCE_ANNOTATION) != Some("true") {
             return Ok(());
         }
         secret_error(spec, core_v1::ServiceAccount::of(&account))
@@ -108,10 +108,8 @@ fn account(
     spec: core_v1::PodSpec<'_>,
     view: &dyn View,
 ) -> Result<Arc<Value>, ApiError> {
-    let (namespace, name) = (
-        write.namespace.unwrap_or_default(),
-        spec.service_account_name(),
-    );
+    let namespace = write.namespace.unwrap_or_default();
+    let name = spec.service_account_name();
     match view.get_shared("", "serviceaccounts", write.namespace, name) {
         Some(account) => Ok(account),
         None if name == DEFAULT_ACCOUNT => Ok(Arc::new(json!({}))),
@@ -186,6 +184,7 @@ fn secret_error(
             return why(format!("volume with secret.secretName={name:?}"));
         }
     }
+
     let kinds = [
         (spec.init_containers(), "init container"),
         (spec.containers(), "container"),
@@ -216,6 +215,7 @@ fn secret_error(
             }
         }
     }
+
     let mut pull_secrets = spec
         .image_pull_secrets()
         .iter()
@@ -250,6 +250,7 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
     let name = present
         .clone()
         .unwrap_or_else(|| format!("{TOKEN_VOLUME_PREFIX}{suffix}"));
+
     let mut mounted = false;
     for list in ["initContainers", "containers"] {
         for container in items_mut(spec, list) {
@@ -270,6 +271,7 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
     if !mounted || present.is_some() {
         return;
     }
+
     let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
     let certificate = json!({"key": "ca.crt", "path": "ca.crt"});
     let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [

@@ -25,15 +25,11 @@ impl Plugin for TaintNodesByCondition {
     ) -> Result<(), ApiError> {
         let is_not_ready =
             |taint: core_v1::Taint<'_>| taint.key() == NOT_READY && taint.effect() == "NoSchedule";
-        if !write.creates("", "nodes")
-            || core_v1::Node::of(object)
-                .spec()
-                .taints()
-                .iter()
-                .any(is_not_ready)
-        {
+        let taints = core_v1::Node::of(object).spec().taints();
+        if !write.creates("", "nodes") || taints.iter().any(is_not_ready) {
             return Ok(());
         }
+
         let Some(spec) = object_mut(object, "spec") else {
             return Ok(());
         };

@@ -95,6 +95,7 @@ impl Plugin for Unserved {
                 write.kind.kind, write.name
             ));
         }
+
         for (_, path, missing) in UNSERVED_FIELDS
             .iter()
             .filter(|(kind, ..)| *kind == write.kind.kind)

@@ -10,7 +10,6 @@ use super::field_rules::IP_RULE;
 const BLOCK_RULE: &str = "must be a valid CIDR value, (e.g. 10.9.8.0/24 or 2001:db8::/64)";
 
 /// Why the text is not an address in an unambiguous form, if so.
-#[must_use]
 pub(crate) fn address_error(text: &str) -> Option<&'static str> {
     match text.parse::<IpAddr>() {
         Ok(IpAddr::V6(address)) if address.to_ipv4_mapped().is_some() => {
@@ -23,7 +22,6 @@ pub(crate) fn address_error(text: &str) -> Option<&'static str> {
 }
 
 /// Like [`address_error`], but the address must also be in its shortest form.
-#[must_use]
 pub(crate) fn canonical_address_error(text: &str) -> Option<String> {
     if let Some(error) = address_error(text) {
         return Some(error.to_owned());
@@ -33,7 +31,6 @@ pub(crate) fn canonical_address_error(text: &str) -> Option<String> {
 }
 
 /// Why traffic of a Service must not be sent to this address, if so.
-#[must_use]
 pub(crate) fn endpoint_error(address: IpAddr) -> Option<String> {
     let (is_link_local, is_local_multicast) = match address {
         IpAddr::V4(address) => (
@@ -45,6 +42,7 @@ pub(crate) fn endpoint_error(address: IpAddr) -> Option<String> {
             address.segments()[0] & 0xff0f == 0xff02,
         ),
     };
+
     let why = if address.is_unspecified() {
         return Some(format!("may not be unspecified ({address})"));
     } else if address.is_loopback() {
@@ -71,12 +69,11 @@ impl Block {
     /// Why the text is not a block.
     pub(crate) fn parse(text: &str) -> Result<Self, &'static str> {
         let (address, length) = text.split_once('/').ok_or(BLOCK_RULE)?;
-        let is_number = !length.is_empty() && length.bytes().all(|byte| byte.is_ascii_digit());
-        let bits = length
-            .parse::<u8>()
-            .ok()
-            .filter(|_| is_number)
-            .ok_or(BLOCK_RULE)?;
+        // `parse` would accept a sign.
+        if !length.bytes().all(|byte| byte.is_ascii_digit()) {
+            return Err(BLOCK_RULE);
+        }
+        let bits: u8 = length.parse().map_err(|_| BLOCK_RULE)?;
         let parsed = match address.parse::<IpAddr>() {
             Ok(parsed) => parsed,
             Err(_) if has_leading_zeros(address) => {
@@ -84,6 +81,7 @@ impl Block {
             }
             Err(_) => return Err(BLOCK_RULE),
         };
+
         if bits > bits_of(parsed) {
             return Err(BLOCK_RULE);
         }
@@ -93,6 +91,7 @@ impl Block {
         if matches!(parsed, IpAddr::V6(address) if address.to_ipv4_mapped().is_some()) {
             return Err("must not have an IPv4-mapped IPv6 address");
         }
+
         let block = Self {
             address: parsed,
             length: bits,
@@ -104,7 +103,6 @@ impl Block {
     }
 
     /// Whether `other` is a part of this block, but not all of it.
-    #[must_use]
     pub(crate) fn strictly_contains(self, other: Self) -> bool {
         let outer = Self {
             address: other.address,

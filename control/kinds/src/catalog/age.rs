@@ -7,7 +7,6 @@ use jiff::Timestamp;
 
 /// The age at `now`, as `5s`, `2m30s`, `3h` or `2d5h`; `<unknown>` unless both are valid RFC 3339
 /// times.
-#[must_use]
 pub(crate) fn since(then: &str, now: &str) -> String {
     match (parse_us(then), parse_us(now)) {
         (Some(then), Some(now)) => human(now - then),
@@ -16,11 +15,13 @@ pub(crate) fn since(then: &str, now: &str) -> String {
 }
 
 /// Upstream's `duration.HumanDuration`: at most two units, less precise the longer the duration.
-#[must_use]
 pub(crate) fn human(duration_us: i64) -> String {
     let seconds = duration_us / 1_000_000;
-    let (minutes, hours) = (seconds / 60, seconds / 3600);
-    let (days, years) = (hours / 24, hours / 24 / 365);
+    let minutes = seconds / 60;
+    let hours = seconds / 3600;
+    let days = hours / 24;
+    let years = hours / 24 / 365;
+
     if seconds < -1 {
         "<invalid>".to_owned()
     } else if seconds < 0 {
@@ -55,7 +56,6 @@ fn pair(large: i64, large_unit: char, small: i64, small_unit: char) -> String {
 }
 
 /// Microseconds since the Unix epoch, or `None` if `text` is not an RFC 3339 time.
-#[must_use]
 pub(crate) fn parse_us(text: &str) -> Option<i64> {
     text.parse::<Timestamp>()
         .ok()

@@ -11,7 +11,6 @@ use super::{
 static KINDS: LazyLock<Vec<Arc<Kind>>> = LazyLock::new(|| parse(include_str!("kinds.txt")));
 
 /// All built-in kinds, in discovery order.
-#[must_use]
 pub fn kinds() -> &'static [Arc<Kind>] {
     &KINDS
 }
@@ -20,7 +19,6 @@ pub fn kinds() -> &'static [Arc<Kind>] {
 ///
 /// # Panics
 /// If there is none.
-#[must_use]
 pub fn kind(group: &str, resource: &str) -> &'static Arc<Kind> {
     let found = KINDS
         .iter()
@@ -208,6 +206,7 @@ fn parse_kind(line: &str) -> Kind {
             .find_map(|option| option.strip_prefix(name)?.strip_prefix('='))
     };
     let (group, version) = group_version.split_once('/').unwrap_or(("", group_version));
+
     Kind {
         group: group.to_owned(),
         version: version.to_owned(),
@@ -227,10 +226,8 @@ fn parse_kind(line: &str) -> Kind {
 
 fn parse_subresource(line: &str, kind: &Kind) -> Subresource {
     let mut words = line.split(' ');
-    let (name, verbs) = (
-        words.next().unwrap_or_default(),
-        words.next().unwrap_or_default(),
-    );
+    let name = words.next().unwrap_or_default();
+    let verbs = words.next().unwrap_or_default();
     let (group, version, body) = match words
         .next()
         .map(|body| body.rsplit_once('/').expect("a version and a kind"))
@@ -245,6 +242,7 @@ fn parse_subresource(line: &str, kind: &Kind) -> Subresource {
             (group, version, body)
         }
     };
+
     Subresource {
         name: name.to_owned(),
         kind: body.to_owned(),

@@ -16,7 +16,6 @@ pub struct Catalog {
 
 impl Catalog {
     /// The kinds of this server and these custom ones, which never replace or overlap them.
-    #[must_use]
     pub fn new(custom: impl IntoIterator<Item = Arc<Kind>>) -> Self {
         let custom = custom.into_iter().filter(|kind| !Self::overlaps(kind));
         Self::of(own().cloned().chain(custom).collect())
@@ -38,7 +37,6 @@ impl Catalog {
 
     /// Whether a custom kind's group-version is built in, or its objects would lie among those of a
     /// built-in kind.
-    #[must_use]
     pub fn overlaps(custom: &Kind) -> bool {
         own().any(|kind| {
             (&kind.group, &kind.version) == (&custom.group, &custom.version)
@@ -47,7 +45,6 @@ impl Catalog {
     }
 
     /// All kinds, in discovery order.
-    #[must_use]
     pub fn kinds(&self) -> &[Arc<Kind>] {
         &self.kinds
     }
@@ -62,7 +59,6 @@ impl Catalog {
     }
 
     /// The kind of a resource, such as `pods`.
-    #[must_use]
     pub fn find(&self, group: &str, version: &str, resource: &str) -> Option<&Arc<Kind>> {
         let named = self.index.get(resource)?.iter().map(|at| &self.kinds[*at]);
         named

@@ -20,6 +20,7 @@ pub(crate) fn signer_name(name: &str, path: &str, errors: &mut Vec<FieldError>) 
         errors.push(FieldError::invalid(path, &json!(name), detail));
         return;
     };
+
     let first_invalid = |text: &str, rule: fn(&str) -> Option<String>| {
         let mut labels = text
             .split('.')

@@ -50,12 +50,15 @@ impl Claims {
         {
             return;
         }
+
         let resume_at = self.resume_at.get_mut();
         for claim in &claims {
             if let Claim::PodRange(range) = claim {
                 resume_at.retain(|_, at| *range >= *at || !range.overlaps(*at));
             }
         }
+
+        // A range that becomes free may lie before any point of resumption.
         if let Some((holder, held)) = self.by_holder.remove_entry(holder) {
             for claim in held {
                 if matches!(claim, Claim::PodRange(_)) && !claims.contains(&claim) {
@@ -64,6 +67,7 @@ impl Claims {
                 self.sorted.remove(&(claim, holder.clone()));
             }
         }
+
         if !claims.is_empty() {
             let holder = Arc::<str>::from(holder);
             self.sorted
@@ -103,7 +107,6 @@ pub struct Taken<'a> {
 }
 
 impl Taken<'_> {
-    #[must_use]
     pub fn contains(&self, claim: &Claim) -> bool {
         let mut holders = self
             .stored

@@ -28,10 +28,9 @@ impl Column {
         description: &'static str,
         priority: i32,
     ) -> Self {
-        let (name, kind) = (Cow::Borrowed(name), Cow::Borrowed(kind));
         Self {
-            name,
-            kind,
+            name: Cow::Borrowed(name),
+            kind: Cow::Borrowed(kind),
             format: Cow::Borrowed(""),
             description: Cow::Borrowed(description),
             priority,
@@ -39,19 +38,16 @@ impl Column {
     }
 
     /// A text column.
-    #[must_use]
     pub const fn text(name: &'static str, description: &'static str) -> Self {
         Self::new(name, "string", description, 0)
     }
 
     /// A numeric column.
-    #[must_use]
     pub const fn number(name: &'static str, description: &'static str) -> Self {
         Self::new(name, "integer", description, 0)
     }
 
     /// A text column shown only with `-o wide`.
-    #[must_use]
     pub const fn wide(name: &'static str, description: &'static str) -> Self {
         Self::new(name, "string", description, 1)
     }
@@ -79,7 +75,6 @@ pub static CREATED_AT_COLUMNS: [Column; 2] = [
 ];
 
 /// The cells of [`CREATED_AT_COLUMNS`].
-#[must_use]
 pub fn created_at_cells(object: &Value) -> Vec<Value> {
     vec![
         name_cell(object),
@@ -94,7 +89,6 @@ static PUBLISHED: LazyLock<HashMap<&str, Vec<Column>>> =
 ///
 /// # Panics
 /// If it has none.
-#[must_use]
 pub fn published(kind: &str) -> &'static [Column] {
     PUBLISHED
         .get(kind)
@@ -138,13 +132,11 @@ fn parse_column(line: &'static str) -> Column {
     }
 }
 
-#[must_use]
 pub fn name_cell(object: &Value) -> Value {
     typed::metadata(object).name().into()
 }
 
 /// The age of the object, such as `5s` or `2d5h`.
-#[must_use]
 pub fn age_cell(object: &Value, now: &str) -> Value {
     let created = typed::metadata(object)
         .creation_timestamp()

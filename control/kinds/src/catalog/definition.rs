@@ -48,24 +48,20 @@ pub struct Subresource {
 
 impl Kind {
     /// Whether objects exist. Reviews and bindings are only created.
-    #[must_use]
     pub fn is_stored(&self) -> bool {
         self.verbs.iter().any(|verb| verb == "watch")
     }
 
     /// `v1` or `coordination.k8s.io/v1`.
-    #[must_use]
     pub fn api_version(&self) -> String {
         super::group_version(&self.group, &self.version)
     }
 
-    #[must_use]
     pub fn gvk(&self) -> Gvk {
         Gvk::new(&self.group, &self.version, &self.kind)
     }
 
     /// How objects merge when they are applied.
-    #[must_use]
     pub fn type_ref(&self) -> TypeRef<'_> {
         match self.strategy.custom() {
             Some(custom) => TypeRef::of_schema(custom.schema()),
@@ -76,7 +72,6 @@ impl Kind {
     }
 
     /// What users of this API version are warned of.
-    #[must_use]
     pub fn deprecation(&self) -> Option<String> {
         match (self.group.as_str(), self.resource.as_str()) {
             ("", "componentstatuses") => {
@@ -90,7 +85,6 @@ impl Kind {
         }
     }
 
-    #[must_use]
     pub fn subresource(&self, name: &str) -> Option<&Subresource> {
         self.subresources
             .iter()
@@ -98,7 +92,6 @@ impl Kind {
     }
 
     /// Everything that published documents depend on, as text.
-    #[must_use]
     pub fn fingerprint(&self) -> String {
         let mut text = format!(
             "{}/{}/{} {} {}\n",

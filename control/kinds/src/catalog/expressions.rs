@@ -13,7 +13,6 @@ pub(crate) struct Scope {
 
 impl Scope {
     /// Expressions that select devices.
-    #[must_use]
     pub(crate) fn device() -> Self {
         Self {
             variables: vec![("device", Type::Dyn)],
@@ -22,7 +21,6 @@ impl Scope {
     }
 
     /// Match conditions of webhooks, and all expressions of policies.
-    #[must_use]
     pub(crate) fn admission() -> Self {
         let mut variables = ["object", "oldObject", "request", "namespaceObject"]
             .map(|name| (name, Type::Dyn))
@@ -75,6 +73,7 @@ pub(crate) fn compiled(
             )
         }
     };
+
     errors.push(FieldError::invalid(path, &json!(text), &why));
     Type::Dyn
 }

@@ -83,9 +83,9 @@ pub(crate) fn none_negative<'a>(
 }
 
 /// The fields of `spec` must not change.
-#[must_use]
 pub(crate) fn immutable(new: &Value, old: &Value, fields: &[&str]) -> Vec<FieldError> {
-    let (new, old) = (&new["spec"], &old["spec"]);
+    let new = &new["spec"];
+    let old = &old["spec"];
     let changed = fields
         .iter()
         .filter(|field| !json_fields::same(&new[**field], &old[**field]));

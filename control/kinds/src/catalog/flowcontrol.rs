@@ -16,10 +16,8 @@ fn conditions(object: &Value, errors: &mut Vec<FieldError>) {
     let conditions = items(object, "/status/conditions");
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
-        let (path, name) = (
-            format!("status.conditions[{index}].type"),
-            meta_v1::Condition::of(condition).type_(),
-        );
+        let path = format!("status.conditions[{index}].type");
+        let name = meta_v1::Condition::of(condition).type_();
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(path.as_str(), &json!(name)));
         }

@@ -34,7 +34,6 @@ pub(crate) fn at_most_all(value: &Value, path: &str, errors: &mut Vec<FieldError
 }
 
 /// Whether the value is 0, `0%` or not a number.
-#[must_use]
 pub(crate) fn is_zero(value: &Value) -> bool {
     match value {
         Value::String(text) => percent(text).or_else(|| text.parse().ok()).unwrap_or(0) == 0,
@@ -43,7 +42,6 @@ pub(crate) fn is_zero(value: &Value) -> bool {
 }
 
 /// The value as shown in a table cell, or `absent`.
-#[must_use]
 pub(crate) fn shown(value: &Value, absent: &str) -> String {
     match value {
         Value::String(text) => text.clone(),

@@ -5,7 +5,6 @@ use kontiki_schema::json;
 use serde_json::{Map, Value};
 
 /// The string at `pointer`, or `""`.
-#[must_use]
 pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
     json::pointer(value, pointer)
         .and_then(Value::as_str)
@@ -13,13 +12,11 @@ pub fn text<'a>(value: &'a Value, pointer: &str) -> &'a str {
 }
 
 /// The integer at `pointer`.
-#[must_use]
 pub fn integer(value: &Value, pointer: &str) -> Option<i64> {
     json::pointer(value, pointer).and_then(Value::as_i64)
 }
 
 /// The boolean at `pointer`, or `false`.
-#[must_use]
 pub fn flag(value: &Value, pointer: &str) -> bool {
     json::pointer(value, pointer)
         .and_then(Value::as_bool)
@@ -27,7 +24,6 @@ pub fn flag(value: &Value, pointer: &str) -> bool {
 }
 
 /// The items of the array at `pointer`, or none.
-#[must_use]
 pub fn items<'a>(value: &'a Value, pointer: &str) -> &'a [Value] {
     json::pointer(value, pointer)
         .and_then(Value::as_array)
@@ -46,7 +42,6 @@ pub fn entries<'a>(
 }
 
 /// Whether the value at `pointer` is neither absent, null, `""`, `[]` nor `{}`.
-#[must_use]
 pub fn is_set(value: &Value, pointer: &str) -> bool {
     match json::pointer(value, pointer) {
         None | Some(Value::Null) => false,
@@ -58,7 +53,6 @@ pub fn is_set(value: &Value, pointer: &str) -> bool {
 }
 
 /// Whether two values are equal, if absent, null, `""`, `[]` and `{}` are.
-#[must_use]
 pub fn same(a: &Value, b: &Value) -> bool {
     match (a, b) {
         _ if json::equal(a, b) || (!is_set(a, "") && !is_set(b, "")) => true,
@@ -132,7 +126,6 @@ pub fn remove(value: &mut Value, key: &str) -> Option<Value> {
 }
 
 /// A label map as shown in a table: `a=b,c=d` sorted by key, or `<none>`.
-#[must_use]
 pub fn labels_text(labels: Option<&Value>) -> String {
     let mut pairs: Vec<String> = labels
         .and_then(Value::as_object)
@@ -149,13 +142,11 @@ pub fn labels_text(labels: Option<&Value>) -> String {
 }
 
 /// `text`, or `<none>` if it is empty.
-#[must_use]
 pub fn or_none(text: &str) -> &str {
     if text.is_empty() { "<none>" } else { text }
 }
 
 /// `first`, or `second` if `first` is empty.
-#[must_use]
 pub fn first_set<'a>(first: &'a str, second: &'a str) -> &'a str {
     if first.is_empty() { second } else { first }
 }
@@ -183,7 +174,6 @@ pub fn keep_field(new: &mut Value, old: &Value, field: &str) {
 }
 
 /// A string field of `metadata`, or `""`.
-#[must_use]
 pub fn meta<'a>(object: &'a Value, field: &str) -> &'a str {
     let metadata = json::pointer(object, "/metadata").and_then(Value::as_object);
     metadata

@@ -18,6 +18,7 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
         &format!("{path}.matchLabels"),
         errors,
     );
+
     for (index, requirement) in selector.match_expressions().iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
         let values = requirement.values().to_vec();
@@ -40,6 +41,7 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 ));
             }
         }
+
         checks::named(
             names::qualified_name_errors,
             requirement.key(),
@@ -58,7 +60,6 @@ pub fn validate(selector: &Value, path: &str, errors: &mut Vec<FieldError>) {
 }
 
 /// The errors of [`validate`]. A selector without errors can be evaluated.
-#[must_use]
 pub fn errors(selector: &Value, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     validate(selector, path, &mut errors);
@@ -67,32 +68,31 @@ pub fn errors(selector: &Value, path: &str) -> Vec<FieldError> {
 
 /// Whether a valid selector selects the labels. An empty one selects everything, an absent one
 /// nothing.
-#[must_use]
 pub fn matches(selector: &Value, labels: &Value) -> bool {
     let selector = meta_v1::LabelSelector::of(selector);
     if !selector.is_present() {
         return false;
     }
+
     let equal = selector
         .match_labels()
         .iter()
         .all(|(key, value)| labels.get(key) == Some(&json!(value)));
     equal
         && selector.match_expressions().iter().all(|requirement| {
-            let (key, values) = (requirement.key(), requirement.values().to_vec());
+            let key = requirement.key();
+            let values = requirement.values().to_vec();
             LabelTerm::new(key, requirement.operator(), values).matches(labels[key].as_str())
         })
 }
 
 /// Whether the selector has no requirement at all.
-#[must_use]
 pub fn is_empty(selector: &Value) -> bool {
     let selector = meta_v1::LabelSelector::of(selector);
     selector.match_labels().iter().next().is_none() && selector.match_expressions().is_empty()
 }
 
 /// [`syntax`] for table cells: `<none>` if the selector is empty.
-#[must_use]
 pub fn shown(selector: &Value) -> String {
     or_none(&syntax(selector)).to_owned()
 }

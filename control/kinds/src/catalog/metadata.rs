@@ -37,6 +37,7 @@ pub(crate) fn for_create(
             set_meta(object, "name", Some(ctx.uid.clone().into()));
         }
     }
+
     drop_server_fields(object);
     set_meta(object, "uid", Some(ctx.uid.clone().into()));
     set_meta(object, "creationTimestamp", Some(ctx.now.clone().into()));
@@ -178,6 +179,7 @@ pub(crate) fn order(object: &mut Value) {
         ordered.append(map);
         *map = ordered;
     }
+
     if let Some(Value::Object(metadata)) = map.get_mut("metadata") {
         metadata.sort_keys();
     }
@@ -186,17 +188,15 @@ pub(crate) fn order(object: &mut Value) {
 /// Validates the metadata of an object before it is stored.
 pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (name, prefix) = (
-        typed::metadata(object).name(),
-        typed::metadata(object).generate_name(),
-    );
+    let name = typed::metadata(object).name();
+    let prefix = typed::metadata(object).generate_name();
+
     // A name may continue after a hyphen, but not end with it.
     let example = prefix
         .strip_suffix('-')
         .map_or_else(|| prefix.to_owned(), |start| format!("{start}a"));
-    if let Some(why) = Some(example)
-        .filter(|example| !example.is_empty())
-        .and_then(|name| kind.strategy.validate_name(&name))
+    if !example.is_empty()
+        && let Some(why) = kind.strategy.validate_name(&example)
     {
         errors.push(FieldError::invalid(
             "metadata.generateName",
@@ -204,6 +204,7 @@ pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
             &why,
         ));
     }
+
     if name.is_empty() {
         errors.push(FieldError::required(
             "metadata.name",
@@ -212,6 +213,7 @@ pub(crate) fn validate(kind: &Kind, object: &Value) -> Vec<FieldError> {
     } else if let Some(why) = kind.strategy.validate_name(name) {
         errors.push(FieldError::invalid("metadata.name", &name.into(), &why));
     }
+
     let metadata = typed::metadata(object);
     errors.extend(validate_texts(metadata));
     // Definitions of APIs and custom resources may have any finalizers.
@@ -266,6 +268,7 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::type_invalid(path, "must be a map of strings"));
         return;
     };
+
     let mut size = 0;
     for (key, value) in annotations {
         for why in names::qualified_name_errors(&key.to_lowercase()) {
@@ -309,6 +312,7 @@ fn validate_finalizers(
             )),
         }
     }
+
     let has = |name: &str| finalizers.iter().any(|f| f == name);
     if has("orphan") && has("foregroundDeletion") {
         let why = "finalizer foregroundDeletion and orphan cannot be both set";

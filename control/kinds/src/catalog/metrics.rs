@@ -29,7 +29,6 @@ pub(super) fn kinds() -> &'static [Arc<Kind>] {
 
 /// The NodeMetrics of a Node, from its agent's `/stats/summary`. `None` if its usage is not known
 /// yet.
-#[must_use]
 pub fn of_node(node: &Value, summary: &Value) -> Option<Value> {
     let stats = &summary["node"];
     let mut metrics = metrics("NodeMetrics", node, stats)?;
@@ -39,7 +38,6 @@ pub fn of_node(node: &Value, summary: &Value) -> Option<Value> {
 
 /// The PodMetrics of a Pod, from the summary of its node's agent. `None` if its usage is not known
 /// yet.
-#[must_use]
 pub fn of_pod(pod: &Value, summary: &Value) -> Option<Value> {
     let pods = summary["pods"].as_array()?;
     let stats = pods
@@ -71,6 +69,7 @@ fn metrics(kind: &str, object: &Value, stats: &Value) -> Option<Value> {
     let at = at
         .split_once('.')
         .map_or_else(|| at.to_owned(), |(seconds, _)| format!("{seconds}Z"));
+
     let mut metadata = json!({"name": object["metadata"]["name"], "creationTimestamp": at});
     for field in ["namespace", "labels"] {
         if let Some(value) = object["metadata"].get(field) {

@@ -38,7 +38,6 @@ impl FromStr for PodNetwork {
 impl PodNetwork {
     /// For each family, the first range that overlaps with none of the `taken` ones. `None` if all
     /// are taken.
-    #[must_use]
     pub fn free_around(&self, taken: Taken<'_>) -> Option<Vec<String>> {
         let free = |network| {
             let resumed = taken.stored.resume_at.lock().get(&network).copied();
@@ -51,7 +50,6 @@ impl PodNetwork {
     }
 
     /// Like [`Self::free_around`], without an index.
-    #[must_use]
     pub fn free_ranges(&self, taken: &[&str]) -> Option<Vec<String>> {
         let mut stored = Claims::default();
         stored.set(
@@ -86,11 +84,11 @@ fn free_range(
     taken: impl Iterator<Item = Network>,
 ) -> Option<Network> {
     let at = |offset| Network::new(network.nth(offset), node_prefix_length(network.family()));
-    let (start, host_bits) = (number(network.first()), at(0)?.size() - 1);
-    let (mut free, end) = (
-        from.map_or(start, |from| number(from.first())),
-        start + (network.size() - 1),
-    );
+    let start = number(network.first());
+    let host_bits = at(0)?.size() - 1;
+    let mut free = from.map_or(start, |from| number(from.first()));
+    let end = start + (network.size() - 1);
+
     for range in taken.filter(|range| range.family() == network.family()) {
         let first = number(range.first());
         if first > (free | host_bits) {

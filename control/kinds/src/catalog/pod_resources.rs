@@ -27,7 +27,6 @@ impl Requirement {
 }
 
 /// A list such as `{cpu: 500m}`. Malformed amounts are left out; validation rejects them.
-#[must_use]
 pub(crate) fn amounts(list: Entries<'_, &Value>) -> Amounts {
     list.iter()
         .filter_map(|(name, value)| Some((name.to_owned(), Quantity::from_json(value).ok()?)))
@@ -36,14 +35,12 @@ pub(crate) fn amounts(list: Entries<'_, &Value>) -> Amounts {
 
 /// The `requests` or `limits` of a pod: what its containers need at the same time, or what the pod
 /// itself declares.
-#[must_use]
 pub(crate) fn of_pod(spec: core_v1::PodSpec<'_>, list: Requirement) -> Amounts {
     total(spec, list, |container| list.of(container.resources()))
 }
 
 /// Like [`of_pod`], for a pod that may be running. During a resize, the pod and each container
 /// count with what they have or are to get, whichever is more.
-#[must_use]
 pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amounts {
     let mut present: HashMap<&str, Amounts> = HashMap::new();
     for statuses in [
@@ -61,6 +58,7 @@ pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amount
             present.insert(status.name(), has);
         }
     }
+
     // The node never grants such a resize.
     let is_infeasible = pod.status().conditions().iter().any(|condition| {
         condition.type_() == "PodResizePending" && condition.reason() == "Infeasible"
@@ -77,6 +75,8 @@ pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amount
             None => wanted,
         }
     });
+
+    // The same for what the pod declares as a whole.
     let mut has = list.of(pod.status().resources());
     if list == Requirement::Requests {
         raise(&mut has, &amounts(pod.status().allocated_resources()));
@@ -89,7 +89,6 @@ pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amount
 
 /// The `requests` or `limits` of the containers that run at the same time, whatever the pod itself
 /// declares.
-#[must_use]
 pub(crate) fn of_containers(spec: core_v1::PodSpec<'_>, list: Requirement) -> Amounts {
     peak(spec, |container| list.of(container.resources()))
 }

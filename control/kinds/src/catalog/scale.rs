@@ -7,7 +7,6 @@ use serde_json::{Value, json};
 use super::json_fields::{integer, set};
 
 /// The Scale of an object. `selector` selects its pods, in selector syntax.
-#[must_use]
 pub(crate) fn of(object: &Value, selector: &str) -> Value {
     let mut metadata = json!({});
     for field in [
@@ -21,6 +20,7 @@ pub(crate) fn of(object: &Value, selector: &str) -> Value {
             metadata[field] = value.clone();
         }
     }
+
     json!({
         "kind": "Scale",
         "apiVersion": "autoscaling/v1",

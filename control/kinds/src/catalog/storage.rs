@@ -40,6 +40,7 @@ fn parameters(object: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::too_long("parameters", PARAMETERS_MAX));
         return;
     }
+
     if entries(object, "/parameters").any(|(key, _)| key.is_empty()) {
         errors.push(FieldError::invalid(
             "parameters",

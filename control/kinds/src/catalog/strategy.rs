@@ -109,6 +109,7 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
                     || !known.contains(&(&error.field, &error.message))
             });
         }
+
         errors.extend(match target {
             Target::Main => self.validate_update(new, old),
             Target::Status | Target::Approval | Target::EphemeralContainers | Target::Resize => {
@@ -185,7 +186,7 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
     /// Converts an object of this API version to the stored one.
     fn convert_to_storage(&self, _object: &mut Value) {}
 
-    /// Seconds until the store expires an object, counted from its last write. Only Events expire.
+    /// Seconds until the store expires an object, counted from its last write.
     fn storage_ttl_s(&self) -> Option<i64> {
         None
     }
@@ -264,6 +265,7 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
             "others",
             others.flat_map(|other| self.claims(other)).collect(),
         );
+
         self.allocate_around(
             object,
             Taken {

@@ -17,7 +17,6 @@ pub enum Target {
 
 impl Target {
     /// The target of a subresource whose body is the whole object.
-    #[must_use]
     pub fn of_subresource(subresource: &str) -> Option<Self> {
         [
             Self::Status,
@@ -30,7 +29,6 @@ impl Target {
     }
 
     /// The subresource in the path of the request; empty for the object itself.
-    #[must_use]
     pub fn subresource(self) -> &'static str {
         match self {
             Self::Main | Self::Exact => "",

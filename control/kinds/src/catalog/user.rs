@@ -16,7 +16,6 @@ pub struct User {
 }
 
 impl User {
-    #[must_use]
     pub fn new(name: impl Into<String>, groups: Vec<String>) -> Self {
         Self {
             name: name.into(),
@@ -26,7 +25,6 @@ impl User {
     }
 
     /// The `UserInfo` of the API. Empty fields are omitted.
-    #[must_use]
     pub fn info(&self) -> Map<String, Value> {
         let Self {
             name,

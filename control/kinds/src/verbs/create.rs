@@ -16,7 +16,6 @@ pub enum NamespaceState {
 }
 
 impl NamespaceState {
-    #[must_use]
     pub fn of(namespace: &Value) -> Self {
         if typed::metadata(namespace).deletion_timestamp().is_none() {
             Self::Active
@@ -86,6 +85,7 @@ pub fn finish_create(kind: &Kind, mut object: Value, ctx: &Context) -> Result<Va
     kind.strategy.choose_unset(&mut object);
     kind.strategy.prepare_for_create(&mut object, ctx);
     kind.type_ref().complete(&mut object);
+
     let mut errors = metadata::validate(kind, &object);
     match kind.strategy.custom() {
         Some(custom) => errors = custom.validate_all(errors, &object, None),
@@ -93,6 +93,7 @@ pub fn finish_create(kind: &Kind, mut object: Value, ctx: &Context) -> Result<Va
     }
     errors.extend(kind.strategy.validate_create(&object));
     reject_invalid(kind, &object, &errors)?;
+
     prune_applied(kind, &mut object)?;
     metadata::order(&mut object);
     Ok(object)

@@ -46,6 +46,7 @@ impl DeleteOptions {
             propagation: text(body.propagation_policy()),
             dry_run: body.dry_run().contains("All"),
         };
+
         if let Some(orphan) = body.orphan_dependents() {
             if options.propagation.is_some() {
                 let why = "orphanDependents and deletionPropagation cannot be both set";
@@ -62,7 +63,6 @@ impl DeleteOptions {
     }
 
     /// The options as policies and webhooks see them.
-    #[must_use]
     pub fn given(&self) -> Value {
         let Self {
             grace_period_s,
@@ -111,34 +111,25 @@ pub fn delete(
 ) -> Result<Deletion, ApiError> {
     check_preconditions(kind, old, options)?;
     kind.strategy.check_delete(old)?;
+
     let requested = options.grace_period_s.map(|s| if s < 0 { 1 } else { s });
     let mut grace_s = kind.strategy.grace_period_s(old, requested).max(0);
     let mut new = old.clone();
     if kind.strategy.propagates_deletion() {
         apply_propagation(kind, &mut new, options);
     }
-    let marked = typed::metadata(old).deletion_timestamp().is_some();
-    if marked {
-        // A repeated deletion can only shorten the grace period.
-        let running_s = typed::metadata(old)
-            .deletion_grace_period_seconds()
-            .unwrap_or(0);
+
+    let metadata = typed::metadata(old);
+    let marked = metadata.deletion_timestamp().is_some();
+    let started = if let Some(deadline) = metadata.deletion_timestamp() {
+        // A repeated deletion can only shorten the grace period, which keeps its start.
+        let running_s = metadata.deletion_grace_period_seconds().unwrap_or(0);
         grace_s = if options.grace_period_s.is_some() {
             grace_s.min(running_s)
         } else {
             running_s
         };
-    }
-    let started = if marked {
-        let running_s = typed::metadata(old)
-            .deletion_grace_period_seconds()
-            .unwrap_or(0);
-        crate::time::add_s(
-            typed::metadata(old)
-                .deletion_timestamp()
-                .unwrap_or_default(),
-            -running_s,
-        )
+        crate::time::add_s(deadline, -running_s)
     } else {
         Some(ctx.now.clone())
     };
@@ -148,6 +139,7 @@ pub fn delete(
     set_meta(&mut new, "deletionTimestamp", Some(until.into()));
     set_meta(&mut new, "deletionGracePeriodSeconds", Some(grace_s.into()));
     kind.strategy.prepare_for_delete(&mut new, ctx);
+
     // Upstream marks Namespaces and definitions on paths of their own, with neither a grace period
     // nor a new generation.
     if !marked
@@ -159,6 +151,7 @@ pub fn delete(
         let generation = typed::metadata(old).generation() + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
+
     if is_finished(kind, &new) {
         return Ok(Deletion::Remove(if kind.strategy.is_deleted_gracefully() {
             new
@@ -166,6 +159,7 @@ pub fn delete(
             old.clone()
         }));
     }
+
     if let Some(Value::Object(metadata)) = new.get_mut("metadata") {
         metadata.sort_keys();
     }
@@ -184,10 +178,8 @@ pub fn check_preconditions(
     options: &DeleteOptions,
 ) -> Result<(), ApiError> {
     let name = typed::metadata(old).name();
-    let (uid, version) = (
-        typed::metadata(old).uid(),
-        typed::metadata(old).resource_version(),
-    );
+    let uid = typed::metadata(old).uid();
+    let version = typed::metadata(old).resource_version();
     let conflict = |what: &str, wanted: &str, found: &str, cause: &str| {
         let why = format!(
             "the {what} in the precondition ({wanted}) does not match the {what} in record ({found}). The object might \
@@ -201,6 +193,7 @@ pub fn check_preconditions(
         };
         Err(ApiError::conflict(group, &kind.kind, name, &why))
     };
+
     match (&options.uid, &options.resource_version) {
         (Some(wanted), _) if wanted != uid => {
             conflict("UID", wanted, uid, "deleted and then recreated")
@@ -214,12 +207,7 @@ pub fn check_preconditions(
 
 /// Stores the propagation policy as a finalizer, from which the garbage collector reads it.
 fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
-    let mut finalizers: Vec<Value> = typed::metadata(object)
-        .finalizers()
-        .json()
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
+    let mut finalizers = typed::metadata(object).finalizers().as_slice().to_vec();
     let has_policy = finalizers
         .iter()
         .any(|f| f == "orphan" || f == "foregroundDeletion");
@@ -229,6 +217,7 @@ fn apply_propagation(kind: &Kind, object: &mut Value, options: &DeleteOptions) {
         None if has_policy => return,
         None => kind.strategy.default_propagation(),
     };
+
     finalizers.retain(|f| f != "orphan" && f != "foregroundDeletion");
     match policy {
         "Orphan" => finalizers.push("orphan".into()),

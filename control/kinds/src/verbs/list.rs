@@ -57,7 +57,6 @@ pub struct Continue {
 
 impl Continue {
     /// The opaque token, in Kubernetes' format.
-    #[must_use]
     pub fn encode(&self) -> String {
         let token = json!({"v": "meta.k8s.io/v1", "rv": self.revision, "start": self.start});
         URL_SAFE_NO_PAD.encode(token.to_string())
@@ -75,6 +74,7 @@ impl Continue {
         if token["v"] != "meta.k8s.io/v1" {
             return Err(wrong());
         }
+
         let revision = token["rv"].as_i64().ok_or_else(wrong)?;
         let start = token["start"].as_str().ok_or_else(wrong)?;
         if start.split('/').any(|part| part == "..") {
@@ -150,6 +150,7 @@ pub fn oldest_revision(query: &impl Query) -> Result<Option<i64>, ApiError> {
 fn selectors(kind: &Kind, query: &impl Query) -> Result<(LabelSelector, FieldSelector), ApiError> {
     let labels = LabelSelector::parse(text(query, "labelSelector"))?;
     let fields = FieldSelector::parse(text(query, "fieldSelector"))?;
+
     let known = kind.strategy.selectable_fields(&Value::Null);
     for field in fields.fields() {
         let common = matches!(field, "metadata.name" | "metadata.namespace");
@@ -183,6 +184,7 @@ fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
         let why = "resourceVersionMatch is forbidden unless resourceVersion is provided";
         return Err(forbidden_match(why));
     }
+
     match (version, matching) {
         (None, _) => Ok(At::Latest),
         (Some(0), "Exact") => {
@@ -215,6 +217,7 @@ impl ListOptions {
                 "sendInitialEvents is forbidden for list",
             )));
         }
+
         let limit = number(query, "limit")?.unwrap_or(0).max(0);
         let continue_token = match text(query, "continue") {
             "" => None,
@@ -231,6 +234,7 @@ impl ListOptions {
                 ));
             }
         }
+
         let at = if continue_token.is_some() {
             At::Latest
         } else {
@@ -262,6 +266,7 @@ impl WatchOptions {
                 "resourceVersionMatch is forbidden for watch unless sendInitialEvents is provided";
             return Err(forbidden_match(why));
         }
+
         let version = oldest_revision(query)?;
         // For a watch that starts with the current objects, Kubernetes has a default of
         // `resourceVersionMatch`.
@@ -272,6 +277,7 @@ impl WatchOptions {
                 "resourceVersionMatch is forbidden when continue is provided",
             ));
         }
+
         let wants_initial = flag(query, "sendInitialEvents");
         let (after, at) = match (version, wants_initial) {
             (None, true) => (None, At::Latest),

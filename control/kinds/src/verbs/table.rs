@@ -36,7 +36,6 @@ impl Include {
 }
 
 /// Builds a Table. `metadata` is that of the list, or of the single object.
-#[must_use]
 pub fn table(
     kind: &Kind,
     version: &str,
@@ -59,6 +58,7 @@ pub fn table(
         .iter()
         .map(|object| row(kind, object, include, now))
         .collect();
+
     json!({
         "kind": "Table",
         "apiVersion": format!("meta.k8s.io/{version}"),
@@ -78,6 +78,7 @@ fn row(kind: &Kind, object: &Value, include: Include, now: &str) -> Value {
     if !conditions.is_empty() {
         row.insert("conditions".into(), Value::Array(conditions));
     }
+
     let shown = match include {
         Include::None => Value::Null,
         Include::Metadata => partial(object, "v1"),
@@ -88,7 +89,6 @@ fn row(kind: &Kind, object: &Value, include: Include, now: &str) -> Value {
 }
 
 /// `PartialObjectMetadata` of an object.
-#[must_use]
 pub fn partial(object: &Value, version: &str) -> Value {
     let mut metadata = object.get("metadata").cloned().unwrap_or_else(|| json!({}));
     if object["kind"] == "DaemonSet" && object["apiVersion"] == "apps/v1" {
@@ -98,13 +98,11 @@ pub fn partial(object: &Value, version: &str) -> Value {
 }
 
 /// Whether [`partial`] leaves the metadata of this kind as it is.
-#[must_use]
 pub fn shows_all_metadata(kind: &Kind) -> bool {
     (kind.group.as_str(), kind.kind.as_str()) != ("apps", "DaemonSet")
 }
 
 /// `PartialObjectMetadataList` of objects.
-#[must_use]
 pub fn partial_list(metadata: Value, objects: &[Value], version: &str) -> Value {
     let items: Vec<Value> = objects
         .iter()

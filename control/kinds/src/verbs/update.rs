@@ -58,6 +58,7 @@ pub fn prepare_update(
     drop_absent(kind, &mut new);
     metadata::for_update(kind, namespace, &mut new, old)?;
     check_resource_version(kind, old, &new, target)?;
+
     match target {
         Target::Main => kind.strategy.prepare_for_update(&mut new, old, ctx),
         Target::Status => kind.strategy.prepare_for_status_update(&mut new, old, ctx),
@@ -84,6 +85,7 @@ pub fn finish_update(
     kind.strategy.default(&mut new);
     kind.strategy.choose_unset(&mut new);
     kind.type_ref().complete(&mut new);
+
     let mut errors = metadata::validate(kind, &new);
     errors.extend(added_finalizers(&new, old));
     match kind.strategy.custom() {
@@ -94,6 +96,7 @@ pub fn finish_update(
     if !errors.is_empty() && !is_release(kind, &new, old) {
         reject_invalid(kind, &new, &errors)?;
     }
+
     if !matches!(target, Target::Status | Target::Approval)
         && kind.strategy.has_generation()
         && kind.strategy.bumps_generation(&new, old)
@@ -108,6 +111,7 @@ pub fn finish_update(
         Some(typed::metadata(old).resource_version().into()),
     );
     metadata::order(&mut new);
+
     if is_finished(kind, &new) {
         return Ok(Update::Remove(new));
     }
@@ -147,6 +151,7 @@ fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
     kind.strategy.default(&mut old);
     kind.strategy.choose_unset(&mut old);
     kind.type_ref().complete(&mut old);
+
     let lists = ["/metadata/finalizers", "/metadata/ownerReferences"];
     let [finalizers, owners] = lists
         .map(|list| [new, &old].map(|object| HashSet::<&Value>::from_iter(items(object, list))));
@@ -224,14 +229,7 @@ fn check_resource_version(
 /// No finalizers can be added during deletion.
 fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
     typed::metadata(old).deletion_timestamp()?;
-    let list = |object: &Value| {
-        typed::metadata(object)
-            .finalizers()
-            .json()
-            .as_array()
-            .cloned()
-            .unwrap_or_default()
-    };
+    let list = |object: &Value| typed::metadata(object).finalizers().as_slice().to_vec();
     let before: HashSet<Value> = list(old).into_iter().collect();
     let added: Vec<Value> = list(new)
         .into_iter()
@@ -250,11 +248,7 @@ fn added_finalizers(new: &Value, old: &Value) -> Option<FieldError> {
 pub(super) fn is_finished(kind: &Kind, object: &Value) -> bool {
     let metadata = typed::metadata(object);
     metadata.deletion_timestamp().is_some()
-        && metadata
-            .finalizers()
-            .json()
-            .as_array()
-            .is_none_or(Vec::is_empty)
+        && metadata.finalizers().is_empty()
         && metadata.deletion_grace_period_seconds().unwrap_or(0) == 0
         && !kind.strategy.holds_deletion(object)
 }

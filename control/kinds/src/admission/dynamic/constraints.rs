@@ -15,7 +15,6 @@ const GROUP: &str = "admissionregistration.k8s.io";
 
 /// Objects that configure admission are exempt from it. Otherwise, a broken webhook could not be
 /// removed.
-#[must_use]
 pub fn is_exempt(kind: &Kind) -> bool {
     kind.group == GROUP
 }
@@ -51,7 +50,6 @@ struct Rule {
 }
 
 impl Constraints {
-    #[must_use]
     pub fn of_webhook(webhook: &Value) -> Self {
         Self {
             rules: Some(rules(webhook, "/rules")),
@@ -61,7 +59,6 @@ impl Constraints {
 
     /// Takes the `matchConstraints` of a policy, or the `matchResources` of a binding, which may
     /// have no rules.
-    #[must_use]
     pub fn of_policy(constraints: &Value) -> Self {
         Self {
             rules: Some(rules(constraints, "/resourceRules")).filter(|rules| !rules.is_empty()),
@@ -74,7 +71,6 @@ impl Constraints {
 
     /// `None` unless the rules cover the write. `versions` are all served versions of the written
     /// kind.
-    #[must_use]
     pub fn covers<'a>(
         &self,
         write: &Attributes<'_>,
@@ -90,7 +86,6 @@ impl Constraints {
 
     /// Whether the labels of the namespace and of the object match. Earlier hooks may have changed
     /// the latter.
-    #[must_use]
     pub fn selects(&self, write: &Attributes<'_>, object: &Value, view: &dyn View) -> bool {
         self.namespaces
             .as_ref()
@@ -123,7 +118,6 @@ impl Constraints {
 }
 
 /// The operation as rules and reviews name it.
-#[must_use]
 pub fn operation(operation: Operation) -> &'static str {
     match operation {
         Operation::Create => "CREATE",
@@ -180,12 +174,8 @@ fn selector(value: &Value) -> Option<LabelSelector> {
     LabelSelector::of_object(value).filter(|selector| !selector.is_empty())
 }
 
-fn has_labels(selector: &LabelSelector, object: &Value) -> bool {
-    selector.matches(|key| {
-        object["metadata"]["labels"]
-            .get(key)
-            .and_then(Value::as_str)
-    })
+pub(super) fn has_labels(selector: &LabelSelector, object: &Value) -> bool {
+    selector.matches(|key| object["metadata"]["labels"][key].as_str())
 }
 
 /// Matches the labels of the object's namespace. A Namespace matches by its own labels, other

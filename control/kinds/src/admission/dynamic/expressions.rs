@@ -43,6 +43,7 @@ impl Programs {
         if let Some(expression) = known.read().get(text) {
             return expression.clone();
         }
+
         let expression = Expression::compile(text, place).map(Arc::new);
         known.write().insert(text.into(), expression.clone());
         expression
@@ -61,6 +62,7 @@ impl Expression {
         ];
         let mut types = Vec::from(dynamic.map(|name| (name, Type::Dyn)));
         types.push(("authorizer", Type::AUTHORIZER));
+
         let program = Program::compile(text, &types, place)
             .map_err(|error| error.to_string())?
             .program;
@@ -87,7 +89,6 @@ pub struct Scope<'a> {
 }
 
 impl<'a> Scope<'a> {
-    #[must_use]
     pub fn new(
         programs: &'a Programs,
         review: &Review<'a>,
@@ -136,6 +137,7 @@ impl<'a> Scope<'a> {
         } else {
             Question::default()
         };
+
         let values: [(&str, CelValue<'_>); 7] = [
             ("object", (*object).into()),
             ("oldObject", write.old.unwrap_or(&Value::Null).into()),
@@ -151,6 +153,7 @@ impl<'a> Scope<'a> {
                 CelValue::authorizer(self.authorizer, question),
             ),
         ];
+
         let value = program
             .run(&values, budget)
             .map_err(|error| self.explain(&error))?;

@@ -82,7 +82,8 @@ impl BoundPolicy<'_> {
 
     /// Runs the validations and records the audit annotations.
     fn evaluate(&self, write: &Attributes<'_>, mut scope: Scope<'_>) -> Vec<Violation> {
-        let (policy, mut budget) = (self.policy, Budget::default());
+        let policy = self.policy;
+        let mut budget = Budget::default();
         // An error counts as a violation, unless the policy ignores failures.
         let failure = |index, message| {
             fails_closed(&policy["spec"]).then(|| Violation {
@@ -96,20 +97,21 @@ impl BoundPolicy<'_> {
             Ok(false) => return Vec::new(),
             Err(why) => return Vec::from_iter(failure(0, why)),
         }
+
         scope.define_variables(policy, Place::Validation, &mut budget);
         let mut run = |expression: &str| {
             let value = scope.run(expression, Place::Validation, &mut budget);
             value.map_err(|why| format!("expression '{expression}' resulted in error: {why}"))
         };
+
         let mut violations = Vec::new();
         for (index, validation) in items(policy, "/spec/validations").iter().enumerate() {
             match run(text(validation, "/expression")) {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => {
-                    let message = message(
-                        validation,
-                        run(text(validation, "/messageExpression")).ok().as_ref(),
-                    );
+                    // If the message's expression fails, the static message is used.
+                    let computed = run(text(validation, "/messageExpression")).ok();
+                    let message = message(validation, computed.as_ref());
                     violations.push(Violation {
                         index,
                         message,
@@ -119,6 +121,7 @@ impl BoundPolicy<'_> {
                 Err(why) => violations.extend(failure(index, why)),
             }
         }
+
         for annotation in items(policy, "/spec/auditAnnotations") {
             match run(text(annotation, "/valueExpression")) {
                 Ok(Value::String(value)) if !value.is_empty() => {
@@ -133,6 +136,7 @@ impl BoundPolicy<'_> {
                 Err(why) => violations.extend(failure(0, why)),
             }
         }
+
         violations
     }
 
@@ -142,12 +146,11 @@ impl BoundPolicy<'_> {
             message,
             reason,
         } = violation;
-        let (policy, binding) = (
-            typed::metadata(self.policy).name(),
-            typed::metadata(self.binding).name(),
-        );
+        let policy = typed::metadata(self.policy).name();
+        let binding = typed::metadata(self.binding).name();
         let actions = items(self.binding, "/spec/validationActions");
         let has = |wanted: &str| actions.iter().any(|action| action == wanted);
+
         if has("Warn") {
             write.warnings.add(format!(
                 "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{binding}': {message}"
@@ -163,6 +166,7 @@ impl BoundPolicy<'_> {
                 failure,
             );
         }
+
         if has("Deny") {
             Err(self.denial(write, message, reason))
         } else {
@@ -171,10 +175,8 @@ impl BoundPolicy<'_> {
     }
 
     fn denial(&self, write: &Attributes<'_>, why: &str, reason: &str) -> ApiError {
-        let (policy, binding) = (
-            typed::metadata(self.policy).name(),
-            typed::metadata(self.binding).name(),
-        );
+        let policy = typed::metadata(self.policy).name();
+        let binding = typed::metadata(self.binding).name();
         let kind = match text(self.policy, "/kind") {
             "MutatingAdmissionPolicy" => "policy",
             kind => kind,
@@ -194,7 +196,8 @@ impl BoundPolicy<'_> {
         object: &mut Value,
     ) -> Result<(), String> {
         for (index, mutation) in items(self.policy, "/spec/mutations").iter().enumerate() {
-            let (review, mut budget) = (Review { object, ..*review }, Budget::default());
+            let review = Review { object, ..*review };
+            let mut budget = Budget::default();
             let mut scope =
                 Scope::new(self.programs, &review, self.view, self.authorizer).with_params(params);
             if index == 0
@@ -202,6 +205,7 @@ impl BoundPolicy<'_> {
             {
                 break;
             }
+
             scope.define_variables(self.policy, Place::Mutation, &mut budget);
             *object = mutated(&review, mutation, |expression| {
                 scope.run(expression, Place::Mutation, &mut budget)
@@ -216,16 +220,19 @@ fn mutated(
     mutation: &Value,
     run: impl FnOnce(&str) -> Result<Value, String>,
 ) -> Result<Value, String> {
-    let (kind, object) = (review.write.kind, review.object);
+    let kind = review.write.kind;
+    let object = review.object;
     let failed = |error: ApiError| error.message;
     if text(mutation, "/patchType") == "JSONPatch" {
         let operations = run(text(mutation, "/jsonPatch/expression"))?;
         return review.patched(operations.to_string().as_bytes());
     }
+
     let mut configuration = run(text(mutation, "/applyConfiguration/expression"))?;
     for field in ["apiVersion", "kind"] {
         configuration[field] = object[field].clone();
     }
+
     // Merged like a forced server-side apply, but the fields stay with the writer.
     let api_version = kind.api_version();
     let writer = Writer {
@@ -242,7 +249,6 @@ fn mutated(
 }
 
 /// Group and resource of a policy's parameters, and whether they are namespaced.
-#[must_use]
 pub fn param_resource<'a>(policy: &'a Value, view: &dyn View) -> Option<(&'a str, String, bool)> {
     let kind = policy["spec"].get("paramKind")?;
     let (group, _) = text(kind, "/apiVersion")
@@ -259,16 +265,19 @@ fn params(
     write: &Attributes<'_>,
     view: &dyn View,
 ) -> Result<Vec<Arc<Value>>, String> {
-    let (kind, reference) = (&policy["spec"]["paramKind"], &binding["spec"]["paramRef"]);
+    let kind = &policy["spec"]["paramKind"];
+    let reference = &binding["spec"]["paramRef"];
     if kind.is_null() || reference.is_null() {
         return Ok(vec![Arc::default()]);
     }
+
     let Some((group, resource, is_namespaced)) = param_resource(policy, view) else {
         return Err(format!(
             "failed to find resource referenced by paramKind: '{}'",
             kind["kind"]
         ));
     };
+
     let namespace = match text(reference, "/namespace") {
         _ if !is_namespaced => None,
         "" => Some(
@@ -278,26 +287,20 @@ fn params(
         ),
         namespace => Some(namespace),
     };
+
     let found: Vec<Arc<Value>> = match text(reference, "/name") {
         "" => {
             let selector = LabelSelector::of_object(&reference["selector"]).unwrap_or_default();
-            let has_labels = |object: &Arc<Value>| {
-                selector.matches(|key| {
-                    object["metadata"]["labels"]
-                        .get(key)
-                        .and_then(Value::as_str)
-                })
-            };
-            view.list_shared(group, &resource, namespace)
-                .into_iter()
-                .filter(has_labels)
-                .collect()
+            let mut all = view.list_shared(group, &resource, namespace);
+            all.retain(|object| super::constraints::has_labels(&selector, object));
+            all
         }
         name => view
             .get_shared(group, &resource, namespace, name)
             .into_iter()
             .collect(),
     };
+
     if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
         return Err(
             "no params found for policy binding with `Deny` parameterNotFoundAction".to_owned(),

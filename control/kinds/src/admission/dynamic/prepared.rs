@@ -18,7 +18,6 @@ pub struct Prepared {
 
 impl Prepared {
     /// The webhooks of a configuration in their order, or else the policy or binding itself.
-    #[must_use]
     pub fn all_in(mut object: Value) -> Vec<Self> {
         let new = |constraints, object| Self {
             object,
@@ -32,6 +31,7 @@ impl Prepared {
                 .map(|webhook| new(Constraints::of_webhook(webhook), webhook.clone()))
                 .collect();
         }
+
         let field = if kind.ends_with("Binding") {
             "matchResources"
         } else {

@@ -38,7 +38,6 @@ pub struct Answer {
 
 impl Review<'_> {
     /// The request without its objects, as expressions see it.
-    #[must_use]
     pub fn request(&self, uid: &str) -> Value {
         let Attributes {
             kind,
@@ -58,6 +57,7 @@ impl Review<'_> {
             } = self.body_kind(kind).unwrap_or_else(|| kind.gvk());
             json!({"group": group, "version": version, "kind": kind})
         };
+
         let mut request = json!({
             "uid": uid,
             "kind": gvk(kind),
@@ -95,7 +95,6 @@ impl Review<'_> {
     }
 
     /// The body of the request to a webhook.
-    #[must_use]
     pub fn body(&self, api_version: &str, uid: &str) -> Value {
         let mut request = self.request(uid);
         request["object"] = self.object.clone();
@@ -117,6 +116,7 @@ impl Review<'_> {
         if new == *self.object {
             return Ok(new);
         }
+
         let kind = self.write.kind;
         let pruned = match self.body_kind(kind) {
             Some(gvk) => strict::prune(&gvk, &mut new).map(drop),
@@ -135,7 +135,6 @@ impl Review<'_> {
 }
 
 /// The first version of `AdmissionReview` that both the webhook and this server speak.
-#[must_use]
 pub fn api_version(webhook: &Value) -> &'static str {
     let mut versions = items(webhook, "/admissionReviewVersions")
         .iter()
@@ -158,6 +157,7 @@ pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, Stri
     if api_version(webhook) == V1 {
         check_envelope(uid, review)?;
     }
+
     let patch = response["patch"]
         .as_str()
         .filter(|patch| !patch.is_empty())
@@ -178,18 +178,21 @@ pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, Stri
 }
 
 fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
-    let (api_version, kind) = (text(review, "/apiVersion"), text(review, "/kind"));
+    let api_version = text(review, "/apiVersion");
+    let kind = text(review, "/kind");
     if (api_version, kind) != (V1, "AdmissionReview") {
         return Err(format!(
             "expected webhook response of {V1}, Kind=AdmissionReview, got {api_version}, Kind={kind}"
         ));
     }
+
     if text(review, "/response/uid") != uid {
         return Err(format!(
             "expected response.uid={uid:?}, got {:?}",
             text(review, "/response/uid")
         ));
     }
+
     match (
         text(review, "/response/patch"),
         text(review, "/response/patchType"),
@@ -206,6 +209,8 @@ fn denial(name: &str, status: &Value) -> ApiError {
         ("", reason) => format!("{denied}: {reason}"),
         (message, _) => format!("{denied}: {message}"),
     };
+
+    // A denial must not reach the client as a success.
     let code = status["code"]
         .as_u64()
         .and_then(|code| u16::try_from(code).ok())
@@ -217,6 +222,7 @@ fn denial(name: &str, status: &Value) -> ApiError {
         "Conflict" => "Conflict",
         _ => "",
     };
+
     // kubectl prints the causes of an `Invalid` status instead of its message.
     ApiError {
         details: status.get("details").cloned(),

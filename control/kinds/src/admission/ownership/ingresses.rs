@@ -15,20 +15,21 @@ use crate::catalog::networking::ingress::wildcard;
 
 pub(super) fn refusal(write: &Attributes<'_>, object: &Value, view: &dyn View) -> Option<String> {
     let classes = view.list(NETWORKING, "ingressclasses", None);
-    let classes = Vec::from_iter(
-        classes
-            .iter()
-            .filter_map(|class| IngressClass::deserialize(class).ok()),
-    );
+    let classes: Vec<_> = classes
+        .iter()
+        .filter_map(|class| IngressClass::deserialize(class).ok())
+        .collect();
     let own = OwnClasses::of(&classes);
     let served = |object: &Value| {
         Ingress::deserialize(object)
             .ok()
             .filter(|ingress| own.serve(ingress))
     };
-    let (new, old) = (served(object)?, write.old.and_then(served));
+
+    let new = served(object)?;
+    let old = write.old.and_then(served);
     let kept: HashSet<&str> = old.iter().flat_map(hosts).collect();
-    let added = Vec::from_iter(hosts(&new).filter(|host| !kept.contains(host)));
+    let added: Vec<_> = hosts(&new).filter(|host| !kept.contains(host)).collect();
     let overlapping = |host: &&str| {
         [
             Claim::Host((*host).into()),
@@ -36,13 +37,15 @@ pub(super) fn refusal(write: &Attributes<'_>, object: &Value, view: &dyn View) -
             Claim::Below((*host).into()),
         ]
     };
+
     let rivals = view.holders(
         NETWORKING,
         "ingresses",
-        &Vec::from_iter(added.iter().flat_map(overlapping)),
+        &added.iter().flat_map(overlapping).collect::<Vec<_>>(),
     );
-    let stored = Vec::from_iter(rivals.iter().filter_map(served));
+    let stored: Vec<_> = rivals.iter().filter_map(served).collect();
     let owners = HostOwners::new(&stored, shared_hosts(&classes));
+
     let host = added
         .into_iter()
         .find(|host| !owners.may_claim(write.namespace.unwrap_or_default(), host))?;

@@ -79,10 +79,8 @@ pub(super) fn refusal(
     view: &dyn View,
     ranges: &Ranges,
 ) -> Option<String> {
-    let (all, old) = (
-        Claims::of(object),
-        write.old.map(Claims::of).unwrap_or_default(),
-    );
+    let all = Claims::of(object);
+    let old = write.old.map(Claims::of).unwrap_or_default();
     let only_new = Claims {
         addresses: &all.addresses - &old.addresses,
         ports: &all.ports - &old.ports,
@@ -90,6 +88,7 @@ pub(super) fn refusal(
     if only_new.addresses.is_empty() && only_new.ports.is_empty() {
         return None;
     }
+
     let added = Added { all, only_new };
     let machines = machines(&added.all.addresses, view);
     for (address, taken) in &machines {
@@ -99,22 +98,18 @@ pub(super) fn refusal(
             ));
         }
     }
+
     let namespace = write.namespace.unwrap_or_default();
     let shared = shared_addresses(namespace, view);
     let is_shared = |address: &IpAddr| {
         machines.contains_key(address) || shared.iter().any(|of| of.contains(*address))
     };
-    let exclusive = BTreeSet::from_iter(
-        added
-            .only_new
-            .addresses
-            .iter()
-            .copied()
-            .filter(|address| !is_shared(address)),
-    );
+    let mut exclusive = added.only_new.addresses.clone();
+    exclusive.retain(|address| !is_shared(address));
     let how_to_share = format!(
         "an administrator can list it in the namespace's annotation {SHARED_ADDRESSES_ANNOTATION}"
     );
+
     for address in &added.only_new.addresses {
         let is_of_pods = ranges
             .pods
@@ -142,30 +137,18 @@ pub(super) fn refusal(
             ));
         }
     }
-    let of_machines = || {
-        added
-            .all
-            .addresses
-            .iter()
-            .copied()
-            .filter(|address| machines.contains_key(address))
-    };
-    let machine = of_machines().max_by_key(|address| added.only_new.addresses.contains(address));
-    let node_ports = added
-        .all
-        .ports
-        .iter()
-        .filter(|_| machine.is_some())
-        .map(|(number, _)| Claim::NodePort(*number));
-    let contested = Vec::from_iter(
-        added
-            .all
-            .addresses
-            .iter()
-            .copied()
-            .map(Claim::ExternalAddress)
-            .chain(node_ports),
-    );
+    // On a machine's address, the node ports of other Services are taken too.
+    let addresses = added.all.addresses.iter().copied();
+    let machine = addresses
+        .clone()
+        .filter(|address| machines.contains_key(address))
+        .max_by_key(|address| added.only_new.addresses.contains(address));
+    let mut contested: Vec<_> = addresses.map(Claim::ExternalAddress).collect();
+    if machine.is_some() {
+        let ports = added.all.ports.iter();
+        contested.extend(ports.map(|(number, _)| Claim::NodePort(*number)));
+    }
+
     let services = view.holders("", "services", &contested);
     services
         .iter()
@@ -206,26 +189,19 @@ fn machines(
                 .extend(ports.iter().map(|port| (*port, "TCP")));
         }
     };
+
     let servers = view
         .get("", "endpoints", Some("default"), "kubernetes")
         .unwrap_or_default();
     let mut server_ports = vec![PEER_PORT.into()];
     for subset in core_v1::Endpoints::of(&servers).subsets() {
         server_ports.extend(subset.ports().iter().map(|port| port.port()));
-        add(
-            subset
-                .addresses()
-                .iter()
-                .map(|address| address.ip())
-                .collect(),
-            server_ports.clone(),
-        );
+        let addresses = subset.addresses().iter().map(|address| address.ip());
+        add(addresses.collect(), server_ports.clone());
     }
-    for node in view.holders(
-        "",
-        "nodes",
-        &Vec::from_iter(wanted.iter().copied().map(Claim::NodeAddress)),
-    ) {
+
+    let claims: Vec<_> = wanted.iter().copied().map(Claim::NodeAddress).collect();
+    for node in view.holders("", "nodes", &claims) {
         let node = core_v1::Node::of(&node);
         let proxy = sockets(
             node.metadata()
@@ -239,6 +215,7 @@ fn machines(
             .kubelet_endpoint()
             .present()
             .map(|agent| agent.port());
+
         // A server that is down is not among the endpoints, so any node may be one.
         let ports = proxy
             .map(|socket| socket.port().into())
@@ -253,6 +230,7 @@ fn machines(
             ports.collect(),
         );
     }
+
     machines
 }
 

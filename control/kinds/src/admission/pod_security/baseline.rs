@@ -51,6 +51,7 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
         .into_iter()
         .collect();
     let mut values: Vec<String> = values.into_iter().map(str::to_owned).collect();
+
     let is_bad =
         |value: &str| !matches!(value, "" | "runtime/default") && !value.starts_with("localhost/");
     let annotations = pod
@@ -66,6 +67,7 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
         setters.push(plural(annotations.len(), "annotation", "annotations").to_owned());
         values.extend(annotations);
     }
+
     if setters.is_empty() {
         return None;
     }
@@ -94,6 +96,7 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
         added.extend(&more);
         !more.is_empty()
     });
+
     (!containers.is_empty()).then(|| {
         let detail = "in securityContext.capabilities.add";
         let detail = format!(
@@ -148,6 +151,7 @@ pub(super) fn host_ports(pod: Subject<'_>) -> Option<Violation> {
         ports.extend(used);
         is_bad
     });
+
     (!containers.is_empty()).then(|| {
         let uses = plural(containers.len(), "uses", "use");
         let what = plural(ports.len(), "hostPort", "hostPorts");
@@ -164,6 +168,7 @@ pub(super) fn probe_hosts(pod: Subject<'_>) -> Option<Violation> {
     if pod.minor < 34 {
         return None;
     }
+
     let mut hosts = BTreeSet::new();
     let containers = pod.containers_that(|container| {
         let probes = [
@@ -187,6 +192,7 @@ pub(super) fn probe_hosts(pod: Subject<'_>) -> Option<Violation> {
         hosts.extend(&found);
         !found.is_empty()
     });
+
     (!containers.is_empty()).then(|| {
         let uses = plural(containers.len(), "uses", "use");
         let what = plural(
@@ -253,7 +259,9 @@ pub(super) fn any_proc_mount(pod: Subject<'_>) -> Option<Violation> {
 }
 
 pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
-    let (mut types, mut has_user, mut has_role) = (BTreeSet::new(), false, false);
+    let mut types = BTreeSet::new();
+    let mut has_user = false;
+    let mut has_role = false;
     let setters = pod.setters(|context| {
         let Some(options) = context.se_linux_options().present() else {
             return false;
@@ -262,7 +270,8 @@ pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
         let is_allowed = SELINUX_TYPES
             .iter()
             .any(|(name, since)| *name == kind && *since <= pod.minor);
-        let (user, role) = (!options.user().is_empty(), !options.role().is_empty());
+        let user = !options.user().is_empty();
+        let role = !options.role().is_empty();
         if !is_allowed {
             types.insert(kind);
         }
@@ -270,6 +279,7 @@ pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
         has_role |= role;
         !is_allowed || user || role
     })?;
+
     let mut data = Vec::new();
     if !types.is_empty() {
         data.push(format!(
@@ -283,6 +293,7 @@ pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
             data.push(format!("{field} may not be set"));
         }
     }
+
     let detail = format!(
         "{setters} set forbidden securityContext.seLinuxOptions: {}",
         data.join("; ")
@@ -294,6 +305,7 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
     if pod.minor < 19 {
         return seccomp_annotations(pod);
     }
+
     let mut types = BTreeSet::new();
     let setters = pod.setters(|context| {
         let kind = context
@@ -304,6 +316,7 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
         types.extend(unsafe_kind);
         unsafe_kind.is_some()
     })?;
+
     let detail = format!(
         "{setters} must not set securityContext.seccompProfile.type to {}",
         quoted_set(&types)
@@ -325,6 +338,7 @@ fn seccomp_annotations(pod: Subject<'_>) -> Option<Violation> {
         .filter(|(value, _)| is_bad(value))
         .map(|(value, key)| format!("{key}={value:?}"))
         .collect();
+
     (!bad.is_empty()).then(|| {
         let what = plural(bad.len(), "annotation", "annotations");
         let bad = bad.into_iter().collect::<Vec<_>>().join(", ");

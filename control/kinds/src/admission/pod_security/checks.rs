@@ -63,6 +63,7 @@ pub(super) fn evaluate(standard: Standard, pod: core_v1::Pod<'_>) -> Vec<Violati
         spec: pod.spec(),
         minor,
     };
+
     let is_restricted = standard.level == Level::Restricted;
     let is_replaced =
         |since: Option<u32>| is_restricted && since.is_some_and(|since| minor >= since);
@@ -70,13 +71,11 @@ pub(super) fn evaluate(standard: Standard, pod: core_v1::Pod<'_>) -> Vec<Violati
         .iter()
         .filter(|(_, replaced)| !is_replaced(*replaced))
         .map(|(check, _)| check);
-    let restricted = RESTRICTED.iter().filter(|_| is_restricted);
+    let run = |check: &Check| check(subject);
     match standard.level {
         Level::Privileged => Vec::new(),
-        Level::Baseline | Level::Restricted => baseline
-            .chain(restricted)
-            .filter_map(|check| check(subject))
-            .collect(),
+        Level::Baseline => baseline.filter_map(run).collect(),
+        Level::Restricted => baseline.chain(&RESTRICTED).filter_map(run).collect(),
     }
 }
 

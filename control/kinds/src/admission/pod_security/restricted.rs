@@ -28,6 +28,7 @@ pub(super) fn privilege_escalation(pod: Subject<'_>) -> Option<Violation> {
     if pod.minor < 8 || is_exempt(pod) {
         return None;
     }
+
     let containers = pod.containers_that(|container| {
         container.security_context().allow_privilege_escalation() != Some(false)
     });
@@ -44,6 +45,7 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
     if pod.minor < 22 || is_exempt(pod) {
         return None;
     }
+
     let keeping = pod.containers_that(|container| {
         !container
             .security_context()
@@ -61,6 +63,7 @@ pub(super) fn capabilities(pod: Subject<'_>) -> Option<Violation> {
         added.extend(more);
         is_bad
     });
+
     let mut details = Vec::new();
     if !keeping.is_empty() {
         details.push(format!(
@@ -107,6 +110,7 @@ pub(super) fn volumes(pod: Subject<'_>) -> Option<Violation> {
     if bad.is_empty() {
         return None;
     }
+
     let types: BTreeSet<&str> = bad.iter().map(|(_, source)| source.as_str()).collect();
     let detail = format!(
         "{} {} {} {} {}",
@@ -127,6 +131,7 @@ pub(super) fn non_root(pod: Subject<'_>) -> Option<Violation> {
     if pod.has_own_users() {
         return None;
     }
+
     let reason = "runAsNonRoot != true";
     if let Some(setters) = pod.setters(|context| context.run_as_non_root() == Some(false)) {
         return Some(Violation::new(
@@ -134,17 +139,10 @@ pub(super) fn non_root(pod: Subject<'_>) -> Option<Violation> {
             format!("{setters} must not set securityContext.runAsNonRoot=false"),
         ));
     }
-    let is_set = pod
-        .spec
-        .security_context()
-        .run_as_non_root()
-        .unwrap_or(false);
+
+    let is_set = pod.spec.security_context().run_as_non_root() == Some(true);
     let containers = pod.containers_that(|container| {
-        !is_set
-            && !container
-                .security_context()
-                .run_as_non_root()
-                .unwrap_or(false)
+        !is_set && container.security_context().run_as_non_root() != Some(true)
     });
     let detail = || {
         format!(
@@ -173,6 +171,7 @@ pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
     if let Some(violation) = super::baseline::seccomp(pod) {
         return Some(violation);
     }
+
     let is_set = is_safe_profile(pod.spec.security_context().seccomp_profile().type_());
     let containers = pod.containers_that(|container| {
         !is_set && !is_safe_profile(container.security_context().seccomp_profile().type_())

@@ -21,7 +21,8 @@ impl Settings {
     /// # Errors
     /// The wrong field, and what is wrong with it.
     pub fn read(file: &Value) -> Result<Self, String> {
-        let (api_version, kind) = (text(file, "/apiVersion"), text(file, "/kind"));
+        let api_version = text(file, "/apiVersion");
+        let kind = text(file, "/kind");
         let is_known = ["v1", "v1beta1", "v1alpha1"]
             .iter()
             .any(|version| api_version == format!("{GROUP}/{version}"));
@@ -30,7 +31,9 @@ impl Settings {
                 "{api_version:?} {kind:?} is not a PodSecurityConfiguration of {GROUP}/v1"
             ));
         }
-        let (defaults, exemptions) = (&file["defaults"], &file["exemptions"]);
+
+        let defaults = &file["defaults"];
+        let exemptions = &file["exemptions"];
         check_keys(file, "", &["apiVersion", "kind", "defaults", "exemptions"])?;
         let modes = [
             "enforce",
@@ -46,6 +49,7 @@ impl Settings {
             "exemptions: ",
             &["usernames", "runtimeClasses", "namespaces"],
         )?;
+
         let [enforce, warn, audit] =
             ["enforce", "warn", "audit"].map(|mode| standard(defaults, mode));
         let not_empty = |name: &str| name.is_empty().then(|| "must not be empty".to_owned());
@@ -109,6 +113,7 @@ fn exempt(
     let names: Option<Vec<String>> = serde_json::from_value(exemptions[key].clone())
         .map_err(|error| format!("exemptions.{key}: must be a list of names: {error}"))?;
     let names = names.unwrap_or_default();
+
     for (index, name) in names.iter().enumerate() {
         let repeated = || {
             names[..index]

@@ -22,7 +22,6 @@ pub struct Usage {
 }
 
 impl Usage {
-    #[must_use]
     pub fn of(kind: &Kind, object: &Value) -> Self {
         let amounts = usage::of_object(&kind.group, &kind.resource, object);
         Self {
@@ -32,7 +31,6 @@ impl Usage {
     }
 
     /// Whether quotas only count the objects of a kind, whatever is in them.
-    #[must_use]
     pub fn is_constant(kind: &Kind) -> bool {
         !matches!(
             kind.resource.as_str(),
@@ -103,6 +101,7 @@ impl Ledger {
                 self.distinct.remove(&before);
             }
         }
+
         let Some(usage) = usage else { return };
         self.totals.add(&usage);
         let shared = self
@@ -114,12 +113,10 @@ impl Ledger {
         self.objects.insert(name, shared);
     }
 
-    #[must_use]
     pub fn totals(&self) -> &Totals {
         &self.totals
     }
 
-    #[must_use]
     pub fn object_count(&self) -> usize {
         self.objects.len()
     }

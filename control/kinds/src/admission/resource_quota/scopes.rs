@@ -107,12 +107,11 @@ impl Scopes {
 }
 
 fn has_value(operator: &str, wanted: &[&str], values: &[String]) -> bool {
-    let values = Vec::from_iter(
-        values
-            .iter()
-            .map(String::as_str)
-            .filter(|value| !value.is_empty()),
-    );
+    let values: Vec<_> = values
+        .iter()
+        .map(String::as_str)
+        .filter(|value| !value.is_empty())
+        .collect();
     match operator {
         "Exists" => !values.is_empty(),
         "DoesNotExist" => values.is_empty(),

@@ -43,6 +43,7 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
     if name.strip_prefix("count/") == Some(&qualified_resource(group, resource)) {
         return true;
     }
+
     match (group, resource) {
         ("", "pods") => {
             let extended = name
@@ -68,23 +69,20 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
 }
 
 /// What one object uses.
-#[must_use]
 pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts {
     let mut usage = Amounts::from([(
         format!("count/{}", qualified_resource(group, resource)),
         count(1),
     )]);
     match (group, resource) {
-        ("", "pods")
-            if !matches!(
-                core_v1::Pod::of(object).status().phase(),
-                "Succeeded" | "Failed"
-            ) =>
-        {
-            usage.extend(compute(
-                &of_running_pod(core_v1::Pod::of(object), Requirement::Requests),
-                &of_running_pod(core_v1::Pod::of(object), Requirement::Limits),
-            ));
+        ("", "pods") => {
+            // A finished pod counts only as an object.
+            let pod = core_v1::Pod::of(object);
+            if !matches!(pod.status().phase(), "Succeeded" | "Failed") {
+                let requests = of_running_pod(pod, Requirement::Requests);
+                let limits = of_running_pod(pod, Requirement::Limits);
+                usage.extend(compute(&requests, &limits));
+            }
         }
         ("", "persistentvolumeclaims") => {
             usage.extend(storage(core_v1::PersistentVolumeClaim::of(object)))
@@ -119,6 +117,7 @@ fn compute(requests: &Amounts, limits: &Amounts) -> Amounts {
             usage.insert(format!("requests.{name}"), *amount);
         }
     }
+
     let limits = limits
         .iter()
         .filter(|(name, _)| matches!(name.as_str(), "cpu" | "memory" | "ephemeral-storage"));
@@ -131,6 +130,7 @@ fn storage(claim: core_v1::PersistentVolumeClaim<'_>) -> Amounts {
     if let Some(size) = amounts(claim.spec().resources().requests()).get("storage") {
         usage.insert("requests.storage".to_owned(), *size);
     }
+
     let class = claim.spec().storage_class_name().unwrap_or_default();
     if !class.is_empty() {
         let by_class: Amounts = usage
@@ -143,20 +143,17 @@ fn storage(claim: core_v1::PersistentVolumeClaim<'_>) -> Amounts {
 }
 
 fn ports(service: core_v1::Service<'_>) -> Amounts {
-    let (kind, ports) = (service.spec().type_(), service.spec().ports());
+    let kind = service.spec().type_();
+    let ports = service.spec().ports();
     let chosen = ports.iter().filter(|port| port.node_port() != 0).count();
     let allocates = service.spec().allocate_load_balancer_node_ports() != Some(false);
     let node_ports = match kind {
         "NodePort" => ports.len(),
-        "LoadBalancer" => {
-            if allocates {
-                ports.len()
-            } else {
-                chosen
-            }
-        }
+        "LoadBalancer" if allocates => ports.len(),
+        "LoadBalancer" => chosen,
         _ => 0,
     };
+
     Amounts::from([
         ("services".to_owned(), count(1)),
         ("services.nodeports".to_owned(), count(node_ports)),
@@ -169,9 +166,11 @@ fn ports(service: core_v1::Service<'_>) -> Amounts {
 
 /// Which limited resources the containers of a pod do not specify, if any.
 pub(super) fn unspecified(spec: core_v1::PodSpec<'_>, limited: &Amounts) -> Option<String> {
+    // Pod-level resources stand in for those of the containers.
     if spec.resources().is_set() {
         return None;
     }
+
     let mut missing: BTreeMap<&str, BTreeSet<&str>> = BTreeMap::new();
     for container in spec.containers().iter().chain(spec.init_containers()) {
         let resources = container.resources();
@@ -184,6 +183,7 @@ pub(super) fn unspecified(spec: core_v1::PodSpec<'_>, limited: &Amounts) -> Opti
             missing.entry(name).or_default().insert(container.name());
         }
     }
+
     let describe = |(name, containers): (&str, BTreeSet<&str>)| {
         format!(
             "{name} for: {}",

@@ -64,7 +64,8 @@ impl Strategy for Policy {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let policy = admissionregistration_v1::ValidatingAdmissionPolicy::of(object);
-        let (mut errors, spec) = (Vec::new(), policy.spec());
+        let mut errors = Vec::new();
+        let spec = policy.spec();
         checks::optional_one_of(
             spec.failure_policy(),
             &FAILURE_POLICIES,
@@ -74,6 +75,7 @@ impl Strategy for Policy {
         if let Some(kind) = spec.param_kind().present() {
             param_kind(kind, &mut errors);
         }
+
         let constraints = spec.match_constraints();
         if constraints.is_present() {
             rules::match_resources(constraints, "spec.matchConstraints", &mut errors);
@@ -86,6 +88,7 @@ impl Strategy for Policy {
         } else {
             errors.push(FieldError::required("spec.matchConstraints", ""));
         }
+
         let mut scope = Scope::admission();
         if spec.param_kind().is_present() {
             scope = scope.with("params", Type::Dyn);
@@ -106,7 +109,9 @@ impl Strategy for Policy {
             );
         } else {
             validations(policy, &scope, &mut errors);
+            audit_annotations(policy, &scope, &mut errors);
         }
+
         errors
     }
 
@@ -131,6 +136,7 @@ impl Strategy for Policy {
             Some(kind) => format!("{}/{}", kind.api_version(), kind.kind()),
             None => "<unset>".to_owned(),
         };
+
         vec![
             name_cell(object),
             count.into(),
@@ -141,7 +147,8 @@ impl Strategy for Policy {
 }
 
 fn param_kind(kind: admissionregistration_v1::ParamKind<'_>, errors: &mut Vec<FieldError>) {
-    let (api_version, name) = (kind.api_version(), kind.kind());
+    let api_version = kind.api_version();
+    let name = kind.kind();
     let path = "spec.paramKind.apiVersion";
     match api_version.split_once('/') {
         None if api_version.is_empty() => errors.push(FieldError::required(path, "")),
@@ -155,6 +162,7 @@ fn param_kind(kind: admissionregistration_v1::ParamKind<'_>, errors: &mut Vec<Fi
             checks::named(names::dns1035_label, version, path, errors);
         }
     }
+
     if name.is_empty() {
         errors.push(FieldError::required("spec.paramKind.kind", ""));
     } else if let Some(message) = names::dns1035_label(&name.to_lowercase()) {
@@ -181,6 +189,7 @@ fn variables(
             .clone()
             .with("variables", Type::Variables(known.into())),
     };
+
     for (index, variable) in variables.iter().enumerate() {
         let path = format!("spec.variables[{index}]");
         variable_name(variable, &path, errors);
@@ -238,18 +247,18 @@ fn validations(
     scope: &Scope,
     errors: &mut Vec<FieldError>,
 ) {
-    let (validations, annotations) = (
-        policy.spec().validations(),
-        policy.spec().audit_annotations(),
-    );
+    let validations = policy.spec().validations();
+    let annotations = policy.spec().audit_annotations();
     if validations.is_empty() && annotations.is_empty() {
         let detail = "validations or auditAnnotations must contain at least one item";
         errors.push(FieldError::required("spec.validations", detail));
         errors.push(FieldError::required("spec.auditAnnotations", detail));
     }
+
     for (index, validation) in validations.iter().enumerate() {
         let path = format!("spec.validations[{index}]");
         expression(validation.expression(), scope, &[Type::Bool], &path, errors);
+
         let message = validation.message_expression();
         if !message.trim().is_empty() {
             expressions::compiled(
@@ -280,6 +289,7 @@ fn validations(
                 ));
             }
         }
+
         checks::optional_one_of(
             validation.reason(),
             &REASONS,
@@ -287,6 +297,14 @@ fn validations(
             errors,
         );
     }
+}
+
+fn audit_annotations(
+    policy: admissionregistration_v1::ValidatingAdmissionPolicy<'_>,
+    scope: &Scope,
+    errors: &mut Vec<FieldError>,
+) {
+    let annotations = policy.spec().audit_annotations();
     if annotations.len() > ANNOTATIONS_MAX {
         let detail = format!("must not have more than {ANNOTATIONS_MAX} auditAnnotations");
         errors.push(FieldError::invalid(
@@ -295,9 +313,11 @@ fn validations(
             &detail,
         ));
     }
+
     let mut seen = HashSet::new();
     for (index, annotation) in annotations.iter().enumerate() {
-        let (path, key) = (format!("spec.auditAnnotations[{index}]"), annotation.key());
+        let path = format!("spec.auditAnnotations[{index}]");
+        let key = annotation.key();
         let full_key = format!("{}/{key}", policy.metadata().name());
         checks::named(
             names::qualified_name_errors,
@@ -308,10 +328,9 @@ fn validations(
         if !seen.insert(key) {
             errors.push(FieldError::duplicate(format!("{path}.key"), &json!(key)));
         }
-        let (value, path) = (
-            annotation.value_expression(),
-            format!("{path}.valueExpression"),
-        );
+
+        let value = annotation.value_expression();
+        let path = format!("{path}.valueExpression");
         if value.trim().is_empty() {
             errors.push(FieldError::required(
                 path,
@@ -335,6 +354,7 @@ fn mutations(
             "mutations must contain at least one item",
         ));
     }
+
     for (index, mutation) in mutations.iter().enumerate() {
         let path = format!("spec.mutations[{index}]");
         let json_patch = (
@@ -368,6 +388,7 @@ fn mutations(
                 continue;
             }
         };
+
         let patch_type = mutation.patch_type();
         match expression {
             None => {
@@ -394,6 +415,7 @@ fn mutations(
             ));
         }
     }
+
     match spec.reinvocation_policy() {
         "" => errors.push(FieldError::required("spec.reinvocationPolicy", "")),
         policy => checks::one_of(

@@ -31,10 +31,8 @@ impl Strategy for PolicyBinding {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (
-            Vec::new(),
-            admissionregistration_v1::ValidatingAdmissionPolicyBinding::of(object).spec(),
-        );
+        let mut errors = Vec::new();
+        let spec = admissionregistration_v1::ValidatingAdmissionPolicyBinding::of(object).spec();
         checks::required_name(
             names::dns1123_subdomain,
             spec.policy_name(),
@@ -44,6 +42,7 @@ impl Strategy for PolicyBinding {
         if let Some(reference) = spec.param_ref().present() {
             param_ref(reference, &mut errors);
         }
+
         rules::match_resources(spec.match_resources(), "spec.matchResources", &mut errors);
         if self.is_mutating {
             rules::mutating_operations(spec.match_resources(), "spec.matchResources", &mut errors);
@@ -72,6 +71,7 @@ impl Strategy for PolicyBinding {
             ("", name) => format!("*/{name}"),
             (namespace, name) => format!("{namespace}/{name}"),
         };
+
         vec![
             name_cell(object),
             binding.spec().policy_name().into(),
@@ -82,7 +82,8 @@ impl Strategy for PolicyBinding {
 }
 
 fn param_ref(reference: admissionregistration_v1::ParamRef<'_>, errors: &mut Vec<FieldError>) {
-    let (path, name) = ("spec.paramRef", reference.name());
+    let path = "spec.paramRef";
+    let name = reference.name();
     let selector = reference.selector().present();
     checks::named(names::path_segment, name, format!("{path}.name"), errors);
     if let Some(selector) = selector {
@@ -91,6 +92,7 @@ fn param_ref(reference: admissionregistration_v1::ParamRef<'_>, errors: &mut Vec
             &format!("{path}.selector"),
         ));
     }
+
     match (name.is_empty(), selector) {
         (false, Some(_)) => {
             for field in ["name", "selector"] {
@@ -106,6 +108,7 @@ fn param_ref(reference: admissionregistration_v1::ParamRef<'_>, errors: &mut Vec
         )),
         _ => {}
     }
+
     match reference.parameter_not_found_action().unwrap_or_default() {
         "" => errors.push(FieldError::required(
             format!("{path}.parameterNotFoundAction"),
@@ -125,6 +128,7 @@ fn actions(actions: &[&str], errors: &mut Vec<FieldError>) {
     if actions.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
+
     let mut seen = HashSet::new();
     for (index, action) in actions.iter().enumerate() {
         checks::one_of(action, &ACTIONS, format!("{path}[{index}]"), errors);
@@ -135,6 +139,7 @@ fn actions(actions: &[&str], errors: &mut Vec<FieldError>) {
             ));
         }
     }
+
     if actions.contains(&"Deny") && actions.contains(&"Warn") {
         let detail = "must not contain both Deny and Warn (repeating the same validation failure information in the API response \
                       and headers serves no purpose)";

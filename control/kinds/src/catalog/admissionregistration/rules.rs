@@ -65,6 +65,7 @@ pub(super) fn match_resources(
             &format!("{path}.{field}"),
         ));
     }
+
     for (list, rules) in [
         ("resourceRules", resources.resource_rules()),
         ("excludeResourceRules", resources.exclude_resource_rules()),
@@ -125,6 +126,7 @@ pub(super) fn rule(
             errors,
         );
     }
+
     wildcard_alone(
         &rule.api_groups().to_vec(),
         "apiGroups",
@@ -144,6 +146,7 @@ pub(super) fn rule(
             "",
         ));
     }
+
     resources(
         &rule.resources().to_vec(),
         &format!("{path}.resources"),
@@ -177,6 +180,7 @@ fn resources(list: &[&str], path: &str, errors: &mut Vec<FieldError>) {
     if list.is_empty() {
         errors.push(FieldError::required(path, ""));
     }
+
     let mut seen = HashSet::new();
     for (index, item) in list.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -195,6 +199,7 @@ fn resources(list: &[&str], path: &str, errors: &mut Vec<FieldError>) {
         }
         seen.insert(*item);
     }
+
     if list.len() > 1 && list.contains(&"*/*") {
         let detail = "if '*/*' is present, must not specify other resources";
         errors.push(FieldError::invalid(path, &json!(list), detail));
@@ -219,6 +224,7 @@ pub(super) fn match_conditions(
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
+
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -234,6 +240,7 @@ pub(super) fn match_conditions(
                 errors,
             )),
         }
+
         let name = condition.name();
         checks::required_name(
             names::qualified_name_errors,

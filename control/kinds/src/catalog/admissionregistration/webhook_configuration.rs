@@ -49,13 +49,13 @@ impl Strategy for WebhookConfiguration {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, webhooks) = (
-            Vec::new(),
-            admissionregistration_v1::MutatingWebhookConfiguration::of(object).webhooks(),
-        );
+        let mut errors = Vec::new();
+        let webhooks =
+            admissionregistration_v1::MutatingWebhookConfiguration::of(object).webhooks();
         let mut seen = HashSet::new();
         for (index, webhook) in webhooks.iter().enumerate() {
-            let (path, name) = (format!("webhooks[{index}]"), webhook.name());
+            let path = format!("webhooks[{index}]");
+            let name = webhook.name();
             self.webhook(webhook, &path, &mut errors);
             review_versions(
                 &webhook.admission_review_versions().to_vec(),
@@ -112,6 +112,7 @@ impl WebhookConfiguration {
                 detail,
             ));
         }
+
         for (index, rule) in webhook.rules().iter().enumerate() {
             rules::rule(rule, &format!("{path}.rules[{index}]"), errors);
         }
@@ -127,6 +128,7 @@ impl WebhookConfiguration {
             format_args!("{path}.matchPolicy"),
             errors,
         );
+
         match webhook.side_effects() {
             Some(effects) => checks::one_of(
                 effects,
@@ -147,6 +149,7 @@ impl WebhookConfiguration {
                 detail,
             ));
         }
+
         for (field, selector) in [
             ("namespaceSelector", webhook.namespace_selector()),
             ("objectSelector", webhook.object_selector()),
@@ -164,6 +167,7 @@ impl WebhookConfiguration {
                 errors,
             );
         }
+
         client(
             webhook.client_config(),
             &format!("{path}.clientConfig"),
@@ -189,6 +193,7 @@ fn review_versions(versions: &[&str], path: &str, errors: &mut Vec<FieldError>) 
         ));
         return;
     }
+
     let mut seen = HashSet::new();
     for (index, version) in versions.iter().enumerate() {
         if !seen.insert(version) {
@@ -206,6 +211,7 @@ fn review_versions(versions: &[&str], path: &str, errors: &mut Vec<FieldError>) 
             );
         }
     }
+
     if !versions
         .iter()
         .any(|version| REVIEW_VERSIONS.contains(version))
@@ -240,6 +246,7 @@ fn url(url: &str, path: &str, errors: &mut Vec<FieldError>) {
             &format!("'https' is the only allowed URL scheme{URL_FORM}"),
         );
     }
+
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let authority = rest.split('/').next().unwrap_or_default();
@@ -269,6 +276,7 @@ fn service(
         format_args!("{path}.namespace"),
         errors,
     );
+
     let port = service.port().unwrap_or(0);
     if !(1..=65_535).contains(&port) {
         let detail = "port is not valid: must be between 1 and 65535, inclusive";
@@ -278,10 +286,12 @@ fn service(
             detail,
         ));
     }
+
     let url_path = service.path().unwrap_or_default();
     if matches!(url_path, "" | "/") {
         return;
     }
+
     let mut invalid = |detail: &str| {
         errors.push(FieldError::invalid(
             format!("{path}.path"),

@@ -40,6 +40,7 @@ impl Strategy for CustomResourceDefinition {
         {
             return Vec::new();
         }
+
         validate_definition(new, Some(old))
     }
 
@@ -52,12 +53,14 @@ impl Strategy for CustomResourceDefinition {
         if conditions::find(object, "Terminating").is_some() {
             return;
         }
+
         set_meta(object, "deletionGracePeriodSeconds", None);
         let mut finalizers = typed::metadata(object).finalizers().as_slice().to_vec();
         if !finalizers.iter().any(|name| name == CLEANUP) {
             finalizers.push(CLEANUP.into());
             set_meta(object, "finalizers", Some(finalizers.into()));
         }
+
         let message =
             "CustomResourceDefinition marked for deletion; CustomResource deletion will begin soon";
         conditions::set(

@@ -29,7 +29,6 @@ static COLUMNS: [Column; 4] = [
 
 /// The APIServices that list the built-in groups as `Local`. `metrics.k8s.io` has none, because the
 /// chart of metrics-server refuses to replace one.
-#[must_use]
 pub fn built_in() -> Vec<Value> {
     let group_versions: BTreeSet<_> = kinds()
         .iter()
@@ -97,13 +96,18 @@ impl Strategy for ApiService {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let service = apiregistration_v1::APIService::of(object);
-        let (mut errors, spec) = (Vec::new(), service.spec());
-        let (group, version) = (spec.group(), spec.version());
-        let (name, wanted) = (service.metadata().name(), format!("{version}.{group}"));
+        let mut errors = Vec::new();
+        let spec = service.spec();
+        let group = spec.group();
+        let version = spec.version();
+
+        let name = service.metadata().name();
+        let wanted = format!("{version}.{group}");
         if !name.is_empty() && name != wanted {
             let detail = format!("must be `spec.version+\".\"+spec.group`: {wanted:?}");
             errors.push(FieldError::invalid("metadata.name", &json!(name), &detail));
         }
+
         if !group.is_empty() {
             checks::named(names::dns1123_subdomain, group, "spec.group", &mut errors);
         } else if version != "v1" {
@@ -111,6 +115,7 @@ impl Strategy for ApiService {
             errors.push(FieldError::required("spec.group", detail));
         }
         checks::named(names::dns1035_label, version, "spec.version", &mut errors);
+
         for (field, priority, max) in [
             (
                 "groupPriorityMinimum",
@@ -128,6 +133,7 @@ impl Strategy for ApiService {
                 ));
             }
         }
+
         server(spec, &mut errors);
         errors
     }
@@ -150,6 +156,7 @@ impl Strategy for ApiService {
                 (status, reason) => Cow::Owned(format!("{status} ({reason})")),
             },
         };
+
         vec![
             name_cell(object),
             service.into(),
@@ -160,10 +167,8 @@ impl Strategy for ApiService {
 }
 
 fn server(spec: apiregistration_v1::APIServiceSpec<'_>, errors: &mut Vec<FieldError>) {
-    let (is_insecure, path) = (
-        spec.insecure_skip_tls_verify(),
-        "spec.insecureSkipTLSVerify",
-    );
+    let is_insecure = spec.insecure_skip_tls_verify();
+    let path = "spec.insecureSkipTLSVerify";
     let Some(service) = spec.service().present() else {
         if !spec.ca_bundle().is_empty() {
             let size = format!("{} bytes", spec.ca_bundle().len() / 4 * 3);
@@ -176,6 +181,7 @@ fn server(spec: apiregistration_v1::APIServiceSpec<'_>, errors: &mut Vec<FieldEr
         }
         return;
     };
+
     field_rules::required(service.namespace(), "spec.service.namespace", errors);
     field_rules::required(service.name(), "spec.service.name", errors);
     let port = service.port().unwrap_or(0);
@@ -187,6 +193,7 @@ fn server(spec: apiregistration_v1::APIServiceSpec<'_>, errors: &mut Vec<FieldEr
             detail,
         ));
     }
+
     if is_insecure && !spec.ca_bundle().is_empty() {
         errors.push(FieldError::invalid(
             path,

@@ -16,7 +16,6 @@ pub struct Priority {
 
 impl Priority {
     /// From the `spec` of an APIService.
-    #[must_use]
     pub fn of_spec(spec: &Value) -> Self {
         let spec = apiregistration_v1::APIServiceSpec::of(spec);
         Self {
@@ -27,7 +26,6 @@ impl Priority {
 
     /// Of a group-version that this server serves. Upstream's values, because other APIServices are
     /// placed by them.
-    #[must_use]
     pub fn of_local(group: &str, version: &str) -> Self {
         let (group, version) = match group {
             "" => (18_000, 1),

@@ -47,10 +47,8 @@ impl Strategy for ControllerRevision {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (
-            apps_v1::ControllerRevision::of(new),
-            apps_v1::ControllerRevision::of(old),
-        );
+        let new = apps_v1::ControllerRevision::of(new);
+        let old = apps_v1::ControllerRevision::of(old);
         if new.data() == old.data() {
             return Vec::new();
         }
@@ -85,6 +83,7 @@ fn controller(object: apps_v1::ControllerRevision<'_>) -> String {
     else {
         return "<none>".to_owned();
     };
+
     let group = owner
         .api_version()
         .split_once('/')

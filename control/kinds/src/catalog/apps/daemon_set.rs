@@ -54,6 +54,7 @@ impl Strategy for DaemonSet {
         };
         pod_template::default(spec);
         set_default(spec, "revisionHistoryLimit", 10);
+
         let Some(strategy) = object_mut(spec, "updateStrategy") else {
             return;
         };
@@ -96,7 +97,9 @@ impl Strategy for DaemonSet {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let daemon_set = apps_v1::DaemonSet::of(object);
-        let (mut errors, spec) = (Vec::new(), daemon_set.spec());
+        let mut errors = Vec::new();
+        let spec = daemon_set.spec();
+
         workload::pods(
             spec.selector(),
             spec.template(),
@@ -135,10 +138,8 @@ impl Strategy for DaemonSet {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let (status, old) = (
-            apps_v1::DaemonSet::of(new).status(),
-            apps_v1::DaemonSet::of(old).status(),
-        );
+        let status = apps_v1::DaemonSet::of(new).status();
+        let old = apps_v1::DaemonSet::of(old).status();
         let counters = [
             (
                 "currentNumberScheduled",
@@ -219,18 +220,18 @@ fn set_template_generation(object: &mut Value, generation: i64) {
 }
 
 fn update_strategy(strategy: apps_v1::DaemonSetUpdateStrategy<'_>, errors: &mut Vec<FieldError>) {
-    let (rolling, path) = (
-        strategy.rolling_update(),
-        "spec.updateStrategy.rollingUpdate",
-    );
+    let rolling = strategy.rolling_update();
+    let path = "spec.updateStrategy.rollingUpdate";
     match strategy.type_() {
         "OnDelete" => {}
         "RollingUpdate" => {
-            let (unavailable, surge) = (rolling.max_unavailable(), rolling.max_surge());
+            let unavailable = rolling.max_unavailable();
+            let surge = rolling.max_surge();
             for (value, field) in [(unavailable, "maxUnavailable"), (surge, "maxSurge")] {
                 int_or_percent::validate(value, &format!("{path}.{field}"), errors);
                 int_or_percent::at_most_all(value, &format!("{path}.{field}"), errors);
             }
+
             match (
                 int_or_percent::is_zero(unavailable),
                 int_or_percent::is_zero(surge),

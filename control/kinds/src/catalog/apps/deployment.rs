@@ -40,6 +40,7 @@ impl Strategy for Deployment {
         set_default(spec, "replicas", 1);
         set_default(spec, "revisionHistoryLimit", 10);
         set_default(spec, "progressDeadlineSeconds", 600);
+
         let Some(strategy) = object_mut(spec, "strategy") else {
             return;
         };
@@ -58,7 +59,8 @@ impl Strategy for Deployment {
     }
 
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        let (new, old) = (apps_v1::Deployment::of(new), apps_v1::Deployment::of(old));
+        let new = apps_v1::Deployment::of(new);
+        let old = apps_v1::Deployment::of(old);
         new.spec() != old.spec()
             || !same(
                 new.metadata().annotations().json(),
@@ -68,7 +70,9 @@ impl Strategy for Deployment {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let deployment = apps_v1::Deployment::of(object);
-        let (mut errors, spec) = (Vec::new(), deployment.spec());
+        let mut errors = Vec::new();
+        let spec = deployment.spec();
+
         not_negative(spec.replicas(), "spec.replicas", &mut errors);
         workload::pods(
             spec.selector(),
@@ -88,6 +92,7 @@ impl Strategy for Deployment {
             "spec.revisionHistoryLimit",
             &mut errors,
         );
+
         not_negative(
             spec.progress_deadline_seconds(),
             "spec.progressDeadlineSeconds",
@@ -116,10 +121,8 @@ impl Strategy for Deployment {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let (status, old) = (
-            apps_v1::Deployment::of(new).status(),
-            apps_v1::Deployment::of(old).status(),
-        );
+        let status = apps_v1::Deployment::of(new).status();
+        let old = apps_v1::Deployment::of(old).status();
         let counters = [
             ("observedGeneration", Some(status.observed_generation())),
             ("replicas", Some(status.replicas())),
@@ -204,7 +207,8 @@ fn update_strategy(strategy: apps_v1::DeploymentStrategy<'_>, errors: &mut Vec<F
         }
         "Recreate" => {}
         "RollingUpdate" => {
-            let (unavailable, surge) = (rolling.max_unavailable(), rolling.max_surge());
+            let unavailable = rolling.max_unavailable();
+            let surge = rolling.max_surge();
             int_or_percent::validate(unavailable, &format!("{path}.maxUnavailable"), errors);
             int_or_percent::validate(surge, &format!("{path}.maxSurge"), errors);
             if int_or_percent::is_zero(unavailable) && int_or_percent::is_zero(surge) {

@@ -43,7 +43,9 @@ impl Strategy for ReplicaSet {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let replica_set = apps_v1::ReplicaSet::of(object);
-        let (mut errors, spec) = (Vec::new(), replica_set.spec());
+        let mut errors = Vec::new();
+        let spec = replica_set.spec();
+
         not_negative(spec.replicas(), "spec.replicas", &mut errors);
         not_negative(
             spec.min_ready_seconds(),

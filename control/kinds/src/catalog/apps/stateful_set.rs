@@ -36,11 +36,13 @@ impl Strategy for StatefulSet {
             set_default_zero(retention, "whenDeleted", "Retain");
             set_default_zero(retention, "whenScaled", "Retain");
         }
+
         for template in items_mut(spec, "volumeClaimTemplates") {
             template["apiVersion"] = "v1".into();
             template["kind"] = "PersistentVolumeClaim".into();
             claim::default(template);
         }
+
         let Some(strategy) = object_mut(spec, "updateStrategy") else {
             return;
         };
@@ -69,7 +71,9 @@ impl Strategy for StatefulSet {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let stateful_set = apps_v1::StatefulSet::of(object);
-        let (mut errors, spec) = (Vec::new(), stateful_set.spec());
+        let mut errors = Vec::new();
+        let spec = stateful_set.spec();
+
         let policy = spec.pod_management_policy();
         if !matches!(policy, "OrderedReady" | "Parallel") {
             let detail = "must be 'OrderedReady' or 'Parallel'";
@@ -80,6 +84,7 @@ impl Strategy for StatefulSet {
             ));
         }
         update_strategy(spec.update_strategy(), &mut errors);
+
         let retention = spec.persistent_volume_claim_retention_policy();
         for (field, policy) in [
             ("whenDeleted", retention.when_deleted()),
@@ -95,6 +100,7 @@ impl Strategy for StatefulSet {
                 )),
             }
         }
+
         not_negative(spec.replicas(), "spec.replicas", &mut errors);
         not_negative(
             spec.min_ready_seconds(),
@@ -127,6 +133,7 @@ impl Strategy for StatefulSet {
                 &mut errors,
             );
         }
+
         let service = stateful_set.spec().service_name();
         if !service.is_empty()
             && let Some(message) = names::dns1123_label(service)
@@ -159,10 +166,8 @@ impl Strategy for StatefulSet {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let (status, old) = (
-            apps_v1::StatefulSet::of(new).status(),
-            apps_v1::StatefulSet::of(old).status(),
-        );
+        let status = apps_v1::StatefulSet::of(new).status();
+        let old = apps_v1::StatefulSet::of(old).status();
         let parts = [
             ("readyReplicas", status.ready_replicas()),
             ("currentReplicas", status.current_replicas()),
@@ -244,6 +249,7 @@ fn with_claims(spec: apps_v1::StatefulSetSpec<'_>) -> Value {
     };
     remove(pod, "hostname");
     remove(pod, "subdomain");
+
     let claims = spec
         .volume_claim_templates()
         .iter()
@@ -264,10 +270,8 @@ fn with_claims(spec: apps_v1::StatefulSetSpec<'_>) -> Value {
 }
 
 fn update_strategy(strategy: apps_v1::StatefulSetUpdateStrategy<'_>, errors: &mut Vec<FieldError>) {
-    let (rolling, path) = (
-        strategy.rolling_update(),
-        "spec.updateStrategy.rollingUpdate",
-    );
+    let rolling = strategy.rolling_update();
+    let path = "spec.updateStrategy.rollingUpdate";
     match strategy.type_() {
         "OnDelete" | "Recreate" => {
             if rolling.is_present() {
@@ -281,7 +285,9 @@ fn update_strategy(strategy: apps_v1::StatefulSetUpdateStrategy<'_>, errors: &mu
                 format_args!("{path}.partition"),
                 errors,
             );
-            let (most, path) = (rolling.max_unavailable(), format!("{path}.maxUnavailable"));
+
+            let most = rolling.max_unavailable();
+            let path = format!("{path}.maxUnavailable");
             if most.is_null() {
                 return;
             }

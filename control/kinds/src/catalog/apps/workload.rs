@@ -29,6 +29,7 @@ pub(super) fn pods(
         let detail = format!("empty selector is invalid for {word}");
         errors.push(FieldError::invalid("spec.selector", selector, &detail));
     }
+
     if !usable && controller == "ReplicaSet" {
         errors.push(FieldError::invalid(
             "spec.selector",
@@ -39,9 +40,11 @@ pub(super) fn pods(
     }
     if !usable && controller == "StatefulSet" {
         let mut error = FieldError::invalid("spec.selector", selector, "");
+        // This error has no detail, so it needs no separator either.
         error.message.truncate(error.message.len() - ": ".len());
         errors.push(error);
     }
+
     if usable && !label_selector::matches(selector, template.metadata().labels().json()) {
         errors.push(pod_template::not_selected(template));
     }

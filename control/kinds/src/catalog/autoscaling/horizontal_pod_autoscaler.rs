@@ -46,7 +46,6 @@ pub(crate) struct HorizontalPodAutoscaler {
 }
 
 impl HorizontalPodAutoscaler {
-    #[must_use]
     pub(crate) fn new(version: &str) -> Self {
         Self {
             is_v1: version == "v1",
@@ -101,19 +100,18 @@ impl Strategy for HorizontalPodAutoscaler {
 
     /// A stored target may keep its wrong version, but only together with its kind.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (
-            autoscaling_v2::HorizontalPodAutoscaler::of(new)
+        let [new, old] = [new, old].map(|object| {
+            autoscaling_v2::HorizontalPodAutoscaler::of(object)
                 .spec()
-                .scale_target_ref(),
-            autoscaling_v2::HorizontalPodAutoscaler::of(old)
-                .spec()
-                .scale_target_ref(),
-        );
+                .scale_target_ref()
+        });
+        if new.kind() == old.kind() {
+            return Vec::new();
+        }
+
         let kept = validate::target_version(new.json())
             .filter(|error| validate::target_version(old.json()).as_ref() == Some(error));
-        kept.filter(|_| new.kind() != old.kind())
-            .into_iter()
-            .collect()
+        kept.into_iter().collect()
     }
 
     fn validate_subresource_update(
@@ -163,6 +161,7 @@ impl Strategy for HorizontalPodAutoscaler {
             .spec()
             .min_replicas()
             .map_or_else(|| "<unset>".to_owned(), |least| least.to_string());
+
         vec![
             name_cell(object),
             format!("{}/{}", target.kind(), target.name()).into(),
@@ -187,6 +186,7 @@ fn default(object: &mut Value) {
     {
         spec["metrics"] = json!([metrics::cpu(DEFAULT_CPU_PERCENT)]);
     }
+
     let Some(behavior) = spec
         .get_mut("behavior")
         .filter(|behavior| behavior.is_object())

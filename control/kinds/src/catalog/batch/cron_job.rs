@@ -68,7 +68,9 @@ impl Strategy for CronJob {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let cron_job = batch_v1::CronJob::of(object);
-        let (mut errors, spec) = (Vec::new(), cron_job.spec());
+        let mut errors = Vec::new();
+        let spec = cron_job.spec();
+
         match spec.schedule() {
             "" => errors.push(FieldError::required("spec.schedule", "")),
             // `validate_create` and `validate_update` decide about time zones in schedules.
@@ -84,10 +86,12 @@ impl Strategy for CronJob {
             "spec.startingDeadlineSeconds",
             &mut errors,
         );
+
         if let Some(zone) = spec.time_zone() {
             errors.extend(time_zone(zone));
         }
-        let (policy, policies) = (spec.concurrency_policy(), ["Allow", "Forbid", "Replace"]);
+        let policy = spec.concurrency_policy();
+        let policies = ["Allow", "Forbid", "Replace"];
         if !policies.contains(&policy) {
             errors.push(FieldError::not_supported(
                 "spec.concurrencyPolicy",
@@ -95,7 +99,9 @@ impl Strategy for CronJob {
                 &policies,
             ));
         }
-        let (job, path) = (spec.job_template().spec(), "spec.jobTemplate.spec");
+
+        let job = spec.job_template().spec();
+        let path = "spec.jobTemplate.spec";
         job_spec::validate(job, path, &mut errors);
         if let Some(selector) = job.selector().present() {
             let detail = "`selector` will be auto-generated";
@@ -113,6 +119,7 @@ impl Strategy for CronJob {
                 &["nil", "false"],
             ));
         }
+
         not_negative(
             spec.successful_jobs_history_limit(),
             "spec.successfulJobsHistoryLimit",
@@ -139,9 +146,11 @@ impl Strategy for CronJob {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let kept = batch_v1::CronJob::of(old).spec().schedule().contains("TZ");
+        // An older object may keep the zone in its schedule.
+        if batch_v1::CronJob::of(old).spec().schedule().contains("TZ") {
+            return Vec::new();
+        }
         zone_in_schedule(batch_v1::CronJob::of(new))
-            .filter(|_| !kept)
             .into_iter()
             .collect()
     }
@@ -171,6 +180,7 @@ impl Strategy for CronJob {
             "" => "<none>".to_owned(),
             time => age::since(time, now),
         };
+
         vec![
             name_cell(object),
             cron_job.spec().schedule().into(),

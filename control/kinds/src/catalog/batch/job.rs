@@ -75,6 +75,7 @@ impl Strategy for Job {
         object["status"] = json!({});
         let job = batch_v1::Job::of(object);
         if !job.spec().manual_selector().unwrap_or(false) {
+            // A job that has its template's labels also gets the generated ones.
             let is_labelled_alike =
                 job.metadata().labels() == job.spec().template().metadata().labels();
             generate_selector(object, &ctx.uid);
@@ -93,8 +94,10 @@ impl Strategy for Job {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let job = batch_v1::Job::of(object);
-        let (mut errors, spec) = (Vec::new(), job.spec());
+        let mut errors = Vec::new();
+        let spec = job.spec();
         job_spec::validate(spec, "spec", &mut errors);
+
         let malformed = label_selector::errors(spec.selector().json(), "spec.selector");
         if !spec.selector().is_present() {
             errors.push(FieldError::required("spec.selector", ""));
@@ -119,9 +122,12 @@ impl Strategy for Job {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (batch_v1::Job::of(new), batch_v1::Job::of(old));
-        let (new_spec, old_spec) = (new.spec(), old.spec());
+        let new = batch_v1::Job::of(new);
+        let old = batch_v1::Job::of(old);
+        let new_spec = new.spec();
+        let old_spec = old.spec();
         let mut errors = Vec::new();
+
         if new_spec.completion_mode() != Some("Indexed") {
             errors.extend(immutable(new.json(), old.json(), &["completions"]));
         } else if new_spec.completions() != old_spec.completions()
@@ -134,6 +140,7 @@ impl Strategy for Job {
                 detail,
             ));
         }
+
         errors.extend(immutable(new.json(), old.json(), &["selector"]));
         errors.extend(template_change(new, old));
         errors.extend(immutable(
@@ -156,8 +163,10 @@ impl Strategy for Job {
         old: &Value,
         _subresource: &str,
     ) -> Vec<FieldError> {
-        let (new, old) = (batch_v1::Job::of(new), batch_v1::Job::of(old));
-        let (mut errors, status) = (Vec::new(), new.status());
+        let new = batch_v1::Job::of(new);
+        let old = batch_v1::Job::of(old);
+        let mut errors = Vec::new();
+        let status = new.status();
         let counters = [
             ("active", Some(status.active())),
             ("succeeded", Some(status.succeeded())),
@@ -167,7 +176,8 @@ impl Strategy for Job {
         ];
         none_negative(counters, "status", &mut errors);
 
-        let (active, ready) = (status.active(), status.ready().unwrap_or(0));
+        let active = status.active();
+        let ready = status.ready().unwrap_or(0);
         if ready > active {
             errors.push(FieldError::invalid(
                 "status.ready",
@@ -175,7 +185,9 @@ impl Strategy for Job {
                 "cannot set more ready pods than active",
             ));
         }
-        let (start, started) = (status.start_time(), old.status().start_time());
+
+        let start = status.start_time();
+        let started = old.status().start_time();
         if started.is_some() && start != started && !new.spec().suspend().unwrap_or(false) {
             let detail = "field is immutable for unsuspended job once set";
             errors.push(FieldError::invalid(
@@ -245,6 +257,7 @@ fn generate_selector(job: &mut Value, uid: &str) {
     if let Some(selected) = selected {
         json_fields::set_default(selected, UID_LABEL, uid);
     }
+
     let labels = json_fields::object_mut(spec, "template")
         .and_then(|template| json_fields::object_mut(template, "metadata"))
         .and_then(|metadata| json_fields::object_mut(metadata, "labels"));
@@ -266,10 +279,8 @@ fn host_names(job: batch_v1::Job<'_>) -> Option<FieldError> {
         .spec()
         .completions()
         .filter(|completions| *completions > 0)?;
-    let (name, indexed) = (
-        job.metadata().name(),
-        job.spec().completion_mode() == Some("Indexed"),
-    );
+    let name = job.metadata().name();
+    let indexed = job.spec().completion_mode() == Some("Indexed");
     let last = format!("{name}-{}", completions - 1);
     (indexed && names::dns1123_label(&last).is_some()).then(|| {
         let detail = format!("will not able to create pod with invalid DNS label: {last}");
@@ -284,7 +295,9 @@ fn generated_selector(job: batch_v1::Job<'_>, errors: &mut Vec<FieldError>) {
     if job.spec().manual_selector().unwrap_or(false) || !selector.is_present() {
         return;
     }
-    let (uid, name) = (job.metadata().uid(), job.metadata().name());
+
+    let uid = job.metadata().uid();
+    let name = job.metadata().name();
     let expected = [
         (OLD_UID_LABEL, uid),
         (OLD_NAME_LABEL, name),
@@ -302,6 +315,7 @@ fn generated_selector(job: batch_v1::Job<'_>, errors: &mut Vec<FieldError>) {
             ));
         }
     }
+
     let generated: Value = expected
         .into_iter()
         .map(|(label, value)| (label.to_owned(), Value::from(value)))
@@ -321,10 +335,12 @@ fn template_change(new: batch_v1::Job<'_>, old: batch_v1::Job<'_>) -> Option<Fie
     let suspended = old.spec().suspend().unwrap_or(false)
         && (old.status().start_time().is_none() || has(old, "Suspended"))
         && old.status().active() == 0;
-    let (template, mut allowed) = (new.spec().template(), old.spec().template().json().clone());
+    let template = new.spec().template();
+    let mut allowed = old.spec().template().json().clone();
     if suspended {
         keep_scheduling(&mut allowed, template);
     }
+
     if same(template.json(), &allowed) {
         return None;
     }
@@ -343,6 +359,7 @@ fn keep_scheduling(allowed: &mut Value, new: core_v1::PodTemplateSpec<'_>) {
             keep_field(metadata, new.metadata().json(), field);
         }
     }
+
     let Some(spec) = json_fields::object_mut(allowed, "spec") else {
         return;
     };
@@ -352,6 +369,7 @@ fn keep_scheduling(allowed: &mut Value, new: core_v1::PodTemplateSpec<'_>) {
     if let Some(affinity) = json_fields::object_mut(spec, "affinity") {
         keep_field(affinity, new.spec().affinity().json(), "nodeAffinity");
     }
+
     for (list, named) in [
         ("containers", new.spec().containers()),
         ("initContainers", new.spec().init_containers()),

@@ -29,6 +29,7 @@ pub(super) fn pod_failure_policy(
             RULES_MAX,
         ));
     }
+
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.rules[{index}]");
         let action = rule.action();
@@ -43,7 +44,9 @@ pub(super) fn pod_failure_policy(
             }
             _ => one_of(action, &ACTIONS, format!("{path}.action"), errors),
         }
-        let (codes, conditions) = (rule.on_exit_codes(), rule.on_pod_conditions());
+
+        let codes = rule.on_exit_codes();
+        let conditions = rule.on_pod_conditions();
         if codes.is_present() {
             exit_codes(spec, codes, &format!("{path}.onExitCodes"), errors);
         }
@@ -103,7 +106,9 @@ fn exit_codes(
             ));
         }
     }
-    let (values, path) = (codes.values(), format!("{path}.values"));
+
+    let values = codes.values();
+    let path = format!("{path}.values");
     if values.is_empty() {
         errors.push(FieldError::invalid(
             path.as_str(),
@@ -117,6 +122,7 @@ fn exit_codes(
             EXIT_CODES_MAX,
         ));
     }
+
     let mut seen = HashSet::new();
     for (index, value) in values.iter().enumerate() {
         let path = format!("{path}[{index}]");
@@ -144,6 +150,7 @@ fn pod_conditions(
     if conditions.len() > CONDITIONS_MAX {
         errors.push(FieldError::too_many(path, conditions.len(), CONDITIONS_MAX));
     }
+
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let kind = condition.type_();
@@ -180,6 +187,7 @@ pub(super) fn success_policy(
             RULES_MAX,
         ));
     }
+
     let completions = spec.completions().unwrap_or(0);
     for (index, rule) in rules.iter().enumerate() {
         success_rule(rule, completions, &format!("{path}.rules[{index}]"), errors);
@@ -192,11 +200,13 @@ fn success_rule(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (count, indexes) = (rule.succeeded_count(), rule.succeeded_indexes());
+    let count = rule.succeeded_count();
+    let indexes = rule.succeeded_indexes();
     if count.is_none() && indexes.is_none() {
         let detail = "at least one of succeededCount or succeededIndexes must be specified";
         errors.push(FieldError::required(path, detail));
     }
+
     let mut listed = 0;
     if let Some(indexes) = indexes {
         let path = format!("{path}.succeededIndexes");
@@ -211,6 +221,7 @@ fn success_rule(
             }
         }
     }
+
     not_negative(
         rule.succeeded_count(),
         format_args!("{path}.succeededCount"),
@@ -235,6 +246,10 @@ fn success_rule(
 
 /// The number of indexes in a list such as `1,3-5`.
 fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
+    if text.is_empty() {
+        return Ok(0);
+    }
+
     let index = |text: &str| match text.parse::<i64>() {
         Err(_) => Err(format!(
             "cannot convert string to integer for index: {text:?}"
@@ -242,12 +257,15 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
         Ok(index) if index >= completions => Err(format!("too large index: {text:?}")),
         Ok(index) => Ok(index),
     };
-    let (mut previous, mut total) = (None, 0);
-    for interval in text.split(',').filter(|_| !text.is_empty()) {
+
+    let mut previous = None;
+    let mut total = 0;
+    for interval in text.split(',') {
         let (first, last) = match interval.split('-').collect::<Vec<_>>().as_slice() {
             [only] => (index(only)?, index(only)?),
             [first, last] => {
-                let (first, last) = (index(first)?, index(last)?);
+                let first = index(first)?;
+                let last = index(last)?;
                 if first >= last {
                     return Err(format!(
                         "non-increasing order, previous: {first}, current: {last}"
@@ -262,6 +280,7 @@ fn count_indexes(text: &str, completions: i64) -> Result<i64, String> {
                 ));
             }
         };
+
         if let Some(previous) = previous.filter(|previous| *previous >= first) {
             return Err(format!(
                 "non-increasing order, previous: {previous}, current: {first}"

@@ -37,6 +37,7 @@ pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec
     if let Some(manager) = spec.managed_by() {
         managed_by(manager, &format!("{path}.managedBy"), errors);
     }
+
     let mode = spec.completion_mode().unwrap_or_default();
     match mode {
         "Indexed" => indexed(spec, path, errors),
@@ -62,6 +63,7 @@ pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec
             ));
         }
     }
+
     if spec.pod_failure_policy().is_present() {
         pod_failure_policy(spec, &format!("{path}.podFailurePolicy"), errors);
     }
@@ -77,6 +79,7 @@ pub(super) fn validate(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec
             ));
         }
     }
+
     replacement_policy(spec, path, errors);
     pod_template::validate(spec.template(), &format!("{path}.template"), errors);
     restart_policy(spec, &format!("{path}.template.spec.restartPolicy"), errors);
@@ -104,10 +107,12 @@ fn managed_by(manager: &str, path: &str, errors: &mut Vec<FieldError>) {
 
 fn indexed(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
     let completions = spec.completions();
-    let (parallelism, failed) = (spec.parallelism().unwrap_or(0), spec.max_failed_indexes());
+    let parallelism = spec.parallelism().unwrap_or(0);
+    let failed = spec.max_failed_indexes();
     let too_high = |field: &str, value: i64, detail: String| {
         FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail)
     };
+
     if completions.is_none() {
         errors.push(FieldError::required(
             format!("{path}.completions"),
@@ -133,6 +138,7 @@ fn indexed(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>
         let detail = format!("must be less than or equal to {FAILED_INDEXES_MAX}");
         errors.push(too_high("maxFailedIndexes", failed, detail));
     }
+
     if completions.unwrap_or(0) <= MANY_COMPLETIONS || spec.backoff_limit_per_index().is_none() {
         return;
     }

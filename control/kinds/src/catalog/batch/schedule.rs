@@ -72,6 +72,7 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
         "@hourly" => "0 * * * *",
         other => other,
     };
+
     if let Some(interval) = expanded.strip_prefix("@every ") {
         let nanos = duration::parse_nanos(interval)
             .map_err(|why| format!("failed to parse duration {text}: time: {why}"))?;
@@ -83,6 +84,7 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
     if expanded.starts_with('@') {
         return Err(format!("unrecognized descriptor: {text}"));
     }
+
     let words: Vec<&str> = expanded.split_whitespace().collect();
     if words.len() != FIELDS.len() {
         return Err(format!(
@@ -91,6 +93,7 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
             words.join(" ")
         ));
     }
+
     let mut bits = [(0, false); 5];
     for ((bits, word), field) in bits.iter_mut().zip(words).zip(&FIELDS) {
         *bits = field.parse(word)?;
@@ -126,7 +129,8 @@ impl Field {
 
     /// `*`, `3`, `3-5`, each with an optional step: `*/2`.
     fn parse_range(&self, item: &str) -> Result<(u64, bool), String> {
-        let (least, most) = (*self.range.start(), *self.range.end());
+        let least = *self.range.start();
+        let most = *self.range.end();
         let parts: Vec<&str> = item.split('/').collect();
         let ends: Vec<&str> = parts[0].split('-').collect();
         let any = matches!(ends[0], "*" | "?");
@@ -136,9 +140,11 @@ impl Field {
             [first, last] => (self.value(first)?, self.value(last)?),
             _ => return Err(format!("too many hyphens: {item}")),
         };
+
         let step = match parts.as_slice() {
             [_] => 1,
             [_, step] => {
+                // `3/2` means from 3 to the maximum.
                 if ends.len() == 1 {
                     last = most;
                 }
@@ -146,6 +152,7 @@ impl Field {
             }
             _ => return Err(format!("too many slashes: {item}")),
         };
+
         if first < least {
             return Err(format!(
                 "beginning of range ({first}) below minimum ({least}): {item}"
@@ -164,6 +171,7 @@ impl Field {
         if step == 0 {
             return Err(format!("step of range should be a positive number: {item}"));
         }
+
         let bits = (first..=last)
             .filter(|value| (value - first) % step == 0)
             .fold(0, |bits, value| bits | (1 << value));

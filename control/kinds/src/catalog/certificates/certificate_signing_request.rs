@@ -73,6 +73,8 @@ impl Strategy for CertificateSigningRequest {
         let Some(status) = object_mut(new, "status") else {
             return;
         };
+
+        // A signer cannot edit the approver's conditions.
         for decision in &FINAL_CONDITIONS[..2] {
             let mut before = conditions(old, decision).into_iter();
             for condition in items_mut(status, "conditions").filter(|c| {
@@ -120,7 +122,8 @@ impl Strategy for CertificateSigningRequest {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let request = certificates_v1::CertificateSigningRequest::of(object);
-        let (mut errors, spec) = (Vec::new(), request.spec());
+        let mut errors = Vec::new();
+        let spec = request.spec();
         if let Err(why) = subject(spec.json()) {
             errors.push(FieldError::invalid(
                 "spec.request",
@@ -128,6 +131,7 @@ impl Strategy for CertificateSigningRequest {
                 &why,
             ));
         }
+
         let usages = spec.usages().to_vec();
         if usages.is_empty() {
             errors.push(FieldError::required("spec.usages", ""));
@@ -142,6 +146,7 @@ impl Strategy for CertificateSigningRequest {
                 ));
             }
         }
+
         match spec.signer_name() {
             "kubernetes.io/legacy-unknown" => {
                 let detail = "the legacy signerName is not allowed via this API version";
@@ -174,13 +179,14 @@ impl Strategy for CertificateSigningRequest {
         old: &Value,
         subresource: &str,
     ) -> Vec<FieldError> {
-        let (new, old) = (
-            certificates_v1::CertificateSigningRequest::of(new),
-            certificates_v1::CertificateSigningRequest::of(old),
-        );
-        let (mut errors, path) = (Vec::new(), "status.conditions");
+        let new = certificates_v1::CertificateSigningRequest::of(new);
+        let old = certificates_v1::CertificateSigningRequest::of(old);
+
+        let mut errors = Vec::new();
+        let path = "status.conditions";
         for name in FINAL_CONDITIONS {
-            let (before, after) = (conditions(old, name), conditions(new, name));
+            let before = conditions(old, name);
+            let after = conditions(new, name);
             let is_decision = name != "Failed" && subresource != "approval";
             if after.len() < before.len() {
                 errors.push(FieldError::forbidden(
@@ -194,6 +200,7 @@ impl Strategy for CertificateSigningRequest {
                 ));
             }
         }
+
         let certificate = new.status().certificate();
         if subresource == "status" && certificate != old.status().certificate() {
             if !old.status().certificate().is_empty() {
@@ -300,6 +307,7 @@ fn certificate_error(encoded: &str) -> Option<String> {
     let Ok(text) = STANDARD.decode(encoded) else {
         return Some("illegal base64 data".to_owned());
     };
+
     let mut count = 0;
     for block in pem::blocks(&text) {
         let block = match block {
@@ -364,12 +372,14 @@ fn validate_conditions(
     let mut seen = HashSet::new();
     for (index, condition) in conditions.iter().enumerate() {
         let path = format!("status.conditions[{index}]");
-        let (name, status) = (condition.type_(), condition.status());
+        let name = condition.type_();
+        let status = condition.status();
         let statuses: &[&str] = if FINAL_CONDITIONS.contains(&name) {
             &["True"]
         } else {
             &["False", "True", "Unknown"]
         };
+
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.type"), ""));
         }
@@ -378,6 +388,7 @@ fn validate_conditions(
         } else {
             checks::one_of(status, statuses, format!("{path}.status"), errors);
         }
+
         if (name == "Approved" && seen.contains("Denied"))
             || (name == "Denied" && seen.contains("Approved"))
         {

@@ -32,14 +32,18 @@ impl Strategy for ClusterTrustBundle {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let cluster_trust_bundle = certificates_v1::ClusterTrustBundle::of(object);
-        let (mut errors, signer) = (Vec::new(), cluster_trust_bundle.spec().signer_name());
+        let mut errors = Vec::new();
+        let signer = cluster_trust_bundle.spec().signer_name();
         let name = cluster_trust_bundle.metadata().name();
-        if let Some(why) = name_error(name, signer).filter(|_| !name.is_empty()) {
+        if !name.is_empty()
+            && let Some(why) = name_error(name, signer)
+        {
             errors.push(FieldError::invalid("metadata.name", &json!(name), &why));
         }
         if !signer.is_empty() {
             super::signer_name(signer, "spec.signerName", &mut errors);
         }
+
         let bundle = cluster_trust_bundle.spec().trust_bundle();
         if bundle.len() > BUNDLE_SIZE_MAX {
             errors.push(FieldError::too_long("spec.trustBundle", BUNDLE_SIZE_MAX));
@@ -92,6 +96,7 @@ fn name_error(name: &str, signer: &str) -> Option<String> {
             names::dns1123_subdomain(name)
         };
     }
+
     let prefix = format!("{}:", signer.replace('/', ":"));
     match name.strip_prefix(&prefix) {
         Some(rest) => names::dns1123_subdomain(rest),
@@ -102,7 +107,8 @@ fn name_error(name: &str, signer: &str) -> Option<String> {
 }
 
 fn bundle_errors(bundle: &str) -> Vec<String> {
-    let (mut errors, mut seen) = (Vec::new(), Vec::new());
+    let mut errors = Vec::new();
+    let mut seen = Vec::new();
     for (index, block) in pem::blocks(bundle.as_bytes()).into_iter().enumerate() {
         // A pod's reader might take it for a trust anchor.
         let Ok(block) = block else {
@@ -126,6 +132,7 @@ fn bundle_errors(bundle: &str) -> Vec<String> {
             },
         }
     }
+
     if errors.is_empty() && seen.is_empty() {
         errors.push("at least one trust anchor must be provided".to_owned());
     }

@@ -54,10 +54,8 @@ impl Strategy for PodCertificateRequest {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (
-            Vec::new(),
-            certificates_v1::PodCertificateRequest::of(object).spec(),
-        );
+        let mut errors = Vec::new();
+        let spec = certificates_v1::PodCertificateRequest::of(object).spec();
         super::signer_name(spec.signer_name(), "spec.signerName", &mut errors);
         for (object, name, uid) in [
             ("pod", spec.pod_name(), spec.pod_uid()),
@@ -82,6 +80,7 @@ impl Strategy for PodCertificateRequest {
                 ));
             }
         }
+
         match spec.max_expiration_seconds() {
             None => errors.push(FieldError::required(
                 "spec.maxExpirationSeconds",
@@ -123,6 +122,7 @@ impl Strategy for PodCertificateRequest {
         let state = conditions
             .rfind(|name| states.contains(name))
             .unwrap_or("Pending");
+
         let spec = request.spec();
         vec![
             name_cell(object),

@@ -50,7 +50,8 @@ impl Strategy for Lease {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), coordination_v1::Lease::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = coordination_v1::Lease::of(object).spec();
         let at_least = |field: &str, number: Option<i64>, min: i64, detail: &str| {
             let number = number.filter(|number| *number < min)?;
             Some(FieldError::invalid(
@@ -59,6 +60,7 @@ impl Strategy for Lease {
                 detail,
             ))
         };
+
         errors.extend(at_least(
             "leaseDurationSeconds",
             spec.lease_duration_seconds(),

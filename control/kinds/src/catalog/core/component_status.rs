@@ -17,7 +17,6 @@ static COLUMNS: [Column; 4] = [
 ];
 
 /// The status of a component, from the outcome of its health check.
-#[must_use]
 pub fn of(name: &str, health: &Result<(), String>) -> Value {
     let condition = match health {
         Ok(()) => json!({"type": "Healthy", "status": "True", "message": "ok"}),

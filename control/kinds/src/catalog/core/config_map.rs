@@ -31,7 +31,7 @@ impl Strategy for ConfigMap {
         let mut size = 0;
         for (key, value) in config_map.data().iter() {
             errors.extend(key_error("data", key));
-            size += Some(value).map_or(0, str::len);
+            size += value.len();
             if config_map.binary_data().get(key).is_some() {
                 let detail = "duplicate of key present in binaryData";
                 errors.push(FieldError::invalid(
@@ -41,11 +41,13 @@ impl Strategy for ConfigMap {
                 ));
             }
         }
+
         for (key, value) in config_map.binary_data().iter() {
             errors.extend(key_error("binaryData", key));
             // The size after decoding base64.
-            size += Some(value).map_or(0, str::len) / 4 * 3;
+            size += value.len() / 4 * 3;
         }
+
         if size > CONFIG_SIZE_MAX {
             errors.push(FieldError::too_long("", CONFIG_SIZE_MAX));
         }
@@ -82,11 +84,13 @@ pub(super) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -
     if !json_fields::flag(old, "/immutable") {
         return Vec::new();
     }
+
     let detail = "field is immutable when `immutable` is set";
     let mut errors = Vec::new();
     if !json_fields::flag(new, "/immutable") {
         errors.push(FieldError::forbidden("immutable", detail));
     }
+
     let changed = |field: &&&str| {
         let count = |object: &Value| json_fields::entries(object, &format!("/{field}")).count();
         new.get(**field) != old.get(**field) && count(new) + count(old) > 0

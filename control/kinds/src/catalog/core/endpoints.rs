@@ -78,9 +78,11 @@ fn subset(
             "must specify `addresses` or `notReadyAddresses`",
         ));
     }
+
     for (list, listed) in lists {
         for (index, address) in listed.iter().enumerate() {
-            let (path, ip) = (format!("{path}.{list}[{index}]"), address.ip());
+            let path = format!("{path}.{list}[{index}]");
+            let ip = address.ip();
             let why = match ip.parse::<IpAddr>() {
                 Ok(_) if may_be_local => None,
                 Ok(ip) => addresses::endpoint_error(ip),
@@ -96,6 +98,7 @@ fn subset(
             };
             errors
                 .extend(why.map(|why| FieldError::invalid(format!("{path}.ip"), &json!(ip), &why)));
+
             let name = address.hostname();
             if !name.is_empty() {
                 checks::named(
@@ -115,22 +118,17 @@ fn subset(
             }
         }
     }
+
     let ports = subset.ports();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("{path}.ports[{index}]");
         let name = port.name();
         if name.is_empty() && ports.len() > 1 {
             errors.push(FieldError::required(format!("{path}.name"), ""));
-        } else if let Some(message) = Some(name)
-            .filter(|name| !name.is_empty())
-            .and_then(names::dns1123_label)
-        {
-            errors.push(FieldError::invalid(
-                format!("{path}.name"),
-                &json!(name),
-                &message,
-            ));
+        } else if !name.is_empty() {
+            checks::named(names::dns1123_label, name, format!("{path}.name"), errors);
         }
+
         let number = port.port();
         errors.extend(field_rules::port_error(&format!("{path}.port"), number));
         field_rules::enumerated(
@@ -170,6 +168,7 @@ fn shown(endpoints: core_v1::Endpoints<'_>) -> String {
             }));
         }
     }
+
     if endpoints.subsets().is_empty() {
         "<none>".to_owned()
     } else {

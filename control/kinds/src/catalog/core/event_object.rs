@@ -84,6 +84,7 @@ impl Strategy for EventObject {
         let own = event.metadata().namespace();
         let mut errors = Vec::new();
         let is_new = event.event_time().is_some();
+
         let agrees = match (about.is_empty(), is_new) {
             (true, false) => matches!(own, "" | "default"),
             (true, true) => matches!(own, "default" | "kube-system"),
@@ -97,6 +98,7 @@ impl Strategy for EventObject {
                 "does not match event.namespace",
             ));
         }
+
         if is_new {
             reporter(event, &mut errors);
         }
@@ -126,11 +128,13 @@ impl Strategy for EventObject {
                 count.unwrap_or(1),
             )
         };
+
         let kind = event.involved_object().kind().to_lowercase();
         let target = match event.involved_object().name() {
             "" => kind,
             name => format!("{kind}/{name}"),
         };
+
         vec![
             age::since(last_time, now).into(),
             event.type_().into(),
@@ -191,6 +195,7 @@ fn reporter(event: core_v1::Event<'_>, errors: &mut Vec<FieldError>) {
         "reportingComponent",
         errors,
     );
+
     for (field, value) in [
         ("reportingInstance", event.reporting_instance()),
         ("action", event.action()),

@@ -58,7 +58,8 @@ impl Strategy for LimitRange {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, mut seen) = (Vec::new(), BTreeSet::new());
+        let mut errors = Vec::new();
+        let mut seen = BTreeSet::new();
         for (index, limit) in core_v1::LimitRange::of(object)
             .spec()
             .limits()
@@ -82,6 +83,7 @@ impl Strategy for LimitRange {
                     detail,
                 ));
             }
+
             if !seen.insert(kind) {
                 errors.push(FieldError::duplicate(format!("{path}.type"), &kind.into()));
             }
@@ -135,6 +137,7 @@ fn item(limit: core_v1::LimitRangeItem<'_>, kind: &str, path: &str, errors: &mut
             names.insert(name);
         }
     }
+
     if kind == "PersistentVolumeClaim"
         && limit.min().get("storage").is_none()
         && limit.max().get("storage").is_none()
@@ -156,12 +159,14 @@ fn amounts(
     errors: &mut Vec<FieldError>,
 ) {
     let amount = |list: &str| {
-        let unused = limit.type_() == "Pod" && list.starts_with("default");
-        limit.json()[list]
-            .get(name)
-            .filter(|_| !unused)
-            .and_then(|value| Quantity::from_json(value).ok())
+        // `item` has refused these already.
+        if limit.type_() == "Pod" && list.starts_with("default") {
+            return None;
+        }
+        Quantity::from_json(limit.json()[list].get(name)?).ok()
     };
+
+    // The list to blame, then the smaller and the larger list, each with its name in the message.
     let ordered = [
         ("min", "min", "min value", "max", "max value"),
         (
@@ -206,6 +211,7 @@ fn amounts(
             ));
         }
     }
+
     let mut invalid = |list: &str, detail: String| {
         errors.push(FieldError::invalid(
             format!("{path}.{list}[{name}]"),
@@ -230,6 +236,7 @@ fn amounts(
             }
         }
     }
+
     let is_native = !name.contains('/') || name.contains("kubernetes.io/");
     let may_overcommit = is_native && !name.starts_with("hugepages-");
     if let (Some(default), Some(request)) = (amount("default"), amount("defaultRequest"))

@@ -129,7 +129,6 @@ impl Strategy for Namespace {
 }
 
 /// The `finalize` subresource: an update that, unlike others, may change `spec.finalizers`.
-#[must_use]
 pub fn finalize(body: &Value, old: &Value) -> Value {
     let mut new = body.clone();
     json_fields::keep_field(&mut new, old, "status");

@@ -88,6 +88,7 @@ impl Strategy for Node {
             }
         }
         pod_blocks(node.spec(), &mut errors);
+
         let mut seen = HashSet::new();
         for (index, address) in node.status().addresses().iter().enumerate() {
             if !seen.insert(address.json()) {
@@ -101,7 +102,8 @@ impl Strategy for Node {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (core_v1::Node::of(new).spec(), core_v1::Node::of(old).spec());
+        let new = core_v1::Node::of(new).spec();
+        let old = core_v1::Node::of(old).spec();
         let fixed = [
             ("podCIDR", "spec.podCIDRs", new.pod_cidr(), old.pod_cidr()),
             (
@@ -138,16 +140,22 @@ impl Strategy for Node {
             .addresses()
             .iter()
             .filter_map(|entry| entry.address().parse().ok());
+
         let claims = ranges
             .filter_map(Network::parse)
             .map(Claim::PodRange)
             .chain(addresses.map(Claim::NodeAddress));
-        BTreeSet::from_iter(claims).into_iter().collect()
+        claims.collect::<BTreeSet<_>>().into_iter().collect()
     }
 
     fn allocation_warning(&self, object: &Value, ranges: &Ranges) -> Option<String> {
-        let networks = ranges.pods.filter(|_| self.allocates(object))?.0;
-        let networks = Vec::from_iter(networks.iter().map(|network| network.to_string())).join(",");
+        if !self.allocates(object) {
+            return None;
+        }
+
+        let networks = ranges.pods?.0;
+        let networks: Vec<_> = networks.iter().map(|network| network.to_string()).collect();
+        let networks = networks.join(",");
         Some(format!(
             "the pod network {networks} has no free range, so the node gets no spec.podCIDR and cannot start pods: \
              delete unused Nodes, or choose a larger --pod-network"
@@ -165,6 +173,7 @@ impl Strategy for Node {
         let Some(free) = ranges.pods.and_then(|network| network.free_around(taken)) else {
             return Ok(());
         };
+
         if !core_v1::Node::of(object).spec().is_present() {
             object["spec"] = json!({});
         }
@@ -207,7 +216,9 @@ fn taints(taints: Items<'_, core_v1::Taint<'_>>, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (index, taint) in taints.iter().enumerate() {
         let path = format!("spec.taints[{index}]");
-        let (key, value, effect) = (taint.key(), taint.value(), taint.effect());
+        let key = taint.key();
+        let value = taint.value();
+        let effect = taint.effect();
         for message in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(
                 format!("{path}.key"),
@@ -222,6 +233,7 @@ fn taints(taints: Items<'_, core_v1::Taint<'_>>, errors: &mut Vec<FieldError>) {
                 &message,
             ));
         }
+
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));
         } else if !EFFECTS.contains(&effect) {
@@ -254,6 +266,7 @@ fn pod_blocks(spec: core_v1::NodeSpec<'_>, errors: &mut Vec<FieldError>) {
             CIDR_RULE,
         ));
     }
+
     let is_v6 = |block: &&str| block.contains(':');
     if blocks.len() > 2 || blocks.len() == 2 && is_v6(&blocks[0]) == is_v6(&blocks[1]) {
         let detail = "may specify no more than one CIDR for each IP family";

@@ -132,10 +132,9 @@ impl Strategy for PersistentVolume {
         let (before, Some(now)) = (old.status(), object_mut(new, "status")) else {
             return;
         };
-        let (moved, field) = (
-            core_v1::PersistentVolumeStatus::of(now).phase() != before.phase(),
-            "lastPhaseTransitionTime",
-        );
+
+        let moved = core_v1::PersistentVolumeStatus::of(now).phase() != before.phase();
+        let field = "lastPhaseTransitionTime";
         if moved && (now.get(field).is_none() || now.get(field) == before.json().get(field)) {
             now[field] = ctx.now.as_str().into();
         } else if !moved
@@ -151,12 +150,14 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), core_v1::PersistentVolume::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = core_v1::PersistentVolume::of(object).spec();
         if spec.access_modes().is_empty() {
             errors.push(FieldError::required("spec.accessModes", ""));
         }
         access_modes(spec.access_modes(), "spec", &mut errors);
         capacity(spec, &mut errors);
+
         let policy = spec.persistent_volume_reclaim_policy();
         let policies = ["Delete", "Recycle", "Retain"];
         if !policies.contains(&policy) {
@@ -166,6 +167,7 @@ impl Strategy for PersistentVolume {
                 &policies,
             ));
         }
+
         if spec.node_affinity().is_present() {
             let path = "spec.nodeAffinity.required";
             match spec.node_affinity().required() {
@@ -178,6 +180,7 @@ impl Strategy for PersistentVolume {
                 )),
             }
         }
+
         source(spec, &mut errors);
         for (field, name) in [
             ("storageClassName", spec.storage_class_name()),
@@ -201,10 +204,8 @@ impl Strategy for PersistentVolume {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (
-            core_v1::PersistentVolume::of(new).spec(),
-            core_v1::PersistentVolume::of(old).spec(),
-        );
+        let new = core_v1::PersistentVolume::of(new).spec();
+        let old = core_v1::PersistentVolume::of(old).spec();
         let mut errors = Vec::new();
 
         let source = |spec: core_v1::PersistentVolumeSpec<'_>| {
@@ -214,7 +215,8 @@ impl Strategy for PersistentVolume {
             }
             source
         };
-        let (mut changed, kept) = (source(new), source(old));
+        let mut changed = source(new);
+        let kept = source(old);
         // Drivers that learn to expand volumes need a secret for volumes that exist.
         if !old.csi().controller_expand_secret_ref().is_present()
             && let Some(csi) = changed.get_mut("csi")
@@ -263,6 +265,7 @@ impl Strategy for PersistentVolume {
                           provisioning.";
             warnings.push(format!("spec.persistentVolumeReclaimPolicy: {detail}"));
         }
+
         for (field, versions) in [
             ("cephfs", "deprecated in v1.28, non-functional in v1.31+"),
             (
@@ -299,6 +302,7 @@ impl Strategy for PersistentVolume {
         } else {
             String::new()
         };
+
         vec![
             name_cell(object),
             quantity_cell(volume.spec().capacity().at("storage")),
@@ -370,6 +374,7 @@ fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>)
         errors.push(FieldError::required("spec", "must specify a volume type"));
         return;
     };
+
     let path = format!("spec.{name}");
     match name.as_str() {
         "hostPath" | "nfs" => {
@@ -388,14 +393,14 @@ fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>)
                 format_args!("{path}.volumeHandle"),
                 errors,
             );
+
             for (field, reference) in
                 entries(source, "").filter(|(field, _)| field.ends_with("SecretRef"))
             {
-                let (path, reference) = (
-                    format!("{path}.{field}"),
-                    core_v1::SecretReference::of(reference),
-                );
-                let (name, namespace) = (reference.name(), reference.namespace());
+                let path = format!("{path}.{field}");
+                let reference = core_v1::SecretReference::of(reference);
+                let name = reference.name();
+                let namespace = reference.namespace();
                 checks::required_name(
                     names::dns1123_subdomain,
                     name,
@@ -421,6 +426,7 @@ fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>)
         }
         _ => {}
     }
+
     for (name, _) in sources {
         errors.push(FieldError::forbidden(
             format!("spec.{name}"),

@@ -97,12 +97,12 @@ impl Strategy for PersistentVolumeClaim {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (
-            core_v1::PersistentVolumeClaim::of(new),
-            core_v1::PersistentVolumeClaim::of(old),
-        );
+        let new = core_v1::PersistentVolumeClaim::of(new);
+        let old = core_v1::PersistentVolumeClaim::of(old);
         let mut errors = Vec::new();
-        let (changed, kept) = (new.spec(), with_allowed_changes(new, old));
+
+        let changed = new.spec();
+        let kept = with_allowed_changes(new, old);
         if !same(changed.json(), &kept) {
             let detail = format!(
                 "spec is immutable after creation except resources.requests and volumeAttributesClassName for bound \
@@ -111,6 +111,7 @@ impl Strategy for PersistentVolumeClaim {
             );
             errors.push(FieldError::forbidden("spec", &detail));
         }
+
         let size = |amounts: Entries<'_, &Value>| {
             Quantity::from_json(amounts.at("storage")).map_or(0, |quantity| quantity.nanos)
         };
@@ -125,6 +126,7 @@ impl Strategy for PersistentVolumeClaim {
                 detail,
             ));
         }
+
         if changed.volume_mode().unwrap_or_default() != old.spec().volume_mode().unwrap_or_default()
         {
             errors.push(FieldError::invalid(
@@ -133,16 +135,10 @@ impl Strategy for PersistentVolumeClaim {
                 "field is immutable",
             ));
         }
-        if !old
-            .status()
-            .current_volume_attributes_class_name()
-            .unwrap_or_default()
-            .is_empty()
-            && changed
-                .volume_attributes_class_name()
-                .unwrap_or_default()
-                .is_empty()
-        {
+
+        let applied = old.status().current_volume_attributes_class_name();
+        let wanted = changed.volume_attributes_class_name();
+        if applied.is_some_and(|name| !name.is_empty()) && wanted.is_none_or(str::is_empty) {
             let detail = "update to nil is forbidden when status.currentVolumeAttributesClassName is not nil";
             errors.push(FieldError::forbidden(
                 "spec.volumeAttributesClassName",
@@ -184,6 +180,7 @@ impl Strategy for PersistentVolumeClaim {
                 access_modes_cell(claim.status().access_modes()),
             )
         };
+
         vec![
             name_cell(object),
             if deleted {
@@ -228,6 +225,7 @@ pub(crate) fn spec(
         &format!("{path}.selector"),
     ));
     access_modes(spec.access_modes(), path, errors);
+
     let storage = format!("{path}.resources[storage]");
     match spec
         .resources()
@@ -248,6 +246,7 @@ pub(crate) fn spec(
         }
         Some((_, Ok(_))) => {}
     }
+
     for (field, name) in [
         ("storageClassName", spec.storage_class_name()),
         (
@@ -268,10 +267,8 @@ pub(crate) fn spec(
     volume_mode(spec.volume_mode(), path, errors);
 
     // A local reference has the same fields, but for the namespace.
-    let (source, reference) = (
-        core_v1::TypedObjectReference::of(spec.data_source().json()),
-        spec.data_source_ref(),
-    );
+    let source = core_v1::TypedObjectReference::of(spec.data_source().json());
+    let reference = spec.data_source_ref();
     for (source, field) in [(source, "dataSource"), (reference, "dataSourceRef")] {
         if source.is_present() {
             source_reference(source, &format!("{path}.{field}"), errors);
@@ -376,10 +373,12 @@ fn with_allowed_changes(
     new: core_v1::PersistentVolumeClaim<'_>,
     old: core_v1::PersistentVolumeClaim<'_>,
 ) -> Value {
-    let (mut allowed, new_spec) = (old.spec().json().clone(), new.spec());
+    let mut allowed = old.spec().json().clone();
+    let new_spec = new.spec();
     if !allowed.is_object() {
         return allowed;
     }
+
     if old.spec().volume_name().is_empty() {
         keep_field(&mut allowed, new_spec.json(), "volumeName");
     }

@@ -29,7 +29,6 @@ pub(crate) mod warnings;
 /// Marks mirror pods, the API's copies of static pods that an agent runs from files.
 pub const MIRROR: &str = "kubernetes.io/config.mirror";
 
-#[must_use]
 pub fn is_mirror(pod: &Value) -> bool {
     core_v1::Pod::of(pod)
         .metadata()
@@ -46,6 +45,7 @@ impl Strategy for Pod {
             defaults::pod_spec(spec);
             defaults::pod_only(spec);
         }
+
         if let Some(status) = json_fields::object_mut(object, "status") {
             // Validation takes `podIP` where the two disagree.
             let given = core_v1::PodStatus::of(status);
@@ -63,13 +63,10 @@ impl Strategy for Pod {
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
         own_resources::complete(&mut object["spec"]);
-        let mut status =
-            json!({"phase": "Pending", "qosClass": qos::class(core_v1::Pod::of(object).spec())});
-        if !core_v1::Pod::of(object)
-            .spec()
-            .scheduling_gates()
-            .is_empty()
-        {
+
+        let spec = core_v1::Pod::of(object).spec();
+        let mut status = json!({"phase": "Pending", "qosClass": qos::class(spec)});
+        if !spec.scheduling_gates().is_empty() {
             status["conditions"] = json!([{
                 "type": "PodScheduled",
                 "lastTransitionTime": ctx.now,
@@ -79,6 +76,7 @@ impl Strategy for Pod {
             }]);
         }
         object["status"] = status;
+
         label_keys::resolve(object);
     }
 
@@ -138,7 +136,8 @@ impl Strategy for Pod {
 
     /// A binding is no change of what the user asked for.
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
-        let (new, old) = (core_v1::Pod::of(new), core_v1::Pod::of(old));
+        let new = core_v1::Pod::of(new);
+        let old = core_v1::Pod::of(old);
         !json::equal(new.spec().json(), old.spec().json())
             && new.spec().node_name() == old.spec().node_name()
     }
@@ -169,7 +168,8 @@ impl Strategy for Pod {
         old: &Value,
         subresource: &str,
     ) -> Vec<FieldError> {
-        let (new, old) = (core_v1::Pod::of(new), core_v1::Pod::of(old));
+        let new = core_v1::Pod::of(new);
+        let old = core_v1::Pod::of(old);
         match subresource {
             "ephemeralcontainers" => ephemeral::validate_change(new, old),
             "resize" => resize::validate_change(new, old),
@@ -194,6 +194,7 @@ impl Strategy for Pod {
 
     fn grace_period_s(&self, object: &Value, requested: Option<i64>) -> i64 {
         let pod = core_v1::Pod::of(object);
+        // No agent has anything to stop for these.
         let finished = matches!(pod.status().phase(), "Succeeded" | "Failed");
         if finished || pod.spec().node_name().is_empty() {
             return 0;
@@ -227,7 +228,8 @@ impl Strategy for Pod {
 
     fn selectable_fields(&self, object: &Value) -> Vec<(Cow<'static, str>, String)> {
         let pod = core_v1::Pod::of(object);
-        let (spec, status) = (pod.spec(), pod.status());
+        let spec = pod.spec();
+        let status = pod.status();
         let ips: Vec<&str> = status.pod_ips().iter().map(|ip| ip.ip()).collect();
         vec![
             ("spec.nodeName".into(), spec.node_name().into()),

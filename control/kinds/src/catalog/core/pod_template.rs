@@ -59,6 +59,7 @@ pub(crate) fn validate(
             ));
         }
     }
+
     pod::validate::pod_spec(template.spec(), &format!("{path}.spec"), errors);
     if !template.spec().ephemeral_containers().is_empty() {
         let detail = "ephemeral containers not allowed in pod template";
@@ -93,7 +94,6 @@ pub(crate) fn runs_forever(
 }
 
 /// The error of a selector that does not select the pods of the template.
-#[must_use]
 pub(crate) fn not_selected(template: core_v1::PodTemplateSpec<'_>) -> FieldError {
     let mut labels = template.metadata().labels().json().clone();
     if let Value::Object(labels) = &mut labels {
@@ -104,9 +104,9 @@ pub(crate) fn not_selected(template: core_v1::PodTemplateSpec<'_>) -> FieldError
 }
 
 /// Returns the warnings about the template at `path`.
-#[must_use]
 pub(crate) fn warnings(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Vec<String> {
-    let (spec, path) = (template.spec(), format!("{path}.spec"));
+    let spec = template.spec();
+    let path = format!("{path}.spec");
     let refusals = pod::validate::new_pod_spec(spec, &path).into_iter();
     let refusals = refusals.map(|error| {
         format!(
@@ -120,7 +120,6 @@ pub(crate) fn warnings(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Ve
 }
 
 /// Pods are named after the object, and their names are also host names.
-#[must_use]
 pub(crate) fn name_warning(object: &Value) -> Option<String> {
     let message = names::dns1123_label(typed::metadata(object).name())?;
     Some(format!(
@@ -130,13 +129,11 @@ pub(crate) fn name_warning(object: &Value) -> Option<String> {
 }
 
 /// Names of the containers: `a,b`.
-#[must_use]
 pub(crate) fn containers_cell(template: core_v1::PodTemplateSpec<'_>) -> Value {
     joined(template, core_v1::Container::name)
 }
 
 /// Images of the containers: `debian,busybox`.
-#[must_use]
 pub(crate) fn images_cell(template: core_v1::PodTemplateSpec<'_>) -> Value {
     joined(template, core_v1::Container::image)
 }

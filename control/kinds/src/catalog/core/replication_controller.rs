@@ -44,6 +44,7 @@ impl Strategy for ReplicationController {
         {
             pod_template::default(spec);
         }
+
         json_fields::set_default(spec, "replicas", 1);
         if core_v1::ReplicationControllerSpec::of(spec)
             .selector()
@@ -70,11 +71,13 @@ impl Strategy for ReplicationController {
         if controller.spec().selector().is_empty() {
             errors.push(FieldError::required("spec.selector", ""));
         }
+
         let template = controller.spec().template();
         if !template.is_present() {
             errors.push(FieldError::required("spec.template", ""));
             return errors;
         }
+
         let labels = template.metadata().labels();
         if controller
             .spec()

@@ -33,7 +33,6 @@ const MEASURED: [&str; 10] = [
 ];
 
 /// Whether the name without a domain is one that quotas know.
-#[must_use]
 pub(crate) fn is_quota(name: &str) -> bool {
     COUNTED.contains(&name)
         || MEASURED.contains(&name)

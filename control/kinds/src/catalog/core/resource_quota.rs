@@ -44,8 +44,10 @@ impl Strategy for ResourceQuota {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), core_v1::ResourceQuota::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = core_v1::ResourceQuota::of(object).spec();
         amounts(spec.hard(), "spec.hard", &mut errors);
+
         let scopes = spec.scopes();
         // Each check reads all of `hard`.
         let mut checked = HashSet::new();
@@ -60,6 +62,7 @@ impl Strategy for ResourceQuota {
         }
         let names: Vec<&str> = scopes.iter().collect();
         conflicts(&names, "spec.scopes", spec.scopes().json(), &mut errors);
+
         let selected = spec.scope_selector().match_expressions();
         let path = "spec.scopeSelector.matchExpressions";
         checked.clear();
@@ -129,7 +132,8 @@ impl Strategy for ResourceQuota {
                     .flatten()
                     .find(|name| hard.get(name).is_some())?;
                 let limited = format!("limits.{resource}");
-                let (request, limit) = (amount(&name)?, amount(&limited)?);
+                let request = amount(&name)?;
+                let limit = amount(&limited)?;
                 let warning = format!(
                     "ResourceQuota {name} ({request}) should be less than {limited} ({limit})"
                 );
@@ -149,6 +153,7 @@ impl Strategy for ResourceQuota {
         let (limits, requests): (Vec<&str>, Vec<&str>) = names
             .into_iter()
             .partition(|name| name.starts_with("limits."));
+
         let shown = |names: Vec<&str>| {
             let one = |name: &&str| {
                 let used = quantity_cell(quota.status().used().at(name));
@@ -157,6 +162,7 @@ impl Strategy for ResourceQuota {
             };
             Value::from(names.iter().map(one).collect::<Vec<_>>().join(", "))
         };
+
         vec![
             name_cell(object),
             shown(requests),
@@ -186,6 +192,7 @@ fn scope_errors(
         errors.push(FieldError::invalid(path, shown, "unsupported scope"));
         return;
     }
+
     let pods = [
         "cpu",
         "memory",
@@ -218,7 +225,8 @@ fn scope_operator(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (operator, values) = (requirement.operator(), requirement.values());
+    let operator = requirement.operator();
+    let values = requirement.values();
     if SCOPES.contains(&scope)
         && !matches!(scope, "PriorityClass" | "VolumeAttributesClass")
         && operator != "Exists"
@@ -232,6 +240,7 @@ fn scope_operator(
             detail,
         ));
     }
+
     match operator {
         "In" | "NotIn" if values.is_empty() => {
             let detail =

@@ -79,6 +79,7 @@ impl Strategy for Secret {
                 }
             }
         }
+
         if size > CONFIG_SIZE_MAX {
             errors.push(FieldError::too_long("data", CONFIG_SIZE_MAX));
         }
@@ -88,7 +89,8 @@ impl Strategy for Secret {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (core_v1::Secret::of(new), core_v1::Secret::of(old));
+        let new = core_v1::Secret::of(new);
+        let old = core_v1::Secret::of(old);
         let mut errors = Vec::new();
         if new.type_() != old.type_() {
             errors.push(FieldError::invalid(
@@ -103,13 +105,11 @@ impl Strategy for Secret {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let secret = core_v1::Secret::of(object);
-        let is_tls = secret.type_() == "kubernetes.io/tls";
-        is_tls
-            .then(|| key_pair_error(secret))
-            .flatten()
-            .map(|why| format!("tls: {why}"))
-            .into_iter()
-            .collect()
+        if secret.type_() != "kubernetes.io/tls" {
+            return Vec::new();
+        }
+        let warning = key_pair_error(secret).map(|why| format!("tls: {why}"));
+        warning.into_iter().collect()
     }
 
     fn columns(&self) -> &'static [Column] {
@@ -156,7 +156,9 @@ fn key_pair_error(secret: core_v1::Secret<'_>) -> Option<&'static str> {
     };
     let has_certificate = |labels: &[String]| labels.iter().any(|label| label == "CERTIFICATE");
     let has_key = |labels: &[String]| labels.iter().any(|label| label.ends_with("PRIVATE KEY"));
-    let (chain, key) = (labels("tls.crt"), labels("tls.key"));
+
+    let chain = labels("tls.crt");
+    let key = labels("tls.key");
     Some(match (has_certificate(&chain), has_key(&key)) {
         (true, true) => return None,
         (false, _) if chain.is_empty() => "failed to find any PEM data in certificate input",
@@ -206,13 +208,8 @@ fn required_keys(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
             &["username", "password"]
         }
         "kubernetes.io/service-account-token" => {
-            if secret
-                .metadata()
-                .annotations()
-                .get(ACCOUNT_ANNOTATION)
-                .unwrap_or_default()
-                .is_empty()
-            {
+            let account = secret.metadata().annotations().get(ACCOUNT_ANNOTATION);
+            if account.is_none_or(str::is_empty) {
                 errors.push(FieldError::required(
                     format!("metadata.annotations[{ACCOUNT_ANNOTATION}]"),
                     "",

@@ -48,6 +48,7 @@ impl Strategy for Service {
         };
         json_fields::set_default_zero(spec, "type", "ClusterIP");
         json_fields::set_default_zero(spec, "sessionAffinity", "None");
+
         let given = core_v1::ServiceSpec::of(spec);
         let timeout_s = given
             .session_affinity_config()
@@ -59,11 +60,13 @@ impl Strategy for Service {
         if core_v1::ServiceSpec::of(spec).session_affinity() == "None" {
             json_fields::remove(spec, "sessionAffinityConfig");
         }
+
         for port in json_fields::items_mut(spec, "ports") {
             json_fields::set_default_zero(port, "protocol", "TCP");
             let number = port.get("port").cloned().unwrap_or(Value::Null);
             json_fields::set_default_zero(port, "targetPort", number);
         }
+
         if core_v1::ServiceSpec::of(spec).type_() != "ExternalName" {
             json_fields::set_default(spec, "internalTrafficPolicy", "Cluster");
         }

@@ -25,7 +25,8 @@ impl Strategy for ServiceAccount {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        if core_v1::ServiceAccount::of(object)
+        let account = core_v1::ServiceAccount::of(object);
+        if account
             .metadata()
             .annotations()
             .get(MOUNTABLE_SECRETS)

@@ -5,13 +5,11 @@ use serde_json::{Value, json};
 use crate::catalog::json_fields::items;
 
 /// Whether a condition has the status `True`.
-#[must_use]
 pub fn is_true(definition: &Value, condition: &str) -> bool {
     find(definition, condition).is_some_and(|found| found["status"] == "True")
 }
 
 /// A condition by its type.
-#[must_use]
 pub fn find<'a>(definition: &'a Value, condition: &str) -> Option<&'a Value> {
     items(definition, "/status/conditions")
         .iter()
@@ -34,6 +32,7 @@ pub fn set(
     let new = json!({
         "lastTransitionTime": since, "message": message, "reason": reason, "status": status, "type": condition,
     });
+
     let conditions = &mut definition["status"]["conditions"];
     if !conditions.is_array() {
         *conditions = json!([]);

@@ -55,7 +55,6 @@ impl ConversionWebhook {
     }
 
     /// The body of a request.
-    #[must_use]
     pub fn review(&self, uid: &str, api_version: &str, objects: &[&Value]) -> Value {
         json!({
             "apiVersion": self.group_version(),
@@ -89,6 +88,7 @@ impl ConversionWebhook {
                 objects.len()
             ));
         }
+
         let checked = converted
             .into_iter()
             .zip(objects)
@@ -112,7 +112,8 @@ impl ConversionWebhook {
         let is_strict = self.review_version == "v1";
 
         let expected = self.group_version();
-        let (api_version, kind) = (text(&review, "/apiVersion"), text(&review, "/kind"));
+        let api_version = text(&review, "/apiVersion");
+        let kind = text(&review, "/kind");
         if is_strict && (api_version != expected || kind != "ConversionReview") {
             return Err(ReviewError::Kind {
                 expected,
@@ -152,13 +153,16 @@ fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), Invalid> {
         )));
     }
     if new["kind"] != old["kind"] {
-        let (expected, found) = (text(old, "/kind"), text(new, "/kind"));
+        let expected = text(old, "/kind");
+        let found = text(new, "/kind");
         return Err(Invalid::new(format!(
             "invalid kind (expected {expected}, received {found})"
         )));
     }
+
     for (field, name) in [("name", "name"), ("namespace", "namespace"), ("uid", "UID")] {
-        let (before, after) = (meta(old, field), meta(new, field));
+        let before = meta(old, field);
+        let after = meta(new, field);
         if before != after {
             return Err(Invalid::new(format!(
                 "must have the same {name}: {before} != {after}"
@@ -178,6 +182,7 @@ fn with_metadata(mut new: Value, old: &Value) -> Result<Value, Invalid> {
             changed.get(field).filter(|value| !value.is_null()).cloned(),
         );
     }
+
     let errors = metadata::validate_texts(meta_v1::ObjectMeta::of(&new["metadata"]));
     let error = errors
         .first()

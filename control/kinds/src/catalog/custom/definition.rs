@@ -41,6 +41,7 @@ impl Definition {
             .as_object_mut()
             .and_then(|spec| spec.shift_remove("versions"))
             .unwrap_or_default();
+
         let mut definition = Self {
             revision,
             head,
@@ -50,11 +51,13 @@ impl Definition {
         if !is_true(&definition.head, "Established") {
             return definition;
         }
+
         let before = before.filter(|before| before.identity() == definition.identity());
         let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
         let Some(storage) = versions.iter().find(|version| flag(version, "/storage")) else {
             return definition;
         };
+
         for version in versions {
             let name = text(version, "/name");
             let known = before.and_then(|before| before.kind(name));
@@ -107,11 +110,9 @@ impl Definition {
     ) -> Kind {
         let names = &self.head["status"]["acceptedNames"];
         let group = self.group();
-        let (name, kind, resource) = (
-            text(version, "/name"),
-            text(names, "/kind"),
-            text(names, "/plural"),
-        );
+        let name = text(version, "/name");
+        let kind = text(names, "/kind");
+        let resource = text(names, "/plural");
         let list = |pointer| {
             items(names, pointer)
                 .iter()
@@ -124,6 +125,7 @@ impl Definition {
         } else {
             &VERBS[..]
         };
+
         let strategy: Arc<dyn Strategy> = match known {
             Some(known) => known.strategy.clone(),
             None => {
@@ -140,6 +142,7 @@ impl Definition {
                 ))
             }
         };
+
         let subresource = |name: &str, group: &str, version: &str, kind: &str| Subresource {
             name: name.to_owned(),
             kind: kind.to_owned(),
@@ -154,6 +157,7 @@ impl Definition {
         if version["subresources"]["scale"].is_object() {
             subresources.push(subresource("scale", "autoscaling", "v1", "Scale"));
         }
+
         Kind {
             group: group.to_owned(),
             version: name.to_owned(),

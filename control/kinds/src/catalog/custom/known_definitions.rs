@@ -19,7 +19,6 @@ pub struct KnownDefinitions {
 
 impl KnownDefinitions {
     /// The revision at which a definition was last seen.
-    #[must_use]
     pub fn revision(&self, name: &str) -> Option<i64> {
         self.definitions
             .get(name)
@@ -39,6 +38,7 @@ impl KnownDefinitions {
                     .zip(&new.kinds)
                     .all(|(a, b)| Arc::ptr_eq(a, b))
         };
+
         let has_changed = !before.as_ref().map_or(new.kinds.is_empty(), is_same);
         self.definitions.insert(name.to_owned(), new);
         has_changed
@@ -56,7 +56,6 @@ impl KnownDefinitions {
     }
 
     /// The served kinds, in discovery order: the preferred version of a group first.
-    #[must_use]
     pub fn kinds(&self) -> Vec<Arc<Kind>> {
         let mut kinds: Vec<Arc<Kind>> = self
             .definitions
@@ -74,7 +73,6 @@ impl KnownDefinitions {
     }
 
     /// The definitions whose names or conditions have to be updated.
-    #[must_use]
     pub fn unsettled(&self) -> Vec<String> {
         let mut used: BTreeMap<&str, UsedNames> = BTreeMap::new();
         let mut unsettled = Vec::new();
@@ -96,7 +94,6 @@ impl KnownDefinitions {
     }
 
     /// The names that the definitions of a group have.
-    #[must_use]
     pub fn used_names(&self, group: &str) -> UsedNames {
         let in_group = self
             .definitions
@@ -106,7 +103,6 @@ impl KnownDefinitions {
     }
 
     /// The definitions that are being deleted and still have to be cleaned up.
-    #[must_use]
     pub fn deleted(&self) -> Vec<String> {
         self.definitions
             .iter()
@@ -116,13 +112,11 @@ impl KnownDefinitions {
     }
 
     /// The kind in which the objects of a definition are stored, even if it is not served.
-    #[must_use]
     pub fn stored_kind(&self, name: &str) -> Option<Arc<Kind>> {
         self.definitions.get(name)?.stored.clone()
     }
 
     /// Parts of a definition: `metadata`, `spec` without versions, and `status`.
-    #[must_use]
     pub fn head(&self, name: &str) -> Option<&Value> {
         self.definitions
             .get(name)

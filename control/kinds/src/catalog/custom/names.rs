@@ -16,7 +16,6 @@ pub struct UsedNames {
 
 impl UsedNames {
     /// `accepted` are the `acceptedNames` of the group's definitions.
-    #[must_use]
     pub fn of<'a>(accepted: impl Iterator<Item = &'a Value>) -> Self {
         let mut used = Self::default();
         for names in accepted {
@@ -36,7 +35,6 @@ impl UsedNames {
 }
 
 /// Whether a definition has all the names that it requests, and is served.
-#[must_use]
 pub fn is_settled(definition: &Value) -> bool {
     definition["spec"]["names"] == definition["status"]["acceptedNames"]
         && is_true(definition, "NamesAccepted")
@@ -65,6 +63,7 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
     }
     copy(&requested, "categories", &mut names);
     definition["status"]["acceptedNames"] = Value::Object(names);
+
     let Some((reason, message)) = conflict else {
         conditions::set(
             definition,
@@ -87,7 +86,9 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
         }
         return;
     };
+
     conditions::set(definition, "NamesAccepted", "False", reason, &message, now);
+    // A kind that is established stays so, under the names that it has.
     if conditions::find(definition, "Established").is_none() {
         conditions::set(
             definition,
@@ -112,6 +113,7 @@ fn in_use(requested: &Value, accepted: &Value, used: &BTreeSet<String>) -> Optio
     if requested == accepted {
         return None;
     }
+
     let is_own = |name: &str| {
         accepted
             .as_array()

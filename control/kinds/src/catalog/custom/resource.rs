@@ -76,30 +76,25 @@ impl CustomResource {
     }
 
     /// Changes with the definition.
-    #[must_use]
     pub fn identity(&self) -> &str {
         &self.identity
     }
 
     /// What converts objects between versions, unless they only differ in their `apiVersion`.
-    #[must_use]
     pub fn webhook(&self) -> Option<&ConversionWebhook> {
         self.webhook.as_ref()
     }
 
     /// API version of new objects in the store.
-    #[must_use]
     pub fn stored_api_version(&self) -> &str {
         &self.stored_api_version
     }
 
-    #[must_use]
     pub fn schema(&self) -> &Schema {
         &self.compiled().schema
     }
 
     /// The entry of this version in `spec.versions`.
-    #[must_use]
     pub fn version(&self) -> Value {
         let definition: Value =
             serde_json::from_slice(&self.definition).expect("definitions are JSON");
@@ -112,7 +107,6 @@ impl CustomResource {
     }
 
     /// Warning for each request to a deprecated version.
-    #[must_use]
     pub fn deprecation(&self, kind: &str) -> Option<String> {
         match self.compiled().deprecation.as_deref()? {
             "" => Some(format!("{} {kind} is deprecated", self.api_version)),

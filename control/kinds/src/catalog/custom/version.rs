@@ -3,7 +3,6 @@
 use std::cmp::{Ordering, Reverse};
 
 /// The preferred version comes first.
-#[must_use]
 pub fn by_preference(a: &str, b: &str) -> Ordering {
     match (parse(a), parse(b)) {
         (Some(a), Some(b)) => Reverse(a).cmp(&Reverse(b)),
@@ -27,11 +26,12 @@ fn parse(version: &str) -> Option<(Maturity, u64, u64)> {
         .unwrap_or(rest.len());
     let (major, rest) = rest.split_at(digits);
     let number = |digits: &str| {
-        digits
-            .parse()
-            .ok()
-            .filter(|_| !digits.starts_with(['0', '+']))
+        if digits.starts_with(['0', '+']) {
+            return None;
+        }
+        digits.parse().ok()
     };
+
     let major = number(major)?;
     if rest.is_empty() {
         return Some((Maturity::Stable, major, 0));

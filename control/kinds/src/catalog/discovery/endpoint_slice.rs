@@ -9,7 +9,7 @@ use kontiki_schema::typed::{Items, discovery_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::first_few;
-use crate::catalog::json_fields::{remove, text};
+use crate::catalog::json_fields::remove;
 use crate::catalog::{
     Column, Context, Strategy, addresses, age_cell, checks, json_fields, name_cell, published,
 };
@@ -51,12 +51,15 @@ impl Strategy for EndpointSlice {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let slice = discovery_v1::EndpointSlice::of(object);
-        let (mut errors, address_type) = (Vec::new(), slice.address_type());
+        let mut errors = Vec::new();
+        let address_type = slice.address_type();
         match address_type {
             "" => errors.push(FieldError::required("addressType", "")),
             other => checks::one_of(other, &ADDRESS_TYPES, "addressType", &mut errors),
         }
-        let (ports, endpoints) = (slice.ports(), slice.endpoints());
+
+        let ports = slice.ports();
+        let endpoints = slice.endpoints();
         if ports.len() > PORTS_MAX {
             errors.push(FieldError::too_many("ports", ports.len(), PORTS_MAX));
         } else {
@@ -70,9 +73,10 @@ impl Strategy for EndpointSlice {
             ));
             return errors;
         }
-        // The agents lead only this Service to a node's own loopback addresses.
+
+        // The agents route only this Service to a node's own loopback addresses.
         let is_api_server = slice.metadata().namespace() == "default"
-            && text(object, "/metadata/labels/kubernetes.io~1service-name") == "kubernetes";
+            && slice.metadata().labels().get("kubernetes.io/service-name") == Some("kubernetes");
         let allowed = Allowed {
             address_type,
             loopback: is_api_server,
@@ -104,6 +108,7 @@ impl Strategy for EndpointSlice {
             .iter()
             .flat_map(|endpoint| endpoint.addresses());
         let all: Vec<String> = all.map(str::to_owned).collect();
+
         vec![
             name_cell(object),
             slice.address_type().into(),
@@ -124,13 +129,15 @@ fn drop_topology(slice: &mut Value) {
 fn ports(ports: Items<'_, discovery_v1::EndpointPort<'_>>, errors: &mut Vec<FieldError>) {
     let mut seen = std::collections::HashSet::new();
     for (index, port) in ports.iter().enumerate() {
-        let (path, name) = (format!("ports[{index}]"), port.name().unwrap_or_default());
+        let path = format!("ports[{index}]");
+        let name = port.name().unwrap_or_default();
         if !name.is_empty() {
             checks::named(names::dns1123_label, name, format!("{path}.name"), errors);
         }
         if !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
         }
+
         checks::optional_one_of(
             port.protocol(),
             &["SCTP", "TCP", "UDP"],
@@ -179,6 +186,7 @@ fn endpoint(
             ip_address(address, allowed, &list, index, errors);
         }
     }
+
     if let Some(node) = endpoint.node_name() {
         checks::named(
             names::dns1123_subdomain,
@@ -196,8 +204,18 @@ fn endpoint(
         );
     }
 
-    let zones = Vec::from_iter(endpoint.hints().for_zones().iter().map(|zone| zone.name()));
-    let nodes = Vec::from_iter(endpoint.hints().for_nodes().iter().map(|node| node.name()));
+    let zones: Vec<_> = endpoint
+        .hints()
+        .for_zones()
+        .iter()
+        .map(|zone| zone.name())
+        .collect();
+    let nodes: Vec<_> = endpoint
+        .hints()
+        .for_nodes()
+        .iter()
+        .map(|node| node.name())
+        .collect();
     for (list, hints, rule) in [
         ("forZones", zones, names::label_value as fn(&str) -> _),
         ("forNodes", nodes, names::dns1123_subdomain),
@@ -236,7 +254,8 @@ fn ip_address(
     index: usize,
     errors: &mut Vec<FieldError>,
 ) {
-    let (path, address_type) = (format!("{list}[{index}]"), allowed.address_type);
+    let path = format!("{list}[{index}]");
+    let address_type = allowed.address_type;
     let error = match address_type {
         "IPv6" => addresses::canonical_address_error(address),
         _ => addresses::address_error(address).map(str::to_owned),
@@ -245,6 +264,7 @@ fn ip_address(
         errors.push(FieldError::invalid(path, &json!(address), &error));
         return;
     }
+
     let Ok(parsed) = address.parse::<IpAddr>() else {
         return;
     };
@@ -255,9 +275,8 @@ fn ip_address(
             &format!("must be an {address_type} address"),
         ));
     }
-    if let Some(why) =
-        addresses::endpoint_error(parsed).filter(|_| !(allowed.loopback && parsed.is_loopback()))
-    {
+    let is_exempt = allowed.loopback && parsed.is_loopback();
+    if !is_exempt && let Some(why) = addresses::endpoint_error(parsed) {
         errors.push(FieldError::invalid(path, &json!(address), &why));
     }
 }

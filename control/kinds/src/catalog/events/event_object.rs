@@ -117,6 +117,7 @@ impl Strategy for EventObject {
                 &format!("has invalid value: {kind}"),
             ));
         }
+
         for (here, field) in RENAMED
             .into_iter()
             .filter(|(here, _)| here.starts_with("deprecated"))
@@ -133,12 +134,14 @@ impl Strategy for EventObject {
 
     /// Only the series may grow.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (events_v1::Event::of(new), events_v1::Event::of(old));
+        let new = events_v1::Event::of(new);
+        let old = events_v1::Event::of(old);
         let mut errors = if new.series() == old.series() {
             Vec::new()
         } else {
             series(new)
         };
+
         for (here, field) in IMMUTABLE {
             errors.extend(
                 checks::immutable(new.json(), old.json(), &[here])
@@ -170,13 +173,14 @@ impl Strategy for EventObject {
             None => (name == "reportingComponent")
                 .then(|| ("reportingController".into(), value.clone())),
         };
-        fields.extend(Vec::from_iter(fields.iter().filter_map(renamed)));
+        fields.extend(fields.iter().filter_map(renamed).collect::<Vec<_>>());
         fields
     }
 }
 
 fn series(event: events_v1::Event<'_>) -> Vec<FieldError> {
-    let (mut errors, series) = (Vec::new(), event.series());
+    let mut errors = Vec::new();
+    let series = event.series();
     if series.is_present() {
         if series.count() < 2 {
             errors.push(FieldError::invalid(

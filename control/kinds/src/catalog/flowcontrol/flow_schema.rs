@@ -45,7 +45,9 @@ impl Strategy for FlowSchema {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let flow = flowcontrol_v1::FlowSchema::of(object);
-        let (mut errors, spec) = (Vec::new(), flow.spec());
+        let mut errors = Vec::new();
+        let spec = flow.spec();
+
         let precedence = spec.matching_precedence();
         let mut invalid = |detail: &str| {
             errors.push(FieldError::invalid(
@@ -62,7 +64,9 @@ impl Strategy for FlowSchema {
             1..=PRECEDENCE_MAX => {}
             _ => invalid(&format!("must not be greater than {PRECEDENCE_MAX}")),
         }
-        let (method, methods) = (spec.distinguisher_method(), ["ByNamespace", "ByUser"]);
+
+        let method = spec.distinguisher_method();
+        let methods = ["ByNamespace", "ByUser"];
         if method.is_present() && !methods.contains(&method.type_()) {
             errors.push(unsupported(
                 "spec.distinguisherMethod.type",
@@ -70,6 +74,7 @@ impl Strategy for FlowSchema {
                 &methods,
             ));
         }
+
         let path = "spec.priorityLevelConfiguration.name";
         match spec.priority_level_configuration().name() {
             "" => errors.push(FieldError::required(
@@ -119,11 +124,14 @@ fn rule(
     for (index, subject) in subjects.iter().enumerate() {
         self::subject(subject, &format!("{path}.subjects[{index}]"), errors);
     }
-    let (resource_rules, other_rules) = (rule.resource_rules(), rule.non_resource_rules());
+
+    let resource_rules = rule.resource_rules();
+    let other_rules = rule.non_resource_rules();
     if resource_rules.is_empty() && other_rules.is_empty() {
         let detail = "at least one of resourceRules and nonResourceRules has to be non-empty";
         errors.push(FieldError::required(path, detail));
     }
+
     for (index, rule) in resource_rules.iter().enumerate() {
         let path = format!("{path}.resourceRules[{index}]");
         verbs(rule.verbs(), &path, errors);
@@ -155,7 +163,9 @@ fn rule(
                 errors,
             );
             for (index, namespace) in rule.namespaces().iter().enumerate() {
-                if let Some(why) = names::dns1123_label(namespace).filter(|_| namespace != "*") {
+                if namespace != "*"
+                    && let Some(why) = names::dns1123_label(namespace)
+                {
                     let detail =
                         format!("each member of this list must be '*' or a DNS-1123 label; {why}");
                     errors.push(FieldError::invalid(
@@ -167,6 +177,7 @@ fn rule(
             }
         }
     }
+
     for (index, rule) in other_rules.iter().enumerate() {
         let path = format!("{path}.nonResourceRules[{index}]");
         verbs(rule.verbs(), &path, errors);
@@ -243,6 +254,7 @@ fn subject(subject: flowcontrol_v1::Subject<'_>, path: &str, errors: &mut Vec<Fi
         ));
         return;
     }
+
     for (name, field) in SUBJECTS {
         let path = format!("{path}.{field}");
         match subject.json().get(field) {
@@ -266,6 +278,7 @@ fn subject(subject: flowcontrol_v1::Subject<'_>, path: &str, errors: &mut Vec<Fi
                         errors,
                     );
                 }
+
                 let namespace = flowcontrol_v1::ServiceAccountSubject::of(details).namespace();
                 if name == "ServiceAccount" && namespace.is_empty() {
                     let detail = "must specify namespace for service account";

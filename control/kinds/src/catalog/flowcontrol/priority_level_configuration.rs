@@ -35,7 +35,8 @@ impl Strategy for PriorityLevelConfiguration {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let level = flowcontrol_v1::PriorityLevelConfiguration::of(object);
-        let (mut errors, spec) = (Vec::new(), level.spec());
+        let mut errors = Vec::new();
+        let spec = level.spec();
         let kind = spec.type_();
         if (level.metadata().name() == "exempt") != (kind == "Exempt") {
             let detail = "must be 'Exempt' if and only if `name` is 'exempt'";
@@ -48,10 +49,12 @@ impl Strategy for PriorityLevelConfiguration {
             "spec",
             &mut errors,
         );
+
         shares(spec.exempt().json(), "spec.exempt", &mut errors);
         if let Some(limited) = spec.limited().present() {
             shares(limited.json(), "spec.limited", &mut errors);
-            let (response, path) = (limited.limit_response(), "spec.limited.limitResponse");
+            let response = limited.limit_response();
+            let path = "spec.limited.limitResponse";
             union(
                 response.json(),
                 &["Queue", "Reject"],
@@ -131,6 +134,7 @@ fn union(
     if !kind.is_empty() {
         checks::one_of(kind, types, format!("{path}.type"), errors);
     }
+
     for (member, field) in members {
         let path = format!("{path}.{field}");
         match (*member == kind, object[*field].is_object()) {
@@ -153,7 +157,8 @@ fn queuing(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (queues, hand_size) = (queuing.queues(), queuing.hand_size());
+    let queues = queuing.queues();
+    let hand_size = queuing.hand_size();
     let mut invalid = |field: &str, number: i64, detail: &str| {
         errors.push(FieldError::invalid(
             format!("{path}.{field}"),
@@ -171,6 +176,7 @@ fn queuing(
             invalid(field, number, "must be positive");
         }
     }
+
     if queues > QUEUES_MAX {
         invalid(
             "queues",

@@ -25,13 +25,15 @@ pub(crate) struct Ingress;
 
 impl Strategy for Ingress {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), networking_v1::Ingress::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = networking_v1::Ingress::of(object).spec();
         let rules = spec.rules();
         let default_backend = spec.default_backend().present();
         if rules.is_empty() && default_backend.is_none() {
             let detail = "either `defaultBackend` or `rules` must be specified";
             errors.push(FieldError::invalid("spec", rules.json(), detail));
         }
+
         if let Some(default) = default_backend {
             backend(default, "spec.defaultBackend", &mut errors);
         }
@@ -89,8 +91,11 @@ impl Strategy for Ingress {
             .enumerate()
         {
             let path = format!("status.loadBalancer.ingress[{index}]");
-            let (ip, host) = (point.ip(), point.hostname());
-            if let Some(why) = addresses::address_error(ip).filter(|_| !ip.is_empty()) {
+            let ip = point.ip();
+            let host = point.hostname();
+            if !ip.is_empty()
+                && let Some(why) = addresses::address_error(ip)
+            {
                 errors.push(FieldError::invalid(format!("{path}.ip"), &json!(ip), why));
             }
             if !host.is_empty() {
@@ -108,7 +113,8 @@ impl Strategy for Ingress {
 
     fn warnings(&self, object: &Value) -> Vec<String> {
         let ingress = networking_v1::Ingress::of(object);
-        let (mut warnings, class) = (Vec::new(), ingress.spec().ingress_class_name());
+        let mut warnings = Vec::new();
+        let class = ingress.spec().ingress_class_name();
         if ingress
             .metadata()
             .annotations()
@@ -120,6 +126,7 @@ impl Strategy for Ingress {
                 "annotation {CLASS_ANNOTATION:?} is deprecated, {replacement}"
             ));
         }
+
         // Other controllers may know such backends.
         let paths = ingress
             .spec()
@@ -146,7 +153,10 @@ impl Strategy for Ingress {
             .tls()
             .iter()
             .flat_map(|tls| tls.hosts().to_vec());
-        let hosts = BTreeSet::from_iter(of_rules.chain(of_tls).filter(|host| !host.is_empty()));
+        let hosts: BTreeSet<_> = of_rules
+            .chain(of_tls)
+            .filter(|host| !host.is_empty())
+            .collect();
         hosts
             .into_iter()
             .flat_map(|host| [Claim::Host(host.into()), Claim::Below(wildcard(host))])
@@ -172,6 +182,7 @@ impl Strategy for Ingress {
         } else {
             "80, 443"
         };
+
         vec![
             name_cell(object),
             or_none(ingress.spec().ingress_class_name().unwrap_or_default()).into(),
@@ -184,12 +195,9 @@ impl Strategy for Ingress {
 }
 
 fn size(ingress: &Value) -> Vec<FieldError> {
-    Vec::from_iter(checks::at_most(
-        networking_v1::Ingress::of(ingress).spec().tls().len(),
-        INGRESS_CERTIFICATES_MAX,
-        "items",
-        "spec.tls",
-    ))
+    let count = networking_v1::Ingress::of(ingress).spec().tls().len();
+    let error = checks::at_most(count, INGRESS_CERTIFICATES_MAX, "items", "spec.tls");
+    error.into_iter().collect()
 }
 
 fn rule(rule: networking_v1::IngressRule<'_>, path: &str, errors: &mut Vec<FieldError>) {
@@ -198,6 +206,7 @@ fn rule(rule: networking_v1::IngressRule<'_>, path: &str, errors: &mut Vec<Field
         not_an_address(host, &format!("{path}.host"), errors);
         host_name(host, format!("{path}.host"), errors);
     }
+
     let Some(http) = rule.http().present() else {
         return;
     };
@@ -246,6 +255,7 @@ fn http_path(item: networking_v1::HTTPIngressPath<'_>, path: &str, errors: &mut 
         ));
         return;
     };
+
     let url = item.path();
     let mut invalid = |detail: &str| {
         errors.push(FieldError::invalid(
@@ -280,6 +290,7 @@ fn http_path(item: networking_v1::HTTPIngressPath<'_>, path: &str, errors: &mut 
             &PATH_TYPES,
         )),
     }
+
     backend(item.backend(), &format!("{path}.backend"), errors);
 }
 
@@ -299,7 +310,9 @@ fn backend(backend: networking_v1::IngressBackend<'_>, path: &str, errors: &mut 
                 format!("{path}.service.name"),
                 errors,
             );
-            let (port, number) = (service.port().name(), service.port().number());
+
+            let port = service.port().name();
+            let number = service.port().number();
             match (port.is_empty(), number) {
                 (true, 0) => errors.push(FieldError::required(
                     path,

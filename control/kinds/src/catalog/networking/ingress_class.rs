@@ -32,6 +32,7 @@ impl Strategy for IngressClass {
             ));
         }
         domain_prefixed_path(controller, "spec.controller", &mut errors);
+
         if let Some(parameters) = class.spec().parameters().present() {
             let reference = core_v1::TypedLocalObjectReference::of(parameters.json());
             checks::typed_reference(reference, "spec.parameters", &mut errors);
@@ -64,6 +65,7 @@ impl Strategy for IngressClass {
             }
             None => "<none>".to_owned(),
         };
+
         vec![
             name.into(),
             class.spec().controller().into(),
@@ -118,6 +120,7 @@ fn domain_prefixed_path(value: &str, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::invalid(path, &json!(value), detail));
         return;
     };
+
     checks::named(names::dns1123_subdomain, domain, path, errors);
     if !rest
         .bytes()

@@ -74,7 +74,8 @@ impl Strategy for IpAddress {
         {
             None => "<none>".to_owned(),
             Some(parent) => {
-                let (group, resource) = (parent.group(), parent.resource());
+                let group = parent.group();
+                let resource = parent.resource();
                 let group = if group.is_empty() {
                     String::new()
                 } else {

@@ -31,24 +31,17 @@ impl Strategy for NetworkPolicy {
                 }
             }
         }
-        if networking_v1::NetworkPolicySpec::of(spec)
-            .policy_types()
-            .is_empty()
-        {
-            let types = if !networking_v1::NetworkPolicySpec::of(spec)
-                .egress()
-                .is_empty()
-            {
-                &TYPES[..]
-            } else {
-                &TYPES[..1]
-            };
-            spec["policyTypes"] = json!(types);
+        // Every policy restricts ingress by default, but egress only if it has such rules.
+        let given = networking_v1::NetworkPolicySpec::of(spec);
+        if given.policy_types().is_empty() {
+            let count = if given.egress().is_empty() { 1 } else { 2 };
+            spec["policyTypes"] = json!(&TYPES[..count]);
         }
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), networking_v1::NetworkPolicy::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = networking_v1::NetworkPolicy::of(object).spec();
         errors.extend(label_selector::errors(
             spec.pod_selector().json(),
             "spec.podSelector",
@@ -170,6 +163,7 @@ fn port(port: networking_v1::NetworkPolicyPort<'_>, path: &str, errors: &mut Vec
         format_args!("{path}.protocol"),
         errors,
     );
+
     let end = port.end_port();
     let mut invalid_end = |end: i64, detail: &str| {
         errors.push(FieldError::invalid(
@@ -219,6 +213,7 @@ fn peer(peer: networking_v1::NetworkPolicyPeer<'_>, path: &str, errors: &mut Vec
             ));
         }
     }
+
     match peer.ip_block().present() {
         Some(block) => {
             ip_block(block, &format!("{path}.ipBlock"), errors);
@@ -240,6 +235,7 @@ fn ip_block(block: networking_v1::IPBlock<'_>, path: &str, errors: &mut Vec<Fiel
         errors.push(FieldError::required(format!("{path}.cidr"), ""));
         return;
     }
+
     let whole = Block::parse(cidr);
     errors.extend(
         whole

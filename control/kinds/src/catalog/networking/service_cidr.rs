@@ -25,7 +25,8 @@ impl Strategy for ServiceCidr {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let service_cidr = networking_v1::ServiceCIDR::of(object);
-        let (mut errors, blocks) = (Vec::new(), service_cidr.spec().cidrs().to_vec());
+        let mut errors = Vec::new();
+        let blocks = service_cidr.spec().cidrs().to_vec();
         match blocks.len() {
             0 => errors.push(FieldError::required(PATH, "at least one CIDR required")),
             1 | 2 => {
@@ -39,6 +40,7 @@ impl Strategy for ServiceCidr {
                 "may only hold up to 2 values",
             )),
         }
+
         let is_v4 = |text: &str| {
             text.split_once('/')
                 .and_then(|(ip, _)| ip.parse().ok())
@@ -60,11 +62,10 @@ impl Strategy for ServiceCidr {
 
     /// A second block may be added, but none can change.
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let (new, old) = (
-            networking_v1::ServiceCIDR::of(new),
-            networking_v1::ServiceCIDR::of(old),
-        );
-        let (new_blocks, old_blocks) = (new.spec().cidrs().to_vec(), old.spec().cidrs().to_vec());
+        let new = networking_v1::ServiceCIDR::of(new);
+        let old = networking_v1::ServiceCIDR::of(old);
+        let new_blocks = new.spec().cidrs().to_vec();
+        let old_blocks = old.spec().cidrs().to_vec();
         if new_blocks.len() < old_blocks.len() || (old_blocks.is_empty() && !new_blocks.is_empty())
         {
             return vec![FieldError::invalid(
@@ -73,6 +74,7 @@ impl Strategy for ServiceCidr {
                 "field is immutable",
             )];
         }
+
         let pairs = new_blocks
             .into_iter()
             .zip(old_blocks)

@@ -48,6 +48,7 @@ impl Strategy for RuntimeClass {
                 &mut errors,
             );
         }
+
         field_rules::labels(
             class.scheduling().node_selector(),
             "scheduling.nodeSelector",

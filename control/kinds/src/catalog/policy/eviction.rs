@@ -1,7 +1,7 @@
 //! Evictions: deletions of pods that respect PodDisruptionBudgets.
 
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, core_v1, meta_v1, policy_v1};
+use kontiki_schema::typed::{self, core_v1, policy_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::Context;
@@ -35,6 +35,7 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
         "Pending" => return Ok(Eviction::IfUnchanged { budget: None }),
         _ => {}
     }
+
     let mut covering = budgets
         .iter()
         .filter(|budget| covers(policy_v1::PodDisruptionBudget::of(budget), pod));
@@ -45,8 +46,11 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
         let why = "This pod has more than one PodDisruptionBudget, which the eviction subresource does not support.";
         return Err(ApiError::new(500, "", why));
     }
+
+    // A pod that is not ready serves nobody, so it may go without spending the budget.
     let status = policy_v1::PodDisruptionBudget::of(budget).status();
-    let (current, desired) = (status.current_healthy(), status.desired_healthy());
+    let current = status.current_healthy();
+    let desired = status.desired_healthy();
     let is_unprotected = policy_v1::PodDisruptionBudget::of(budget)
         .spec()
         .unhealthy_pod_eviction_policy()
@@ -69,11 +73,8 @@ fn covers(budget: policy_v1::PodDisruptionBudget<'_>, pod: core_v1::Pod<'_>) -> 
 }
 
 fn is_ready(pod: core_v1::Pod<'_>) -> bool {
-    let conditions = pod.status().conditions().json().as_array();
-    conditions.into_iter().flatten().any(|condition| {
-        meta_v1::Condition::of(condition).type_() == "Ready"
-            && meta_v1::Condition::of(condition).status() == "True"
-    })
+    let mut conditions = pod.status().conditions().iter();
+    conditions.any(|condition| condition.type_() == "Ready" && condition.status() == "True")
 }
 
 /// The budget after the eviction of a pod.
@@ -88,6 +89,7 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     if status.observed_generation() < budget.metadata().generation() {
         return Err(try_again(name));
     }
+
     let refused = |why: &str, detail: &str| {
         let error = ApiError::forbidden("policy", "poddisruptionbudget", name, why);
         caused(
@@ -111,6 +113,7 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     if status.disruptions_allowed() == 0 {
         return Err(caused(violated(0), &explanation(budget)));
     }
+
     let mut budget = budget.json().clone();
     let allowed = status.disruptions_allowed() - 1;
     budget["status"]["disruptionsAllowed"] = allowed.into();
@@ -126,7 +129,8 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
 }
 
 fn explanation(budget: policy_v1::PodDisruptionBudget<'_>) -> String {
-    let (name, status) = (budget.metadata().name(), budget.status());
+    let name = budget.metadata().name();
+    let status = budget.status();
     let condition = status
         .conditions()
         .iter()
@@ -136,7 +140,8 @@ fn explanation(budget: policy_v1::PodDisruptionBudget<'_>) -> String {
         None => ("", ""),
     };
 
-    let (current, desired) = (status.current_healthy(), status.desired_healthy());
+    let current = status.current_healthy();
+    let desired = status.desired_healthy();
     let refusal = format!("The disruption budget {name} does not allow evicting pods currently");
     match (reason, message) {
         ("SyncFailed", message) if !message.is_empty() => {
@@ -153,7 +158,6 @@ fn explanation(budget: policy_v1::PodDisruptionBudget<'_>) -> String {
 }
 
 /// The controller has not caught up with the budget, or the pod has changed meanwhile.
-#[must_use]
 pub fn try_again(budget: &str) -> ApiError {
     caused(
         violated(10),

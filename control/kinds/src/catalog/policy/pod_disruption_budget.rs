@@ -45,10 +45,8 @@ impl Strategy for PodDisruptionBudget {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (
-            Vec::new(),
-            policy_v1::PodDisruptionBudget::of(object).spec(),
-        );
+        let mut errors = Vec::new();
+        let spec = policy_v1::PodDisruptionBudget::of(object).spec();
         if !spec.min_available().is_null() && !spec.max_unavailable().is_null() {
             let detail = "minAvailable and maxUnavailable cannot be both set";
             errors.push(FieldError::invalid("spec", spec.json(), detail));
@@ -60,6 +58,7 @@ impl Strategy for PodDisruptionBudget {
             int_or_percent::validate(value, &format!("spec.{field}"), &mut errors);
             int_or_percent::at_most_all(value, &format!("spec.{field}"), &mut errors);
         }
+
         errors.extend(label_selector::errors(
             spec.selector().json(),
             "spec.selector",

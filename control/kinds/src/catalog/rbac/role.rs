@@ -31,6 +31,7 @@ impl Strategy for Role {
         for (index, rule) in role.rules().iter().enumerate() {
             self.rule(rule, &format!("rules[{index}]"), &mut errors);
         }
+
         if role.aggregation_rule().is_present() && self.is_cluster_role {
             let path = "aggregationRule.clusterRoleSelectors";
             let selectors = role.aggregation_rule().cluster_role_selectors();
@@ -63,6 +64,7 @@ impl Role {
         if rule.verbs().is_empty() {
             errors.push(FieldError::required(format!("{path}.verbs"), ""));
         }
+
         if !rule.non_resource_urls().is_empty() {
             let mut invalid = |detail: &str| {
                 errors.push(FieldError::invalid(
@@ -82,6 +84,7 @@ impl Role {
             }
             return;
         }
+
         if rule.api_groups().is_empty() {
             let detail = "resource rules must supply at least one api group";
             errors.push(FieldError::required(format!("{path}.apiGroups"), detail));

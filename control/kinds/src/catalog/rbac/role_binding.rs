@@ -64,6 +64,7 @@ impl Strategy for RoleBinding {
             "roleRef.name",
             &mut errors,
         );
+
         for (index, subject) in binding.subjects().iter().enumerate() {
             self.subject(subject, &format!("subjects[{index}]"), &mut errors);
         }
@@ -99,6 +100,7 @@ impl Strategy for RoleBinding {
         let plain = |subject: rbac_v1::Subject<'_>| subject.name().to_owned();
         let account =
             |subject: rbac_v1::Subject<'_>| format!("{}/{}", subject.namespace(), subject.name());
+
         vec![
             name_cell(object),
             role.into(),
@@ -112,10 +114,12 @@ impl Strategy for RoleBinding {
 
 impl RoleBinding {
     fn subject(&self, subject: rbac_v1::Subject<'_>, path: &str, errors: &mut Vec<FieldError>) {
-        let (name, group) = (subject.name(), subject.api_group());
+        let name = subject.name();
+        let group = subject.api_group();
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         }
+
         match subject.kind() {
             "ServiceAccount" => {
                 if !name.is_empty() {

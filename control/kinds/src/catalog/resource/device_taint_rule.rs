@@ -25,10 +25,8 @@ impl Strategy for DeviceTaintRule {
     /// A new effect is a new taint.
     fn prepare_for_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         keep_field(new, old, "status");
-        let (before, after) = (
-            resource_v1::DeviceTaintRule::of(old).spec().taint(),
-            resource_v1::DeviceTaintRule::of(new).spec().taint(),
-        );
+        let before = resource_v1::DeviceTaintRule::of(old).spec().taint();
+        let after = resource_v1::DeviceTaintRule::of(new).spec().taint();
         if before.effect() != after.effect() && before.time_added() == after.time_added() {
             set(new, "/spec/taint", "timeAdded", ctx.now.as_str());
         }
@@ -44,7 +42,8 @@ impl Strategy for DeviceTaintRule {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let device_taint_rule = resource_v1::DeviceTaintRule::of(object);
-        let (mut errors, taint) = (Vec::new(), device_taint_rule.spec().taint());
+        let mut errors = Vec::new();
+        let taint = device_taint_rule.spec().taint();
         let selector = device_taint_rule.spec().device_selector();
         let subdomain: fn(&str) -> Option<String> = names::dns1123_subdomain;
         for (field, name, rule) in [
@@ -59,6 +58,7 @@ impl Strategy for DeviceTaintRule {
                 None => {}
             }
         }
+
         checks::named(
             names::qualified_name_errors,
             taint.key(),
@@ -88,6 +88,7 @@ impl Strategy for DeviceTaintRule {
             "" => String::new(),
             time => age::since(time, now),
         };
+
         vec![
             name_cell(object),
             taint.key().into(),

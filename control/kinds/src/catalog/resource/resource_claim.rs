@@ -49,13 +49,14 @@ impl Strategy for ResourceClaim {
 
     /// The spec is immutable.
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, pointer) = (Vec::new(), format!("{}/devices", self.spec()));
-        let (devices, devices_path) = (
-            object.pointer(&pointer).unwrap_or(&Value::Null),
-            pointer[1..].replace('/', "."),
-        );
+        let mut errors = Vec::new();
+        let pointer = format!("{}/devices", self.spec());
+        let devices = object.pointer(&pointer).unwrap_or(&Value::Null);
+        let devices_path = pointer[1..].replace('/', ".");
         let devices = resource_v1::DeviceClaim::of(devices);
-        let (requests, path) = (devices.requests(), format!("{devices_path}.requests"));
+
+        let requests = devices.requests();
+        let path = format!("{devices_path}.requests");
         if requests.len() > REQUESTS_MAX {
             errors.push(FieldError::too_many(
                 path.as_str(),
@@ -74,6 +75,7 @@ impl Strategy for ResourceClaim {
                 ));
             }
         }
+
         for (index, constraint) in devices.constraints().iter().enumerate() {
             self::constraint(
                 constraint,
@@ -87,14 +89,13 @@ impl Strategy for ResourceClaim {
             request_names(config.requests(), requests, &path, &mut errors);
             driver_config(config.opaque(), &path, &mut errors);
         }
+
         if self.is_template {
-            let (labels, path) = (
-                resource_v1::ResourceClaimTemplate::of(object)
-                    .spec()
-                    .metadata()
-                    .labels(),
-                "spec.metadata.labels",
-            );
+            let labels = resource_v1::ResourceClaimTemplate::of(object)
+                .spec()
+                .metadata()
+                .labels();
+            let path = "spec.metadata.labels";
             field_rules::labels(labels, path, &mut errors);
         }
         errors
@@ -151,6 +152,7 @@ fn request(request: resource_v1::DeviceRequest<'_>, path: &str, errors: &mut Vec
         format!("{path}.name"),
         errors,
     );
+
     let alternatives = request.first_available();
     let detail = "exactly one of `exactly` or `firstAvailable` is required";
     match (request.exactly().present(), alternatives.is_empty()) {
@@ -206,6 +208,7 @@ fn constraint(
             "exactly one of `matchAttribute` or `distinctAttribute` is required",
         ));
     }
+
     for (field, value) in given {
         let path = format!("{path}.{field}");
         let (domain, name) = value.split_once('/').unwrap_or(("", value));
@@ -234,6 +237,7 @@ fn request_names(
         for part in [Some(name), alternative].into_iter().flatten() {
             checks::named(names::dns1123_label, part, path.as_str(), errors);
         }
+
         let request = requests.iter().find(|request| request.name() == name);
         let is_known = request.is_some_and(|request| match alternative {
             None => !name.is_empty(),
@@ -260,6 +264,7 @@ pub(super) fn driver_config(
         errors.push(FieldError::required(path, ""));
         return;
     }
+
     checks::required_name(
         names::mixed_case_subdomain,
         opaque.driver(),
@@ -286,6 +291,7 @@ fn devices(request: resource_v1::DeviceSubRequest<'_>, path: &str, errors: &mut 
         errors,
     );
     selectors(request.selectors(), &format!("{path}.selectors"), errors);
+
     let count = request.count();
     let detail = match request.allocation_mode() {
         "All" if count != 0 => "must not be specified when allocationMode is 'All'",
@@ -323,7 +329,8 @@ pub(super) fn selectors(
             errors.push(FieldError::required(path, ""));
             continue;
         }
-        let (expression, path) = (selector.cel().expression(), format!("{path}.expression"));
+        let expression = selector.cel().expression();
+        let path = format!("{path}.expression");
         if expression.len() > EXPRESSION_SIZE_MAX {
             errors.push(FieldError::too_long(path, EXPRESSION_SIZE_MAX));
         } else {

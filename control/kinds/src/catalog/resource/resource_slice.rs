@@ -30,7 +30,8 @@ impl Strategy for ResourceSlice {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), resource_v1::ResourceSlice::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = resource_v1::ResourceSlice::of(object).spec();
         checks::required_name(
             names::dns1123_subdomain,
             spec.driver(),
@@ -47,6 +48,7 @@ impl Strategy for ResourceSlice {
             }
         }
         pool(spec.pool(), &mut errors);
+
         let places = [
             !spec.node_name().unwrap_or_default().is_empty(),
             spec.node_selector().is_present(),
@@ -63,6 +65,7 @@ impl Strategy for ResourceSlice {
                 &format!("{detail}, but multiple fields are set"),
             )),
         }
+
         let devices = spec.devices();
         if devices.len() > DEVICES_MAX {
             errors.push(FieldError::too_many(
@@ -73,7 +76,8 @@ impl Strategy for ResourceSlice {
         }
         let mut seen = HashSet::new();
         for (index, device) in devices.iter().enumerate() {
-            let (path, name) = (format!("spec.devices[{index}].name"), device.name());
+            let path = format!("spec.devices[{index}].name");
+            let name = device.name();
             checks::named(names::dns1123_label, name, path.as_str(), &mut errors);
             if !seen.insert(name) {
                 errors.push(FieldError::duplicate(
@@ -81,6 +85,7 @@ impl Strategy for ResourceSlice {
                     &json!(name),
                 ));
             }
+
             for (attribute, value) in device.attributes().iter() {
                 if let Some(version) = value.version().filter(|version| !is_semver(version)) {
                     let path = format!("spec.devices[{index}].attributes[{attribute}].version");
@@ -140,7 +145,9 @@ fn pool(pool: resource_v1::ResourcePool<'_>, errors: &mut Vec<FieldError>) {
             }
         }
     }
-    let (count, generation) = (pool.resource_slice_count(), pool.generation());
+
+    let count = pool.resource_slice_count();
+    let generation = pool.generation();
     if count <= 0 {
         errors.push(FieldError::invalid(
             "spec.pool.resourceSliceCount",

@@ -27,8 +27,10 @@ impl Strategy for PriorityClass {
 
     fn validate_create(&self, object: &Value) -> Vec<FieldError> {
         let class = scheduling_v1::PriorityClass::of(object);
-        let (mut errors, path) = (Vec::new(), "preemptionPolicy");
-        let (name, value) = (class.metadata().name(), class.value());
+        let mut errors = Vec::new();
+        let path = "preemptionPolicy";
+        let name = class.metadata().name();
+        let value = class.value();
         if name.starts_with("system-") {
             if let Some(error) = system_class_error(name, value, class.global_default()) {
                 let detail =
@@ -42,6 +44,7 @@ impl Strategy for PriorityClass {
             let detail = format!("maximum allowed value of a user defined priority is {VALUE_MAX}");
             errors.push(FieldError::forbidden("value", &detail));
         }
+
         match class.preemption_policy().unwrap_or_default() {
             "" => errors.push(FieldError::required(path, "")),
             policy => checks::one_of(policy, &PREEMPTION_POLICIES, path, &mut errors),

@@ -30,6 +30,7 @@ impl Strategy for CsiDriver {
         ] {
             set_default(spec, field, false);
         }
+
         if storage_v1::CSIDriverSpec::of(spec)
             .volume_lifecycle_modes()
             .is_empty()
@@ -47,7 +48,8 @@ impl Strategy for CsiDriver {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let (mut errors, spec) = (Vec::new(), storage_v1::CSIDriver::of(object).spec());
+        let mut errors = Vec::new();
+        let spec = storage_v1::CSIDriver::of(object).spec();
         let policies = ["File", "None", "ReadWriteOnceWithFSType"];
         checks::optional_one_of(
             spec.fs_group_policy(),
@@ -64,6 +66,7 @@ impl Strategy for CsiDriver {
                 &mut errors,
             );
         }
+
         if let Some(period) = spec
             .node_allocatable_update_period_seconds()
             .filter(|period| *period < 10)
@@ -142,6 +145,7 @@ impl Strategy for CsiDriver {
         } else {
             "<unset>".to_owned()
         };
+
         vec![
             name_cell(object),
             spec.attach_required().unwrap_or(true).into(),
@@ -163,6 +167,7 @@ fn token_requests(tokens: Items<'_, storage_v1::TokenRequest<'_>>, errors: &mut 
             &json!(audience),
         ));
     }
+
     for (index, token) in tokens.iter().enumerate() {
         let Some(lifetime_s) = token.expiration_seconds() else {
             continue;

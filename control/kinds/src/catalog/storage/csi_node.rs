@@ -36,6 +36,7 @@ impl Strategy for CsiNode {
         for (index, item) in drivers.iter().enumerate() {
             driver(item, &format!("spec.drivers[{index}]"), &mut errors);
         }
+
         let all: Vec<&str> = drivers.iter().map(|driver| driver.name()).collect();
         for (index, name) in duplicates(&all) {
             errors.push(FieldError::duplicate(
@@ -108,6 +109,7 @@ fn driver(driver: storage_v1::CSINodeDriver<'_>, path: &str, errors: &mut Vec<Fi
             detail,
         ));
     }
+
     let keys = driver.topology_keys().to_vec();
     for key in &keys {
         if key.is_empty() {

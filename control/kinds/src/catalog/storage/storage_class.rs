@@ -15,7 +15,6 @@ use crate::catalog::{Column, Strategy, age_cell, checks, published};
 pub const DEFAULT_ANNOTATION: &str = "storageclass.kubernetes.io/is-default-class";
 const OLD_DEFAULT_ANNOTATION: &str = "storageclass.beta.kubernetes.io/is-default-class";
 
-#[must_use]
 pub fn is_default(class: &Value) -> bool {
     let annotations = storage_v1::StorageClass::of(class).metadata().annotations();
     annotations.get(DEFAULT_ANNOTATION) == Some("true")
@@ -48,6 +47,7 @@ impl Strategy for StorageClass {
                 &mut errors,
             );
         }
+
         let modes = ["Immediate", "WaitForFirstConsumer"];
         checks::one_of(
             class.volume_binding_mode().unwrap_or_default(),
@@ -122,6 +122,7 @@ fn topologies(terms: Items<'_, core_v1::TopologySelectorTerm<'_>>, errors: &mut 
                 errors,
             );
         }
+
         for (index, key) in duplicates(&keys) {
             errors.push(FieldError::duplicate(
                 format!("{path}[{index}].key"),

@@ -28,7 +28,8 @@ impl Strategy for VolumeAttachment {
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let attachment = storage_v1::VolumeAttachment::of(object);
-        let (mut errors, source) = (Vec::new(), attachment.spec().source());
+        let mut errors = Vec::new();
+        let source = attachment.spec().source();
         let volume = source.persistent_volume_name();
         let detail = "must specify exactly one of inlineVolumeSpec and persistentVolumeName";
         match (source.inline_volume_spec().present(), volume) {
@@ -46,6 +47,7 @@ impl Strategy for VolumeAttachment {
             }
             (Some(_), None) => {}
         }
+
         checks::named(
             names::dns1123_subdomain,
             attachment.spec().node_name(),
@@ -53,6 +55,7 @@ impl Strategy for VolumeAttachment {
             &mut errors,
         );
         super::driver_name(attachment.spec().attacher(), "spec.attacher", &mut errors);
+
         for (field, failure) in [
             ("attachError", attachment.status().attach_error()),
             ("detachError", attachment.status().detach_error()),

@@ -28,10 +28,8 @@ impl Strategy for StorageVersionMigration {
     fn validate(&self, object: &Value) -> Vec<FieldError> {
         let migration = storagemigration_v1::StorageVersionMigration::of(object);
         let mut errors = Vec::new();
-        let (resource, group) = (
-            migration.spec().resource().resource(),
-            migration.spec().resource().group(),
-        );
+        let resource = migration.spec().resource().resource();
+        let group = migration.spec().resource().group();
         if resource.is_empty() {
             errors.push(FieldError::required(
                 "spec.resource.resource",
@@ -45,6 +43,7 @@ impl Strategy for StorageVersionMigration {
                 &mut errors,
             );
         }
+
         if !group.is_empty() {
             checks::named(
                 names::dns1123_subdomain,

@@ -28,16 +28,15 @@ pub(super) fn cpu(percent: i64) -> Value {
 
 /// `cpu: 40%/50%, 3/10`.
 pub(super) fn cell(object: &Value) -> Value {
-    let (specs, statuses) = (
-        items(object, "/spec/metrics"),
-        items(object, "/status/currentMetrics"),
-    );
+    let specs = items(object, "/spec/metrics");
+    let statuses = items(object, "/status/currentMetrics");
     if specs.is_empty() {
         return "<none>".into();
     }
+
     let shown = specs.iter().enumerate().take(SHOWN_MAX);
     let shown: Vec<String> = shown
-        .map(|(index, spec)| one(spec, statuses.get(index).unwrap_or(&Value::Null)))
+        .map(|(index, spec)| current_and_target(spec, statuses.get(index).unwrap_or(&Value::Null)))
         .collect();
     let more = specs.len().saturating_sub(SHOWN_MAX);
     let shown = shown.join(", ");
@@ -48,16 +47,18 @@ pub(super) fn cell(object: &Value) -> Value {
     }
 }
 
-fn one(spec: &Value, status: &Value) -> String {
+fn current_and_target(spec: &Value, status: &Value) -> String {
     let kind = text(spec, "/type");
     let Some(field) = field(kind) else {
         return "<unknown type>".to_owned();
     };
-    let (source, current) = (&spec[field], &status[field]["current"]);
+    let source = &spec[field];
+    let current = &status[field]["current"];
     let target = &source["target"];
     let amount =
         |value: &Value| quantity::canonical(value).unwrap_or_else(|_| "<unknown>".to_owned());
     let average = target.get("averageValue");
+
     if !matches!(kind, "Resource" | "ContainerResource") {
         let name = if average.is_some() {
             "averageValue"
@@ -71,6 +72,7 @@ fn one(spec: &Value, status: &Value) -> String {
         };
         return format!("{}/{}{note}", amount(&current[name]), amount(&target[name]));
     }
+
     let name = text(source, "/name");
     let percent = |value: &Value, absent: &str| {
         integer(value, "/averageUtilization")

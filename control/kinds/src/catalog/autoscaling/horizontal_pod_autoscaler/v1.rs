@@ -42,6 +42,7 @@ pub(super) fn from_v2(object: &mut Value) {
         return;
     }
     object["apiVersion"] = "autoscaling/v1".into();
+
     let mut notes = Vec::new();
     if let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) {
         let all = remove(spec, "metrics").unwrap_or_default();
@@ -64,6 +65,7 @@ pub(super) fn from_v2(object: &mut Value) {
             ),
         ));
     }
+
     if let Some(status) = object.get_mut("status").filter(|status| status.is_object()) {
         let all = remove(status, "currentMetrics").unwrap_or_default();
         let is_cpu = |metric: &&Value| metric["resource"]["name"] == "cpu";
@@ -84,6 +86,7 @@ pub(super) fn from_v2(object: &mut Value) {
         set_default(status, "currentReplicas", 0);
         set_default(status, "desiredReplicas", 0);
     }
+
     for (name, note) in notes
         .into_iter()
         .filter(|(_, note)| crate::catalog::json_fields::is_set(note, ""))
@@ -103,8 +106,11 @@ pub(super) fn to_v2(object: &mut Value) {
     }
     object["apiVersion"] = "autoscaling/v2".into();
     let mut note = |name: &str| take_annotation(object, name);
-    let (others, behavior) = (note(METRICS), note(BEHAVIOR));
-    let (current, conditions) = (note(CURRENT_METRICS), note(CONDITIONS));
+    let others = note(METRICS);
+    let behavior = note(BEHAVIOR);
+    let current = note(CURRENT_METRICS);
+    let conditions = note(CONDITIONS);
+
     if let Some(spec) = object.get_mut("spec").filter(|spec| spec.is_object()) {
         let mut all: Vec<Value> = items(&others, "")
             .iter()
@@ -123,6 +129,7 @@ pub(super) fn to_v2(object: &mut Value) {
             spec["behavior"] = with_case(&behavior, char::to_ascii_lowercase);
         }
     }
+
     if current.is_array() || conditions.is_array() {
         set_default(object, "status", json!({}));
     }
@@ -161,6 +168,7 @@ fn take_annotation(object: &mut Value, name: &str) -> Value {
     let Some(annotations) = metadata.get_mut("annotations") else {
         return Value::Null;
     };
+
     let note = remove(annotations, name);
     if annotations.as_object().is_some_and(Map::is_empty) {
         remove(metadata, "annotations");
@@ -186,6 +194,7 @@ fn metric_from_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Valu
     let Some(field) = metrics::field(kind) else {
         return converted;
     };
+
     let mut source = json!({});
     for (name, outer, inner) in fields {
         let value = if inner.is_empty() {
@@ -197,6 +206,7 @@ fn metric_from_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Valu
             source[name] = value.clone();
         }
     }
+
     // Version 1 requires the value.
     if source.get("currentAverageUtilization").is_some() {
         set_default(&mut source, "currentAverageValue", "0");
@@ -211,6 +221,7 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
     let Some(field) = metrics::field(kind) else {
         return converted;
     };
+
     let mut source = json!({});
     for (name, outer, inner) in fields {
         let Some(value) = v1_name(field, name).and_then(|name| metric[field].get(name)) else {
@@ -222,6 +233,7 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
             outer[*inner] = value.clone();
         }
     }
+
     if let Some(current) = source.get_mut("current")
         && current["averageValue"] == "0"
         && current["averageUtilization"]
@@ -231,6 +243,7 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
         // It was only there because version 1 requires it.
         remove(current, "averageValue");
     }
+
     if let Some(target) = source.get_mut("target") {
         let has = |name: &str| target.get(name).is_some();
         let kind = match field {

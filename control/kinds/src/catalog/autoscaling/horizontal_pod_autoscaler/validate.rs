@@ -21,10 +21,8 @@ const METRICS: [&str; 5] = [
 
 pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (least, most) = (
-        integer(spec, "/minReplicas"),
-        integer(spec, "/maxReplicas").unwrap_or(0),
-    );
+    let least = integer(spec, "/minReplicas");
+    let most = integer(spec, "/maxReplicas").unwrap_or(0);
     if let Some(least) = least.filter(|least| *least < 0) {
         let detail = "must be greater than or equal to 0";
         errors.push(FieldError::invalid(
@@ -41,8 +39,10 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
             detail,
         ));
     }
+
     reference(&spec["scaleTargetRef"], "spec.scaleTargetRef", &mut errors);
     errors.extend(target_version(&spec["scaleTargetRef"]));
+
     let all = items(spec, "/metrics");
     for (index, each) in all.iter().enumerate() {
         metric(each, &format!("spec.metrics[{index}]"), &mut errors);
@@ -56,12 +56,14 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(FieldError::forbidden("spec.metrics", detail));
     }
+
     for direction in ["scaleUp", "scaleDown"] {
         let rules = &spec["behavior"][direction];
         if rules.is_object() {
             scaling_rules(rules, &format!("spec.behavior.{direction}"), &mut errors);
         }
     }
+
     match most {
         0 => errors.push(FieldError::required("spec.maxReplicas", "")),
         ..0 => errors.push(FieldError::invalid(
@@ -104,10 +106,8 @@ fn path_segment(
     missing: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (value, path) = (
-        text(object, &format!("/{field}")),
-        format!("{path}.{field}"),
-    );
+    let value = text(object, &format!("/{field}"));
+    let path = format!("{path}.{field}");
     let detail = match value {
         "" => return errors.push(FieldError::required(path, missing)),
         "." | ".." => format!("may not be '{value}'"),
@@ -134,6 +134,7 @@ fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
             &METRICS,
         ));
     }
+
     let fields = [
         "object",
         "external",
@@ -148,6 +149,7 @@ fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if let Some(first) = present.first() {
         source(first, &metric[*first], &format!("{path}.{first}"), errors);
     }
+
     if let Some(expected) = expected.filter(|expected| !present.contains(expected)) {
         let detail = "must populate information for the given metric source";
         errors.push(FieldError::required(format!("{path}.{expected}"), detail));
@@ -187,6 +189,7 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
             errors,
         );
     }
+
     if field == "containerResource" {
         match text(source, "/container") {
             "" => errors.push(FieldError::required(
@@ -198,10 +201,15 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
             })),
         }
     }
-    let (goal, path) = (&source["target"], format!("{path}.target"));
+
+    let goal = &source["target"];
+    let path = format!("{path}.target");
     target(goal, &path, errors);
+
     let has = |name: &str| goal.get(name).is_some_and(|value| !value.is_null());
-    let (value, average, percent) = (has("value"), has("averageValue"), has("averageUtilization"));
+    let value = has("value");
+    let average = has("averageValue");
+    let percent = has("averageUtilization");
     let missing = match field {
         "object" if !value && !average => Some((
             "averageValue",
@@ -224,6 +232,7 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
     errors.extend(
         missing.map(|(name, detail)| FieldError::required(format!("{path}.{name}"), detail)),
     );
+
     if field == "external" && value && average {
         let detail = "may not set both a target value for metric and a per-pod target";
         errors.push(FieldError::forbidden(format!("{path}.value"), detail));
@@ -253,6 +262,7 @@ fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
+
     for field in ["value", "averageValue"] {
         let Some(value) = target.get(field) else {
             continue;
@@ -271,6 +281,7 @@ fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
             &detail,
         ));
     }
+
     if let Some(percent) = integer(target, "/averageUtilization").filter(|percent| *percent < 1) {
         let path = format!("{path}.averageUtilization");
         errors.push(FieldError::invalid(
@@ -289,6 +300,7 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
         (value > most)
             .then(|| FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail))
     };
+
     let field = "stabilizationWindowSeconds";
     if number(rules, field) < 0 {
         let detail = "must be greater than or equal to zero";
@@ -299,7 +311,9 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
     errors.extend(at_most(rules, field, path, STABILIZATION_MAX_S));
-    let (select, selects) = (text(rules, "/selectPolicy"), ["Disabled", "Max", "Min"]);
+
+    let select = text(rules, "/selectPolicy");
+    let selects = ["Disabled", "Max", "Min"];
     if !selects.contains(&select) {
         errors.push(FieldError::not_supported(
             format!("{path}.selectPolicy"),
@@ -307,6 +321,7 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
             &selects,
         ));
     }
+
     let policies = items(rules, "/policies");
     if policies.is_empty() {
         errors.push(FieldError::required(
@@ -316,7 +331,8 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     for (index, policy) in policies.iter().enumerate() {
         let path = format!("{path}.policies[{index}]");
-        let (kind, kinds) = (text(policy, "/type"), ["Percent", "Pods"]);
+        let kind = text(policy, "/type");
+        let kinds = ["Percent", "Pods"];
         if !kinds.contains(&kind) {
             errors.push(FieldError::not_supported(
                 format!("{path}.type"),
@@ -337,6 +353,7 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
         }
         errors.extend(at_most(policy, "periodSeconds", &path, PERIOD_MAX_S));
     }
+
     if let Some(tolerance) = rules.get("tolerance") {
         let negative = Quantity::from_json(tolerance).is_ok_and(|tolerance| tolerance.nanos < 0);
         if negative {

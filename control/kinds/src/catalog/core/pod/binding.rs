@@ -28,6 +28,7 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
         };
         return Err(ApiError::new(500, "", message));
     }
+
     let conflict = |why: &str| Err(ApiError::conflict("", "pods/binding", name, why));
     let wanted = binding.metadata();
     let stored = pod.metadata();
@@ -45,6 +46,7 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
             ));
         }
     }
+
     if pod.metadata().deletion_timestamp().is_some() {
         return conflict(&format!(
             "pod {name} is being deleted, cannot be assigned to a host"
@@ -59,6 +61,7 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
     if !pod.spec().scheduling_gates().is_empty() {
         return conflict(&format!("pod {name} has non-empty .spec.schedulingGates"));
     }
+
     let mut bound = pod.json().clone();
     json_fields::set(&mut bound, "/spec", "nodeName", node);
     for (field, added) in [

@@ -15,6 +15,7 @@ pub(crate) fn pod_spec(spec: &mut Value) {
     set_default(spec, "securityContext", json!({}));
     set_default_zero(spec, "schedulerName", "default-scheduler");
     service_account(spec);
+
     for list in ["/resources/limits", "/resources/requests", "/overhead"] {
         quantity::canonicalise_list(at_mut(spec, list));
     }
@@ -37,11 +38,15 @@ pub(crate) fn pod_only(spec: &mut Value) {
     {
         spec["terminationGracePeriodSeconds"] = 1.into();
     }
+
     let host_network = core_v1::PodSpec::of(spec).host_network();
     for list in ["initContainers", "containers"] {
         for item in items_mut(spec, list) {
             requests_from_limits(item);
-            for port in items_mut(item, "ports").filter(|_| host_network) {
+            if !host_network {
+                continue;
+            }
+            for port in items_mut(item, "ports") {
                 let same = core_v1::ContainerPort::of(port).container_port();
                 set_default_zero(port, "hostPort", same);
             }
@@ -70,6 +75,7 @@ fn container(container: &mut Value) {
     set_default_zero(container, "imagePullPolicy", policy);
     set_default_zero(container, "terminationMessagePath", "/dev/termination-log");
     set_default_zero(container, "terminationMessagePolicy", "File");
+
     set_default(container, "resources", json!({}));
     for list in ["limits", "requests"] {
         quantity::canonicalise_list(container["resources"].get_mut(list));
@@ -82,6 +88,7 @@ fn container(container: &mut Value) {
             set_default_zero(field_ref, "apiVersion", "v1");
         }
     }
+
     for name in ["livenessProbe", "readinessProbe", "startupProbe"] {
         if let Some(item) = container.get_mut(name).filter(|probe| probe.is_object()) {
             probe(item);
@@ -122,6 +129,7 @@ fn volume(volume: &mut Value) {
     {
         volume["emptyDir"] = json!({});
     }
+
     for source in ["secret", "configMap", "downwardAPI", "projected"] {
         if let Some(source) = volume.get_mut(source).filter(|s| s.is_object()) {
             set_default(source, "defaultMode", 0o644);
@@ -131,6 +139,7 @@ fn volume(volume: &mut Value) {
         set_default(source, "type", "");
     }
     claims_and_images(volume);
+
     if let Some(source) = volume.get_mut("downwardAPI") {
         downward_items(source);
     }

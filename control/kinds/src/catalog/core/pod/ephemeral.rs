@@ -20,13 +20,15 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
             "static pods do not support ephemeral containers",
         )];
     }
+
     let containers = new.spec().ephemeral_containers().iter();
     let by_name: HashMap<&str, &Value> = containers
         .rev()
         .map(|after| (after.name(), after.json()))
         .collect();
     let check = |before: core_v1::EphemeralContainer<'_>| {
-        let (name, before) = (before.name(), before.json());
+        let name = before.name();
+        let before = before.json();
         let why = match by_name.get(name) {
             Some(after) if same(after, before) => return None,
             Some(after) => format!(

@@ -47,6 +47,7 @@ fn add(rule: &mut Value, labels: &Value) {
             }
         }
     }
+
     let Some(selector) = rule.get_mut("labelSelector").and_then(Value::as_object_mut) else {
         return;
     };

@@ -24,6 +24,7 @@ pub(super) fn warn(spec: core_v1::PodSpec<'_>, warnings: &mut Vec<String>) {
                     .map(|pair| format!("volume {name} ({what}): overlapping paths: {pair}")),
             );
         };
+
         for (source, what) in [
             (
                 volume.config_map().json(),
@@ -37,6 +38,7 @@ pub(super) fn warn(spec: core_v1::PodSpec<'_>, warnings: &mut Vec<String>) {
         ] {
             check(what, listed(source, "").collect());
         }
+
         let sources = volume.projected().sources();
         check(
             "Projected".to_owned(),
@@ -66,7 +68,8 @@ fn projected(source: core_v1::VolumeProjection<'_>) -> Vec<File<'_>> {
     ));
     files.extend(listed(source.downward_api().json(), "DownwardAPI"));
 
-    let (bundle, certificate) = (source.cluster_trust_bundle(), source.pod_certificate());
+    let bundle = source.cluster_trust_bundle();
+    let certificate = source.pod_certificate();
     let bundle_name = first_set(
         bundle.name().unwrap_or_default(),
         bundle.signer_name().unwrap_or_default(),

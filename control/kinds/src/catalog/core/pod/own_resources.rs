@@ -13,17 +13,14 @@ use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_containers
 /// containers, if all have one, and at least the request.
 pub(super) fn complete(spec: &mut Value) {
     let given = core_v1::PodSpec::of(spec);
-    let (mut requests, mut limits) = (
-        amounts(given.resources().requests()),
-        amounts(given.resources().limits()),
-    );
+    let mut requests = amounts(given.resources().requests());
+    let mut limits = amounts(given.resources().limits());
     if requests.is_empty() && limits.is_empty() {
         return;
     }
-    let (requested, limited) = (
-        of_containers(given, Requirement::Requests),
-        of_containers(given, Requirement::Limits),
-    );
+
+    let requested = of_containers(given, Requirement::Requests);
+    let limited = of_containers(given, Requirement::Limits);
     for name in ["cpu", "memory"] {
         let Some(request) = requests
             .get(name)
@@ -34,19 +31,20 @@ pub(super) fn complete(spec: &mut Value) {
             continue;
         };
         requests.insert(name.to_owned(), request);
+
         let mut containers = given.init_containers().iter().chain(given.containers());
         let are_all_limited =
             containers.all(|container| !container.resources().limits().at(name).is_null());
-        if let Some(sum) = limited.get(name).filter(|_| are_all_limited) {
-            limits
-                .entry(name.to_owned())
-                .or_insert(if request.nanos > sum.nanos {
-                    request
-                } else {
-                    *sum
-                });
+        if are_all_limited && let Some(sum) = limited.get(name) {
+            let limit = if request.nanos > sum.nanos {
+                request
+            } else {
+                *sum
+            };
+            limits.entry(name.to_owned()).or_insert(limit);
         }
     }
+
     // Huge pages are never overcommitted.
     for (name, limit) in &limits {
         requests.entry(name.clone()).or_insert(*limit);

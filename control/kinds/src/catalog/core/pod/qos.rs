@@ -4,7 +4,6 @@ use kontiki_rules::quantity::Quantity;
 use kontiki_rules::resources::{Demand, QosClass};
 use kontiki_schema::typed::core_v1;
 
-#[must_use]
 pub(crate) fn class(spec: core_v1::PodSpec<'_>) -> &'static str {
     let containers = spec.containers().iter().chain(spec.init_containers());
     QosClass::of(

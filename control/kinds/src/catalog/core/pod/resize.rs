@@ -49,6 +49,7 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
             "windows pods cannot be resized",
         )];
     }
+
     let mut errors = Vec::new();
     let class = first_set(old.status().qos_class(), qos::class(old.spec()));
     if class != qos::class(new.spec()) {
@@ -64,6 +65,7 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
             "Pod running on node without support for resize",
         ));
     }
+
     errors.extend(removed(
         new.spec().resources(),
         old.spec().resources(),
@@ -76,11 +78,13 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
             "only cpu and memory resources are mutable at pod-level",
         ));
     }
+
     let order = order(new.spec().json(), old.spec().json());
     if !order.is_empty() {
         errors.extend(order);
         return errors;
     }
+
     for (list, new, old) in [
         (
             "containers",
@@ -120,7 +124,8 @@ fn is_supported(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> bool {
 fn order(new: &Value, old: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for list in LISTS {
-        let (new, old) = (names(new, list), names(old, list));
+        let new = names(new, list);
+        let old = names(old, list);
         if new.len() != old.len() {
             let detail = format!("{list} may not be added or removed on resize");
             errors.push(FieldError::forbidden(format!("spec.{list}"), &detail));
@@ -165,7 +170,9 @@ fn removed(
 fn fixed_amounts(spec: core_v1::PodSpec<'_>) -> Value {
     let others = |amounts: Entries<'_, &Value>| {
         let others = amounts.iter().filter(|(name, _)| !RESIZABLE.contains(name));
-        Value::from_iter(others.map(|(name, amount)| (name, amount.clone())))
+        others
+            .map(|(name, amount)| (name, amount.clone()))
+            .collect::<Value>()
     };
     json!({"requests": others(spec.resources().requests()), "limits": others(spec.resources().limits())})
 }
@@ -188,6 +195,7 @@ fn container(
             )
         });
     }
+
     let is_init = list == "initContainers" && new.restart_policy() != Some("Always");
     let restarts = new
         .resize_policy()

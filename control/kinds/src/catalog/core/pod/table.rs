@@ -59,8 +59,9 @@ pub(crate) fn cells(pod: core_v1::Pod<'_>, now: &str) -> Vec<Value> {
             .spec()
             .init_containers()
             .iter()
-            .filter(|c| restarts(*c))
+            .filter(|c| is_sidecar(*c))
             .count();
+
     let mut restart_text = summary.restarts.to_string();
     if summary.restarts != 0 && !summary.last_restart.is_empty() {
         restart_text = format!(
@@ -73,6 +74,7 @@ pub(crate) fn cells(pod: core_v1::Pod<'_>, now: &str) -> Vec<Value> {
         .pod_ips()
         .first()
         .map_or(pod.status().pod_ip(), |ip| ip.ip());
+
     vec![
         name_cell(pod.json()),
         format!("{}/{total}", summary.ready).into(),
@@ -100,10 +102,12 @@ fn summarise(pod: core_v1::Pod<'_>) -> Summary {
     if pod.status().conditions().iter().any(gated) {
         summary.reason = "SchedulingGated".to_owned();
     }
+
     let initialising = add_init_containers(&mut summary, pod);
     if !initialising || condition_is_true(pod, "Initialized") {
         add_containers(&mut summary, pod);
     }
+
     if pod.metadata().deletion_timestamp().is_some() {
         if pod.status().reason() == "NodeLost" {
             summary.reason = "Unknown".to_owned();
@@ -118,7 +122,7 @@ fn sidecar_names(pod: core_v1::Pod<'_>) -> HashSet<&str> {
     pod.spec()
         .init_containers()
         .iter()
-        .filter(|spec| restarts(*spec))
+        .filter(|spec| is_sidecar(*spec))
         .map(|spec| spec.name())
         .collect()
 }
@@ -139,6 +143,7 @@ fn add_init_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) -> bool {
             summary.ready += usize::from(status.ready());
             continue;
         }
+
         summary.reason = if terminated.is_present() {
             format!("Init:{}", terminated_reason(terminated))
         } else if !waiting.is_empty() && waiting != "PodInitializing" {
@@ -162,6 +167,7 @@ fn add_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) {
             count_restarts(summary, status);
         }
     }
+
     let mut any_running = false;
     for status in pod.status().container_statuses().iter().rev() {
         count_restarts(summary, status);
@@ -176,6 +182,7 @@ fn add_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) {
             summary.ready += 1;
         }
     }
+
     if summary.reason == "Completed" && any_running {
         let ready = condition_is_true(pod, "Ready");
         summary.reason = if ready { "Running" } else { "NotReady" }.to_owned();
@@ -203,7 +210,7 @@ fn count_restarts(summary: &mut Summary, status: core_v1::ContainerStatus<'_>) {
 }
 
 /// Whether an init container is a sidecar.
-fn restarts(container: core_v1::Container<'_>) -> bool {
+fn is_sidecar(container: core_v1::Container<'_>) -> bool {
     container.restart_policy() == Some("Always")
 }
 

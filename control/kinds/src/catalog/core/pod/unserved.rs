@@ -99,6 +99,7 @@ fn in_message(message: &Message, object: &Value, path: &dyn Display, warnings: &
             warnings.push(format!("{path}.{name} has no effect yet: {missing}"));
             continue;
         }
+
         let Element::Message(inner) = field.element else {
             continue;
         };

@@ -35,12 +35,12 @@ const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.co
     `spec.terminationGracePeriodSeconds` (allow it to be set to 1 if it was previously negative)";
 
 /// Validates a new pod.
-#[must_use]
 pub(crate) fn pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     let spec = pod.spec();
     volumes::claim_names(pod, &mut errors);
     pod_spec(spec, "spec", &mut errors);
+
     if spec.service_account_name().is_empty() {
         for (volume, index) in spec.volumes().iter().zip(0..) {
             for (source, part) in volume.projected().sources().iter().zip(0..) {
@@ -78,6 +78,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
         &format!("{path}.nodeSelector"),
         errors,
     );
+
     let subdomain: fn(&str) -> Option<String> = names::dns1123_subdomain;
     for (field, name, rule) in [
         ("serviceAccountName", spec.service_account_name(), subdomain),
@@ -86,7 +87,9 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
         ("hostname", spec.hostname(), names::dns1123_label),
         ("subdomain", spec.subdomain(), names::dns1123_label),
     ] {
-        if let Some(message) = Some(name).filter(|name| !name.is_empty()).and_then(rule) {
+        if !name.is_empty()
+            && let Some(message) = rule(name)
+        {
             errors.push(FieldError::invalid(
                 format!("{path}.{field}"),
                 &json!(name),
@@ -104,6 +107,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
             detail,
         ));
     }
+
     security::pod(spec, &format!("{path}.securityContext"), errors);
     if spec.share_process_namespace() == Some(true) && spec.host_pid() {
         let detail = "ShareProcessNamespace and HostPID cannot both be enabled";
@@ -113,6 +117,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
             detail,
         ));
     }
+
     dns::resolution(spec, path, errors);
     for (index, gate) in spec.readiness_gates().iter().enumerate() {
         let path = format!("{path}.readinessGates[{index}].conditionType");
@@ -123,6 +128,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
             errors,
         );
     }
+
     placement::tolerations(spec.tolerations(), &format!("{path}.tolerations"), errors);
     placement::affinity(spec.affinity(), &format!("{path}.affinity"), errors);
     for (field, affinity) in spec.affinity().to_pods() {
@@ -130,6 +136,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
     }
     let spread = spec.topology_spread_constraints();
     neighbours::spreading(spread, &format!("{path}.topologySpreadConstraints"), errors);
+
     resources::of_pod(spec, path, errors);
     resources::claims(
         spec.resource_claims(),
@@ -156,7 +163,6 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
 }
 
 /// Validates what only has to hold for new pods.
-#[must_use]
 pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = new_pod_spec(pod.spec(), "spec");
     if !pod.spec().ephemeral_containers().is_empty() {
@@ -165,6 +171,7 @@ pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
             "cannot be set on create",
         ));
     }
+
     let init = pod.spec().init_containers().iter().enumerate();
     for (container, spec) in init.filter(|(_, spec)| spec.restart_policy() != Some("Always")) {
         for (index, policy) in spec.resize_policy().iter().enumerate() {
@@ -184,7 +191,6 @@ pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
 }
 
 /// Validates the status of a pod.
-#[must_use]
 pub(crate) fn pod_status(status: core_v1::PodStatus<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, condition) in status.conditions().iter().enumerate() {
@@ -196,7 +202,9 @@ pub(crate) fn pod_status(status: core_v1::PodStatus<'_>) -> Vec<FieldError> {
             &mut errors,
         );
     }
-    let (first, all) = (status.pod_ip(), status.pod_ips());
+
+    let first = status.pod_ip();
+    let all = status.pod_ips();
     let mut addresses: Vec<&str> = all.iter().map(|address| address.ip()).collect();
     // Clients that do not know the list only change the first address.
     if !first.is_empty() && addresses.first() != Some(&first) {
@@ -213,6 +221,7 @@ pub(crate) fn pod_status(status: core_v1::PodStatus<'_>) -> Vec<FieldError> {
             IP_RULE,
         ));
     }
+
     let is_v4: Vec<bool> = addresses
         .iter()
         .filter_map(|address| Some(address.parse::<IpAddr>().ok()?.is_ipv4()))
@@ -229,10 +238,10 @@ pub(crate) fn pod_status(status: core_v1::PodStatus<'_>) -> Vec<FieldError> {
 }
 
 /// Validates an update of a pod.
-#[must_use]
 pub(crate) fn pod_update(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let (new_spec, old_spec) = (new.spec(), old.spec());
+    let new_spec = new.spec();
+    let old_spec = old.spec();
     for (list, new, old) in [
         ("containers", new_spec.containers(), old_spec.containers()),
         (
@@ -249,15 +258,18 @@ pub(crate) fn pod_update(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<Fi
     if !errors.is_empty() {
         return errors;
     }
+
     deadline_change(new_spec, old_spec, &mut errors);
     if !errors.is_empty() && new_spec.active_deadline_seconds().is_some() {
         return errors;
     }
+
     toleration_change(new_spec, old_spec, &mut errors);
     gate_change(new_spec, old_spec, &mut errors);
     if kontiki_schema::json::equal(new_spec.json(), old_spec.json()) {
         return errors;
     }
+
     let mut allowed = with_allowed_changes(new_spec, old_spec);
     if !old_spec.scheduling_gates().is_empty() {
         gated::narrow(&mut allowed, new_spec, &mut errors);
@@ -333,6 +345,7 @@ fn toleration_change(
         .iter()
         .map(|item| without_time(item.json()))
         .collect();
+
     if old
         .tolerations()
         .iter()
@@ -359,7 +372,6 @@ fn gate_change(new: core_v1::PodSpec<'_>, old: core_v1::PodSpec<'_>, errors: &mu
 }
 
 /// One line for each removed and each added value. Absent and empty values are equal, as in Go.
-#[must_use]
 pub(crate) fn difference(old: &Value, new: &Value, path: &str) -> String {
     let blank = |value: &Value| !json_fields::is_set(value, "");
     match (old, new) {

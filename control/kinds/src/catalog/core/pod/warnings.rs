@@ -8,11 +8,11 @@ use super::{overlaps, unserved};
 use crate::limits;
 
 /// Returns the warnings about the pod spec at `path`, in upstream's words.
-#[must_use]
 pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<String> {
     let mut warnings = Vec::new();
     selectors(spec, path, &mut warnings);
     overlaps::warn(spec, &mut warnings);
+
     let aliases = spec.host_aliases();
     let mut seen = HashSet::new();
     for (index, alias) in aliases.iter().enumerate() {
@@ -23,19 +23,19 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<String> {
             ));
         }
     }
+
     let secrets = spec.image_pull_secrets();
     let mut seen = HashSet::new();
     for (index, secret) in secrets.iter().enumerate() {
-        let (field, name) = (
-            format!("{path}.imagePullSecrets[{index}].name"),
-            secret.name(),
-        );
+        let field = format!("{path}.imagePullSecrets[{index}].name");
+        let name = secret.name();
         if name.is_empty() {
             warnings.push(format!("{field}: invalid empty name \"\""));
         } else if !seen.insert(name) {
             warnings.push(format!("{field}: duplicate name {name:?}"));
         }
     }
+
     let mut ports = HashMap::new();
     for (list, containers) in [
         ("initContainers", spec.init_containers()),
@@ -47,6 +47,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<String> {
             self::ports(container.ports(), &path, &mut ports, &mut warnings);
         }
     }
+
     unserved::warn(spec.json(), path, &mut warnings);
     if spec
         .termination_grace_period_seconds()
@@ -123,14 +124,13 @@ fn ports<'a>(
         if warnings.len() >= limits::WARNINGS_MAX {
             return;
         }
+
         let path = format!("{path}.ports[{index}]");
         let number = port.container_port();
         let others = known.entry((number, port.protocol())).or_default();
         for (other, other_path) in others.iter() {
-            let (mine, theirs) = (
-                (port.host_port(), port.host_ip()),
-                (other.host_port(), other.host_ip()),
-            );
+            let mine = (port.host_port(), port.host_ip());
+            let theirs = (other.host_port(), other.host_ip());
             let what = if mine == theirs {
                 "duplicate"
             } else if mine.0 == 0 || theirs.0 == 0 {

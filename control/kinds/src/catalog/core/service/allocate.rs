@@ -17,7 +17,10 @@ use crate::catalog::json_fields::{self, integer};
 use crate::catalog::{Claim, Context, Ranges, Taken};
 
 pub(super) fn claims(service: core_v1::Service<'_>) -> Vec<Claim> {
-    let mut claims = Vec::from_iter(cluster_ips_of(service).into_iter().map(Claim::ClusterIp));
+    let mut claims: Vec<_> = cluster_ips_of(service)
+        .into_iter()
+        .map(Claim::ClusterIp)
+        .collect();
     claims.extend(node_ports_of(service.spec()).map(Claim::NodePort));
     claims.extend(external_ips(service).map(Claim::ExternalAddress));
     if service.spec().type_() == "LoadBalancer" || !service.spec().external_ips().is_empty() {
@@ -51,7 +54,8 @@ pub(super) fn allocate(
     ranges: &Ranges,
     ctx: &Context,
 ) -> Result<(), ApiError> {
-    let (mut errors, spec) = (Vec::new(), core_v1::Service::of(service).spec());
+    let mut errors = Vec::new();
+    let spec = core_v1::Service::of(service).spec();
     if is_only_a_name(spec) {
         errors.extend(single_stack_error(spec));
         if spec
@@ -72,9 +76,11 @@ pub(super) fn allocate(
             Err(refusals) => errors = refusals,
         }
     }
+
     if needs_node_port(core_v1::Service::of(service).spec()) {
         node_ports(service, taken, ranges, ctx, &mut errors)?;
     }
+
     if errors.is_empty() {
         return Ok(());
     }
@@ -103,6 +109,7 @@ pub(super) fn hide_cluster_ips(
             *address = network.nth(0);
         }
     }
+
     if let Some(first) = addresses.first() {
         json_fields::set(service, "/spec", "clusterIP", json!(first));
         json_fields::set(service, "/spec", "clusterIPs", json!(addresses));
@@ -132,7 +139,8 @@ fn networks(
     spec: core_v1::ServiceSpec<'_>,
     ranges: &Ranges,
 ) -> Result<Vec<Network>, Vec<FieldError>> {
-    let (mut networks, mut errors) = (Vec::new(), Vec::from_iter(single_stack_error(spec)));
+    let mut networks = Vec::new();
+    let mut errors = Vec::from_iter(single_stack_error(spec));
     let policy = spec.ip_family_policy().unwrap_or_default();
     let is_dual = policy.ends_with("DualStack");
     if policy == "RequireDualStack" && ranges.services.ipv6.is_none() {
@@ -143,6 +151,7 @@ fn networks(
             detail,
         ));
     }
+
     for (index, family) in spec.ip_families().iter().enumerate() {
         match ranges
             .services
@@ -157,6 +166,8 @@ fn networks(
             )),
         }
     }
+
+    // Without a family, the primary network serves. Dual-stack adds the one that is missing.
     for network in ranges.services.iter() {
         if networks.is_empty() || (is_dual && !networks.contains(&network)) {
             networks.push(network);
@@ -181,12 +192,16 @@ fn cluster_ips(
             service,
             "/spec",
             "ipFamilies",
-            Value::from_iter(networks.iter().map(|network| network.family().name())),
+            networks
+                .iter()
+                .map(|network| network.family().name())
+                .collect::<Value>(),
         );
     }
     if core_v1::Service::of(service).spec().cluster_ip() == "None" {
         return Ok(());
     }
+
     let is_used = |address: &IpAddr| taken.contains(&Claim::ClusterIp(*address));
     let mut addresses = cluster_ips_of(core_v1::Service::of(service));
     for (index, wanted) in addresses.iter().enumerate() {
@@ -210,6 +225,7 @@ fn cluster_ips(
             &detail,
         ));
     }
+
     for network in networks.iter().skip(addresses.len()) {
         let size = u64::try_from(network.size()).unwrap_or(u64::MAX);
         // The low end of the range is used last, like upstream, because people choose static
@@ -226,6 +242,7 @@ fn cluster_ips(
             ))
         })?);
     }
+
     json_fields::set(service, "/spec", "clusterIPs", json!(addresses));
     json_fields::set(service, "/spec", "clusterIP", json!(addresses[0]));
     Ok(())
@@ -247,10 +264,8 @@ fn node_ports(
     ctx: &Context,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), ApiError> {
-    let (first, last) = (
-        i64::from(*ranges.node_ports.start()),
-        i64::from(*ranges.node_ports.end()),
-    );
+    let first = i64::from(*ranges.node_ports.start());
+    let last = i64::from(*ranges.node_ports.end());
     let ports = core_v1::Service::of(service)
         .spec()
         .ports()
@@ -279,6 +294,7 @@ fn node_ports(
         };
         errors.push(FieldError::invalid(path, &json!(number), &detail));
     }
+
     let own: HashSet<i64> = node_ports_of(core_v1::Service::of(service).spec()).collect();
     // External ports may be ports of the nodes' addresses as well.
     let is_used = |port| {
@@ -297,6 +313,7 @@ fn node_ports(
         }
         Ok(())
     };
+
     let spec = &mut service["spec"];
     if has_health_port(core_v1::ServiceSpec::of(spec)) {
         fill(spec, "healthCheckNodePort")?;
@@ -307,8 +324,8 @@ fn node_ports(
         return Ok(());
     }
     // A port has the same node port for all its protocols, unless another port has taken that.
-
-    let (mut by_port, mut assigned) = (HashMap::new(), HashSet::new());
+    let mut by_port = HashMap::new();
+    let mut assigned = HashSet::new();
     for port in core_v1::ServiceSpec::of(spec)
         .ports()
         .iter()
@@ -320,7 +337,8 @@ fn node_ports(
 
     for port in json_fields::items_mut(spec, "ports") {
         let given = core_v1::ServicePort::of(port);
-        let (number, protocol) = (given.port(), given.protocol().to_owned());
+        let number = given.port();
+        let protocol = given.protocol().to_owned();
         if given.node_port() != 0 {
             continue;
         }
@@ -375,6 +393,12 @@ pub(super) fn pair_cluster_ips(spec: &mut Value) {
 /// On update, keeps allocated values that the client omitted, and drops those that the new type
 /// cannot have.
 pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
+    keep_cluster_ips(new, old);
+    keep_load_balancer_fields(new, old);
+    keep_node_ports(new, old);
+}
+
+fn keep_cluster_ips(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     pair_cluster_ips(new);
     if needs_cluster_ip(core_v1::ServiceSpec::of(new)) && needs_cluster_ip(old) {
         for field in ["clusterIP", "clusterIPs", "ipFamilyPolicy", "ipFamilies"] {
@@ -383,6 +407,8 @@ pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
             }
         }
     }
+
+    // Only a change of policy gives up the second address; omitting it does not.
     if core_v1::ServiceSpec::of(new).ip_family_policy() == Some("SingleStack")
         && old.ip_family_policy() != Some("SingleStack")
     {
@@ -397,6 +423,7 @@ pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     {
         json_fields::keep_field(new, old.json(), "clusterIPs");
     }
+
     if !needs_cluster_ip(core_v1::ServiceSpec::of(new))
         && core_v1::ServiceSpec::of(new).cluster_ip() == old.cluster_ip()
     {
@@ -410,22 +437,20 @@ pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
             json_fields::remove(new, field);
         }
     }
-    let (new_needs, old_needs) = (
-        needs_node_port(core_v1::ServiceSpec::of(new)),
-        needs_node_port(old),
-    );
+}
+
+fn keep_load_balancer_fields(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     if is_external(old)
         && !is_external(core_v1::ServiceSpec::of(new))
         && core_v1::ServiceSpec::of(new).external_traffic_policy() == old.external_traffic_policy()
     {
         json_fields::remove(new, "externalTrafficPolicy");
     }
-    let (is_balanced, was_balanced) = (
-        core_v1::ServiceSpec::of(new).type_() == "LoadBalancer",
-        old.type_() == "LoadBalancer",
-    );
-    if let Some(port) = integer(old.json(), "/healthCheckNodePort")
-        .filter(|_| has_health_port(core_v1::ServiceSpec::of(new)))
+
+    let is_balanced = core_v1::ServiceSpec::of(new).type_() == "LoadBalancer";
+    let was_balanced = old.type_() == "LoadBalancer";
+    if has_health_port(core_v1::ServiceSpec::of(new))
+        && let Some(port) = integer(old.json(), "/healthCheckNodePort")
     {
         json_fields::set_default_zero(new, "healthCheckNodePort", port);
     }
@@ -441,6 +466,11 @@ pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
             json_fields::remove(new, field);
         }
     }
+}
+
+fn keep_node_ports(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
+    let new_needs = needs_node_port(core_v1::ServiceSpec::of(new));
+    let old_needs = needs_node_port(old);
     let identity = |port: &Value| [port["port"].clone(), port["protocol"].clone()];
     let old_ports: HashMap<_, _> = old
         .ports()
@@ -448,6 +478,7 @@ pub(super) fn keep_allocated(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
         .rev()
         .map(|port| (identity(port.json()), port.json()))
         .collect();
+
     for port in json_fields::items_mut(new, "ports") {
         let before = old_ports
             .get(&identity(port))

@@ -21,6 +21,7 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
     let spec = service.spec();
     let kind = spec.type_();
     let headless = spec.cluster_ip() == "None";
+
     if spec.ports().is_empty() && !headless && kind != "ExternalName" {
         errors.push(FieldError::required("spec.ports", ""));
     }
@@ -35,6 +36,7 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
     if kind == "ExternalName" {
         external_name(spec, &mut errors);
     }
+
     ports(spec, &mut errors);
     labels(spec.selector(), "spec.selector", &mut errors);
     enumerated(
@@ -49,6 +51,7 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
         "spec.type",
         &mut errors,
     );
+
     cluster_ips(spec, &mut errors);
     families(spec, &mut errors);
     load_balancer(spec, &mut errors);
@@ -60,6 +63,7 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
         "spec.trafficDistribution",
         &mut errors,
     );
+
     for (index, address) in spec.external_ips().iter().enumerate() {
         if address.parse::<IpAddr>().is_err() {
             errors.push(FieldError::invalid(
@@ -70,7 +74,8 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
         }
     }
 
-    let (policies, path) = (["Cluster", "Local"], "spec.externalTrafficPolicy");
+    let policies = ["Cluster", "Local"];
+    let path = "spec.externalTrafficPolicy";
     match spec.external_traffic_policy() {
         "" => {}
         policy if is_external(spec) => checks::one_of(policy, &policies, path, &mut errors),
@@ -91,10 +96,8 @@ pub(super) fn service(service: core_v1::Service<'_>) -> Vec<FieldError> {
 /// The rules that a stored Service may break.
 pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
     let spec = core_v1::Service::of(service).spec();
-    let (frontends, sources) = (
-        1 + spec.external_ips().len(),
-        spec.load_balancer_source_ranges().len(),
-    );
+    let frontends = 1 + spec.external_ips().len();
+    let sources = spec.load_balancer_source_ranges().len();
     let sizes = [
         (
             frontends,
@@ -111,6 +114,7 @@ pub(super) fn new_service(service: &Value) -> Vec<FieldError> {
         checks::at_most(spec.ports().len().max(1) * factor, max, what, "spec.ports")
     };
     let mut errors: Vec<FieldError> = sizes.into_iter().filter_map(excess).collect();
+
     for (index, text) in spec.external_ips().iter().enumerate() {
         if let Some(why) = text.parse().ok().and_then(addresses::endpoint_error) {
             errors.push(FieldError::invalid(
@@ -135,6 +139,7 @@ fn families(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             checks::one_of(family, &["IPv4", "IPv6"], path, errors);
         }
     }
+
     let policies = ["PreferDualStack", "RequireDualStack", "SingleStack"];
     checks::optional_one_of(
         spec.ip_family_policy(),
@@ -146,10 +151,8 @@ fn families(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
 
 /// Validates what only load balancers have.
 fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
-    let (is_balanced, detail) = (
-        spec.type_() == "LoadBalancer",
-        "may only be used when `type` is 'LoadBalancer'",
-    );
+    let is_balanced = spec.type_() == "LoadBalancer";
+    let detail = "may only be used when `type` is 'LoadBalancer'";
     let ranges = spec.load_balancer_source_ranges().to_vec();
     if !is_balanced && !ranges.is_empty() {
         errors.push(FieldError::forbidden(
@@ -157,12 +160,13 @@ fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             detail,
         ));
     }
-    for (index, range) in ranges.iter().enumerate().filter(|_| is_balanced) {
-        if !is_cidr(range.trim()) {
+    for (index, range) in ranges.iter().enumerate() {
+        if is_balanced && !is_cidr(range.trim()) {
             let path = format!("spec.LoadBalancerSourceRanges[{index}]");
             errors.push(FieldError::invalid(path, &json!(range), CIDR_RULE));
         }
     }
+
     for (field, is_given) in [
         ("loadBalancerClass", spec.load_balancer_class().is_some()),
         (
@@ -174,10 +178,9 @@ fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::forbidden(format!("spec.{field}"), detail));
         }
     }
-    let (port, is_local) = (
-        spec.health_check_node_port(),
-        spec.external_traffic_policy() == "Local",
-    );
+
+    let port = spec.health_check_node_port();
+    let is_local = spec.external_traffic_policy() == "Local";
     if port != 0 && !(is_balanced && is_local) {
         let detail =
             "may only be set when `type` is 'LoadBalancer' and `externalTrafficPolicy` is 'Local'";
@@ -210,13 +213,12 @@ pub(super) fn service_status(service: core_v1::Service<'_>) -> Vec<FieldError> {
         let detail = "may only be used when `spec.type` is 'LoadBalancer'";
         return vec![FieldError::forbidden("status.loadBalancer.ingress", detail)];
     }
+
     let mut errors = Vec::new();
     for (index, point) in points.iter().enumerate() {
-        let (path, address, name) = (
-            format!("status.loadBalancer.ingress[{index}]"),
-            point.ip(),
-            point.hostname(),
-        );
+        let path = format!("status.loadBalancer.ingress[{index}]");
+        let address = point.ip();
+        let name = point.hostname();
         if !address.is_empty() && address.parse::<IpAddr>().is_err() {
             errors.push(FieldError::invalid(
                 format!("{path}.ip"),
@@ -237,7 +239,8 @@ pub(super) fn service_status(service: core_v1::Service<'_>) -> Vec<FieldError> {
 }
 
 pub(super) fn warnings(service: core_v1::Service<'_>) -> Vec<String> {
-    let (spec, mut warnings) = (service.spec(), Vec::new());
+    let spec = service.spec();
+    let mut warnings = Vec::new();
     if !spec.external_ips().is_empty() {
         warnings.push(
             "spec.externalIPs is deprecated and may no longer be implemented in some clusters"
@@ -260,6 +263,7 @@ fn external_name(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             "may not be set for ExternalName services",
         ));
     }
+
     // The trailing dot of a fully qualified name is allowed.
     let name = spec.external_name().trim_end_matches('.');
     if name.is_empty() {
@@ -275,8 +279,9 @@ fn external_name(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
 
 fn ports(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
     let ports = spec.ports();
-    let (mut seen_names, mut seen_ports, mut seen_node_ports) =
-        (HashSet::new(), HashSet::new(), HashSet::new());
+    let mut seen_names = HashSet::new();
+    let mut seen_ports = HashSet::new();
+    let mut seen_node_ports = HashSet::new();
     for (index, port) in ports.iter().enumerate() {
         let path = format!("spec.ports[{index}]");
         let name = port.name();
@@ -293,6 +298,7 @@ fn ports(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
         }
+
         let number = port.port();
         errors.extend(port_error(&format!("{path}.port"), number));
         enumerated(
@@ -314,6 +320,7 @@ fn ports(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             let key = json!({"port": number, "protocol": port.protocol()});
             errors.push(FieldError::duplicate(path.clone(), &key));
         }
+
         let node_port = port.node_port();
         if node_port == 0 {
             continue;
@@ -348,6 +355,7 @@ fn cluster_ips(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             "first value must match `clusterIP`",
         ));
     }
+
     let is_invalid = |address: &str| {
         !address.is_empty() && address != "None" && address.parse::<IpAddr>().is_err()
     };
@@ -358,6 +366,7 @@ fn cluster_ips(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
             IP_RULE,
         ));
     }
+
     match spec.cluster_ips().to_vec()[..] {
         [] | [_] => {}
         [_, second] if second.parse::<IpAddr>().is_ok() => {}
@@ -379,8 +388,10 @@ pub(super) fn service_update(
     new: core_v1::Service<'_>,
     old: core_v1::Service<'_>,
 ) -> Vec<FieldError> {
-    let (new, old) = (new.spec(), old.spec());
-    let (new_ip, old_ip) = (new.cluster_ip(), old.cluster_ip());
+    let new = new.spec();
+    let old = old.spec();
+    let new_ip = new.cluster_ip();
+    let old_ip = old.cluster_ip();
     if needs_cluster_ip(new) && needs_cluster_ip(old) && !old_ip.is_empty() && new_ip != old_ip {
         return vec![FieldError::invalid(
             "spec.clusterIPs[0]",
@@ -388,6 +399,7 @@ pub(super) fn service_update(
             "may not change once set",
         )];
     }
+
     if new
         .cluster_ips()
         .iter()

@@ -53,6 +53,7 @@ pub(super) fn trust_bundle(
             "either name or signerName must be specified",
         )),
     }
+
     required(source.path(), format_args!("{path}.path"), errors);
     relative_path(source.path(), format_args!("{path}.path"), errors);
 }
@@ -71,6 +72,7 @@ pub(super) fn pod_certificate(
             &KEY_TYPES,
         ));
     }
+
     if let Some(lifetime_s) = source
         .max_expiration_seconds()
         .filter(|seconds| !LIFETIME_S.contains(seconds))

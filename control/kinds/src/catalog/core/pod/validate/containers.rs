@@ -25,6 +25,7 @@ pub(super) fn containers(
     if main.is_empty() {
         errors.push(FieldError::required(format!("{path}.containers"), ""));
     }
+
     for (list, items) in [("containers", main), ("initContainers", init)] {
         for (index, item) in items.iter().enumerate() {
             let path = format!("{path}.{list}[{index}]");
@@ -42,6 +43,8 @@ pub(super) fn containers(
             }
         }
     }
+
+    // An ephemeral container cannot target another one.
     let targets = seen.clone();
     for (index, item) in spec.ephemeral_containers().iter().enumerate() {
         let path = format!("{path}.ephemeralContainers[{index}]");
@@ -59,6 +62,7 @@ pub(super) fn containers(
         }
         ephemeral_rules(item, &path, errors);
     }
+
     host_ports(spec, path, errors);
 }
 
@@ -91,6 +95,7 @@ fn ephemeral_rules(
     for (field, _) in fields.into_iter().filter(|(_, is_set)| *is_set) {
         errors.push(FieldError::forbidden(format!("{path}.{field}"), detail));
     }
+
     for (index, mount) in container.volume_mounts().iter().enumerate() {
         for (field, sub_path) in [
             ("subPath", mount.sub_path()),
@@ -113,15 +118,8 @@ fn container(
     errors: &mut Vec<FieldError>,
 ) {
     let name = container.name();
-    if name.is_empty() {
-        errors.push(FieldError::required(format!("{path}.name"), ""));
-    } else if let Some(message) = names::dns1123_label(name) {
-        errors.push(FieldError::invalid(
-            format!("{path}.name"),
-            &json!(name),
-            &message,
-        ));
-    }
+    checks::required_name(names::dns1123_label, name, format!("{path}.name"), errors);
+
     let image = container.image();
     if image.trim().is_empty() {
         errors.push(FieldError::required(format!("{path}.image"), ""));
@@ -145,6 +143,7 @@ fn container(
         format_args!("{path}.imagePullPolicy"),
         errors,
     );
+
     ports(container.ports(), &format!("{path}.ports"), errors);
     environment::variables(container.env(), &format!("{path}.env"), errors);
     environment::sources(container.env_from(), &format!("{path}.envFrom"), errors);
@@ -160,6 +159,7 @@ fn container(
         &format!("{path}.securityContext"),
         errors,
     );
+
     for (field, probe) in [
         ("livenessProbe", container.liveness_probe()),
         ("readinessProbe", container.readiness_probe()),
@@ -176,6 +176,7 @@ fn restart_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec
         format_args!("{path}.restartPolicy"),
         errors,
     );
+
     let rules = container.restart_policy_rules();
     if !rules.is_empty() && container.restart_policy().is_none() {
         let detail = "must specify restartPolicy when restart rules are used";
@@ -191,6 +192,7 @@ fn restart_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec
             limits::RESTART_RULES_MAX,
         ));
     }
+
     for (index, rule) in rules.iter().enumerate() {
         let path = format!("{path}.restartPolicyRules[{index}]");
         checks::one_of(
@@ -213,6 +215,7 @@ fn init_rules(container: core_v1::Container<'_>, path: &str, errors: &mut Vec<Fi
     if container.restart_policy() == Some("Always") {
         return;
     }
+
     let detail = "may not be set for init containers without restartPolicy=Always";
     for (field, is_set) in [
         ("lifecycle", container.lifecycle().is_set()),
@@ -243,6 +246,7 @@ fn ports(ports: Items<'_, core_v1::ContainerPort<'_>>, path: &str, errors: &mut 
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
             }
         }
+
         match port.container_port() {
             0 => errors.push(FieldError::required(format!("{path}.containerPort"), "")),
             number => errors.extend(port_error(&format!("{path}.containerPort"), number)),
@@ -278,7 +282,9 @@ fn host_ports(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldErro
                     detail,
                 ));
             }
-            let (protocol, ip) = (port.protocol(), port.host_ip());
+
+            let protocol = port.protocol();
+            let ip = port.host_ip();
             let taken = format!("{protocol}/{ip}/{host_port}");
             if host_port != 0 && !seen.insert(taken.clone()) {
                 errors.push(FieldError::duplicate(
@@ -304,6 +310,7 @@ fn mounts(
         if !volume_names.contains(name) {
             errors.push(FieldError::not_found(format!("{path}.name"), &json!(name)));
         }
+
         required(mount.mount_path(), format_args!("{path}.mountPath"), errors);
         let mount_path = mount.mount_path();
         if !mount_path.is_empty() && !seen.insert(mount_path) {
@@ -313,6 +320,7 @@ fn mounts(
                 "must be unique",
             ));
         }
+
         volumes::relative_path(mount.sub_path(), format_args!("{path}.subPath"), errors);
         if !mount.sub_path().is_empty() && !mount.sub_path_expr().is_empty() {
             let detail = "subPathExpr and subPath are mutually exclusive";
@@ -353,6 +361,7 @@ fn submounts(
             detail,
         ));
     }
+
     checks::optional_one_of(
         mount.recursive_read_only(),
         &["Disabled", "Enabled", "IfPossible"],
@@ -365,6 +374,7 @@ fn submounts(
     ) {
         return;
     }
+
     let path = format!("{path}.recursiveReadOnly");
     if !mount.read_only() {
         errors.push(FieldError::forbidden(

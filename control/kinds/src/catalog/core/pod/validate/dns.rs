@@ -30,10 +30,8 @@ pub(super) fn resolution(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Ve
 }
 
 fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {
-    let (servers, searches) = (
-        spec.dns_config().nameservers().to_vec(),
-        spec.dns_config().searches().to_vec(),
-    );
+    let servers = spec.dns_config().nameservers().to_vec();
+    let searches = spec.dns_config().searches().to_vec();
     if spec.dns_policy() == "None" && !spec.dns_config().is_present() {
         errors.push(FieldError::required(
             path,
@@ -43,6 +41,7 @@ fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) 
         let detail = "must provide at least one DNS nameserver when `dnsPolicy` is None";
         errors.push(FieldError::required(format!("{path}.nameservers"), detail));
     }
+
     if servers.len() > NAMESERVERS_MAX {
         let detail = format!("must not have more than {NAMESERVERS_MAX} nameservers");
         errors.push(FieldError::invalid(
@@ -54,6 +53,7 @@ fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) 
     for (index, server) in servers.into_iter().enumerate() {
         address(server, format!("{path}.nameservers[{index}]"), errors);
     }
+
     let size = searches.join(" ").len();
     if searches.len() > SEARCHES_MAX {
         let detail = format!("must not have more than {SEARCHES_MAX} search paths");
@@ -72,6 +72,7 @@ fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) 
             &detail,
         ));
     }
+
     for (index, search) in searches
         .into_iter()
         .enumerate()
@@ -85,6 +86,7 @@ fn config(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<FieldError>) 
             errors,
         );
     }
+
     for (index, option) in spec.dns_config().options().iter().enumerate() {
         if option.name().is_empty() {
             errors.push(FieldError::required(

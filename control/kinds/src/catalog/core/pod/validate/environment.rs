@@ -147,6 +147,7 @@ pub(super) fn field_ref(
     if field_path.is_empty() || subscripted || supported.contains(&field_path) {
         return;
     }
+
     let path = format!("{path}.fieldPath");
     errors.push(
         if OTHER_FIELDS.contains(&field_path) || VARIABLE_FIELDS.contains(&field_path) {
@@ -184,15 +185,7 @@ fn key_ref(name: &str, key: &str, path: &str, errors: &mut Vec<FieldError>) {
         errors,
     );
 
-    if key.is_empty() {
-        errors.push(FieldError::required(format!("{path}.key"), ""));
-    } else if let Some(message) = names::config_key(key) {
-        errors.push(FieldError::invalid(
-            format!("{path}.key"),
-            &json!(key),
-            &message,
-        ));
-    }
+    checks::required_name(names::config_key, key, format!("{path}.key"), errors);
 }
 
 /// Validates `envFrom`.
@@ -204,16 +197,10 @@ pub(super) fn sources(
     for (index, source) in sources.iter().enumerate() {
         let path = format!("{path}[{index}]");
         let prefix = source.prefix();
-        if let Some(message) = Some(prefix)
-            .filter(|p| !p.is_empty())
-            .and_then(names::env_name)
-        {
-            errors.push(FieldError::invalid(
-                format!("{path}.prefix"),
-                &json!(prefix),
-                &message,
-            ));
+        if !prefix.is_empty() {
+            checks::named(names::env_name, prefix, format!("{path}.prefix"), errors);
         }
+
         let config_map = source
             .config_map_ref()
             .present()
@@ -222,7 +209,7 @@ pub(super) fn sources(
             .secret_ref()
             .present()
             .map(|secret| ("secretRef", secret.name()));
-        let given = Vec::from_iter(config_map.into_iter().chain(secret));
+        let given: Vec<_> = config_map.into_iter().chain(secret).collect();
         for (kind, name) in &given {
             checks::required_name(
                 names::dns1123_subdomain,
@@ -231,6 +218,7 @@ pub(super) fn sources(
                 errors,
             );
         }
+
         match given.len() {
             1 => {}
             0 => {

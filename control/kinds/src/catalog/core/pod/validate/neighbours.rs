@@ -23,6 +23,7 @@ pub(super) fn pod_affinity(
     {
         term(item, &format!("{path}.{field}[{index}]"), errors);
     }
+
     let field = "preferredDuringSchedulingIgnoredDuringExecution";
     for (index, item) in affinity
         .preferred_during_scheduling_ignored_during_execution()
@@ -56,6 +57,7 @@ fn term(term: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<FieldEr
             &format!("{path}.{field}"),
         ));
     }
+
     for namespace in term.namespaces().iter() {
         if let Some(message) = names::dns1123_label(namespace) {
             errors.push(FieldError::invalid(
@@ -66,7 +68,9 @@ fn term(term: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<FieldEr
         }
     }
     label_keys(term, path, errors);
-    let (key, path) = (term.topology_key(), format!("{path}.topologyKey"));
+
+    let key = term.topology_key();
+    let path = format!("{path}.topologyKey");
     if key.is_empty() {
         errors.push(FieldError::required(path.as_str(), "can not be empty"));
     }
@@ -85,9 +89,11 @@ pub(super) fn spreading(
         .iter()
         .map(|each| (each.topology_key(), each.when_unsatisfiable()));
     let last: HashMap<(&str, &str), usize> = pairs.zip(0..).collect();
+
     for (index, constraint) in constraints.iter().enumerate() {
         let path = format!("{path}[{index}]");
-        let (key, action) = (constraint.topology_key(), constraint.when_unsatisfiable());
+        let key = constraint.topology_key();
+        let action = constraint.when_unsatisfiable();
         let positive = |field: &str, number: i64| {
             let detail = "must be greater than zero";
             (number <= 0)
@@ -115,6 +121,7 @@ pub(super) fn spreading(
                 &pair,
             ));
         }
+
         if let Some(least) = constraint.min_domains() {
             errors.extend(positive("minDomains", least));
             if action != "DoNotSchedule" {
@@ -128,11 +135,13 @@ pub(super) fn spreading(
                 ));
             }
         }
+
         for (field, policy) in [
             ("nodeAffinityPolicy", constraint.node_affinity_policy()),
             ("nodeTaintsPolicy", constraint.node_taints_policy()),
         ] {
-            let (policy, policies) = (policy.unwrap_or_default(), ["Honor", "Ignore"]);
+            let policy = policy.unwrap_or_default();
+            let policies = ["Honor", "Ignore"];
             if !policy.is_empty() && !policies.contains(&policy) {
                 errors.push(FieldError::not_supported(
                     format!("{path}.{field}"),
@@ -141,6 +150,7 @@ pub(super) fn spreading(
                 ));
             }
         }
+
         // It has a term's selector and keys.
         label_keys(
             core_v1::PodAffinityTerm::of(constraint.json()),
@@ -181,6 +191,7 @@ fn label_keys(rule: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<F
             }
         }
     }
+
     let keys = rule.match_label_keys();
     let positions: HashMap<&str, usize> = keys
         .iter()
@@ -191,7 +202,7 @@ fn label_keys(rule: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<F
     for requirement in selector.match_expressions() {
         let key = requirement.key();
         let is_new = selected.insert(key);
-        if let Some(index) = positions.get(key).filter(|_| !is_new) {
+        if !is_new && let Some(index) = positions.get(key) {
             let detail = "exists in both matchLabelKeys and labelSelector";
             errors.push(FieldError::invalid(
                 format!("{path}[{index}]"),
@@ -200,6 +211,7 @@ fn label_keys(rule: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<F
             ));
         }
     }
+
     let mismatched: HashSet<&str> = rule.mismatch_label_keys().iter().collect();
     for (index, key) in keys
         .iter()

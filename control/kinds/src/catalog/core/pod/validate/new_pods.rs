@@ -36,9 +36,11 @@ pub(crate) fn new_pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<FieldE
             ));
         }
     }
+
     let mut seen = HashSet::new();
     for (index, gate) in spec.scheduling_gates().iter().enumerate() {
-        let (name, path) = (gate.name(), format!("{path}.schedulingGates[{index}]"));
+        let name = gate.name();
+        let path = format!("{path}.schedulingGates[{index}]");
         checks::named(
             names::qualified_name_errors,
             name,
@@ -49,6 +51,7 @@ pub(crate) fn new_pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<FieldE
             errors.push(FieldError::duplicate(path, &json!(name)));
         }
     }
+
     // On the host network, the pod's programs open the ports themselves.
     if !spec.host_network() {
         let containers = spec.init_containers().iter().chain(spec.containers());
@@ -69,6 +72,7 @@ fn hostname_override(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
     if name.is_empty() {
         return;
     }
+
     let others = [
         (
             "setHostnameAsFQDN",
@@ -82,6 +86,7 @@ fn hostname_override(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
             &format!("may not be specified when {other} is true"),
         ));
     }
+
     if name.len() > HOSTNAME_SIZE_MAX {
         errors.push(FieldError::too_long(path, HOSTNAME_SIZE_MAX));
     }

@@ -45,6 +45,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
     );
     let containers = container_contexts(spec.json(), path);
     let all = || [&own].into_iter().chain(&containers);
+
     for (context, path) in all() {
         windows_options(
             core_v1::SecurityContext::of(context).windows_options(),
@@ -53,6 +54,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
         );
     }
     host_processes(spec, &containers, path, errors);
+
     if !spec.os().is_present() {
         return;
     }
@@ -117,6 +119,7 @@ fn windows_options(
             errors,
         );
     }
+
     let fields = [
         ("gmsaCredentialSpec", options.gmsa_credential_spec()),
         ("runAsUserName", options.run_as_user_name()),
@@ -144,6 +147,7 @@ fn host_processes(
             .host_process()
     };
     let inherited = setting(spec.security_context().json());
+
     let mut count = 0;
     for (context, path) in containers {
         if let (Some(own), Some(inherited)) = (setting(context), inherited)
@@ -160,6 +164,7 @@ fn host_processes(
         }
         count += usize::from(setting(context).or(inherited) == Some(true));
     }
+
     if count > 0 && count < containers.len() {
         let detail = "If pod contains any hostProcess containers then all containers must be HostProcess containers";
         errors.push(FieldError::invalid(path, &json!(""), detail));

@@ -21,18 +21,13 @@ pub(crate) fn tolerations(
 }
 
 fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<FieldError>) {
-    let (key, operator) = (toleration.key(), toleration.operator());
-    let (value, effect) = (toleration.value(), toleration.effect());
+    let key = toleration.key();
+    let operator = toleration.operator();
+    let value = toleration.value();
+    let effect = toleration.effect();
 
-    if let Some(message) = Some(key)
-        .filter(|key| !key.is_empty())
-        .and_then(names::qualified_name)
-    {
-        errors.push(FieldError::invalid(
-            format!("{path}.key"),
-            &json!(key),
-            &message,
-        ));
+    if !key.is_empty() {
+        checks::named(names::qualified_name, key, format!("{path}.key"), errors);
     }
     if key.is_empty() && operator != "Exists" {
         let detail = "operator must be Exists when `key` is empty, which means \"match all values and all keys\"";
@@ -50,16 +45,14 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
             detail,
         ));
     }
+
     match operator {
-        "" | "Equal" => {
-            if let Some(message) = names::label_value(value) {
-                errors.push(FieldError::invalid(
-                    format!("{path}.operator"),
-                    &json!(value),
-                    &message,
-                ));
-            }
-        }
+        "" | "Equal" => checks::named(
+            names::label_value,
+            value,
+            format!("{path}.operator"),
+            errors,
+        ),
         "Exists" if value.is_empty() => {}
         "Exists" => {
             let detail = "value must be empty when `operator` is 'Exists'";
@@ -75,6 +68,7 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
             &["Equal", "Exists"],
         )),
     }
+
     if !effect.is_empty() && !EFFECTS.contains(&effect) {
         errors.push(FieldError::not_supported(
             format!("{path}.effect"),
@@ -92,6 +86,7 @@ pub(super) fn affinity(affinity: core_v1::Affinity<'_>, path: &str, errors: &mut
     if required.is_present() {
         node_selector(required, &format!("{path}.nodeAffinity.{field}"), errors);
     }
+
     let field = "preferredDuringSchedulingIgnoredDuringExecution";
     for (index, term) in affinity
         .node_affinity()
@@ -126,6 +121,7 @@ pub(crate) fn node_selector(
             "must have at least one node selector term",
         ));
     }
+
     for (index, term) in terms.iter().enumerate() {
         let path = format!("{path}[{index}]");
         node_term(term, &path, errors);
@@ -148,15 +144,15 @@ fn node_term(term: core_v1::NodeSelectorTerm<'_>, path: &str, errors: &mut Vec<F
     for (index, requirement) in term.match_expressions().iter().enumerate() {
         let path = format!("{path}.matchExpressions[{index}]");
         let key = requirement.key();
-        for message in names::qualified_name_errors(key) {
-            errors.push(FieldError::invalid(
-                format!("{path}.key"),
-                &json!(key),
-                &message,
-            ));
-        }
+        checks::named(
+            names::qualified_name_errors,
+            key,
+            format!("{path}.key"),
+            errors,
+        );
         node_operator(requirement, &path, errors);
     }
+
     for (index, requirement) in term.match_fields().iter().enumerate() {
         let path = format!("{path}.matchFields[{index}]");
         let key = requirement.key();
@@ -167,6 +163,7 @@ fn node_term(term: core_v1::NodeSelectorTerm<'_>, path: &str, errors: &mut Vec<F
                 "not a valid field selector key",
             ));
         }
+
         let operator = requirement.operator();
         if !matches!(operator, "In" | "NotIn") {
             let detail = "not a valid selector operator";

@@ -24,6 +24,7 @@ pub(super) fn probe(
         path,
         errors,
     );
+
     let numbers = [
         ("initialDelaySeconds", probe.initial_delay_seconds()),
         ("timeoutSeconds", probe.timeout_seconds()),
@@ -64,6 +65,7 @@ pub(super) fn hooks(
                 errors,
             );
         }
+
         if let (Some(seconds), Some(most)) = (
             hook.sleep().present().map(|sleep| sleep.seconds()),
             grace_period_s,
@@ -97,6 +99,7 @@ fn handler(object: core_v1::Probe<'_>, kinds: &[&str], path: &str, errors: &mut 
             ));
             continue;
         }
+
         match *kind {
             "exec" if object.exec().command().is_empty() => {
                 errors.push(FieldError::required(format!("{path}.command"), ""));
@@ -117,6 +120,7 @@ fn handler(object: core_v1::Probe<'_>, kinds: &[&str], path: &str, errors: &mut 
             _ => {}
         }
     }
+
     if count == 0 {
         errors.push(FieldError::required(path, "must specify a handler type"));
     }

@@ -27,6 +27,7 @@ pub(super) fn requirements(
             resource_names::amount(name, value, &path, errors);
         }
     }
+
     for (name, value) in resources.requests().iter() {
         let limit = resources.limits().get(name);
         // Devices cannot be shared.
@@ -35,6 +36,7 @@ pub(super) fn requirements(
             let detail = "Limit must be set for non overcommitable resources";
             errors.push(FieldError::required(format!("{path}.limits"), detail));
         }
+
         let (Ok(request), Some(Ok(limit))) =
             (Quantity::from_json(value), limit.map(Quantity::from_json))
         else {
@@ -56,6 +58,7 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
     let Some(resources) = spec.resources().present() else {
         return;
     };
+
     let path = format!("{path}.resources");
     requirements(resources, &path, errors);
     if !resources.claims().is_empty() {
@@ -64,7 +67,9 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
             "claims may not be set for Resources at pod-level",
         ));
     }
-    let (requests, limits) = (amounts(resources.requests()), amounts(resources.limits()));
+
+    let requests = amounts(resources.requests());
+    let limits = amounts(resources.limits());
     for (list, declared) in [("limits", &limits), ("requests", &requests)] {
         for name in declared
             .keys()
@@ -77,6 +82,7 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
             ));
         }
     }
+
     for (name, needed) in of_containers(spec, Requirement::Requests) {
         if let Some(request) = requests
             .get(&name)
@@ -92,6 +98,7 @@ pub(super) fn of_pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Fi
             ));
         }
     }
+
     for (list, containers) in [
         ("initContainers", spec.init_containers()),
         ("containers", spec.containers()),
@@ -118,10 +125,8 @@ pub(super) fn resize_policies(
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let (path, never_restarts) = (
-        format!("{path}.resizePolicy"),
-        spec.restart_policy() == "Never",
-    );
+    let path = format!("{path}.resizePolicy");
+    let never_restarts = spec.restart_policy() == "Never";
     let mut seen = HashSet::new();
     for (index, policy) in container.resize_policy().iter().enumerate() {
         let resource = policy.resource_name();
@@ -131,6 +136,7 @@ pub(super) fn resize_policies(
                 &json!(resource),
             ));
         }
+
         let restart = policy.restart_policy();
         for (value, known) in [
             (resource, ["cpu", "memory"]),
@@ -157,7 +163,8 @@ pub(super) fn claims(
 ) {
     let mut seen = HashSet::new();
     for (index, claim) in claims.iter().enumerate() {
-        let (name, path) = (claim.name(), format!("{path}[{index}]"));
+        let name = claim.name();
+        let path = format!("{path}[{index}]");
         if name.is_empty() {
             errors.push(FieldError::required(format!("{path}.name"), ""));
         } else if !seen.insert(name) {
@@ -169,6 +176,7 @@ pub(super) fn claims(
                 &message,
             ));
         }
+
         let sources = [
             ("resourceClaimName", claim.resource_claim_name()),
             (
@@ -186,6 +194,7 @@ pub(super) fn claims(
         if !detail.is_empty() {
             errors.push(FieldError::invalid(path.as_str(), claim.json(), detail));
         }
+
         for (field, name) in sources {
             if let Some(message) = name.and_then(names::dns1123_subdomain) {
                 errors.push(FieldError::invalid(

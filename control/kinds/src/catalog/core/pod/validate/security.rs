@@ -26,6 +26,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
             format!("{path}.supplementalGroups[{index}]"),
         ));
     }
+
     for (field, policy, policies) in [
         (
             "fsGroupChangePolicy",
@@ -47,6 +48,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
         errors,
     );
     shared_with_node(spec, path.trim_end_matches(".securityContext"), errors);
+
     let mut seen = HashSet::new();
     for (index, sysctl) in context.sysctls().iter().enumerate() {
         let path = format!("{path}.sysctls[{index}]");
@@ -55,6 +57,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
         if name.is_empty() {
             continue;
         }
+
         if !is_sysctl_name(name) {
             let rule = r"^([a-z0-9]([-_a-z0-9]*[a-z0-9])?[\./])*[a-z0-9]([-_a-z0-9]*[a-z0-9])?$";
             let detail =
@@ -91,6 +94,7 @@ pub(super) fn container(
         path,
         errors,
     );
+
     if context.allow_privilege_escalation() == Some(false) {
         let detail = "cannot set `allowPrivilegeEscalation` to false and ";
         if context.privileged().unwrap_or(false) {
@@ -100,12 +104,7 @@ pub(super) fn container(
                 &format!("{detail}`privileged` to true"),
             ));
         }
-        if context
-            .capabilities()
-            .add()
-            .iter()
-            .any(|name| name == "CAP_SYS_ADMIN")
-        {
+        if context.capabilities().add().contains("CAP_SYS_ADMIN") {
             errors.push(FieldError::invalid(
                 path,
                 context.json(),
@@ -124,10 +123,8 @@ pub(super) fn proc_mount(
     errors: &mut Vec<FieldError>,
 ) {
     const KINDS: [&str; 2] = ["Default", "Unmasked"];
-    let (field, value) = (
-        format!("{path}.securityContext.procMount"),
-        container.security_context().proc_mount(),
-    );
+    let field = format!("{path}.securityContext.procMount");
+    let value = container.security_context().proc_mount();
     match value {
         None | Some("Default") => {}
         Some("Unmasked") if spec.host_users() == Some(false) => {}
@@ -183,7 +180,8 @@ fn profiles(
     });
 
     for (field, word, kind, file) in seccomp.into_iter().chain(app_armor) {
-        let (path, has_file) = (format!("{path}.{field}"), file.is_some());
+        let path = format!("{path}.{field}");
+        let has_file = file.is_some();
         match kind {
             "" => errors.push(FieldError::required(
                 format!("{path}.type"),
@@ -196,6 +194,7 @@ fn profiles(
                 errors,
             ),
         }
+
         let path = format!("{path}.localhostProfile");
         if kind == "Localhost" && !has_file {
             errors.push(FieldError::required(

@@ -33,7 +33,9 @@ pub(super) fn volumes<'a>(
 ) -> HashSet<&'a str> {
     let mut valid = HashSet::new();
     for (index, volume) in volumes.iter().enumerate() {
-        let (path, name, earlier) = (format!("{path}[{index}]"), volume.name(), errors.len());
+        let path = format!("{path}[{index}]");
+        let name = volume.name();
+        let earlier = errors.len();
         source(volume, &path, errors);
         checks::required_name(names::dns1123_label, name, format!("{path}.name"), errors);
         if valid.contains(name) {
@@ -166,7 +168,8 @@ pub(crate) fn volume_source(
 
 fn image(source: core_v1::ImageVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
     required(source.reference(), format_args!("{path}.reference"), errors);
-    let (policy, policies) = (source.pull_policy(), ["Always", "IfNotPresent", "Never"]);
+    let policy = source.pull_policy();
+    let policies = ["Always", "IfNotPresent", "Never"];
     if !policies.contains(&policy) {
         errors.push(FieldError::not_supported(
             format!("{path}.pullPolicy"),
@@ -186,6 +189,7 @@ fn host_path(source: core_v1::HostPathVolumeSource<'_>, path: &str, errors: &mut
             "must not contain '..'",
         ));
     }
+
     let kind = source.type_().unwrap_or_default();
     if !HOST_PATH_TYPES.contains(&kind) {
         errors.push(FieldError::not_supported(
@@ -202,6 +206,7 @@ fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mu
         format_args!("{path}.defaultMode"),
         errors,
     );
+
     let mut files = HashSet::new();
     for (index, source) in source.sources().iter().enumerate() {
         let keys = source
@@ -225,6 +230,7 @@ fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mu
                 "conflicting duplicate paths",
             ));
         }
+
         let path = format!("{path}.sources[{index}]");
         if json_fields::entries(source.json(), "").count() > 1 {
             errors.push(FieldError::forbidden(
@@ -259,6 +265,7 @@ fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mu
                 errors,
             );
         }
+
         if source.service_account_token().is_present() {
             let token = source.service_account_token();
             let path = format!("{path}.serviceAccountToken");
@@ -297,10 +304,8 @@ fn pod_fields(
                 environment::field_ref(file.field_ref(), &environment::FILE_FIELDS, &path, errors);
             }
             (false, true) => {
-                let (resource, path) = (
-                    file.resource_field_ref(),
-                    format!("{path}.resourceFieldRef"),
-                );
+                let resource = file.resource_field_ref();
+                let path = format!("{path}.resourceFieldRef");
                 required(
                     resource.container_name(),
                     format_args!("{path}.containerName"),
