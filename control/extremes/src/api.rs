@@ -64,12 +64,14 @@ fn writer<'a>(manager: &'a str, api_version: &'a str) -> Writer<'a> {
 /// # Errors
 /// If the API refuses either.
 pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Value, ApiError> {
-    let (ctx, namespace) = (context(kind, sent), kind.namespaced.then_some(NAMESPACE));
+    let ctx = context(kind, sent);
+    let namespace = kind.namespaced.then_some(NAMESPACE);
     let decoded = strict::check(&kind.gvk(), sent.to_string().as_bytes())?.value;
-    let status = decoded
-        .get("status")
-        .filter(|_| kind.subresource("status").is_some())
+    let status = kind
+        .subresource("status")
+        .and(decoded.get("status"))
         .cloned();
+
     let mut object = verbs::prepare_create(kind, namespace, decoded, &ctx)?;
     let name = kontiki_kinds::catalog::json_fields::meta(&object, "name").to_owned();
     let write = Attributes {
@@ -85,6 +87,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
         warnings: &Warnings::default(),
         audit: &AuditAnnotations::default(),
     };
+
     apply::track_update(
         kind.type_ref(),
         None,
@@ -94,6 +97,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
     plugins
         .iter()
         .try_for_each(|plugin| plugin.mutate(&write, &mut object, &EmptyCluster))?;
+
     let mut object = verbs::finish_create(kind, object, &ctx)?;
     kind.strategy.warnings(&object);
     plugins
@@ -103,6 +107,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
         kind.strategy
             .allocate(&mut object, &[], &Ranges::default(), &ctx)?;
     }
+
     object["metadata"]["resourceVersion"] = "1".into();
     if let Some(status) = status {
         let mut new = object.clone();
@@ -113,6 +118,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
             object = new;
         }
     }
+
     verbs::check_storable(kind, &object, None)?;
     if object.to_string().len() > OBJECT_SIZE_MAX {
         return Err(ApiError::new(
@@ -131,7 +137,8 @@ pub(crate) fn use_stored(kind: &Kind, sent: &Value, stored: &Value) {
     kind.strategy.cells(stored, NOW);
     kind.strategy.selectable_fields(stored);
 
-    let (ctx, api_version) = (context(kind, sent), kind.api_version());
+    let ctx = context(kind, sent);
+    let api_version = kind.api_version();
     let update = |new| {
         verbs::update(
             kind,
@@ -142,6 +149,7 @@ pub(crate) fn use_stored(kind: &Kind, sent: &Value, stored: &Value) {
             &ctx,
         )
     };
+
     let mut changed = sent.clone();
     changed["metadata"]["labels"]["changed"] = "yes".into();
     kontiki_kinds::catalog::json_fields::set_meta(&mut changed, "managedFields", None);
@@ -154,6 +162,7 @@ pub(crate) fn use_stored(kind: &Kind, sent: &Value, stored: &Value) {
         );
         let _ = update(patched);
     }
+
     let _ = apply::apply(
         kind.type_ref(),
         Some(stored),

@@ -26,6 +26,7 @@ pub(crate) fn run(test: &str, work: impl FnOnce()) {
         limit(Resource::Core, 0);
         return work();
     }
+
     let mut command = Command::new(std::env::current_exe().expect("a test has a program"));
     command
         .args([test, "--exact", "--nocapture"])
@@ -33,6 +34,7 @@ pub(crate) fn run(test: &str, work: impl FnOnce()) {
         .stdout(Stdio::null())
         .stderr(Stdio::piped());
     let mut child = command.spawn().expect("the test starts again");
+
     let mut last = None;
     for line in BufReader::new(child.stderr.take().expect("piped"))
         .lines()
@@ -43,6 +45,7 @@ pub(crate) fn run(test: &str, work: impl FnOnce()) {
             None => eprintln!("{line}"),
         }
     }
+
     let status = child.wait().expect("the child can be awaited");
     let last = last.unwrap_or_else(|| panic!("{test} has checked no object ({status})"));
     assert!(

@@ -47,7 +47,6 @@ const CHANGES_PER_ROUND: usize = 12;
 ///
 /// # Panics
 /// If a kind has no example.
-#[must_use]
 pub fn examples() -> Vec<(&'static Kind, Value)> {
     let text = std::fs::read(concat!(env!("CARGO_MANIFEST_DIR"), "/examples.yaml"))
         .expect("the examples exist");

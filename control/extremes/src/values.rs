@@ -54,6 +54,7 @@ fn collect(
             path: path.clone(),
             field,
         });
+
         let (Element::Message(id), Some(object)) = (field.element, object) else {
             continue;
         };
@@ -98,6 +99,7 @@ impl Site {
             |found: Option<&Value>| found.cloned().unwrap_or_else(|| plain(self.field.element));
         // Managed fields repeat much of the object.
         let count = |item: &Value| items.min(OBJECT_SIZE_MAX / 3 / (item.to_string().len() + 16));
+
         match self.field.shape {
             Shape::One => single,
             Shape::List => {
@@ -137,6 +139,7 @@ impl Site {
                     .next()
                     .cloned()
                     .unwrap_or_else(|| wrapped(ordinary(None)));
+
                 let long = (0..count(&value))
                     .map(|number| (format!("a.io/{number}"), value.clone()))
                     .collect();
