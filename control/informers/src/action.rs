@@ -125,7 +125,6 @@ pub enum Failure {
 impl Failure {
     /// Whether a stale cache caused the failure. It is then retried quickly, and not reported as an
     /// error.
-    #[must_use]
     pub fn is_stale_cache(&self) -> bool {
         match self {
             Self::Conflict(_)

@@ -43,7 +43,6 @@ pub struct Change<K> {
 
 impl<K> Change<K> {
     /// The new object, or the old one after a deletion.
-    #[must_use]
     pub fn object(&self) -> &Arc<K> {
         self.new
             .as_ref()
@@ -82,7 +81,6 @@ impl<K: Object> Default for ObjectCache<K> {
 }
 
 impl<K: Object> ObjectCache<K> {
-    #[must_use]
     pub fn new(index_of: fn(&K) -> Vec<Index>) -> Self {
         Self {
             objects: Objects::default(),
@@ -99,22 +97,18 @@ impl<K: Object> ObjectCache<K> {
     }
 
     /// Whether an initial list is complete.
-    #[must_use]
     pub fn is_listed(&self) -> bool {
         self.listed
     }
 
-    #[must_use]
     pub fn get(&self, key: &Key) -> Option<&Arc<K>> {
         self.objects.get(key)
     }
 
-    #[must_use]
     pub fn len(&self) -> usize {
         self.objects.slots().len()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.objects.slots().is_empty()
     }
@@ -142,6 +136,7 @@ impl<K: Object> ObjectCache<K> {
         let listing = self.listing.take().unwrap_or_default();
         self.listed = true;
 
+        // A write of ours may be newer than the list, so an unconfirmed object is not lost.
         let mut lost = Vec::new();
         for (key, slot) in self.objects.slots() {
             let object = self.objects.at(*slot);
@@ -166,8 +161,10 @@ impl<K: Object> ObjectCache<K> {
         if self.removed_locally.contains(object.uid()) {
             return Vec::new();
         }
+
         let key = object.key();
         self.confirm(&key, object.uid());
+
         // After a reconnect, the watch may deliver older versions than our writes returned.
         let is_old = self.objects.get(&key).is_some_and(|old| {
             old.uid() == object.uid()
@@ -188,6 +185,7 @@ impl<K: Object> ObjectCache<K> {
             .get(&key)
             .filter(|old| old.uid() != object.uid())
             .cloned();
+
         let mut changes: Vec<Change<K>> = predecessor
             .and_then(|old| self.remove(&key, old.uid()))
             .into_iter()
@@ -197,7 +195,8 @@ impl<K: Object> ObjectCache<K> {
     }
 
     fn delete(&mut self, object: &Arc<K>) -> Option<Change<K>> {
-        let (key, uid) = (object.key(), object.uid());
+        let key = object.key();
+        let uid = object.uid();
         self.removed_locally.remove(uid);
         self.confirm(&key, uid);
         self.deleted.insert(uid.into());
@@ -216,13 +215,13 @@ impl<K: Object> ObjectCache<K> {
     }
 
     /// Whether the response to a write would change the cache. The watch is often faster.
-    #[must_use]
     pub fn is_news(&self, written: &ObjectMeta) -> bool {
         let uid = written.uid();
         let known = self
             .objects
             .get(&written.key())
             .filter(|old| old.uid() == uid);
+
         !self.removed_locally.contains(uid)
             && !self.deleted.contains(uid)
             && known
@@ -234,7 +233,9 @@ impl<K: Object> ObjectCache<K> {
         if !self.is_news(object.metadata()) {
             return Vec::new();
         }
-        let (key, uid) = (object.key(), object.uid());
+
+        let key = object.key();
+        let uid = object.uid();
         if self.objects.get(&key).is_none_or(|old| old.uid() != uid) {
             let deadline = now + limits::UNCONFIRMED_WRITE_KEPT;
             if let Some((_, former)) = self
@@ -245,6 +246,7 @@ impl<K: Object> ObjectCache<K> {
             }
             self.deadlines.insert((deadline, key.clone()));
         }
+
         self.replace(key, object)
     }
 
@@ -274,7 +276,6 @@ impl<K: Object> ObjectCache<K> {
     }
 
     /// When the first unconfirmed write expires.
-    #[must_use]
     pub fn next_expiry(&self) -> Option<Timestamp> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }
@@ -296,12 +297,15 @@ impl<K: Object> ObjectCache<K> {
         if self.objects.get(key)?.uid() != uid {
             return None;
         }
+
         let (key, old) = self.objects.remove(key)?;
         self.indexes.remove(&key, &(self.index_of)(&old));
+
         if self.departed.len() == limits::REMEMBERED_DELETIONS_MAX {
             self.departed.pop_front();
         }
         self.departed.push_back(key);
+
         Some(Change {
             old: Some(old),
             new: None,

@@ -9,7 +9,6 @@ use crate::cache::{Index, ObjectCache};
 use crate::object::Object as _;
 
 /// Files an object so that its nodes find it. Drivers of local disks publish one for each node.
-#[must_use]
 pub fn index(capacity: &CSIStorageCapacity) -> Vec<Index> {
     // Without a topology, no node reaches the storage.
     let Some(topology) = &capacity.node_topology else {
@@ -18,7 +17,7 @@ pub fn index(capacity: &CSIStorageCapacity) -> Vec<Index> {
 
     let (keys, values) = topology.match_labels.clone().into_iter().flatten().unzip();
     vec![Index::Selector {
-        // That of nodes.
+        // Nodes have no namespace.
         namespace: String::new(),
         keys,
         values,
@@ -26,7 +25,6 @@ pub fn index(capacity: &CSIStorageCapacity) -> Vec<Index> {
 }
 
 /// Whether a volume of this class and size fits where the node reaches it. Needs [`index`].
-#[must_use]
 pub fn has_room(
     capacities: &ObjectCache<CSIStorageCapacity>,
     class: &str,

@@ -22,8 +22,7 @@ pub struct Clock {
 }
 
 impl Clock {
-    /// One that nothing corrects, unlike those of [`follow`].
-    #[must_use]
+    /// A clock that ignores steps of the wall clock. [`follow`] handles them.
     pub fn start() -> Self {
         Self {
             wall: Timestamp::now(),
@@ -31,13 +30,11 @@ impl Clock {
         }
     }
 
-    #[must_use]
     pub fn now(&self) -> Timestamp {
         self.wall + self.started.elapsed()
     }
 
     /// Converts a timestamp to an instant; the past becomes now.
-    #[must_use]
     pub fn instant(&self, at: Timestamp) -> Instant {
         let ahead = Duration::try_from(at.duration_since(self.now())).unwrap_or(Duration::ZERO);
         // Timers have millisecond precision. One that fires early would find nothing due and be set
@@ -50,7 +47,9 @@ impl Clock {
         loop {
             tokio::time::sleep(limits::CLOCK_CHECK_PERIOD).await;
             // Read on both sides, because the thread may be suspended in between.
-            let (before, wall, after) = (self.now(), wall(), self.now());
+            let before = self.now();
+            let wall = wall();
+            let after = self.now();
             let error = wall
                 .duration_since(wall.clamp(before, after))
                 .unsigned_abs();
@@ -69,7 +68,6 @@ fn is_outdated(error: Duration, age: Duration) -> bool {
 }
 
 /// The machine's wall clock.
-#[must_use]
 pub fn wall() -> Timestamp {
     Timestamp::now()
 }
@@ -82,13 +80,12 @@ pub async fn follow<F: Future<Output = ()>>(
     mut run: impl FnMut(Clock, CancellationToken) -> F,
 ) {
     while !shutdown.is_cancelled() {
-        let (clock, stop) = (
-            Clock {
-                wall: wall(),
-                started: Instant::now(),
-            },
-            shutdown.child_token(),
-        );
+        let clock = Clock {
+            wall: wall(),
+            started: Instant::now(),
+        };
+        let stop = shutdown.child_token();
+
         let watch = async {
             if let Some(step) = stop.run_until_cancelled(clock.outdated(wall)).await {
                 tracing::warn!(

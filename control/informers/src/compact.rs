@@ -11,7 +11,6 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Container, Pod};
 
 /// The form in which controllers and the scheduler keep an object.
-#[must_use]
 pub fn compact<K: Any + Clone>(mut object: K) -> Arc<K> {
     if let Some(pod) = (&mut object as &mut dyn Any).downcast_mut() {
         trim_pod(pod);

@@ -54,7 +54,6 @@ pub enum Index {
 
 impl Index {
     /// What a Service is filed under, so that its pods find it. `None` without a selector.
-    #[must_use]
     pub fn of_selector(service: &Service) -> Option<Self> {
         let selector = service
             .spec
@@ -70,7 +69,6 @@ impl Index {
         ))
     }
 
-    #[must_use]
     pub fn label(namespace: &str, key: &str, value: &str) -> Self {
         Self::Label([namespace, " ", key, "=", value].concat())
     }
@@ -80,7 +78,6 @@ impl Index {
         labels.map(|(key, value)| Self::label(object.namespace(), key, value))
     }
 
-    #[must_use]
     pub fn owner(object: &impl Object) -> Self {
         match object.controller() {
             Some(controller) => Self::Controller(controller.uid.clone()),
@@ -103,7 +100,6 @@ impl Index {
         }
     }
 
-    #[must_use]
     pub fn selector(object: &impl Object, selector: &LabelSelector) -> Self {
         let single = selector
             .all_pinned()
@@ -123,7 +119,7 @@ pub(super) type Entries = BTreeMap<Arc<Key>, Slot>;
 
 #[derive(Clone, Debug, Default)]
 pub(super) struct Indexes {
-    /// None is empty.
+    /// An index is removed with its last object.
     entries: HashMap<Index, Entries>,
     /// By namespace: each combination of keys that selectors require, and with how many
     /// combinations of values.
@@ -149,6 +145,7 @@ impl Indexes {
                 values,
             })
         };
+
         self.shapes
             .get(namespace)
             .into_iter()
@@ -204,13 +201,16 @@ impl Indexes {
         if !entries.is_empty() {
             return;
         }
+
         self.entries.remove(index);
+
         let Index::Selector {
             namespace, keys, ..
         } = index
         else {
             return;
         };
+
         let shapes = self
             .shapes
             .get_mut(namespace)

@@ -31,6 +31,7 @@ pub async fn send(
         .send(request.map(Into::into))
         .await
         .map_err(|error| RequestError::of_transport(&error))?;
+
     let code = response.status();
     let body = match Limited::new(response.into_body(), size_max).collect().await {
         Ok(body) => body.to_bytes(),
@@ -41,11 +42,13 @@ pub async fn send(
         }
         Err(error) => return Err(RequestError::of_transport(error.as_ref())),
     };
+
     let answer = serde_json::from_slice::<Value>(&body);
     if code.is_success() {
         return answer
             .map_err(|error| RequestError::new(&format!("the answer is not JSON: {error}")));
     }
+
     let error = match answer.unwrap_or_default()["message"].as_str() {
         Some(message) => RequestError::new(message),
         None => RequestError::new(&format!("the server answered {code}")),
@@ -79,6 +82,7 @@ impl RequestError {
                     .downcast_ref::<io::Error>()
                     .is_some_and(|io| io.kind() == io::ErrorKind::ConnectionReset)
         });
+
         Self {
             is_transient,
             ..Self::new(&causes().last().unwrap_or(error).to_string())

@@ -25,7 +25,7 @@ pub struct Scale {
     pub target: Target,
     pub wanted: i32,
     pub existing: i32,
-    /// Of its pods.
+    /// The selector of the workload's pods.
     pub selector_text: String,
     pub selector: Result<LabelSelector, String>,
 }

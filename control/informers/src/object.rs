@@ -32,11 +32,7 @@ pub trait Object {
     fn metadata(&self) -> &ObjectMeta;
 
     fn key(&self) -> Key {
-        let meta = self.metadata();
-        Key::new(
-            meta.namespace.clone().unwrap_or_default(),
-            meta.name.clone().unwrap_or_default(),
-        )
+        Key::new(self.namespace(), self.name())
     }
 
     fn name(&self) -> &str {
@@ -176,7 +172,6 @@ objects!(
 );
 
 /// The reference by which events refer to an object.
-#[must_use]
 pub fn reference(resource: &Resource, object: &impl Object) -> ObjectReference {
     ObjectReference {
         api_version: Some(resource.api_version()),
@@ -189,7 +184,6 @@ pub fn reference(resource: &Resource, object: &impl Object) -> ObjectReference {
     }
 }
 
-#[must_use]
 pub fn target(resource: &Resource, object: &impl Object) -> Target {
     Target {
         resource: resource.clone(),
@@ -198,7 +192,6 @@ pub fn target(resource: &Resource, object: &impl Object) -> Target {
 }
 
 /// The owner reference for objects controlled by `owner`.
-#[must_use]
 pub fn controller_reference(resource: &Resource, owner: &impl Object) -> OwnerReference {
     OwnerReference {
         api_version: resource.api_version(),
@@ -211,7 +204,6 @@ pub fn controller_reference(resource: &Resource, owner: &impl Object) -> OwnerRe
 }
 
 /// Makes a merge patch conditional on the object's uid and resourceVersion.
-#[must_use]
 pub fn guarded(object: &impl Object, mut patch: Value) -> Value {
     let map = patch.as_object_mut().expect("a merge patch is an object");
     let metadata = map.entry("metadata").or_insert_with(|| json!({}));
@@ -235,7 +227,6 @@ const ALWAYS_PRESENT: [&str; 9] = [
 
 /// The merge patch from the stored status to the wanted one; `None` if they are equal. Zeros and
 /// empty lists are absent.
-#[must_use]
 pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
     let is_absent = |value: &Value| match value {
         Value::Null => true,
@@ -243,6 +234,7 @@ pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
         Value::Array(items) => items.is_empty(),
         _ => false,
     };
+
     let fields = wanted.as_object_mut().expect("a status is an object");
     let mut is_changed = false;
     for (name, value) in fields.iter_mut() {
@@ -253,15 +245,16 @@ pub fn status_patch(stored: &Value, mut wanted: Value) -> Option<Value> {
             *value = Value::Null;
         }
     }
+
     is_changed.then_some(wanted)
 }
 
 /// The merge patch that turns `old` into `new`.
-#[must_use]
 pub fn merge_patch(old: &Value, new: Value) -> Value {
     let (Value::Object(old), Value::Object(new)) = (old, &new) else {
         return new;
     };
+
     let removed = old
         .keys()
         .filter(|name| !new.contains_key(*name))
@@ -273,6 +266,7 @@ pub fn merge_patch(old: &Value, new: Value) -> Value {
         let old = old.get(name).unwrap_or(&Value::Null);
         (name.clone(), merge_patch(old, value.clone()))
     };
+
     removed
         .chain(changed.map(patched))
         .collect::<Map<_, _>>()
@@ -280,7 +274,6 @@ pub fn merge_patch(old: &Value, new: Value) -> Value {
 }
 
 /// Whether the labels match the selector. An empty selector matches nothing.
-#[must_use]
 pub fn selects(
     selector: &BTreeMap<String, String>,
     labels: Option<&BTreeMap<String, String>>,
@@ -291,7 +284,6 @@ pub fn selects(
             .all(|(k, v)| labels.and_then(|l| l.get(k)) == Some(v))
 }
 
-#[must_use]
 pub fn node_condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeCondition> {
     node.status
         .as_ref()?
@@ -302,13 +294,11 @@ pub fn node_condition<'a>(node: &'a Node, kind: &str) -> Option<&'a NodeConditio
 }
 
 /// Truncates to seconds, the precision of API timestamps.
-#[must_use]
 pub fn time(at: Timestamp) -> Time {
     Time(Timestamp::from_second(at.as_second()).expect("truncation keeps a timestamp in range"))
 }
 
 /// Adds seconds from a field of an object. Negative ones count as 0, and the result saturates.
-#[must_use]
 pub fn seconds_after(start: Timestamp, seconds: i64) -> Timestamp {
     start
         .checked_add(SignedDuration::from_secs(seconds.max(0)))

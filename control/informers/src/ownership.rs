@@ -27,7 +27,6 @@ pub struct Vertex {
 }
 
 impl Vertex {
-    #[must_use]
     pub fn of(resource: Arc<Resource>, meta: &ObjectMeta) -> Self {
         Self {
             resource,
@@ -43,7 +42,6 @@ impl Vertex {
         }
     }
 
-    #[must_use]
     pub fn target(&self) -> Target {
         Target {
             resource: Resource::clone(&self.resource),
@@ -51,13 +49,11 @@ impl Vertex {
         }
     }
 
-    #[must_use]
     pub fn has_finalizer(&self, finalizer: &str) -> bool {
         self.finalizers.iter().any(|f| f == finalizer)
     }
 
     /// Whether the object is in foreground deletion.
-    #[must_use]
     pub fn waits_for_dependents(&self) -> bool {
         self.terminating && self.has_finalizer("foregroundDeletion")
     }
@@ -85,11 +81,12 @@ struct Kind {
 impl OwnerGraph {
     /// Registers a kind with a watch. Returns whether it is new.
     pub fn add_kind(&mut self, resource: &Resource) -> bool {
-        !self.kinds.contains_key(resource)
-            && self
-                .kinds
-                .insert(Arc::new(resource.clone()), Kind::default())
-                .is_none()
+        if self.kinds.contains_key(resource) {
+            return false;
+        }
+        self.kinds
+            .insert(Arc::new(resource.clone()), Kind::default());
+        true
     }
 
     /// Forgets the objects of a kind. They do not count as deleted: the kind may only have a new
@@ -107,7 +104,6 @@ impl OwnerGraph {
     }
 
     /// The resource of an owner, if there is a watch for any version of its kind.
-    #[must_use]
     pub fn resource_of(&self, owner: &OwnerReference) -> Option<&Resource> {
         let group = owner
             .api_version
@@ -121,7 +117,6 @@ impl OwnerGraph {
         self.kinds.keys().map(Arc::as_ref)
     }
 
-    #[must_use]
     pub fn get(&self, uid: &str) -> Option<&Vertex> {
         self.vertices.get(uid).map(Arc::as_ref)
     }
@@ -154,13 +149,11 @@ impl OwnerGraph {
     }
 
     /// The number of objects in a namespace.
-    #[must_use]
     pub fn size_of(&self, namespace: &str) -> usize {
         self.namespaces.get(namespace).map_or(0, Uids::len)
     }
 
     /// Whether a deletion of this uid was observed recently.
-    #[must_use]
     pub fn was_deleted(&self, uid: &str) -> bool {
         self.deleted.contains(uid)
     }
@@ -174,6 +167,7 @@ impl OwnerGraph {
         let Some(kind) = self.kinds.get_mut(resource) else {
             return Vec::new();
         };
+
         match event {
             WatchEvent::Init => {
                 kind.unlisted.clone_from(&kind.objects);
@@ -202,6 +196,7 @@ impl OwnerGraph {
     /// Adds or replaces an object of a registered kind.
     pub fn put(&mut self, resource: &Resource, meta: &ObjectMeta) -> Option<Change<Vertex>> {
         let mut vertex = Vertex::of(Arc::clone(self.kinds.get_key_value(resource)?.0), meta);
+
         // Most updates leave the edges as they are.
         if let Some(known) = self.vertices.get_mut(&vertex.uid)
             && (&known.resource, &known.key, &known.owners)
@@ -214,6 +209,7 @@ impl OwnerGraph {
                 new: Some(Arc::clone(known)),
             });
         }
+
         let vertex = Arc::new(vertex);
         let old = self.remove(&vertex.uid);
         let uid = || Arc::clone(&vertex.uid);
@@ -229,6 +225,7 @@ impl OwnerGraph {
             .or_default()
             .insert(uid());
         self.vertices.insert(uid(), Arc::clone(&vertex));
+
         Some(Change {
             old,
             new: Some(vertex),
@@ -246,6 +243,7 @@ impl OwnerGraph {
 
     fn remove(&mut self, uid: &str) -> Option<Arc<Vertex>> {
         let vertex = self.vertices.remove(uid)?;
+
         for owner in &vertex.owners {
             prune(&mut self.dependents, &owner.uid, uid);
         }
@@ -253,6 +251,7 @@ impl OwnerGraph {
         if let Some(kind) = self.kinds.get_mut(&vertex.resource) {
             kind.objects.remove(uid);
         }
+
         Some(vertex)
     }
 }

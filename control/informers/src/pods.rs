@@ -8,7 +8,6 @@ use k8s_openapi::jiff::Timestamp;
 use crate::object::{self, Object};
 
 /// `status.phase`, `Pending` by default.
-#[must_use]
 pub fn phase(pod: &Pod) -> &str {
     pod.status
         .as_ref()
@@ -16,18 +15,15 @@ pub fn phase(pod: &Pod) -> &str {
         .unwrap_or("Pending")
 }
 
-#[must_use]
 pub fn is_finished(pod: &Pod) -> bool {
     matches!(phase(pod), "Succeeded" | "Failed")
 }
 
 /// Neither finished nor terminating.
-#[must_use]
 pub fn is_active(pod: &Pod) -> bool {
     !is_finished(pod) && !pod.is_terminating()
 }
 
-#[must_use]
 pub fn node_name(pod: &Pod) -> Option<&str> {
     pod.spec
         .as_ref()?
@@ -36,7 +32,6 @@ pub fn node_name(pod: &Pod) -> Option<&str> {
         .filter(|n| !n.is_empty())
 }
 
-#[must_use]
 pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
     pod.status
         .as_ref()?
@@ -46,20 +41,17 @@ pub fn condition<'a>(pod: &'a Pod, kind: &str) -> Option<&'a PodCondition> {
         .find(|c| c.type_ == kind)
 }
 
-#[must_use]
 pub fn is_ready(pod: &Pod) -> bool {
     condition(pod, "Ready").is_some_and(|c| c.status == "True")
 }
 
 /// When the pod became ready.
-#[must_use]
 pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
     let condition = condition(pod, "Ready").filter(|c| c.status == "True")?;
     condition.last_transition_time.as_ref().map(|t| t.0)
 }
 
 /// Whether the pod has been ready for this long.
-#[must_use]
 pub fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
     is_ready(pod)
         && (min_ready.is_zero() || ready_since(pod).is_some_and(|since| since + min_ready <= now))
@@ -67,13 +59,13 @@ pub fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
 
 /// The pod's conditions, with this one added or updated. The transition time only changes with the
 /// status.
-#[must_use]
 pub fn with_condition(pod: &Pod, mut condition: PodCondition, now: Timestamp) -> Vec<PodCondition> {
     let mut conditions = pod
         .status
         .as_ref()
         .and_then(|s| s.conditions.clone())
         .unwrap_or_default();
+
     condition.last_transition_time = Some(object::time(now));
     match conditions.iter_mut().find(|c| c.type_ == condition.type_) {
         Some(old) => {

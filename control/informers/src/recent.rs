@@ -18,6 +18,7 @@ impl<const MAX: usize> RecentUids<MAX> {
         if self.uids.insert(Arc::clone(&uid)) {
             self.order.push_back(uid);
         }
+
         if self.order.len() > MAX
             && let Some(oldest) = self.order.pop_front()
         {

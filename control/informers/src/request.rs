@@ -47,6 +47,7 @@ pub async fn send(
             reason: "BadRequest".into(),
             message: error.to_string(),
         })?;
+
     client.request_text(request).await.map_err(failure)
 }
 
@@ -74,8 +75,6 @@ pub fn failure(error: kube::Error) -> Failure {
 }
 
 fn is_namespace_terminating(status: &kube::core::Status) -> bool {
-    let causes = status.details.iter().flat_map(|d| &d.causes);
-    causes
-        .into_iter()
-        .any(|cause| cause.reason == "NamespaceTerminating")
+    let mut causes = status.details.iter().flat_map(|details| &details.causes);
+    causes.any(|cause| cause.reason == "NamespaceTerminating")
 }

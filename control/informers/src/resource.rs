@@ -132,7 +132,6 @@ impl Resource {
     pub const LEASE: Self = Self::built_in("coordination.k8s.io", "Lease", "leases", true);
 
     /// `v1`, `batch/v1`.
-    #[must_use]
     pub fn api_version(&self) -> String {
         if self.group.is_empty() {
             self.version.to_string()
@@ -142,7 +141,6 @@ impl Resource {
     }
 
     /// Path of the collection. An empty `namespace` means all namespaces.
-    #[must_use]
     pub fn path(&self, namespace: &str) -> String {
         let root = if self.group.is_empty() {
             "/api"
@@ -213,7 +211,6 @@ impl Target {
         }
     }
 
-    #[must_use]
     pub fn path(&self) -> String {
         format!(
             "{}/{}",

@@ -56,18 +56,17 @@ pub fn claims_of(pod: &Pod) -> impl Iterator<Item = (&Volume, Key)> {
 
 /// Why the claim does not back this volume of the pod: that of an ephemeral volume must belong to
 /// the pod.
-#[must_use]
 pub fn foreign_claim(pod: &Pod, volume: &Volume, claim: &PersistentVolumeClaim) -> Option<String> {
     let is_owned = claim
         .controller()
         .is_some_and(|owner| owner.uid == pod.uid());
-    let (claim, pod) = (claim.key(), pod.key());
+    let claim = claim.key();
+    let pod = pod.key();
     (volume.ephemeral.is_some() && !is_owned)
         .then(|| format!("PVC {claim} was not created for pod {pod} (pod is not owner)"))
 }
 
 /// Whether the pod is on a node and uses the claim.
-#[must_use]
 pub fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
     // The agent has removed the pod, or somebody else has by force. The claim must not wait for the
     // pod's finalizers.
@@ -81,7 +80,6 @@ pub fn is_using(pod: &Pod, claim: &PersistentVolumeClaim) -> bool {
 }
 
 /// The claim that the volume is reserved for or bound to.
-#[must_use]
 pub fn claimant(volume: &PersistentVolume) -> Option<Key> {
     let claim = volume.spec.as_ref()?.claim_ref.as_ref()?;
     Some(Key::new(
@@ -91,7 +89,6 @@ pub fn claimant(volume: &PersistentVolume) -> Option<Key> {
 }
 
 /// Indexes volumes by their claim.
-#[must_use]
 pub fn index(volume: &PersistentVolume) -> Vec<Index> {
     let phase = volume
         .status
@@ -106,7 +103,6 @@ pub fn index(volume: &PersistentVolume) -> Vec<Index> {
 
 /// Whether the volume is reserved for or bound to this claim, and not to a predecessor of the same
 /// name.
-#[must_use]
 pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let uid = volume
         .spec
@@ -117,7 +113,6 @@ pub fn is_for(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool 
 }
 
 /// `spec.volumeName`.
-#[must_use]
 pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim
         .spec
@@ -128,21 +123,18 @@ pub fn volume_name(claim: &PersistentVolumeClaim) -> Option<&str> {
 }
 
 /// Whether pods can use the claim.
-#[must_use]
 pub fn is_bound(claim: &PersistentVolumeClaim) -> bool {
     volume_name(claim).is_some() && claim.annotation(BIND_COMPLETED).is_some()
 }
 
 /// The class that the claim asks for; `None` if it does not say. An empty class means volumes
 /// without one.
-#[must_use]
 pub fn wanted_class(claim: &PersistentVolumeClaim) -> Option<&str> {
     claim
         .annotation(CLASS)
         .or_else(|| claim.spec.as_ref()?.storage_class_name.as_deref())
 }
 
-#[must_use]
 pub fn class_name(volume: &PersistentVolume) -> &str {
     let class = volume
         .annotation(CLASS)
@@ -151,7 +143,6 @@ pub fn class_name(volume: &PersistentVolume) -> &str {
 }
 
 /// The claim's class, if it exists.
-#[must_use]
 pub fn class_of<'a>(
     claim: &PersistentVolumeClaim,
     classes: &'a ObjectCache<StorageClass>,
@@ -160,13 +151,11 @@ pub fn class_of<'a>(
 }
 
 /// Whether claims of the class are bound once a pod needs them.
-#[must_use]
 pub fn waits_for_consumer(class: &StorageClass) -> bool {
     class.volume_binding_mode.as_deref() == Some("WaitForFirstConsumer")
 }
 
 /// Why the built-in provisioner can never make a volume for the claim.
-#[must_use]
 pub fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Option<&'static str> {
     let spec = claim.spec.as_ref()?;
     let obstacles = [
@@ -188,6 +177,7 @@ pub fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Op
             "needs volumeBindingMode WaitForFirstConsumer",
         ),
     ];
+
     let is_local = class.provisioner == LOCAL_PROVISIONER;
     obstacles
         .into_iter()
@@ -196,7 +186,6 @@ pub fn local_obstacle(claim: &PersistentVolumeClaim, class: &StorageClass) -> Op
 }
 
 /// The class for claims that name none: of several, the newest.
-#[must_use]
 pub fn default_class(classes: &ObjectCache<StorageClass>) -> Option<&Arc<StorageClass>> {
     let annotations = [
         "storageclass.kubernetes.io/is-default-class",
@@ -207,6 +196,7 @@ pub fn default_class(classes: &ObjectCache<StorageClass>) -> Option<&Arc<Storage
             .iter()
             .any(|name| class.annotation(name) == Some("true"))
     };
+
     classes
         .iter()
         .filter(is_default)
@@ -221,12 +211,10 @@ fn size(quantities: Option<&BTreeMap<String, Quantity>>) -> i64 {
         .map_or(0, quantity::Quantity::units)
 }
 
-#[must_use]
 pub fn capacity(volume: &PersistentVolume) -> i64 {
     size(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref()))
 }
 
-#[must_use]
 pub fn requested_size(claim: &PersistentVolumeClaim) -> i64 {
     size(
         claim
@@ -236,7 +224,6 @@ pub fn requested_size(claim: &PersistentVolumeClaim) -> i64 {
     )
 }
 
-#[must_use]
 pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
     claim
         .spec
@@ -245,12 +232,10 @@ pub fn access_modes(claim: &PersistentVolumeClaim) -> &[String] {
         .unwrap_or_default()
 }
 
-#[must_use]
 pub(crate) fn is_block(volume_mode: Option<&str>) -> bool {
     volume_mode == Some("Block")
 }
 
-#[must_use]
 pub fn has_volume_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> bool {
     let wanted = claim
         .spec
@@ -286,7 +271,6 @@ fn has_attributes(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> b
 }
 
 /// Why a volume cannot be bound to a claim that names it.
-#[must_use]
 pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Option<String> {
     let why = if volume.is_terminating() {
         return Some(format!(
@@ -310,7 +294,6 @@ pub fn mismatch(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opt
 }
 
 /// Whether pods on the node can use the volume.
-#[must_use]
 pub fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
     let affinity = volume
         .spec
@@ -320,7 +303,6 @@ pub fn is_reachable(volume: &PersistentVolume, node: &Node) -> bool {
 }
 
 /// The volume that is reserved for the claim.
-#[must_use]
 pub fn reserved<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
@@ -338,7 +320,6 @@ pub fn reserved<'a>(
 
 /// The best of the available volumes for the claim: the smallest of those with the fewest access
 /// modes.
-#[must_use]
 pub fn best_match<'a>(
     claim: &PersistentVolumeClaim,
     volumes: impl Iterator<Item = &'a Arc<PersistentVolume>>,
@@ -357,6 +338,7 @@ pub fn best_match<'a>(
             .and_then(|status| status.phase.as_deref());
         claimant(volume).is_none() && phase == Some("Available")
     };
+
     let matching = volumes.filter(|volume| {
         is_available(volume) && mismatch(volume, claim).is_none() && is_selected(volume)
     });
@@ -380,6 +362,7 @@ pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opti
     if is_for(volume, claim) && uid == Some(claim.uid()) {
         return None;
     }
+
     let mut change = json!({"spec": {"claimRef": claim_reference(claim)}});
     if !is_for(volume, claim) {
         change["metadata"] = json!({"annotations": {BOUND_BY_CONTROLLER: "yes"}});
@@ -393,7 +376,6 @@ pub fn reserve(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Opti
 }
 
 /// `spec.claimRef` of a volume for this claim.
-#[must_use]
 pub fn claim_reference(claim: &PersistentVolumeClaim) -> Value {
     json!(object::reference(&Resource::PERSISTENT_VOLUME_CLAIM, claim))
 }

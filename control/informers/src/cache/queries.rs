@@ -60,7 +60,6 @@ impl<K: Object> ObjectCache<K> {
     }
 
     /// The number of objects that [`Self::by`] finds.
-    #[must_use]
     pub fn count(&self, index: &Index) -> usize {
         self.indexes.get(index).map_or(0, BTreeMap::len)
     }
@@ -79,10 +78,11 @@ impl<K: Object> ObjectCache<K> {
     /// The objects that `owner` controls, and the orphans that it selects. Needs [`Index::owner`]
     /// and [`Index::labels`].
     pub fn claimable(&self, owner: &impl Object, selector: Option<&LabelSelector>) -> Vec<&Arc<K>> {
-        let mut found = Vec::from_iter(self.owned_by(owner));
+        let mut found: Vec<_> = self.owned_by(owner).collect();
         let Some(selector) = selector else {
             return found;
         };
+
         let orphans = vec![Index::Orphan(owner.namespace().to_owned())];
         let candidates = self
             .fewest(pinned(owner.namespace(), selector).chain([orphans]))
@@ -90,6 +90,7 @@ impl<K: Object> ObjectCache<K> {
         let is_wanted = |object: &&Arc<K>| {
             object.controller().is_none() && selector.matches(|key| object.label(key))
         };
+
         found.extend(candidates.into_iter().filter(is_wanted));
         sort_by_name(&mut found);
         found
