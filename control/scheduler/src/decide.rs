@@ -26,19 +26,18 @@ pub enum Decision {
 
 /// Selects a node for the pod. `tie` picks one of that many equally good nodes; it should be
 /// random, so that concurrent schedulers do not all choose the same one.
-#[must_use]
 pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Decision {
     let nodes = view.node_count();
     let mut incoming = match Incoming::of(pod, view) {
         Ok(incoming) => incoming,
         Err(why) => {
             return Decision::Unschedulable {
-                message: nowhere(nodes, &why),
+                message: no_nodes_available(nodes, &why),
             };
         }
     };
 
-    // Others had to leave this node for the pod.
+    // A nominated or required node needs no search.
     let nominated = view.nomination(&pod.key());
     let mut obvious = nominated
         .into_iter()
@@ -51,19 +50,18 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
     }
 
     // Filter, until there are enough nodes to compare.
-    let enough = compared(nodes, view.profiles.of(pod));
+    let enough = feasible_nodes_to_find(nodes, view.profiles.of(pod));
     let mut candidates = Vec::new();
     let mut refusals: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
     let mut count = |refusal: Refusal| {
-        refusal
-            .reasons
-            .into_iter()
-            .for_each(|reason| *refusals.entry(reason).or_insert(0) += 1);
+        for reason in refusal.reasons {
+            *refusals.entry(reason).or_insert(0) += 1;
+        }
     };
-    // Their reasons only matter if no node is left.
+    // Why these nodes are excluded only matters if no other is feasible.
     let mut excluded = Vec::new();
 
-    for position in visits(nodes, tie) {
+    for position in search_order(nodes, tie) {
         if incoming.info.selection.excludes(view.id_at(position)) {
             excluded.push(position);
             continue;
@@ -132,8 +130,8 @@ fn only_node(pod: &Pod) -> Option<&str> {
     Some(name)
 }
 
-/// How many possible nodes are compared.
-fn compared(nodes: usize, profile: &Profile) -> usize {
+/// The search ends once this many nodes have passed the filters.
+fn feasible_nodes_to_find(nodes: usize, profile: &Profile) -> usize {
     let percentage = match profile.percentage_of_nodes {
         0 => 50_usize.saturating_sub(nodes / 125).max(5),
         chosen => chosen.into(),
@@ -144,7 +142,7 @@ fn compared(nodes: usize, profile: &Profile) -> usize {
 /// The order in which the nodes are examined. In large clusters it begins anywhere and goes round
 /// in large steps, so that nodes with similar names, which often share a zone, are not compared
 /// with each other only.
-pub(super) fn visits(
+pub(super) fn search_order(
     nodes: usize,
     tie: &mut dyn FnMut(usize) -> usize,
 ) -> impl Iterator<Item = usize> + use<> {
@@ -176,10 +174,10 @@ pub(super) fn message(nodes: usize, refusals: &BTreeMap<Cow<'static, str>, usize
         .map(|(reason, count)| format!("{count} {reason}"))
         .collect();
     reasons.sort();
-    nowhere(nodes, &reasons.join(", "))
+    no_nodes_available(nodes, &reasons.join(", "))
 }
 
-fn nowhere(nodes: usize, why: &str) -> String {
+fn no_nodes_available(nodes: usize, why: &str) -> String {
     if nodes == 0 {
         return "no nodes available to schedule pods".into();
     }

@@ -77,6 +77,7 @@ pub(super) struct Driver {
     view: ClusterView,
     queue: PendingQueue,
     running: JoinSet<Done>,
+    /// The number of bindings in flight.
     binding: usize,
     /// Pods whose volumes are being bound, with their nodes.
     waiting: BTreeMap<Key, (Arc<Pod>, String)>,
@@ -116,11 +117,11 @@ impl Driver {
             metrics::set_pending(self.queue.pending());
 
             // While nothing can be decided, a timer that is due would fire again and again.
-            let timer = self
-                .queue
-                .next_timer()
-                .filter(|_| self.binding < limits::BINDINGS_AT_ONCE_MAX);
-            let timer = timer.map(|at| self.clock.instant(at));
+            let timer = if self.binding < limits::BINDINGS_AT_ONCE_MAX {
+                self.queue.next_timer().map(|at| self.clock.instant(at))
+            } else {
+                None
+            };
             let timer = pin!(async {
                 match timer {
                     // Handle pending events before the next decisions.
@@ -131,28 +132,47 @@ impl Driver {
             });
 
             tokio::select! {
-                            biased;
-                            () = shutdown.cancelled() => break,
-                            event = watched.recv() => match event {
-                                Some(event) => self.receive(event, &mut watched),
-                                None => break,
-                            },
-                            Some(done) = self.running.join_next() => match done {
-                                Ok(Done::Bound { pod, node, result }) => self.bound(&pod, &node, result),
-                                Ok(Done::StatusWritten) => {}
-                                Ok(Done::Evicted(evicted)) => self.evicted(evicted),
-                                Ok(Done::VolumesRequested { pod, node, result }) => self.volumes_requested(pod, node, result),
-                                Ok(Done::ClaimRead { pod, claim, message, cycle }) => {
-             self.contain(&pod, |driver| driver.claim_read(&pod, claim, message, cycle));
+                biased;
+                () = shutdown.cancelled() => break,
+                event = watched.recv() => match event {
+                    Some(event) => self.receive(event, &mut watched),
+                    None => break,
+                },
+                Some(done) = self.running.join_next() => match done {
+                    Ok(done) => self.complete(done),
+                    Err(error) => panic!("a request panicked: {error}"),
+                },
+                () = timer => {}
             }
-                                Err(error) => panic!("a request panicked: {error}"),
-                            },
-                            () = timer => {}
-                        }
         }
 
         metrics::PENDING.clear();
         self.running.shutdown().await;
+    }
+
+    fn complete(&mut self, done: Done) {
+        match done {
+            Done::Bound { pod, node, result } => self.bound(&pod, &node, result),
+            Done::StatusWritten => {}
+            Done::Evicted(evicted) => self.evicted(evicted),
+            Done::VolumesRequested { pod, node, result } => {
+                self.volumes_requested(pod, node, result)
+            }
+            Done::ClaimRead {
+                pod,
+                claim,
+                message,
+                cycle,
+            } => self.contain(&pod, |driver| {
+                driver.claim_read(&pod, claim, message, cycle)
+            }),
+        }
+    }
+
+    /// The latest version of the pod; `None` if it is gone, even if another pod has its name.
+    fn current(&self, pod: &Pod) -> Option<&Arc<Pod>> {
+        let namesake = self.pods.get(&pod.key())?;
+        (namesake.uid() == pod.uid()).then_some(namesake)
     }
 
     fn receive(&mut self, event: Watched, more: &mut mpsc::Receiver<Watched>) {
@@ -189,6 +209,7 @@ impl Driver {
         let started = self.clock.now();
         let decision = schedule(&self.view, &pod, &mut tie);
         metrics::ALGORITHM.observe([], self.clock.now().duration_since(started).as_secs_f64());
+
         match decision {
             Decision::Bind { node } => self.request_volumes(pod, node),
             Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
@@ -200,13 +221,15 @@ impl Driver {
 
     /// Reads a claim that the view lacks. It may have been created just before the pod.
     fn read_claim(&mut self, pod: Arc<Pod>, claim: &Key, message: String) {
-        let (client, cycle) = (self.client.clone(), self.queue.cycle());
+        let client = self.client.clone();
+        let cycle = self.queue.cycle();
         let path = Target::new(
             Resource::PERSISTENT_VOLUME_CLAIM,
             &claim.namespace,
             &claim.name,
         )
         .path();
+
         self.running.spawn(async move {
             let claim = request(&client, Method::GET, &path, None, JSON).await.ok();
             Done::ClaimRead {
@@ -219,13 +242,10 @@ impl Driver {
     }
 
     fn claim_read(&mut self, pod: &Arc<Pod>, claim: Option<Value>, message: String, cycle: u64) {
-        if self
-            .pods
-            .get(&pod.key())
-            .is_none_or(|current| current.uid() != pod.uid())
-        {
+        if self.current(pod).is_none() {
             return;
         }
+
         match claim {
             Some(claim) => {
                 self.record_volume(&Resource::PERSISTENT_VOLUME_CLAIM, claim);
@@ -290,16 +310,16 @@ impl Driver {
         node: String,
         result: Result<Vec<(Resource, Value)>, Failure>,
     ) {
-        let is_current = |current: &Arc<Pod>| {
-            current.uid() == pod.uid() && is_ours(current, &self.view.profiles)
-        };
-        let is_wanted = self.pods.get(&pod.key()).is_some_and(is_current);
+        let is_wanted = self
+            .current(&pod)
+            .is_some_and(|current| is_ours(current, &self.view.profiles));
         self.view.storage.forget(&pod);
+
         match result {
             Ok(written) => {
-                written
-                    .into_iter()
-                    .for_each(|(resource, object)| self.record_volume(&resource, object));
+                for (resource, object) in written {
+                    self.record_volume(&resource, object);
+                }
                 if is_wanted {
                     self.bind_when_complete(pod, node);
                 }
@@ -334,7 +354,8 @@ impl Driver {
 
     /// Drops the assumption that the pod has a node.
     fn retry(&mut self, pod: &Pod) {
-        let (key, now) = (pod.key(), self.clock.now());
+        let key = pod.key();
+        let now = self.clock.now();
         self.view.displace(&key);
         self.queue.cluster_changed(now);
         self.queue.failed(&key, now);
@@ -345,12 +366,11 @@ impl Driver {
         self.queue.binding_started(pod.namespace());
 
         let now = self.clock.now();
-        let annotations = json!({TIMELINE: format!("{:.6} {now:.6}", self.queue.added_at(&pod.key()).unwrap_or(now))});
-        let (client, clock, attempt) = (
-            self.client.clone(),
-            self.clock,
-            self.queue.attempt(&pod.key()),
-        );
+        let added_at = self.queue.added_at(&pod.key()).unwrap_or(now);
+        let annotations = json!({TIMELINE: format!("{added_at:.6} {now:.6}")});
+        let client = self.client.clone();
+        let clock = self.clock;
+        let attempt = self.queue.attempt(&pod.key());
 
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
@@ -383,7 +403,7 @@ impl Driver {
             }
             Err(failure) => {
                 tracing::debug!(pod = %key, node, %failure, "binding failed, retrying");
-                let current = self.pods.get(&key).filter(|p| p.uid() == pod.uid());
+                let current = self.current(pod);
                 // Another scheduler may have bound the pod, as shown by the watch.
                 if current.is_none_or(|p| pods::node_name(p).is_none()) {
                     self.view.displace(&key);

@@ -44,6 +44,7 @@ impl fmt::Display for Explanation {
             .max()
             .unwrap_or(0);
         f.write_str(&self.summary)?;
+
         for (name, verdict) in &self.nodes {
             write!(f, "\n  {name:width$}  ")?;
             match verdict {
@@ -62,6 +63,7 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
     view.displace(&pod.key());
     let view = &*view;
     let mut summary = escaped(&summary(pod)).into_owned();
+
     let mut pod = Pod::clone(pod);
     if let Some(spec) = &mut pod.spec {
         spec.node_name = None;
@@ -76,7 +78,9 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
             };
         }
     };
-    let (mut candidates, mut refused) = (Vec::new(), Vec::new());
+
+    let mut candidates = Vec::new();
+    let mut refused = Vec::new();
     for found in view.nodes() {
         match incoming.refusal(found) {
             None => candidates.push(found),
@@ -86,6 +90,7 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
             }
         }
     }
+
     let scores = scores(&incoming, &candidates);
     let mut possible: Vec<(&str, i64)> = candidates
         .iter()
@@ -96,6 +101,7 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
     let possible = possible
         .into_iter()
         .map(|(name, score)| (name.to_owned(), Verdict::Possible { score }));
+
     Explanation {
         summary,
         nodes: possible.chain(refused).collect(),
@@ -107,6 +113,7 @@ fn summary(pod: &Pod) -> String {
     let Some(spec) = &pod.spec else {
         return format!("{key} has no spec.");
     };
+
     let gates: Vec<&str> = spec
         .scheduling_gates
         .iter()
@@ -114,6 +121,7 @@ fn summary(pod: &Pod) -> String {
         .map(|gate| gate.name.as_str())
         .collect();
     let scheduler = scheduler_name(pod);
+
     if let Some(node) = pods::node_name(pod) {
         return format!(
             "{key} {} on {node}.",
@@ -150,15 +158,17 @@ fn details(info: &PodInfo<'_>, found: Candidate<'_>) -> Vec<String> {
     if found.node.spec.as_ref().and_then(|spec| spec.unschedulable) == Some(true) {
         details.push("is cordoned".to_owned());
     }
+
     let taints = untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"]);
     let others = taints.filter(|taint| taint.key != "node.kubernetes.io/unschedulable");
     details.extend(others.map(|taint| {
         format!(
             "has the taint {}, which the pod does not tolerate",
-            shown(taint)
+            format_taint(taint)
         )
     }));
     details.extend(missing_labels(info.pod, found.node));
+
     for (resource, amount) in info
         .request
         .amounts
@@ -169,7 +179,7 @@ fn details(info: &PodInfo<'_>, found: Candidate<'_>) -> Vec<String> {
         let free = has - found.view.requested.get(resource);
         if amount > free {
             let [amount, free, has] =
-                [amount, free.max(0), has].map(|amount| readable(resource, amount));
+                [amount, free.max(0), has].map(|amount| format_amount(resource, amount));
             details.push(format!(
                 "has {free} of {has} {resource} left, but the pod requests {amount}"
             ));
@@ -189,7 +199,7 @@ fn missing_labels(pod: &Pod, node: &Node) -> Vec<String> {
         .collect()
 }
 
-fn shown(taint: &Taint) -> String {
+fn format_taint(taint: &Taint) -> String {
     match taint.value.as_deref().filter(|value| !value.is_empty()) {
         Some(value) => format!("{}={value}:{}", taint.key, taint.effect),
         None => format!("{}:{}", taint.key, taint.effect),
@@ -197,7 +207,7 @@ fn shown(taint: &Taint) -> String {
 }
 
 /// An amount as people write it: `500m` for CPU, `1536Mi` for memory.
-fn readable(resource: &str, amount: i64) -> String {
+fn format_amount(resource: &str, amount: i64) -> String {
     const MEBIBYTE: i64 = 1 << 20;
     let (nanos, format) = match resource {
         "cpu" => (i128::from(amount) * 1_000_000, Format::DecimalSi),

@@ -20,7 +20,6 @@ pub(crate) struct PodInfo<'a> {
 }
 
 impl<'a> PodInfo<'a> {
-    #[must_use]
     pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
         Self {
             pod,
@@ -32,9 +31,10 @@ impl<'a> PodInfo<'a> {
 }
 
 /// Why the pod cannot run on the node, apart from its volumes and other pods.
-#[must_use]
 pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
-    let (Candidate { node, view, .. }, spec) = (found, info.pod.spec.as_ref()?);
+    let Candidate { node, view, .. } = found;
+    let spec = info.pod.spec.as_ref()?;
+
     if view.is_restricted {
         if node.spec.as_ref().and_then(|s| s.unschedulable) == Some(true)
             && !tolerates_unschedulable(info)
@@ -48,6 +48,7 @@ pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusa
             return Some(Refusal::always("node(s) had untolerated taint(s)"));
         }
     }
+
     if spec
         .node_name
         .as_deref()
@@ -62,6 +63,7 @@ pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusa
             "node(s) didn't match Pod's node affinity/selector",
         ));
     }
+
     if info
         .ports
         .iter()
@@ -71,6 +73,7 @@ pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusa
             "node(s) didn't have free ports for the requested pod ports",
         ));
     }
+
     shortages(info, view)
 }
 
@@ -112,10 +115,12 @@ fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
         reasons: Vec::new(),
         is_final: false,
     };
+
     let pods = i64::try_from(view.pod_count()).unwrap_or(i64::MAX);
     if pods + 1 > view.allocatable.get("pods") {
         refusal.reasons.push("Too many pods".into());
     }
+
     for (name, amount) in info
         .request
         .amounts

@@ -7,8 +7,8 @@ use kontiki_informers::object::Object;
 
 use super::filter;
 use super::filter::PodInfo;
+use super::neighbours::pod_affinity::InterPodAffinity;
 use super::neighbours::spread::Spread;
-use super::neighbours::surroundings::Surroundings;
 use super::view::node::{NodeView, PlacedPod};
 use super::view::{Candidate, ClusterView, NodeId};
 use crate::refusal::Refusal;
@@ -21,7 +21,7 @@ pub(crate) struct Incoming<'a> {
     pub info: PodInfo<'a>,
     volumes: PodVolumes<'a>,
     spread: Spread<'a>,
-    pub surroundings: Surroundings<'a>,
+    pub pod_affinity: InterPodAffinity<'a>,
 }
 
 impl<'a> Incoming<'a> {
@@ -32,13 +32,14 @@ impl<'a> Incoming<'a> {
             .storage
             .of_pod(pod, |claim| view.is_claim_in_use(claim))?;
         let info = PodInfo::of(pod, view);
-        let (spread, surroundings) = (Spread::of(&info, view), Surroundings::of(pod, view));
+        let spread = Spread::of(&info, view);
+        let pod_affinity = InterPodAffinity::of(pod, view);
         Ok(Self {
             view,
             info,
             volumes,
             spread,
-            surroundings,
+            pod_affinity,
         })
     }
 
@@ -46,14 +47,12 @@ impl<'a> Incoming<'a> {
     ///
     /// Pods of the same or a higher priority that are nominated for the node count as if they were
     /// there. But they may not come, so the pod must not depend on them either.
-    #[must_use]
     pub(crate) fn refusal(&mut self, found: Candidate<'a>) -> Option<Refusal> {
         self.refusal_with(found, found.view)
     }
 
     /// Like [`Self::refusal`], if the node had the pods of `changed` only. They must have been
     /// [moved](Self::shift) before.
-    #[must_use]
     pub(crate) fn refusal_with(
         &mut self,
         found: Candidate<'a>,
@@ -71,15 +70,17 @@ impl<'a> Incoming<'a> {
         if nominated.is_empty() {
             return self.check(found, changed);
         }
+
         let mut crowded = changed.clone();
         for placed in &nominated {
             crowded.add(Arc::new((*placed).clone()));
             self.shift(placed, found.id, 1);
         }
         let refusal = self.check(found, &crowded);
-        nominated
-            .into_iter()
-            .for_each(|placed| self.shift(placed, found.id, -1));
+        for placed in nominated {
+            self.shift(placed, found.id, -1);
+        }
+
         refusal.or_else(|| self.check(found, changed))
     }
 
@@ -94,12 +95,12 @@ impl<'a> Incoming<'a> {
         .or_else(|| self.view.storage.limit_refusal(self.info.pod, changed))
         .or_else(|| self.view.storage.refusal(&self.volumes, found.node))
         .or_else(|| self.spread.refusal(found.id))
-        .or_else(|| self.surroundings.refusal(found.id))
+        .or_else(|| self.pod_affinity.refusal(found.id))
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).
     pub(crate) fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
         self.spread.shift(placed, node, by);
-        self.surroundings.shift(placed, node, by);
+        self.pod_affinity.shift(placed, node, by);
     }
 }

@@ -25,6 +25,7 @@ pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>>
         for node in list::<Node>(client, &Resource::NODE).await? {
             view.set_node(node);
         }
+
         fill(
             &mut view.namespaces,
             list(client, &Resource::NAMESPACE).await?,

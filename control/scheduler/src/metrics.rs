@@ -4,7 +4,6 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_encodings::metrics::{Metric, Page, exponential};
 
-use super::NAME;
 use super::queue::{Attempt, Pending};
 
 const ATTEMPT_BOUNDS_S: [f64; 15] = exponential(0.001, 2.0);
@@ -72,21 +71,20 @@ pub(super) fn attempted(pod: &Pod, attempt: Option<Attempt>, outcome: Outcome, n
     else {
         return;
     };
-    let profile = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.scheduler_name.as_deref())
-        .unwrap_or(NAME);
+
+    let profile = crate::profile::scheduler_name(pod);
     let result = match outcome {
         Outcome::Scheduled => "scheduled",
         Outcome::Unschedulable => "unschedulable",
         Outcome::Error => "error",
     };
+
     ATTEMPTS.add([profile, result], 1.0);
     ATTEMPT.observe(
         [profile, result],
         now.duration_since(started_at).as_secs_f64(),
     );
+
     if outcome == Outcome::Scheduled {
         let attempts = if number < ATTEMPTS_LABEL_MAX {
             number.to_string()

@@ -14,7 +14,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::pods;
 
 use self::budgets::Budgets;
-use super::decide::{message, visits};
+use super::decide::{message, search_order};
 use super::incoming::Incoming;
 use super::limits;
 use super::view::node::PlacedPod;
@@ -46,7 +46,6 @@ pub enum Preemption {
 
 impl Preemption {
     /// For events and conditions.
-    #[must_use]
     pub fn message(&self) -> String {
         match self {
             Self::Victims { node, victims } => {
@@ -63,7 +62,6 @@ impl Preemption {
 }
 
 /// Finds victims for a pod that no node can run. `tie` is as in [`super::decide::schedule`].
-#[must_use]
 pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Preemption {
     let nodes = view.node_count();
     if pod
@@ -86,10 +84,13 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
             message: "not eligible due to a terminating pod on the nominated node.".into(),
         };
     }
-    let (has_victims, budgets) = (view.has_below(priority(pod)), Budgets::of(view));
+
+    let has_victims = view.has_below(priority(pod));
+    let budgets = Budgets::of(view);
     let mut choices: Vec<Choice<'_>> = Vec::new();
     let mut reasons: BTreeMap<Cow<'static, str>, usize> = BTreeMap::new();
-    for position in visits(nodes, tie) {
+
+    for position in search_order(nodes, tie) {
         let found = view.node_at(position);
         let result = match incoming.refusal(found) {
             Some(refusal) if refusal.is_final => Err(vec![NOT_HELPFUL.into()]),
@@ -102,11 +103,13 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
                 .into_iter()
                 .for_each(|reason| *reasons.entry(reason).or_insert(0) += 1),
         }
+
         let is_enough = choices.len() >= (nodes / 10).max(limits::NODES_COMPARED_MIN);
         if is_enough && choices.iter().any(|choice| choice.violations == 0) {
             break;
         }
     }
+
     match choices.into_iter().min_by_key(Choice::cost) {
         Some(choice) => {
             let victims = choice
@@ -127,13 +130,15 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
 
 /// Whether victims of the pod are still terminating on the node that it waits for.
 fn is_under_way(incoming: &mut Incoming<'_>) -> bool {
-    let (view, own) = (incoming.view, priority(incoming.info.pod));
+    let view = incoming.view;
+    let own = priority(incoming.info.pod);
     let Some(found) = view
         .nomination(&incoming.info.pod.key())
         .and_then(|node| view.candidate(node))
     else {
         return false;
     };
+
     let is_victim = |placed: &Arc<PlacedPod>| {
         let target = pods::condition(&placed.pod, "DisruptionTarget");
         placed.pod.is_terminating()
@@ -208,12 +213,14 @@ fn choose<'a>(
     if lower.is_empty() {
         return Err(vec![NO_VICTIMS.into()]);
     }
+
     let mut rest = found.view.clone();
     for placed in &lower {
         rest.remove(&placed.pod.key());
         incoming.shift(placed, found.id, -1);
     }
     let refusal = incoming.refusal_with(found, &rest);
+
     let mut choice = Choice {
         node: &found.view.name,
         victims: Vec::new(),
@@ -239,14 +246,17 @@ fn choose<'a>(
             .victims
             .sort_by_key(|placed| (Reverse(priority(&placed.pod)), started_at(&placed.pod)));
     }
-    // Whoever is still away comes back, for the sake of the next node.
-    let away = if refusal.is_none() {
+
+    // Restore the removed pods before trying the next node.
+    let removed = if refusal.is_none() {
         &choice.victims
     } else {
         &lower
     };
-    away.iter()
-        .for_each(|placed| incoming.shift(placed, found.id, 1));
+    for placed in removed {
+        incoming.shift(placed, found.id, 1);
+    }
+
     match refusal {
         Some(refusal) => Err(refusal.reasons),
         None => Ok(choice),

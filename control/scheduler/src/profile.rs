@@ -116,36 +116,31 @@ impl Profiles {
                 "{api_version} {kind} is not a KubeSchedulerConfiguration of kubescheduler.config.k8s.io/v1"
             ));
         }
+
         let mut all = BTreeMap::new();
         for (index, entry) in profiles.into_iter().enumerate() {
             let name = entry
                 .scheduler_name
                 .clone()
                 .unwrap_or_else(|| NAME.to_owned());
-            if all
-                .insert(
-                    name,
-                    entry
-                        .profile()
-                        .map_err(|invalid| invalid.within_item("profiles", index))?,
-                )
-                .is_some()
-            {
+            let profile = entry
+                .profile()
+                .map_err(|invalid| invalid.within_item("profiles", index))?;
+            if all.insert(name, profile).is_some() {
                 return Err(format!("profiles[{index}].schedulerName: must be unique"));
             }
         }
+
         all.entry(NAME.to_owned()).or_default();
         Ok(Self(all))
     }
 
     /// `false` if the pod asks for another scheduler.
-    #[must_use]
     pub fn serves(&self, pod: &Pod) -> bool {
         self.0.contains_key(scheduler_name(pod))
     }
 
     /// The pod's profile, or else the default one.
-    #[must_use]
     pub fn of(&self, pod: &Pod) -> &Profile {
         self.0
             .get(scheduler_name(pod))
@@ -153,7 +148,6 @@ impl Profiles {
     }
 }
 
-#[must_use]
 pub fn scheduler_name(pod: &Pod) -> &str {
     pod.spec
         .as_ref()
@@ -169,10 +163,12 @@ impl Entry {
                 "must be at most 100",
             ));
         }
+
         let mut profile = Profile {
             percentage_of_nodes: self.percentage_of_nodes_to_score,
             ..Profile::default()
         };
+
         for Weighted { name, .. } in self.plugins.score.disabled {
             if name == "*" {
                 profile.weights.clear();
@@ -189,6 +185,7 @@ impl Entry {
                 .iter()
                 .map(|score| (score.name, score.weight())),
         );
+
         for PluginConfig::NodeResourcesFit { scoring_strategy } in self.plugin_config {
             profile.strategy = scoring_strategy;
         }
@@ -198,7 +195,6 @@ impl Entry {
 
 impl<T> Weighted<T> {
     /// A missing weight counts as 1.
-    #[must_use]
     pub fn weight(&self) -> u16 {
         self.weight.max(1)
     }

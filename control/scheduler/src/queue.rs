@@ -64,14 +64,14 @@ pub(crate) struct Pending {
 }
 
 /// Ready pods in the order in which they are scheduled.
-type Line = BTreeSet<((i64, u64), Key)>;
+type ReadyQueue = BTreeSet<((i64, u64), Key)>;
 
 #[derive(Debug, Default)]
 pub(crate) struct PendingQueue {
     entries: BTreeMap<Key, Entry>,
-    ready: Line,
+    ready: ReadyQueue,
     /// Ready pods that were passed over, by namespace. No set is empty.
-    passed_over: BTreeMap<String, Line>,
+    passed_over: BTreeMap<String, ReadyQueue>,
     /// Bindings in flight, by namespace.
     bindings: BTreeMap<String, usize>,
     timers: BTreeSet<(Timestamp, Key)>,
@@ -106,6 +106,7 @@ impl PendingQueue {
             }
             return;
         }
+
         self.remove(key);
         self.arrivals += 1;
         let order = (-i64::from(priority), self.arrivals);
@@ -124,12 +125,10 @@ impl PendingQueue {
         self.ready.insert((order, key.clone()));
     }
 
-    #[must_use]
     pub(crate) fn added_at(&self, key: &Key) -> Option<Timestamp> {
         self.entries.get(key).map(|entry| entry.added_at)
     }
 
-    #[must_use]
     pub(crate) fn attempt(&self, key: &Key) -> Option<Attempt> {
         let entry = self.entries.get(key)?;
         Some(Attempt {
@@ -139,9 +138,13 @@ impl PendingQueue {
         })
     }
 
-    #[must_use]
     pub(crate) fn pending(&self) -> Pending {
-        let active = self.ready.len() + self.passed_over.values().map(Line::len).sum::<usize>();
+        let active = self.ready.len()
+            + self
+                .passed_over
+                .values()
+                .map(ReadyQueue::len)
+                .sum::<usize>();
         let unschedulable = self.unschedulable.len();
         Pending {
             active,
@@ -163,10 +166,10 @@ impl PendingQueue {
             if at > now {
                 break;
             }
-            self.transition(&key, |entry| State::Ready {
-                order: (-i64::from(entry.priority), entry.arrival),
-            });
+            self.again(&key);
         }
+
+        // Set these pods aside, so that later calls need not skip them again.
         while self
             .ready
             .first()
@@ -178,6 +181,7 @@ impl PendingQueue {
                 .or_default()
                 .insert(first);
         }
+
         let resumed = self
             .passed_over
             .iter()
@@ -187,6 +191,7 @@ impl PendingQueue {
             .chain(self.ready.first())
             .min()
             .cloned()?;
+
         self.transition(&key, |_| State::InFlight);
         self.entries.get_mut(&key)?.popped_at = now;
         Some(key)
@@ -281,13 +286,11 @@ impl PendingQueue {
         }
     }
 
-    #[must_use]
     pub(crate) fn cycle(&self) -> u64 {
         self.cycle
     }
 
     /// When the next pod becomes ready without a change.
-    #[must_use]
     pub(crate) fn next_timer(&self) -> Option<Timestamp> {
         self.timers.first().map(|(at, _)| *at)
     }
@@ -322,6 +325,7 @@ impl PendingQueue {
         let state = choose(entry);
         let old = std::mem::replace(&mut entry.state, state.clone());
         self.unlink(key, &old);
+
         if matches!(state, State::Unschedulable { .. }) {
             self.unschedulable.insert(key.clone());
         } else if matches!(state, State::Incomplete { .. }) {
@@ -345,12 +349,12 @@ impl PendingQueue {
         self.incomplete.remove(key);
         match state {
             State::Ready { order } => {
-                let place = (*order, key.clone());
-                self.ready.remove(&place);
+                let position = (*order, key.clone());
+                self.ready.remove(&position);
                 if self
                     .passed_over
                     .get_mut(&key.namespace)
-                    .is_some_and(|pods| pods.remove(&place) && pods.is_empty())
+                    .is_some_and(|pods| pods.remove(&position) && pods.is_empty())
                 {
                     self.passed_over.remove(&key.namespace);
                 }

@@ -11,7 +11,6 @@ pub struct Refusal {
 }
 
 impl Refusal {
-    #[must_use]
     pub fn always(reason: &'static str) -> Self {
         Self {
             reasons: vec![reason.into()],
@@ -19,7 +18,6 @@ impl Refusal {
         }
     }
 
-    #[must_use]
     pub fn for_now(reason: &'static str) -> Self {
         Self {
             reasons: vec![reason.into()],

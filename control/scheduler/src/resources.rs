@@ -16,36 +16,35 @@ const ASSUMED_CPU_MILLI: i64 = 100;
 const ASSUMED_MEMORY: i64 = 200 << 20;
 
 /// Resources with a fixed place in [`Resources`].
-const USUAL: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
+const STANDARD: [&str; 4] = ["cpu", "memory", "pods", "ephemeral-storage"];
 
-/// Amounts by resource name. Those of all nodes are read for each pod, so the usual ones need no
+/// Amounts by resource name. Those of all nodes are read for each pod, so the standard ones need no
 /// search.
 #[derive(Clone, Debug, Default, PartialEq, Eq)]
 pub struct Resources {
-    usual: [i64; USUAL.len()],
+    standard: [i64; STANDARD.len()],
     others: BTreeMap<String, i64>,
 }
 
 impl Resources {
     /// The amount of a resource, 0 by default.
     #[inline]
-    #[must_use]
     pub fn get(&self, name: &str) -> i64 {
-        match USUAL.iter().position(|usual| *usual == name) {
-            Some(position) => self.usual[position],
+        match STANDARD.iter().position(|standard| *standard == name) {
+            Some(position) => self.standard[position],
             None => self.others.get(name).copied().unwrap_or(0),
         }
     }
 
-    /// All resources of which there is more than nothing.
+    /// All resources with a non-zero amount.
     pub fn iter(&self) -> impl Iterator<Item = (&str, i64)> {
         let others = self
             .others
             .iter()
             .map(|(name, amount)| (name.as_str(), *amount));
-        USUAL
+        STANDARD
             .into_iter()
-            .zip(self.usual)
+            .zip(self.standard)
             .chain(others)
             .filter(|(_, amount)| *amount != 0)
     }
@@ -59,7 +58,7 @@ impl Resources {
     }
 
     fn combine(&mut self, other: &Self, operation: fn(i64, i64) -> i64) {
-        for (mine, theirs) in self.usual.iter_mut().zip(other.usual) {
+        for (mine, theirs) in self.standard.iter_mut().zip(other.standard) {
             *mine = operation(*mine, theirs);
         }
         for (name, amount) in &other.others {
@@ -103,9 +102,9 @@ impl Quantities {
 
 impl From<Quantities> for Resources {
     fn from(mut quantities: Quantities) -> Self {
-        let usual = USUAL.map(|name| quantities.0.remove(name).unwrap_or(0));
+        let standard = STANDARD.map(|name| quantities.0.remove(name).unwrap_or(0));
         Self {
-            usual,
+            standard,
             others: quantities.0,
         }
     }
@@ -129,7 +128,6 @@ pub struct Request {
 }
 
 impl Request {
-    #[must_use]
     pub fn of(pod: &Pod) -> Self {
         let present = present(pod);
         let request = |container: &Container| {
@@ -146,6 +144,7 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
     let Some(spec) = &pod.spec else {
         return Resources::default();
     };
+
     let inits = spec
         .init_containers
         .iter()
@@ -157,6 +156,7 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
         Quantities::add,
         Quantities::raise_to,
     );
+
     total.0.extend(own_request(pod).0);
     total.add(&Quantities::parse(spec.overhead.as_ref()));
     total.into()
@@ -169,7 +169,9 @@ fn own_request(pod: &Pod) -> Quantities {
             .as_ref()
             .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()),
     );
-    if let Some(status) = pod.status.as_ref().filter(|_| !wanted.0.is_empty()) {
+    if let Some(status) = &pod.status
+        && !wanted.0.is_empty()
+    {
         let mut has = Quantities::parse(
             status
                 .resources
@@ -204,6 +206,7 @@ fn present(pod: &Pod) -> HashMap<&str, Quantities> {
         has.raise_to(&Quantities::parse(status.allocated_resources.as_ref()));
         has
     };
+
     statuses
         .map(|status| (status.name.as_str(), has(status)))
         .collect()
@@ -230,7 +233,6 @@ fn scored(mut request: Quantities) -> Quantities {
 }
 
 /// The node's allocatable resources.
-#[must_use]
 pub(crate) fn allocatable(node: &Node) -> Resources {
     let status = node.status.as_ref();
     Quantities::parse(status.and_then(|s| s.allocatable.as_ref().or(s.capacity.as_ref()))).into()

@@ -17,11 +17,12 @@ const IMAGE_SIZE_MIN: i64 = 23 << 20;
 const IMAGE_SIZE_MAX: i64 = 1000 << 20;
 
 /// The total score of each candidate, compared with the others.
-#[must_use]
 pub(crate) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<i64> {
-    let (info, profile) = (&incoming.info, incoming.view.profiles.of(incoming.info.pod));
+    let info = &incoming.info;
+    let profile = incoming.view.profiles.of(incoming.info.pod);
     let each =
         |score: &dyn Fn(&Candidate<'_>) -> i64| candidates.iter().map(score).collect::<Vec<_>>();
+
     let mut totals = vec![0; candidates.len()];
     for (score, weight) in &profile.weights {
         let scores = match score {
@@ -32,15 +33,14 @@ pub(crate) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> V
                 normalized(each(&|found| affinity::preference(info.pod, found.node))).collect()
             }
             Score::PodTopologySpread => spread::scores(info, incoming.view, candidates),
-            Score::InterPodAffinity => attraction(candidates, &incoming.surroundings.attraction()),
+            Score::InterPodAffinity => attraction(candidates, &incoming.pod_affinity.attraction()),
             Score::NodeResourcesFit => each(&|found| fit(info, found.view, &profile.strategy)),
             Score::NodeResourcesBalancedAllocation => each(&|found| balance(info, found.view)),
             Score::ImageLocality => image_locality(incoming, candidates),
         };
-        totals
-            .iter_mut()
-            .zip(scores)
-            .for_each(|(total, score)| *total += i64::from(*weight) * score);
+        for (total, score) in totals.iter_mut().zip(scores) {
+            *total += i64::from(*weight) * score;
+        }
     }
     totals
 }
@@ -68,10 +68,9 @@ fn attraction(candidates: &[Candidate<'_>], attraction: &[Tally<'_>]) -> Vec<i64
             .sum()
     };
     let sums: Vec<i64> = candidates.iter().map(sum).collect();
-    let (least, most) = (
-        sums.iter().copied().min().unwrap_or(0),
-        sums.iter().copied().max().unwrap_or(0),
-    );
+
+    let least = sums.iter().copied().min().unwrap_or(0);
+    let most = sums.iter().copied().max().unwrap_or(0);
     sums.into_iter()
         .map(|sum| {
             if most == least {
@@ -85,7 +84,8 @@ fn attraction(candidates: &[Candidate<'_>], attraction: &[Tally<'_>]) -> Vec<i64
 
 /// Prefers empty nodes, or full ones.
 fn fit(info: &PodInfo<'_>, view: &NodeView, strategy: &Strategy) -> i64 {
-    let (mut sum, mut weights) = (0, 0);
+    let mut sum = 0;
+    let mut weights = 0;
     for resource in &strategy.resources {
         let Some(used) = used_per_mille(info, view, &resource.name) else {
             continue;
@@ -134,20 +134,16 @@ fn image_locality(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> Vec<
     if images.iter().all(Option::is_none) {
         return vec![0; candidates.len()];
     }
-    let (most, nodes) = (
-        IMAGE_SIZE_MAX * signed(images.len().max(1)),
-        signed(incoming.view.node_count()),
-    );
+
+    let most = IMAGE_SIZE_MAX * signed(images.len().max(1));
+    let nodes = signed(incoming.view.node_count());
     let score = |found: &Candidate<'_>| {
         let present = images
             .iter()
             .flatten()
             .filter_map(|sizes| Some(sizes.get(&found.id)? / nodes * signed(sizes.len())));
-        MAX * (present
-            .fold(0, i64::saturating_add)
-            .clamp(IMAGE_SIZE_MIN, most)
-            - IMAGE_SIZE_MIN)
-            / (most - IMAGE_SIZE_MIN)
+        let size = present.fold(0, i64::saturating_add);
+        MAX * (size.clamp(IMAGE_SIZE_MIN, most) - IMAGE_SIZE_MIN) / (most - IMAGE_SIZE_MIN)
     };
     candidates.iter().map(score).collect()
 }

@@ -16,7 +16,6 @@ pub(crate) struct Selection<'a> {
 }
 
 impl<'a> Selection<'a> {
-    #[must_use]
     pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
         let domain = |(key, value): (&String, &String)| {
             view.cached_topology(key)
@@ -31,14 +30,12 @@ impl<'a> Selection<'a> {
     }
 
     /// Whether the topologies alone rule the node out.
-    #[must_use]
     pub(crate) fn excludes(&self, node: NodeId) -> bool {
         self.domains
             .iter()
             .any(|(topology, domain)| domain.is_none() || topology.domain(node) != *domain)
     }
 
-    #[must_use]
     pub(crate) fn accepts(&self, found: Candidate<'_>) -> bool {
         !self.excludes(found.id) && self.unindexed.is_none_or(|pod| accepts(pod, found.node))
     }

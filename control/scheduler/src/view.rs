@@ -18,7 +18,7 @@ use self::images::Images;
 use self::node::{NodeView, PlacedPod};
 use self::owners::Owners;
 use self::register::{Register, Registered, Shared};
-use self::terms::{Look, Rule, Term};
+use self::terms::{PodLabels, Rule, Term};
 use self::topology::Topology;
 use self::volumes::Storage;
 use super::profile::Profiles;
@@ -38,7 +38,6 @@ pub(crate) mod volumes;
 pub struct NodeId(usize);
 
 impl NodeId {
-    #[must_use]
     pub fn index(self) -> usize {
         self.0
     }
@@ -62,7 +61,7 @@ pub struct ClusterView {
     existing: Vec<NodeId>,
     /// The node of each pod.
     placed: HashMap<Key, NodeId>,
-    looks: Register<Look>,
+    pod_labels: Register<PodLabels>,
     rules: Register<Rule>,
     /// The topologies that pods refer to, by label.
     topologies: BTreeMap<String, Topology>,
@@ -82,7 +81,6 @@ pub struct ClusterView {
 
 impl ClusterView {
     /// Whether all objects but pods and nodes are known.
-    #[must_use]
     pub fn is_listed(&self) -> bool {
         self.storage.is_listed()
             && self.namespaces.is_listed()
@@ -91,17 +89,14 @@ impl ClusterView {
     }
 
     /// All node ids are below this number.
-    #[must_use]
     pub fn id_end(&self) -> usize {
         self.nodes.len()
     }
 
-    #[must_use]
     pub fn node_count(&self) -> usize {
         self.existing.len()
     }
 
-    #[must_use]
     pub fn candidate(&self, name: &str) -> Option<Candidate<'_>> {
         self.position(name)
             .ok()
@@ -114,7 +109,6 @@ impl ClusterView {
     }
 
     /// Like [`Self::node_at`], without reading the node.
-    #[must_use]
     pub fn id_at(&self, position: usize) -> NodeId {
         self.existing[position]
     }
@@ -123,7 +117,6 @@ impl ClusterView {
     ///
     /// # Panics
     /// If there are not that many nodes.
-    #[must_use]
     pub fn node_at(&self, position: usize) -> Candidate<'_> {
         let id = self.existing[position];
         let view = &self.nodes[id.0];
@@ -135,7 +128,6 @@ impl ClusterView {
     }
 
     /// `None` if only pods refer to the node.
-    #[must_use]
     pub fn candidate_of(&self, id: NodeId) -> Option<Candidate<'_>> {
         let view = &self.nodes[id.0];
         Some(Candidate {
@@ -145,58 +137,53 @@ impl ClusterView {
         })
     }
 
-    #[must_use]
     pub fn node(&self, name: &str) -> Option<&Arc<Node>> {
         self.nodes[self.ids.get(name)?.0].node.as_ref()
     }
 
     /// Whether a pod on any node has a lower priority.
-    #[must_use]
     pub fn has_below(&self, priority: i32) -> bool {
         self.priorities
             .first_key_value()
             .is_some_and(|(lowest, _)| *lowest < priority)
     }
 
-    #[must_use]
     pub fn is_claim_in_use(&self, claim: &Key) -> bool {
         self.claims_in_use.contains_key(claim)
     }
 
-    /// Pods on nodes that the term is about, grouped by what they look like.
-    pub fn pods_of(&self, term: &Term) -> impl Iterator<Item = &Shared<Look>> {
+    /// Pods on nodes that the term is about, grouped by their labels.
+    pub fn pods_of(&self, term: &Term) -> impl Iterator<Item = &Shared<PodLabels>> {
         let handles = term.look_handles(&self.namespaces);
         let found = handles
             .into_iter()
-            .flat_map(|handle| self.looks.find(&handle).collect::<Vec<_>>());
+            .flat_map(|handle| self.pod_labels.find(&handle).collect::<Vec<_>>());
         found.filter(|entry| term.selects(&entry.what, &self.namespaces))
     }
 
-    /// Rules of pods on nodes about a pod that looks like this, with the number of these pods on
+    /// Rules of pods on nodes about a pod with these labels, with the number of these pods on
     /// each node.
     pub fn rules_about(
         &self,
-        look: &Look,
+        labels: &PodLabels,
     ) -> impl Iterator<Item = (&Rule, &BTreeMap<NodeId, usize>)> {
-        let found = look
+        let found = labels
             .handles()
             .into_iter()
             .flat_map(|handle| self.rules.find(&handle).collect::<Vec<_>>());
-        let concerns = |entry: &&Shared<Rule>| entry.what.term.selects(look, &self.namespaces);
+        let concerns = |entry: &&Shared<Rule>| entry.what.term.selects(labels, &self.namespaces);
         found
             .filter(concerns)
             .map(|entry| (entry.what.as_ref(), &entry.pods))
     }
 
-    /// The domains of a label. Those that pods on nodes refer to are at hand; others have to be
+    /// The domains of a label. Those that pods on nodes refer to are cached; others have to be
     /// computed.
-    #[must_use]
     pub fn topology(&self, key: &str) -> Cow<'_, Topology> {
         self.cached_topology(key)
             .map_or_else(|| Cow::Owned(self.compute_topology(key)), Cow::Borrowed)
     }
 
-    #[must_use]
     pub fn cached_topology(&self, key: &str) -> Option<&Topology> {
         self.topologies.get(key)
     }
@@ -208,7 +195,7 @@ impl ClusterView {
         topology
     }
 
-    /// Keeps the topologies at hand that the pod refers to.
+    /// Caches the topologies that the pod refers to.
     fn remember_topologies(&mut self, pod: &Pod) {
         let selected = affinity::selector(pod).map(|(key, _)| key.as_str());
         for key in terms::topology_keys(pod).chain(selected) {
@@ -232,9 +219,11 @@ impl ClusterView {
                 .iter_mut()
                 .for_each(|(key, topology)| topology.set(id, node.label(key)));
         }
+
         if let Err(position) = self.position(node.name()) {
             self.existing.insert(position, id);
         }
+
         let view = &mut self.nodes[id.0];
         view.allocatable = resources::allocatable(&node);
         view.is_restricted = node.spec.as_ref().is_some_and(|spec| {
@@ -267,6 +256,7 @@ impl ClusterView {
         if let Some(id) = self.ids.get(name) {
             return *id;
         }
+
         let id = self.vacant.pop().unwrap_or_else(|| {
             self.nodes.push(NodeView::default());
             NodeId(self.nodes.len() - 1)
@@ -311,7 +301,6 @@ impl ClusterView {
     }
 
     /// The node for which the pod is nominated.
-    #[must_use]
     pub fn nomination(&self, key: &Key) -> Option<&str> {
         self.nominated
             .iter()
@@ -329,14 +318,15 @@ impl ClusterView {
     /// Assigns the pod to a node, replacing any previous assignment. Returns whether it needs less
     /// than before.
     pub fn place(&mut self, pod: &Arc<Pod>, node: &str) -> bool {
-        let (key, request) = (pod.key(), Request::of(pod));
+        let key = pod.key();
+        let request = Request::of(pod);
         let mut frees = false;
         if let Some(view) = self.ids.get(node).map(|id| &mut self.nodes[id.0])
             && let Some(placed) = view
                 .pod(&key)
                 .filter(|placed| placed.pod.uid() == pod.uid())
         {
-            if placed.request == request && looks_the_same(&placed.pod, pod) {
+            if placed.request == request && has_same_labels(&placed.pod, pod) {
                 view.renew(pod);
                 return false;
             }
@@ -346,21 +336,22 @@ impl ClusterView {
                 .iter()
                 .any(|(name, amount)| request.amounts.get(name) < amount);
         }
+
         self.displace(&key);
         self.forget_nomination(&key);
         self.remember_topologies(pod);
+
         let id = self.id_of(node);
         let mut placed = PlacedPod::of(pod);
-        placed.look = self.looks.add(&placed.look, id);
-        placed
-            .rules
-            .iter_mut()
-            .for_each(|rule| *rule = self.rules.add(rule, id));
-        placed
-            .claims
-            .iter()
-            .for_each(|claim| *self.claims_in_use.entry(claim.clone()).or_insert(0) += 1);
+        placed.look = self.pod_labels.add(&placed.look, id);
+        for rule in &mut placed.rules {
+            *rule = self.rules.add(rule, id);
+        }
+        for claim in &placed.claims {
+            *self.claims_in_use.entry(claim.clone()).or_insert(0) += 1;
+        }
         *self.priorities.entry(priority(pod)).or_insert(0) += 1;
+
         self.nodes[id.0].add(Arc::new(placed));
         self.placed.insert(key, id);
         frees
@@ -374,17 +365,18 @@ impl ClusterView {
         let placed = self.nodes[id.0]
             .remove(key)
             .expect("the node has the pods that are placed on it");
+
         if let Entry::Occupied(mut pods) = self.priorities.entry(priority(&placed.pod)) {
             *pods.get_mut() -= 1;
             if *pods.get() == 0 {
                 pods.remove();
             }
         }
-        self.looks.remove(&placed.look, id);
-        placed
-            .rules
-            .iter()
-            .for_each(|rule| self.rules.remove(rule, id));
+
+        self.pod_labels.remove(&placed.look, id);
+        for rule in &placed.rules {
+            self.rules.remove(rule, id);
+        }
         for claim in &placed.claims {
             if let Some(users) = self.claims_in_use.get_mut(claim) {
                 *users -= 1;
@@ -393,6 +385,7 @@ impl ClusterView {
                 }
             }
         }
+
         self.forget_if_empty(id);
         true
     }
@@ -403,6 +396,7 @@ impl ClusterView {
             // Finished pods use no resources.
             Some(_) if is_deleted || pods::is_finished(pod) => self.displace(&pod.key()),
             Some(node) => self.place(pod, node),
+            // `|`, because both must run.
             None if is_deleted => self.forget_nomination(&pod.key()) | self.displace(&pod.key()),
             None => {
                 self.remember_topologies(pod);
@@ -421,12 +415,11 @@ impl ClusterView {
 }
 
 /// Whether a new version of a pod makes no difference to the rules of others.
-fn looks_the_same(old: &Pod, new: &Pod) -> bool {
+fn has_same_labels(old: &Pod, new: &Pod) -> bool {
     old.metadata.labels == new.metadata.labels && old.is_terminating() == new.is_terminating()
 }
 
 /// `spec.priority`, which admission sets.
-#[must_use]
 pub(crate) fn priority(pod: &Pod) -> i32 {
     pod.spec
         .as_ref()

@@ -94,10 +94,8 @@ impl Cluster {
                 let allowed: i32 = take(&mut labels, "allows").unwrap().parse().unwrap();
                 let Key { namespace, name } = key(name);
                 let metadata = json!({"name": name, "namespace": namespace, "uid": name, "resourceVersion": "1"});
-                let (spec, status) = (
-                    json!({"selector": {"matchLabels": labels}}),
-                    json!({"disruptionsAllowed": allowed}),
-                );
+                let spec = json!({"selector": {"matchLabels": labels}});
+                let status = json!({"disruptionsAllowed": allowed});
                 let budget = json!({"metadata": metadata, "spec": spec, "status": status});
                 self.view.budgets.feed(WatchEvent::Apply(Arc::new(
                     serde_json::from_value(budget).unwrap(),
@@ -132,9 +130,11 @@ impl Cluster {
             }
             Decision::Unschedulable { message } => message,
         };
+
         if pod.spec.as_ref().unwrap().priority.is_none() {
             return format!("{name}: {message}");
         }
+
         let preemption = preempt(&self.view, pod, &mut |_| 0);
         if let Preemption::Victims { node, victims } = &preemption {
             self.view.nominate(pod, node);
@@ -154,6 +154,7 @@ impl Cluster {
             node.metadata.labels = Some(labels);
             return self.view.set_node(Arc::new(node));
         }
+
         let mut pod = Pod::clone(&self.pods[&key(name)]);
         pod.metadata.labels = Some(labels);
         let node = self
@@ -218,6 +219,7 @@ fn node(name: &str, settings: &str) -> Node {
     let images =
         take(&mut labels, "image").map(|name| json!([{"names": [name], "sizeBytes": 500 << 20}]));
     labels["kubernetes.io/hostname"] = name.into();
+
     serde_json::from_value(json!({
         "metadata": {"name": name, "labels": labels},
         "spec": {"taints": taints},
@@ -240,6 +242,7 @@ fn pod(key: &Key, settings: &str) -> Pod {
     });
     let started = take(&mut labels, "started").map(|hour| format!("2026-01-01T{hour}:00:00Z"));
     parts.for_each(|rule| add_rule(&mut spec, rule));
+
     let metadata = json!({"name": key.name, "namespace": key.namespace, "uid": key.to_string(), "labels": labels});
     serde_json::from_value(
         json!({"metadata": metadata, "spec": spec, "status": {"startTime": started}}),
@@ -261,6 +264,7 @@ fn add_rule(spec: &mut Value, rule: &str) {
     let (kind, is_preferred) = verb
         .strip_prefix("rather-")
         .map_or((verb, false), |kind| (kind, true));
+
     let (pointer, entry) = match kind {
         "spread" => {
             rule["whenUnsatisfiable"] = if is_preferred {
@@ -313,6 +317,7 @@ fn add_rule(spec: &mut Value, rule: &str) {
         }
     };
     assert_eq!(options, json!({}), "unknown options");
+
     let list = pointer
         .split('/')
         .fold(spec, |object, field| &mut object[field]);

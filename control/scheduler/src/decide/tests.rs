@@ -260,7 +260,7 @@ fn a_deleted_node_is_skipped_but_its_pods_still_count_when_it_returns() {
 #[test]
 fn every_node_gets_its_turn_and_neighbours_do_not_follow_each_other() {
     for nodes in [0, 1, 100, 101, 125, 1000, 5000] {
-        let mut seen: Vec<usize> = visits(nodes, &mut |_| 7).collect();
+        let mut seen: Vec<usize> = search_order(nodes, &mut |_| 7).collect();
         let is_mixed = seen
             .windows(2)
             .all(|pair| pair[0].abs_diff(pair[1]) > nodes / 4);
@@ -286,7 +286,7 @@ fn a_part_of_a_large_cluster_is_compared() {
     ];
     for (nodes, expected) in table {
         assert_eq!(
-            compared(nodes, &Profile::default()),
+            feasible_nodes_to_find(nodes, &Profile::default()),
             expected,
             "{nodes} nodes"
         );

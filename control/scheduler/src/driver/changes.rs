@@ -11,7 +11,7 @@ use kontiki_informers::watched::Watched;
 
 use super::{Driver, is_ours, nominated_node};
 use crate::neighbours;
-use crate::view::terms::Look;
+use crate::view::terms::PodLabels;
 use crate::view::volumes;
 
 impl Driver {
@@ -86,7 +86,8 @@ impl Driver {
         if volumes::may_help(change) {
             self.queue.cluster_changed(self.clock.now());
         }
-        let (claim, pods) = (change.object().key(), &self.pods);
+        let claim = change.object().key();
+        let pods = &self.pods;
         let uses = |pod: &Arc<Pod>| claims_of(pod).any(|(_, key)| key == claim);
         self.queue
             .claims_changed(|pod| pods.get(pod).is_some_and(uses));
@@ -101,14 +102,19 @@ impl Driver {
             |old: &Arc<Pod>| nominated_node(old).is_some() && nominated_node(pod).is_none();
         let is_freed =
             change.old.as_ref().is_some_and(is_withdrawn) && self.view.forget_nomination(&key);
+
         if self.view.update(pod, is_deleted) || is_freed || is_relabelled(change) {
             self.queue.cluster_changed(now);
         } else if is_placed(change) {
-            let (look, pods, namespaces) = (Look::of(pod), &self.pods, &self.view.namespaces);
-            let waits_for = |waiting: &Arc<Pod>| neighbours::waits_for(waiting, &look, namespaces);
+            let labels = PodLabels::of(pod);
+            let pods = &self.pods;
+            let namespaces = &self.view.namespaces;
+            let waits_for =
+                |waiting: &Arc<Pod>| neighbours::waits_for(waiting, &labels, namespaces);
             self.queue
                 .changed_for(now, |waiting| pods.get(waiting).is_some_and(waits_for));
         }
+
         if is_deleted || !is_ours(pod, &self.view.profiles) {
             self.queue.remove(&key);
             if self.waiting.remove(&key).is_some() && pods::node_name(pod).is_none() {
@@ -116,7 +122,8 @@ impl Driver {
             }
             return;
         }
-        let priority = pod.spec.as_ref().and_then(|s| s.priority).unwrap_or(0);
+
+        let priority = crate::view::priority(pod);
         let is_changed =
             change.old.as_ref().is_some_and(|old| old.spec != pod.spec) || is_relabelled(change);
         self.queue.add(&key, pod.uid(), priority, is_changed, now);

@@ -16,6 +16,7 @@ impl Driver {
         if contained(|| work(self)).is_some() {
             return;
         }
+
         self.report_panic(object::reference(&Resource::POD, pod));
         if pods::node_name(pod).is_none() {
             self.view.displace(&pod.key());
@@ -45,6 +46,7 @@ impl Driver {
             name,
             "the scheduler panicked, skipping the object"
         );
+
         let message =
             "the scheduler panicked on this object and skipped it; this is a bug, see the server's log".into();
         self.events.record(EventRecord {

@@ -35,6 +35,7 @@ impl Driver {
     ) {
         self.clear_lower_nominations(pod, &node);
         self.view.nominate(pod, &node);
+
         let now = self.clock.now();
         let requests = victims
             .into_iter()
@@ -61,6 +62,7 @@ impl Driver {
                 }
             });
         let requests = futures::future::join_all(requests.collect::<Vec<_>>());
+
         let pod = Arc::clone(pod);
         self.running.spawn(async move {
             Done::Evicted(Evicted {
@@ -79,7 +81,9 @@ impl Driver {
             cycle,
             victims,
         } = evicted;
-        let (key, now) = (pod.key(), self.clock.now());
+        let key = pod.key();
+        let now = self.clock.now();
+
         let mut is_complete = true;
         for (victim, result) in victims {
             match result {
@@ -94,13 +98,11 @@ impl Driver {
                 }
             }
         }
-        if self
-            .pods
-            .get(&key)
-            .is_none_or(|current| current.uid() != pod.uid())
-        {
+
+        if self.current(&pod).is_none() {
             return;
         }
+
         if is_complete {
             self.queue.unschedulable(&key, cycle, now)
         } else {
@@ -138,6 +140,7 @@ async fn evict(client: &Client, victim: &Pod, condition: Value) -> Result<(), Fa
         MERGE_PATCH,
     )
     .await?;
+
     let options = json!({"apiVersion": "v1", "kind": "DeleteOptions", "preconditions": {"uid": victim.uid()}});
     request(client, Method::DELETE, &path, Some(&options), JSON).await?;
     Ok(())

@@ -10,7 +10,7 @@ use super::tally::Tally;
 use crate::filter::{PodInfo, untolerated};
 use crate::refusal::Refusal;
 use crate::view::node::PlacedPod;
-use crate::view::terms::{DEFAULT_TOPOLOGIES, Look, Term};
+use crate::view::terms::{DEFAULT_TOPOLOGIES, PodLabels, Term};
 use crate::view::{Candidate, ClusterView, NodeId};
 
 const UNEVEN: &str = "node(s) didn't match pod topology spread constraints";
@@ -55,6 +55,7 @@ impl Constraint {
         let selector = selector.and_then(LabelSelector::of_object);
         // Upstream counts no pods for an empty selector, so the constraint holds everywhere.
         let selector = selector.filter(|selector| !selector.is_empty());
+
         let is = |policy: &Option<String>, wanted: &str| policy.as_deref() == Some(wanted);
         Self {
             pods: Term::local(&constraint.topology_key, selector, pod),
@@ -150,9 +151,11 @@ fn count<'a>(
     if constraints.is_empty() {
         return Vec::new();
     }
+
     let tallies = tallies(view, &constraints);
     let has_all = |node: NodeId| tallies.iter().all(|tally| tally.at(node).is_some());
     let nodes: Vec<Candidate<'_>> = view.nodes().filter(|found| has_all(found.id)).collect();
+
     let mut counted = Vec::new();
     for (constraint, mut tally) in constraints.into_iter().zip(tallies) {
         let mut included = vec![false; view.id_end()];
@@ -162,11 +165,11 @@ fn count<'a>(
             .filter(|found| constraint.includes(info, found))
         {
             included[found.id.index()] = true;
-            tally
-                .domain(found.id)
-                .into_iter()
-                .for_each(|domain| domains[domain] = true);
+            if let Some(domain) = tally.domain(found.id) {
+                domains[domain] = true;
+            }
         }
+
         add_pods(view, &constraint, &mut tally, |node| included[node.index()]);
         counted.push(Counted {
             constraint,
@@ -187,12 +190,11 @@ pub(crate) struct Spread<'a> {
 }
 
 impl<'a> Spread<'a> {
-    #[must_use]
     pub(crate) fn of(info: &PodInfo<'_>, view: &'a ClusterView) -> Self {
-        let look = Look::of(info.pod);
+        let labels = PodLabels::of(info.pod);
         let constraints = constraints(info.pod, "DoNotSchedule");
         let with_least = |counted: Counted<'a>| {
-            let is_counted = counted.constraint.pods.selects(&look, &view.namespaces);
+            let is_counted = counted.constraint.pods.selects(&labels, &view.namespaces);
             let least = counted.least();
             (counted, least, is_counted)
         };
@@ -204,7 +206,6 @@ impl<'a> Spread<'a> {
     }
 
     /// Why the pod cannot run on the node.
-    #[must_use]
     pub(crate) fn refusal(&self, node: NodeId) -> Option<Refusal> {
         self.required.iter().find_map(
             |(counted, least, is_counted)| match counted.tally.at(node) {
@@ -253,7 +254,6 @@ impl Counted<'_> {
 
 /// How well each candidate satisfies the pod's preferences, or upstream's for pods without
 /// constraints: from 0 to 100.
-#[must_use]
 pub(crate) fn scores(
     info: &PodInfo<'_>,
     view: &ClusterView,
@@ -275,6 +275,7 @@ pub(crate) fn scores(
     if constraints.is_empty() {
         return vec![0; candidates.len()];
     }
+
     // A node without a zone can still be compared by its own pods, unless the user wants both.
     let needed = if is_default {
         Vec::new()
@@ -282,6 +283,7 @@ pub(crate) fn scores(
         tallies(view, &constraints)
     };
     let is_ignored = |node: NodeId| needed.iter().any(|tally| tally.domain(node).is_none());
+
     // Unlike a requirement, a preference needs no minimum, so only the nodes that have such pods
     // are read.
     let count = |constraint: &Constraint| {
@@ -293,7 +295,8 @@ pub(crate) fn scores(
         add_pods(view, constraint, &mut tally, |node| {
             !is_ignored(node) && includes(node)
         });
-        // The last place is for nodes without a domain.
+
+        // The last element is for nodes without a domain.
         let mut seen = vec![false; tally.domain_end() + 1];
         let compared = candidates.iter().filter(|found| !is_ignored(found.id));
         let domains = compared.map(|found| tally.domain(found.id).unwrap_or(tally.domain_end()));
@@ -304,6 +307,7 @@ pub(crate) fn scores(
         (tally, (domains as f64 + 2.0).ln(), constraint.skew_max)
     };
     let counted: Vec<(Tally<'_>, f64, i64)> = constraints.iter().map(count).collect();
+
     let cost = |found: &Candidate<'_>| {
         let of_constraint = |(tally, weight, skew_max): &(Tally<'_>, f64, i64)| {
             Some(tally.at(found.id)? as f64 * weight + (skew_max - 1) as f64)
@@ -312,6 +316,7 @@ pub(crate) fn scores(
         (!is_ignored(found.id)).then_some(sum.round() as i64)
     };
     let costs: Vec<Option<i64>> = candidates.iter().map(cost).collect();
+
     let least = costs.iter().flatten().copied().min().unwrap_or(0);
     let most = costs.iter().flatten().copied().max().unwrap_or(0);
     let score = |cost: Option<i64>| match cost {

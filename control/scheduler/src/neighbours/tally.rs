@@ -12,7 +12,6 @@ pub(crate) struct Tally<'a> {
 }
 
 impl<'a> Tally<'a> {
-    #[must_use]
     pub(crate) fn new(topology: Cow<'a, Topology>) -> Self {
         let amounts = vec![0; topology.domain_end()];
         Self { topology, amounts }
@@ -37,30 +36,25 @@ impl<'a> Tally<'a> {
     }
 
     /// The amount in the node's domain; `None` if it has none.
-    #[must_use]
     pub(crate) fn at(&self, node: NodeId) -> Option<i64> {
         self.topology
             .domain(node)
             .map(|domain| self.amounts[domain])
     }
 
-    #[must_use]
     pub(crate) fn domain(&self, node: NodeId) -> Option<usize> {
         self.topology.domain(node)
     }
 
     /// All domains are below this number.
-    #[must_use]
     pub(crate) fn domain_end(&self) -> usize {
         self.amounts.len()
     }
 
-    #[must_use]
     pub(crate) fn in_domain(&self, domain: usize) -> i64 {
         self.amounts[domain]
     }
 
-    #[must_use]
     pub(crate) fn is_zero(&self) -> bool {
         self.amounts.iter().all(|amount| *amount == 0)
     }

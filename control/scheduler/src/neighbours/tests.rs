@@ -5,7 +5,7 @@ use serde_json::json;
 
 use super::waits_for;
 use crate::decide::script::check;
-use crate::view::terms::Look;
+use crate::view::terms::PodLabels;
 
 #[test]
 fn pods_stay_apart() {
@@ -302,7 +302,7 @@ fn a_pod_waits_for_those_that_can_help_it() {
         let terms = json!({"requiredDuringSchedulingIgnoredDuringExecution": term});
         json!({"containers": [], "affinity": {kind: terms}})
     };
-    let look = Look::of(&pod(json!({"containers": []})));
+    let look = PodLabels::of(&pod(json!({"containers": []})));
     let table = [
         (affinity("podAffinity"), true),
         (affinity("podAntiAffinity"), false),

@@ -13,10 +13,12 @@ pub struct Images(HashMap<String, BTreeMap<NodeId, i64>>);
 impl Images {
     /// Follows the creation, change or deletion of a node.
     pub fn update(&mut self, id: NodeId, old: Option<&Node>, new: Option<&Node>) {
-        let (old, new) = (listed(old), listed(new));
+        let old = listed(old);
+        let new = listed(new);
         if old == new {
             return;
         }
+
         for name in old.iter().flat_map(names) {
             let Some(nodes) = self.0.get_mut(name) else {
                 continue;
@@ -26,6 +28,7 @@ impl Images {
                 self.0.remove(name);
             }
         }
+
         for image in new {
             for name in names(image) {
                 self.0
@@ -36,7 +39,6 @@ impl Images {
         }
     }
 
-    #[must_use]
     pub fn sizes(&self, image: &str) -> Option<&BTreeMap<NodeId, i64>> {
         self.0.get(short_name(image))
     }

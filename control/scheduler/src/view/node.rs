@@ -8,7 +8,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::volumes;
 
-use super::terms::{Look, Rule, Terms};
+use super::terms::{AffinityTerms, PodLabels, Rule};
 use crate::resources::{Request, Resources};
 
 /// A port on the node, used by a pod. The address `0.0.0.0` means all addresses.
@@ -21,7 +21,6 @@ pub struct HostPort {
 
 impl HostPort {
     /// Whether both ports cannot be used on the same node.
-    #[must_use]
     pub fn conflicts(&self, other: &Self) -> bool {
         const ALL: &str = "0.0.0.0";
         self.protocol == other.protocol
@@ -30,7 +29,6 @@ impl HostPort {
     }
 }
 
-#[must_use]
 pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let containers = pod.spec.iter().flat_map(|s| {
         let sidecars = s
@@ -65,12 +63,11 @@ pub struct PlacedPod {
     pub request: Request,
     pub ports: Vec<HostPort>,
     pub claims: Vec<Key>,
-    pub look: Arc<Look>,
+    pub look: Arc<PodLabels>,
     pub rules: Vec<Arc<Rule>>,
 }
 
 impl PlacedPod {
-    #[must_use]
     pub fn of(pod: &Arc<Pod>) -> Self {
         let claims = volumes::claims_of(pod).map(|(_, claim)| claim).collect();
         Self {
@@ -78,8 +75,12 @@ impl PlacedPod {
             request: Request::of(pod),
             ports: host_ports(pod),
             claims,
-            look: Arc::new(Look::of(pod)),
-            rules: Terms::of(pod).rules().into_iter().map(Arc::new).collect(),
+            look: Arc::new(PodLabels::of(pod)),
+            rules: AffinityTerms::of(pod)
+                .rules()
+                .into_iter()
+                .map(Arc::new)
+                .collect(),
         }
     }
 }
@@ -98,7 +99,6 @@ pub struct NodeView {
 }
 
 impl NodeView {
-    #[must_use]
     pub fn pod_count(&self) -> usize {
         self.pods.len()
     }
@@ -107,7 +107,6 @@ impl NodeView {
         self.pods.values()
     }
 
-    #[must_use]
     pub fn pod(&self, key: &Key) -> Option<&Arc<PlacedPod>> {
         self.pods.get(key)
     }

@@ -30,7 +30,6 @@ impl Default for Owners {
 }
 
 impl Owners {
-    #[must_use]
     pub fn is_listed(&self) -> bool {
         self.services.is_listed()
             && self.replication_controllers.is_listed()
@@ -40,7 +39,6 @@ impl Owners {
 
     /// Selects the pods that belong to the same Services and controller; `None` if there are none
     /// of them.
-    #[must_use]
     pub fn selector(&self, pod: &Pod) -> Option<LabelSelector> {
         let services = self.services.selecting(pod);
         let selectors = services.filter_map(|service| service.spec.as_ref()?.selector.as_ref());
@@ -51,6 +49,7 @@ impl Owners {
             labels.extend(of_controller.match_labels.into_iter().flatten());
             expressions.extend(of_controller.match_expressions.into_iter().flatten());
         }
+
         let selector = SelectorObject {
             match_labels: Some(labels),
             match_expressions: Some(expressions),

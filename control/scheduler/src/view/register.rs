@@ -100,6 +100,7 @@ impl<K: Registered> Register<K> {
         if !entry.pods.is_empty() {
             return;
         }
+
         self.numbers.remove(shared);
         self.entries.remove(&number);
         for handle in shared.handles() {

@@ -1,5 +1,4 @@
-//! The terms of pods about other pods: who they are, and in which topology they have to be near or
-//! far.
+//! Inter-pod affinity terms: which pods they select, and in which topology.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -11,16 +10,15 @@ use kontiki_schema::selector::LabelSelector;
 
 use super::register::{Handle, Registered};
 
-/// What others see of a pod. Pods of one controller usually look alike.
+/// All that a term can select a pod by. Pods of one controller usually share it.
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub struct Look {
+pub struct PodLabels {
     pub namespace: String,
     pub labels: BTreeMap<String, String>,
     pub is_terminating: bool,
 }
 
-impl Look {
-    #[must_use]
+impl PodLabels {
     pub fn of(pod: &Pod) -> Self {
         Self {
             namespace: pod.namespace().to_owned(),
@@ -29,14 +27,13 @@ impl Look {
         }
     }
 
-    #[must_use]
     pub fn is_selected_by(&self, selector: &LabelSelector) -> bool {
         selector.matches(|key| self.labels.get(key).map(String::as_str))
     }
 }
 
 /// Rules about the pod have one of its handles, too.
-impl Registered for Look {
+impl Registered for PodLabels {
     fn handles(&self) -> Vec<Handle> {
         let labels = || {
             self.labels
@@ -94,17 +91,16 @@ impl Term {
     }
 
     /// Whether the term is about the pod.
-    #[must_use]
-    pub fn selects(&self, look: &Look, namespaces: &ObjectCache<Namespace>) -> bool {
+    pub fn selects(&self, labels: &PodLabels, namespaces: &ObjectCache<Namespace>) -> bool {
         let is_selected = || {
             let selector = self.namespace_selector.as_ref()?;
-            let namespace = namespaces.get(&Key::cluster(&look.namespace));
+            let namespace = namespaces.get(&Key::cluster(&labels.namespace));
             Some(selector.matches(|key| namespace.and_then(|namespace| namespace.label(key))))
         };
         self.selector
             .as_ref()
-            .is_some_and(|selector| look.is_selected_by(selector))
-            && (self.namespaces.contains(&look.namespace) || is_selected() == Some(true))
+            .is_some_and(|selector| labels.is_selected_by(selector))
+            && (self.namespaces.contains(&labels.namespace) || is_selected() == Some(true))
     }
 
     /// The handles of all pods that the term may be about.
@@ -112,6 +108,7 @@ impl Term {
         let Some(selector) = &self.selector else {
             return Vec::new();
         };
+
         let namespaces: BTreeSet<Option<&str>> = match &self.namespace_selector {
             Some(selector) if selector.is_empty() => [None].into(),
             Some(selector) => {
@@ -143,6 +140,7 @@ fn handles(namespaces: &BTreeSet<Option<&str>>, selector: &LabelSelector) -> Vec
             .collect(),
         None => vec![None],
     };
+
     let of_namespace = |namespace: &Option<&str>| {
         let namespace = namespace.map(str::to_owned);
         labels
@@ -155,52 +153,55 @@ fn handles(namespaces: &BTreeSet<Option<&str>>, selector: &LabelSelector) -> Vec
 
 /// The labels whose values form the topologies that the pod refers to.
 pub(crate) fn topology_keys(pod: &Pod) -> impl Iterator<Item = &str> {
-    let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
-    let near = affinity.and_then(|affinity| affinity.pod_affinity.as_ref());
-    let apart = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref());
-    let required = (near
-        .and_then(|near| {
-            near.required_during_scheduling_ignored_during_execution
-                .as_ref()
-        })
-        .into_iter())
-    .chain(apart.and_then(|apart| {
-        apart
-            .required_during_scheduling_ignored_during_execution
-            .as_ref()
-    }));
-    let preferred = (near
-        .and_then(|near| {
-            near.preferred_during_scheduling_ignored_during_execution
-                .as_ref()
-        })
-        .into_iter())
-    .chain(apart.and_then(|apart| {
-        apart
-            .preferred_during_scheduling_ignored_during_execution
-            .as_ref()
-    }));
-    let preferred = preferred
-        .flatten()
-        .map(|preferred| &preferred.pod_affinity_term);
+    let terms = [affinity_of(pod), anti_affinity_of(pod)];
+    let required = terms.into_iter().flat_map(|(required, _)| required);
+    let preferred = terms.into_iter().flat_map(|(_, preferred)| preferred);
     let spread = pod
         .spec
         .iter()
         .flat_map(|spec| spec.topology_spread_constraints.iter().flatten());
-    let terms = required
-        .flatten()
-        .chain(preferred)
-        .map(|term| term.topology_key.as_str());
-    terms
+
+    required
+        .chain(preferred.map(|weighted| &weighted.pod_affinity_term))
+        .map(|term| term.topology_key.as_str())
         .chain(spread.map(|constraint| constraint.topology_key.as_str()))
         .chain(DEFAULT_TOPOLOGIES)
+}
+
+/// The required and the preferred terms.
+type SpecTerms<'a> = (&'a [PodAffinityTerm], &'a [WeightedPodAffinityTerm]);
+
+fn affinity_of(pod: &Pod) -> SpecTerms<'_> {
+    let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
+    let Some(terms) = affinity.and_then(|affinity| affinity.pod_affinity.as_ref()) else {
+        return (&[], &[]);
+    };
+    let required = &terms.required_during_scheduling_ignored_during_execution;
+    let preferred = &terms.preferred_during_scheduling_ignored_during_execution;
+    (
+        required.as_deref().unwrap_or_default(),
+        preferred.as_deref().unwrap_or_default(),
+    )
+}
+
+fn anti_affinity_of(pod: &Pod) -> SpecTerms<'_> {
+    let affinity = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref());
+    let Some(terms) = affinity.and_then(|affinity| affinity.pod_anti_affinity.as_ref()) else {
+        return (&[], &[]);
+    };
+    let required = &terms.required_during_scheduling_ignored_during_execution;
+    let preferred = &terms.preferred_during_scheduling_ignored_during_execution;
+    (
+        required.as_deref().unwrap_or_default(),
+        preferred.as_deref().unwrap_or_default(),
+    )
 }
 
 /// What a pod on a node means for later pods that its terms are about.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Effect {
     Refuses,
-    /// Negative if the pod would rather be alone.
+    /// Negative for a preferred anti-affinity.
     Attracts(i64),
 }
 
@@ -230,9 +231,9 @@ impl Registered for Rule {
 
 /// The terms of a pod's affinity and anti-affinity.
 #[derive(Clone, Debug, Default)]
-pub(crate) struct Terms {
-    pub near: Vec<Term>,
-    pub apart: Vec<Term>,
+pub(crate) struct AffinityTerms {
+    pub affinity: Vec<Term>,
+    pub anti_affinity: Vec<Term>,
     /// With weights, which are negative for anti-affinity.
     pub preferred: Vec<(Term, i64)>,
 }
@@ -240,71 +241,35 @@ pub(crate) struct Terms {
 /// Upstream's weight of a required affinity of pods on nodes, when others are placed.
 const REQUIRED_WEIGHT: i64 = 1;
 
-impl Terms {
-    #[must_use]
+impl AffinityTerms {
     pub(crate) fn of(pod: &Pod) -> Self {
-        let Some(affinity) = pod.spec.as_ref().and_then(|spec| spec.affinity.as_ref()) else {
-            return Self::default();
-        };
-        let (near, apart) = (
-            affinity.pod_affinity.as_ref(),
-            affinity.pod_anti_affinity.as_ref(),
-        );
-        let required = |terms: Option<&Vec<PodAffinityTerm>>| {
-            terms
-                .into_iter()
-                .flatten()
-                .map(|term| Term::of(term, pod))
-                .collect::<Vec<_>>()
-        };
-        let preferred = |terms: Option<&Vec<WeightedPodAffinityTerm>>, sign: i64| {
-            let weighted = |term: &WeightedPodAffinityTerm| {
-                (
-                    Term::of(&term.pod_affinity_term, pod),
-                    sign * i64::from(term.weight),
-                )
-            };
-            terms
-                .into_iter()
-                .flatten()
-                .map(weighted)
-                .collect::<Vec<_>>()
-        };
-        let mut all_preferred = preferred(
-            near.and_then(|near| {
-                near.preferred_during_scheduling_ignored_during_execution
-                    .as_ref()
-            }),
-            1,
-        );
-        all_preferred.extend(preferred(
-            apart.and_then(|apart| {
-                apart
-                    .preferred_during_scheduling_ignored_during_execution
-                    .as_ref()
-            }),
-            -1,
-        ));
+        let (affinity, preferred_affinity) = affinity_of(pod);
+        let (anti_affinity, preferred_anti_affinity) = anti_affinity_of(pod);
+        let parse = |term: &PodAffinityTerm| Term::of(term, pod);
+
+        let mut preferred = Vec::new();
+        for (terms, sign) in [(preferred_affinity, 1), (preferred_anti_affinity, -1)] {
+            for term in terms {
+                let weight = sign * i64::from(term.weight);
+                preferred.push((parse(&term.pod_affinity_term), weight));
+            }
+        }
+
         Self {
-            near: required(near.and_then(|near| {
-                near.required_during_scheduling_ignored_during_execution
-                    .as_ref()
-            })),
-            apart: required(apart.and_then(|apart| {
-                apart
-                    .required_during_scheduling_ignored_during_execution
-                    .as_ref()
-            })),
-            preferred: all_preferred,
+            affinity: affinity.iter().map(parse).collect(),
+            anti_affinity: anti_affinity.iter().map(parse).collect(),
+            preferred,
         }
     }
 
     /// What the terms mean for later pods, once the pod has a node.
-    #[must_use]
     pub(crate) fn rules(self) -> Vec<Rule> {
-        let refuses = self.apart.into_iter().map(|term| (term, Effect::Refuses));
-        let near = self
-            .near
+        let refuses = self
+            .anti_affinity
+            .into_iter()
+            .map(|term| (term, Effect::Refuses));
+        let affinity = self
+            .affinity
             .into_iter()
             .map(|term| (term, Effect::Attracts(REQUIRED_WEIGHT)));
         let preferred = self
@@ -312,7 +277,7 @@ impl Terms {
             .into_iter()
             .map(|(term, weight)| (term, Effect::Attracts(weight)));
         refuses
-            .chain(near)
+            .chain(affinity)
             .chain(preferred)
             .map(|(term, effect)| Rule { term, effect })
             .collect()

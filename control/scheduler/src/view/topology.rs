@@ -17,19 +17,16 @@ pub struct Topology {
 }
 
 impl Topology {
-    #[must_use]
     pub fn domain(&self, node: NodeId) -> Option<usize> {
         self.of_nodes.get(node.index()).copied().flatten()
     }
 
     /// The domain of the nodes with this label value, if there are any.
-    #[must_use]
     pub fn domain_of_value(&self, value: &str) -> Option<usize> {
         self.numbers.get(value).copied()
     }
 
     /// All domains are below this number.
-    #[must_use]
     pub fn domain_end(&self) -> usize {
         self.domains.len()
     }
@@ -50,6 +47,7 @@ impl Topology {
             self.domains[domain].1 += 1;
             return domain;
         }
+
         let domain = self.vacant.pop().unwrap_or_else(|| {
             self.domains.push(Default::default());
             self.domains.len() - 1

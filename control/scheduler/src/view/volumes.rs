@@ -30,7 +30,7 @@ const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadW
 const VOLUME_MISSING: &str =
     "node(s) unavailable due to one or more pvc(s) bound to non-existent pv(s)";
 
-/// What volumes are made of.
+/// The caches of claims, volumes and their drivers.
 #[derive(Clone, Debug)]
 pub struct Storage {
     pub claims: ObjectCache<PersistentVolumeClaim>,
@@ -85,7 +85,6 @@ pub enum Progress {
 }
 
 impl Storage {
-    #[must_use]
     pub fn is_listed(&self) -> bool {
         self.claims.is_listed()
             && self.volumes.is_listed()
@@ -97,7 +96,6 @@ impl Storage {
 
     /// The first claim that the pod refers to and that is unknown. It may exist, because the pod
     /// can arrive before it.
-    #[must_use]
     pub fn missing_claim(&self, pod: &Pod) -> Option<Key> {
         let mut named = volumes::claims_of(pod).filter(|(volume, _)| volume.ephemeral.is_none());
         named
@@ -124,6 +122,7 @@ impl Storage {
                 }
                 None => format!("persistentvolumeclaim {name:?} not found"),
             })?;
+
             if claim
                 .status
                 .as_ref()
@@ -141,10 +140,12 @@ impl Storage {
             if let Some(why) = volumes::foreign_claim(pod, volume, claim) {
                 return Err(why);
             }
+
             let is_exclusive = volumes::access_modes(claim)
                 .iter()
                 .any(|mode| mode == "ReadWriteOncePod");
             found.is_taken |= is_exclusive && is_in_use(&key);
+
             let class = volumes::class_of(claim, &self.classes);
             match volumes::volume_name(claim) {
                 Some(volume) if volumes::is_bound(claim) => {
@@ -156,6 +157,7 @@ impl Storage {
                 _ => has_unbound = true,
             }
         }
+
         if has_unbound {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
@@ -166,7 +168,6 @@ impl Storage {
     }
 
     /// Why the pod's volumes cannot be used on the node.
-    #[must_use]
     pub fn refusal(&self, found: &PodVolumes<'_>, node: &Node) -> Option<Refusal> {
         if found.is_taken {
             return Some(Refusal::always(TAKEN));
@@ -174,6 +175,7 @@ impl Storage {
         if found.bound.is_empty() && found.waiting.is_empty() {
             return None;
         }
+
         let is_elsewhere = |volume: &&Arc<PersistentVolume>| !volumes::is_reachable(volume, node);
         let sources = self.sources(&found.waiting, node);
         let lacks_room =
@@ -210,6 +212,7 @@ impl Storage {
             .map(|found| found.waiting)
             .unwrap_or_default();
         let sources = self.sources(&waiting, node).unwrap_or_default();
+
         let write = |(claim, source): (&Arc<PersistentVolumeClaim>, Source<'_>)| match source {
             Source::Existing(volume) => volumes::reserve(volume, claim),
             Source::Provisioner
@@ -254,7 +257,6 @@ impl Storage {
     }
 
     /// Whether the pod's claims have been bound to volumes on the node.
-    #[must_use]
     pub fn progress(&self, pod: &Pod, node: &Node) -> Progress {
         let state = |(_, key): (_, Key)| {
             let Some(claim) = self
@@ -278,6 +280,7 @@ impl Storage {
                 None => Progress::Undone,
             }
         };
+
         let states: Vec<Progress> = volumes::claims_of(pod).map(state).collect();
         let has = |wanted| states.contains(&wanted);
         if has(Progress::Undone) {
@@ -306,10 +309,12 @@ impl Storage {
             {
                 return None;
             }
+
             let reserved = volumes::reserved(claim, self.volumes.by(&Index::Claim(claim.key())));
             if reserved.is_some_and(|volume| !volumes::is_reachable(volume, node)) {
                 return None;
             }
+
             let on_node = || {
                 let is_free = |volume: &&Arc<PersistentVolume>| {
                     !taken.contains(volume.name()) && volumes::is_reachable(volume, node)
@@ -365,6 +370,7 @@ impl Storage {
                             .is_some_and(|value| label.values.iter().any(|v| v == value))
                     })
             });
+
         class.provisioner != volumes::NO_PROVISIONER
             && volumes::local_obstacle(claim, class).is_none()
             && is_allowed
@@ -372,7 +378,6 @@ impl Storage {
 }
 
 /// Whether the change may make a pod schedulable.
-#[must_use]
 pub(crate) fn may_help(change: &Change<PersistentVolumeClaim>) -> bool {
     let state = |claim: &Arc<PersistentVolumeClaim>| {
         (

@@ -13,8 +13,8 @@ use crate::view::node::NodeView;
 impl Storage {
     /// Refuses a pod that would bring a node above a limit. A claim counts once, however many pods
     /// share it.
-    #[must_use]
     pub fn limit_refusal(&self, pod: &Pod, node: &NodeView) -> Option<Refusal> {
+        // A pod without claims needs no look at the node's pods.
         volumes::claims_of(pod).next()?;
         let drivers = &self.csi_nodes.get(&Key::cluster(&node.name))?.spec.drivers;
         let present: BTreeSet<&Key> = node.pods().flat_map(|placed| &placed.claims).collect();
@@ -22,6 +22,7 @@ impl Storage {
             .map(|(_, key)| key)
             .filter(|key| !present.contains(key))
             .collect();
+
         let mut limits = drivers.iter().filter_map(|driver| {
             Some((
                 driver.name.as_str(),

@@ -8,58 +8,63 @@ use k8s_openapi::api::core::v1::Pod;
 use super::tally::Tally;
 use crate::refusal::Refusal;
 use crate::view::node::PlacedPod;
-use crate::view::terms::{Effect, Look, Term, Terms};
+use crate::view::terms::{AffinityTerms, Effect, PodLabels, Term};
 use crate::view::{ClusterView, NodeId};
 
-const NOT_NEAR: &str = "node(s) didn't match pod affinity rules";
-const NOT_APART: &str = "node(s) didn't match pod anti-affinity rules";
-const REFUSED: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
+const AFFINITY_MISMATCH: &str = "node(s) didn't match pod affinity rules";
+const ANTI_AFFINITY_MISMATCH: &str = "node(s) didn't match pod anti-affinity rules";
+const EXISTING_ANTI_AFFINITY: &str = "node(s) didn't satisfy existing pods anti-affinity rules";
 
 #[derive(Debug)]
-pub(crate) struct Surroundings<'a> {
+pub(crate) struct InterPodAffinity<'a> {
     view: &'a ClusterView,
-    look: Look,
-    terms: Terms,
+    labels: PodLabels,
+    terms: AffinityTerms,
     /// Pods that all terms of the affinity are about, by term.
-    near: Vec<Tally<'a>>,
+    affinity: Vec<Tally<'a>>,
     /// Pods that a term of the anti-affinity is about, by term.
-    apart: Vec<Tally<'a>>,
+    anti_affinity: Vec<Tally<'a>>,
     /// Pods whose anti-affinity is about the new one, by topology key.
     refusing: BTreeMap<&'a str, Tally<'a>>,
     is_first: bool,
 }
 
-impl<'a> Surroundings<'a> {
-    #[must_use]
+impl<'a> InterPodAffinity<'a> {
     pub(crate) fn of(pod: &Pod, view: &'a ClusterView) -> Self {
-        let (look, terms) = (Look::of(pod), Terms::of(pod));
+        let labels = PodLabels::of(pod);
+        let terms = AffinityTerms::of(pod);
         let tally = |term: &Term| Tally::new(view.topology(&term.topology_key));
-        let mut near: Vec<Tally<'_>> = terms.near.iter().map(tally).collect();
+
+        let mut affinity: Vec<Tally<'_>> = terms.affinity.iter().map(tally).collect();
+        // A pod must match all terms, so the first is enough to find the candidates.
         for entry in terms
-            .near
+            .affinity
             .first()
             .into_iter()
             .flat_map(|term| view.pods_of(term))
         {
             if terms
-                .near
+                .affinity
                 .iter()
                 .all(|term| term.selects(&entry.what, &view.namespaces))
             {
-                near.iter_mut()
+                affinity
+                    .iter_mut()
                     .for_each(|tally| tally.add_pods(&entry.pods, 1));
             }
         }
+
         let count = |term: &Term| {
             let mut tally = tally(term);
             view.pods_of(term)
                 .for_each(|entry| tally.add_pods(&entry.pods, 1));
             tally
         };
-        let apart = terms.apart.iter().map(count).collect();
+        let anti_affinity = terms.anti_affinity.iter().map(count).collect();
+
         let mut refusing = BTreeMap::new();
         for (rule, pods) in view
-            .rules_about(&look)
+            .rules_about(&labels)
             .filter(|(rule, _)| rule.effect == Effect::Refuses)
         {
             let key = rule.term.topology_key.as_str();
@@ -68,30 +73,31 @@ impl<'a> Surroundings<'a> {
                 .or_insert_with(|| Tally::new(view.topology(key)));
             tally.add_pods(pods, 1);
         }
-        let is_first = is_first(&look, &terms, &near, view);
+
+        let is_first = is_first(&labels, &terms, &affinity, view);
         Self {
             view,
-            look,
+            labels,
             terms,
-            near,
-            apart,
+            affinity,
+            anti_affinity,
             refusing,
             is_first,
         }
     }
 
     /// Why the pod cannot run on the node.
-    #[must_use]
     pub(crate) fn refusal(&self, node: NodeId) -> Option<Refusal> {
         let is_near =
             |tally: &Tally<'_>| tally.at(node).is_some_and(|pods| pods > 0 || self.is_first);
         let has_pods = |tally: &Tally<'_>| tally.at(node).is_some_and(|pods| pods > 0);
-        if !self.near.iter().all(is_near) {
-            Some(Refusal::always(NOT_NEAR))
-        } else if self.apart.iter().any(has_pods) {
-            Some(Refusal::for_now(NOT_APART))
+
+        if !self.affinity.iter().all(is_near) {
+            Some(Refusal::always(AFFINITY_MISMATCH))
+        } else if self.anti_affinity.iter().any(has_pods) {
+            Some(Refusal::for_now(ANTI_AFFINITY_MISMATCH))
         } else if self.refusing.values().any(has_pods) {
-            Some(Refusal::for_now(REFUSED))
+            Some(Refusal::for_now(EXISTING_ANTI_AFFINITY))
         } else {
             None
         }
@@ -99,30 +105,34 @@ impl<'a> Surroundings<'a> {
 
     /// Counts a pod on the node as one more (1) or one less (-1).
     pub(crate) fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
-        let (view, selects) = (self.view, |term: &Term, look: &Look| {
-            term.selects(look, &self.view.namespaces)
-        });
-        if !self.near.is_empty()
+        let view = self.view;
+        let selects = |term: &Term, labels: &PodLabels| term.selects(labels, &view.namespaces);
+
+        if !self.affinity.is_empty()
             && self
                 .terms
-                .near
+                .affinity
                 .iter()
                 .all(|term| selects(term, &placed.look))
         {
-            self.near.iter_mut().for_each(|tally| tally.add(node, by));
-            self.is_first = is_first(&self.look, &self.terms, &self.near, view);
+            self.affinity
+                .iter_mut()
+                .for_each(|tally| tally.add(node, by));
+            self.is_first = is_first(&self.labels, &self.terms, &self.affinity, view);
         }
-        for (term, tally) in self.terms.apart.iter().zip(&mut self.apart) {
+
+        for (term, tally) in self.terms.anti_affinity.iter().zip(&mut self.anti_affinity) {
             if selects(term, &placed.look) {
                 tally.add(node, by);
             }
         }
+
         for rule in placed
             .rules
             .iter()
             .filter(|rule| rule.effect == Effect::Refuses)
         {
-            if selects(&rule.term, &self.look) {
+            if selects(&rule.term, &self.labels) {
                 let key = rule.term.topology_key.as_str();
                 self.refusing
                     .entry(key)
@@ -133,7 +143,6 @@ impl<'a> Surroundings<'a> {
     }
 
     /// How much the pod and those on nodes attract each other, by topology.
-    #[must_use]
     pub(crate) fn attraction(&self) -> Vec<Tally<'a>> {
         let view = self.view;
         let mut attraction: BTreeMap<&str, Tally<'a>> = BTreeMap::new();
@@ -145,7 +154,8 @@ impl<'a> Surroundings<'a> {
             view.pods_of(term)
                 .for_each(|entry| tally.add_pods(&entry.pods, *weight));
         }
-        for (rule, pods) in view.rules_about(&self.look) {
+
+        for (rule, pods) in view.rules_about(&self.labels) {
             if let Effect::Attracts(weight) = rule.effect {
                 let key = rule.term.topology_key.as_str();
                 let tally = attraction
@@ -160,10 +170,15 @@ impl<'a> Surroundings<'a> {
 
 /// Whether the affinity of the pod is about itself, and no other pod matches it yet. Otherwise, no
 /// such pod could ever be the first.
-fn is_first(look: &Look, terms: &Terms, near: &[Tally<'_>], view: &ClusterView) -> bool {
-    near.iter().all(Tally::is_zero)
+fn is_first(
+    labels: &PodLabels,
+    terms: &AffinityTerms,
+    affinity: &[Tally<'_>],
+    view: &ClusterView,
+) -> bool {
+    affinity.iter().all(Tally::is_zero)
         && terms
-            .near
+            .affinity
             .iter()
-            .all(|term| term.selects(look, &view.namespaces))
+            .all(|term| term.selects(labels, &view.namespaces))
 }
