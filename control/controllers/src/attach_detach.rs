@@ -30,7 +30,7 @@ use crate::cluster::indexes::volume_of;
 const NAME: &str = "attachdetach-controller";
 /// The namespace in the keys of nodes. Those of volumes have none.
 const NODES: &str = "nodes";
-/// An administrator's word that the node is shut down.
+/// The taint by which an administrator states that the node is shut down.
 const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 
 #[derive(Debug)]
@@ -86,24 +86,25 @@ impl Controller for AttachDetach {
         else {
             return plan;
         };
+
         let mut wanted = users(cluster, volume);
-        let (mut steps, mut is_attached) = (Vec::new(), false);
+        let mut steps = Vec::new();
+        let mut is_attached = false;
         for attachment in cluster.attachments.by(&Index::Volume(key.clone())) {
+            // Also one that is being detached: the next node has to wait until it is gone.
             is_attached = true;
             let node = attachment.spec.node_name.as_str();
             if wanted.remove(node).is_some() || attachment.is_terminating() {
                 continue;
             }
-            match cluster
-                .nodes
-                .get(&Key::cluster(node))
-                .map_or(Some(now), |node| detachable_at(node, source, now))
-            {
+            let node = cluster.nodes.get(&Key::cluster(node));
+            match node.map_or(Some(now), |node| detachable_at(node, source, now)) {
                 Some(at) if at <= now => steps.push(detach(attachment)),
                 Some(at) => plan.wake(at),
                 None => {}
             }
         }
+
         let driver = cluster.csi_drivers.get(&Key::cluster(&source.driver));
         if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
             let is_shared = spec
@@ -120,6 +121,7 @@ impl Controller for AttachDetach {
                 is_attached = true;
             }
         }
+
         plan.then(steps);
         plan
     }
@@ -150,7 +152,7 @@ fn report(cluster: &Cluster, name: &str) -> Option<Action> {
                 .as_ref()?;
             Some(unique_name(&source.driver, &source.volume_handle))
         });
-    let attached = BTreeSet::from_iter(attached);
+    let attached: BTreeSet<_> = attached.collect();
 
     let listed = node
         .status
@@ -160,11 +162,10 @@ fn report(cluster: &Cluster, name: &str) -> Option<Action> {
         return None;
     }
 
-    let volumes = Vec::from_iter(
-        attached
-            .iter()
-            .map(|name| json!({"name": name, "devicePath": ""})),
-    );
+    let volumes: Vec<_> = attached
+        .iter()
+        .map(|name| json!({"name": name, "devicePath": ""}))
+        .collect();
     let patch = object::guarded(
         node.as_ref(),
         json!({"status": {"volumesAttached": volumes}}),
@@ -185,6 +186,7 @@ fn users<'a>(cluster: &'a Cluster, volume: &PersistentVolume) -> BTreeMap<&'a st
     let Some(claim) = claim else {
         return BTreeMap::new();
     };
+
     let using = cluster
         .pods
         .by(&Index::Claim(claim.key()))
@@ -213,6 +215,7 @@ fn detachable_at(
     if is_shut_down || !in_use.contains(&unique_name(&source.driver, &source.volume_handle)) {
         return Some(now);
     }
+
     let unready = object::node_condition(node, "Ready").filter(|ready| ready.status != "True")?;
     Some(object::seconds_after(
         unready.last_transition_time.as_ref()?.0,
@@ -236,10 +239,8 @@ fn attach(volume: &Key, source: &CSIPersistentVolumeSource, node: &str) -> Step 
 }
 
 fn detach(attachment: &VolumeAttachment) -> Step {
-    let (target, uid) = (
-        object::target(&Resource::VOLUME_ATTACHMENT, attachment),
-        attachment.uid().to_owned(),
-    );
+    let target = object::target(&Resource::VOLUME_ATTACHMENT, attachment);
+    let uid = attachment.uid().to_owned();
     Action::Delete {
         target,
         uid,

@@ -39,11 +39,11 @@ const SCALED_TO_ZERO: &str = "ScaledToZero";
 #[derive(Debug, Default)]
 pub(crate) struct Autoscalers {
     /// A new leader starts without them.
-    memories: Mutex<BTreeMap<Key, Memory>>,
+    states: Mutex<BTreeMap<Key, State>>,
 }
 
 #[derive(Debug, Default)]
-struct Memory {
+struct State {
     /// Earlier decisions, on which the speed of scaling depends.
     history: History,
     /// The last measurement that was acted on.
@@ -64,9 +64,9 @@ impl Controller for Autoscalers {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
-        let mut memories = self.memories.lock();
+        let mut states = self.states.lock();
         let Some(autoscaler) = cluster.autoscalers.get(key) else {
-            memories.remove(key);
+            states.remove(key);
             return Plan::nothing();
         };
         let measurement = cluster
@@ -76,15 +76,17 @@ impl Controller for Autoscalers {
         let Some(measurement) = measurement else {
             return Plan::nothing();
         };
-        let memory = memories.entry(key.clone()).or_default();
-        if memory
+
+        let state = states.entry(key.clone()).or_default();
+        if state
             .used
             .as_ref()
             .is_some_and(|used| used.autoscaler.uid() != autoscaler.uid())
         {
-            *memory = Memory::default();
+            *state = State::default();
         }
-        let is_used = memory
+
+        let is_used = state
             .used
             .as_ref()
             .is_some_and(|used| Arc::ptr_eq(used, measurement));
@@ -94,6 +96,7 @@ impl Controller for Autoscalers {
             None | Some(Failure::Conflict(_)) => None,
             Some(failure) => is_used.then_some(failure),
         };
+
         Decision {
             cluster,
             autoscaler,
@@ -101,7 +104,7 @@ impl Controller for Autoscalers {
             report: Report::new(autoscaler, now),
             now,
         }
-        .plan(memory, refusal)
+        .plan(state, refusal)
     }
 }
 
@@ -115,10 +118,8 @@ pub(crate) fn forced(
     autoscaler: &HorizontalPodAutoscaler,
     current: i32,
 ) -> Option<(i32, &'static str)> {
-    let (least, most) = (
-        autoscaler.spec.min_replicas.unwrap_or(1),
-        autoscaler.spec.max_replicas,
-    );
+    let least = autoscaler.spec.min_replicas.unwrap_or(1);
+    let most = autoscaler.spec.max_replicas;
     match current {
         0 if !is_scaled_to_zero(autoscaler) => Some((
             0,
@@ -147,9 +148,9 @@ struct Decision<'a> {
 
 impl<'a> Decision<'a> {
     /// `refusal` is how the last plan for the same measurement failed.
-    fn plan(mut self, memory: &mut Memory, refusal: Option<&Failure>) -> Plan {
+    fn plan(mut self, state: &mut State, refusal: Option<&Failure>) -> Plan {
         let measurement = self.measurement;
-        memory.used = Some(measurement.clone());
+        state.used = Some(measurement.clone());
         let scale = match &measurement.scale {
             Ok(scale) => scale,
             Err(why) => {
@@ -162,12 +163,13 @@ impl<'a> Decision<'a> {
                 return self.report.after(Plan::nothing());
             }
         };
-        let Some((desired, reason)) = self.desired(scale, &mut memory.history) else {
+        let Some((desired, reason)) = self.desired(scale, &mut state.history) else {
             return self.report.after(Plan::nothing());
         };
+
         let current = scale.wanted;
         if desired != current {
-            memory.history.record_attempt(current, desired, self.now);
+            state.history.record_attempt(current, desired, self.now);
             if let Some(error) = refusal {
                 let message =
                     format!("the HPA controller was unable to update the target scale: {error}");
@@ -178,6 +180,7 @@ impl<'a> Decision<'a> {
                 return self.report.after(Plan::nothing());
             }
         }
+
         if desired > 0 && (desired != current || is_scaled_to_zero(self.autoscaler)) {
             let message = "the HPA controller did not scale the workload to zero";
             self.report
@@ -187,10 +190,11 @@ impl<'a> Decision<'a> {
         if desired == current {
             return self.report.after(Plan::nothing());
         }
+
         if desired == 0 && !is_scaled_to_zero(self.autoscaler) {
             // The condition comes first, and its write causes the next sync. If a leader died
             // between scaling and writing it, the workload would never wake up.
-            memory.used = None;
+            state.used = None;
             self.report.set(
                 SCALED_TO_ZERO,
                 true,
@@ -199,6 +203,7 @@ impl<'a> Decision<'a> {
             );
             return self.report.after(Plan::nothing());
         }
+
         self.report.event(
             false,
             "SuccessfulRescale",
@@ -209,6 +214,7 @@ impl<'a> Decision<'a> {
         self.report
             .set("AbleToScale", true, "SucceededRescale", message);
         self.report.status["lastScaleTime"] = json!(object::time(self.now));
+
         let patch = json!({"spec": {"replicas": desired}});
         self.report.after(Plan::one(Action::Patch {
             target: scale.target.clone(),
@@ -222,10 +228,12 @@ impl<'a> Decision<'a> {
         let message = "the HPA controller was able to get the target's current scale";
         self.report
             .set("AbleToScale", true, "SucceededGetScale", message);
+
         let current = scale.wanted;
         history.observe(current, self.now);
         self.report.status["currentReplicas"] = current.into();
         self.report.status["currentMetrics"] = json!([]);
+
         if let Some((replicas, why)) = forced(self.autoscaler, current) {
             if replicas == 0 {
                 self.report
@@ -233,6 +241,7 @@ impl<'a> Decision<'a> {
             }
             return Some((replicas, why.to_owned()));
         }
+
         let proposal = self
             .pods(scale)
             .and_then(|pods| self.largest_proposal(scale, pods));
@@ -243,6 +252,7 @@ impl<'a> Decision<'a> {
             format!("the HPA was able to successfully calculate a replica count from {name}");
         self.report
             .set("ScalingActive", true, "ValidMetricFound", message);
+
         let limited = history.limited(
             &self.autoscaler.spec,
             (current, replicas),
@@ -261,7 +271,8 @@ impl<'a> Decision<'a> {
 
     /// The pods of the workload, unless another autoscaler has one of them too.
     fn pods(&mut self, scale: &Scale) -> Result<Vec<&'a Pod>, String> {
-        let (cluster, key) = (self.cluster, self.autoscaler.key());
+        let cluster = self.cluster;
+        let key = self.autoscaler.key();
         let (reason, why) = match &scale.selector {
             Ok(selector) if selector.is_empty() => {
                 let message = "the HPA target's scale is missing a selector";
@@ -292,6 +303,7 @@ impl<'a> Decision<'a> {
                 ),
             ),
         };
+
         self.report.set("ScalingActive", false, reason, &why);
         self.report.event(true, reason, &why);
         Err(why)
@@ -309,7 +321,9 @@ impl<'a> Decision<'a> {
             pods,
             now: self.now,
         };
-        let (mut statuses, mut failures) = (Vec::new(), Vec::new());
+
+        let mut statuses = Vec::new();
+        let mut failures = Vec::new();
         let mut largest: Option<Proposal> = None;
         for (index, metric) in workload.spec.metrics.iter().flatten().enumerate() {
             let samples = self.measurement.metrics.get(index);
@@ -332,6 +346,7 @@ impl<'a> Decision<'a> {
                 }
             }
         }
+
         let counts = format!("{} invalid out of {}", failures.len(), statuses.len());
         self.report.status["currentMetrics"] = statuses.into();
         if let Some(largest) =
@@ -339,6 +354,7 @@ impl<'a> Decision<'a> {
         {
             return Ok(largest);
         }
+
         let (reason, why) = failures
             .first()
             .map_or(("InvalidMetrics", "no metrics are specified"), |(a, b)| {

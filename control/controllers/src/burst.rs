@@ -77,6 +77,7 @@ impl<K: Clone + Ord> Burst<K> {
         if self.due().is_none_or(|due| due > now) {
             return BTreeSet::new();
         }
+
         self.written.clear();
         // The next round begins at once, so that the writes of the released keys count in it.
         self.round_ends = (now < self.pause_at).then(|| now + BURST_ROUND);

@@ -56,6 +56,7 @@ impl Controller for CertificateRequests {
         let Some(request) = cluster.certificate_requests.get(key) else {
             return Plan::nothing();
         };
+
         let expires = expiry(request);
         if expires.is_some_and(|at| at <= now) {
             return Plan::one(Action::Delete {
@@ -66,6 +67,7 @@ impl Controller for CertificateRequests {
                 propagation: None,
             });
         }
+
         let has = |name| condition(request, name).is_some();
         let mut plan = if is_issued(request) || has("Denied") || has("Failed") {
             Plan::nothing()
@@ -89,21 +91,20 @@ fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
             .as_ref()
             .map(|time| time.0)
     };
-    let decided = [
-        updated("Denied"),
-        updated("Failed"),
-        updated("Approved").filter(|_| is_issued(request)),
-    ];
-    let is_undecided = request
-        .status
-        .iter()
-        .flat_map(|status| status.conditions.iter().flatten())
-        .next()
-        .is_none();
-    let pending = [
-        updated("Approved").filter(|_| !is_issued(request)),
-        request.created_at().filter(|_| is_undecided),
-    ];
+
+    let mut decided = vec![updated("Denied"), updated("Failed")];
+    let mut pending = Vec::new();
+    if is_issued(request) {
+        decided.push(updated("Approved"));
+    } else {
+        pending.push(updated("Approved"));
+    }
+    let status = request.status.as_ref();
+    let conditions = status.and_then(|status| status.conditions.as_ref());
+    if conditions.is_none_or(Vec::is_empty) {
+        pending.push(request.created_at());
+    }
+
     let decided = decided.into_iter().flatten().map(|at| at + DECIDED_KEPT);
     let pending = pending.into_iter().flatten().map(|at| at + PENDING_KEPT);
     decided
@@ -167,7 +168,7 @@ fn approve(
         }
     }
 
-    // One permission is asked for in each attempt, in turn.
+    // Either permission suffices, but a plan can only require one. So attempts alternate.
     let asks_for_itself = spec.username.as_deref() == Some(&subject.common_name)
         && attempt.failures.is_multiple_of(2);
     let (permission, message) = if asks_for_itself {
@@ -187,6 +188,7 @@ fn approve(
             "group": KIND.group, "version": "*", "resource": KIND.plural, "subresource": permission, "verb": "create",
         },
     });
+
     let mut plan = Plan::one(Action::RequireAllowed { review });
     let patch = with_condition(request, "Approved", "AutoApproved", message, now);
     plan.then([Action::Patch {

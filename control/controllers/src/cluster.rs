@@ -70,7 +70,6 @@ with_caches!(define_changed);
 
 impl Changed {
     /// The namespace, if an object is new or gone in one.
-    #[must_use]
     pub(crate) fn created_or_deleted_in(&self) -> Option<&str> {
         let Self::Vertex(Change { old, new }) = self else {
             return None;
@@ -141,13 +140,13 @@ impl Default for Cluster {
 }
 
 impl Cluster {
-    #[must_use]
     pub fn new(config: &ControllersConfig) -> Self {
         let mut graph = OwnerGraph::default();
         macro_rules! register {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => { $(graph.add_kind(&$resource);)* };
         }
         with_kinds!(register);
+
         Self {
             pods: ObjectCache::new(indexes::pod),
             nodes: ObjectCache::new(indexes::node),
@@ -205,6 +204,7 @@ impl Cluster {
             .iter()
             .filter(|kind| kind.deletable && kind.resource.namespaced);
         self.namespaced_kinds = Some(deletable.map(|kind| kind.resource.clone()).collect());
+
         let is_served = |resource: &Resource| {
             served
                 .iter()
@@ -223,6 +223,7 @@ impl Cluster {
                     .map(Changed::Vertex),
             );
         }
+
         for resource in served
             .iter()
             .filter(|kind| kind.watchable)
@@ -240,14 +241,12 @@ impl Cluster {
     }
 
     /// Whether all kinds have been listed.
-    #[must_use]
     pub(crate) fn is_listed(&self) -> bool {
         self.is_ready() && self.others.values().all(|is_listed| *is_listed)
     }
 
     /// Whether all kinds that are cached in full have been listed, which suffices for most
     /// controllers.
-    #[must_use]
     pub(crate) fn is_ready(&self) -> bool {
         let mut listed = self.namespaced_kinds.is_some();
         macro_rules! all_listed {
@@ -356,7 +355,6 @@ impl Cluster {
     }
 
     /// When to call [`Self::expire_unconfirmed`].
-    #[must_use]
     pub(crate) fn next_expiry(&self) -> Option<Timestamp> {
         macro_rules! earliest {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -367,7 +365,6 @@ impl Cluster {
     }
 
     /// All objects as unchanged, for a resync.
-    #[must_use]
     pub(crate) fn all_objects(&self) -> Vec<Changed> {
         let mut all = Vec::new();
         macro_rules! collect {
@@ -378,6 +375,7 @@ impl Cluster {
             };
         }
         with_caches!(collect);
+
         let unchanged = |vertex| Change {
             old: Some(Arc::clone(vertex)),
             new: Some(Arc::clone(vertex)),
@@ -389,6 +387,7 @@ impl Cluster {
     /// Updates the graph and the heartbeats, and appends the changes of the graph.
     fn update_derived(&mut self, mut changed: Vec<Changed>, now: Timestamp) -> Vec<Changed> {
         self.heartbeats.advance(now);
+
         let mut vertices = Vec::new();
         for change in &changed {
             macro_rules! update_graph {
@@ -401,6 +400,7 @@ impl Cluster {
                 };
             }
             vertices.extend(with_kinds!(update_graph));
+
             match change {
                 Changed::Lease(Change {
                     new: Some(lease), ..
@@ -414,6 +414,7 @@ impl Cluster {
                 _ => {}
             }
         }
+
         if self.nodes.is_listed() && self.leases.is_listed() {
             self.heartbeats.set_listed();
         }
@@ -430,7 +431,6 @@ pub(crate) const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
 pub(crate) const NODE_LEASES: &str = "kube-node-lease";
 
 /// The volume of the claim with this key.
-#[must_use]
 pub(crate) fn bound_to<'a>(cluster: &'a Cluster, claim: &Key) -> Option<&'a Arc<PersistentVolume>> {
     cluster.volumes.get(&Key::cluster(volumes::volume_name(
         cluster.claims.get(claim)?,

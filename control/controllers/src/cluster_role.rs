@@ -43,10 +43,12 @@ impl Controller for AggregatedRoles {
         else {
             return Plan::nothing();
         };
+
         let rules = gather(cluster, role);
         if rules == normalized(role) {
             return Plan::nothing();
         }
+
         let patch = object::guarded(role.as_ref(), json!({"rules": rules}));
         let target = object::target(&Resource::CLUSTER_ROLE, role.as_ref());
         Plan::one(Action::Patch {

@@ -90,6 +90,7 @@ fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp
         .iter()
         .filter(|job| outcome(job).is_none() && scheduled_at(job).is_some())
         .collect();
+
     if let Some(patch) = object::status_patch(
         &json!(cron_job.status),
         status(cron_job, jobs, &running, now),
@@ -99,13 +100,15 @@ fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp
         // The next decision needs the new status.
         return plan;
     }
+
     if cron_job.is_terminating() {
         return plan;
     }
-    plan.then(forget(cron_job, jobs));
+    plan.then(prune_history(cron_job, jobs));
     if cron_job.spec.suspend == Some(true) || !pods::can_create(cluster, cron_job.namespace()) {
         return plan;
     }
+
     match start(cron_job, &running, now) {
         Ok((steps, next)) => {
             plan.batches.extend(steps);
@@ -124,6 +127,7 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>], now: Tim
         reference.resource_version = None;
         reference
     };
+
     let succeeded = jobs.iter().filter(|job| outcome(job) == Some("Complete"));
     let completed = succeeded.filter_map(|job| {
         job.status
@@ -139,6 +143,7 @@ fn status(cron_job: &CronJob, jobs: &[Arc<Job>], running: &[&Arc<Job>], now: Tim
         .chain(completed)
         .filter(|time| !is_from_wrong_clock(*time, now))
         .max();
+
     json!({
         "active": running.iter().map(reference).collect::<Vec<_>>(),
         "lastScheduleTime": last_schedule(cron_job, jobs, now).map(object::time),
@@ -211,12 +216,13 @@ fn completed(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
 }
 
 /// Deletes the oldest finished Jobs beyond the history limits.
-fn forget(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
+fn prune_history(cron_job: &CronJob, jobs: &[Arc<Job>]) -> Vec<Step> {
     let spec = &cron_job.spec;
     let limits = [
         ("Complete", spec.successful_jobs_history_limit.unwrap_or(3)),
         ("Failed", spec.failed_jobs_history_limit.unwrap_or(1)),
     ];
+
     let surplus = |(kind, limit): (&str, i32)| {
         let finished: Vec<_> = jobs
             .iter()
@@ -260,7 +266,7 @@ type Start = (Vec<Vec<Step>>, Option<Timestamp>);
 /// why the schedule cannot be followed.
 fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<Start, Box<Step>> {
     let spec = &cron_job.spec;
-    let (schedule, zone) = plan_of(cron_job)?;
+    let (schedule, zone) = parse_schedule(cron_job)?;
     let last = cron_job
         .status
         .as_ref()
@@ -273,6 +279,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
     if let Some(deadline) = deadline {
         since = since.max(now.checked_sub(deadline).unwrap_or(since));
     }
+
     let Missed { latest, count } = times::missed(&schedule, &zone, since, now);
     // Not from now on: `@every` counts from the last time.
     let next = times::next(&schedule, &zone, latest.unwrap_or(since));
@@ -282,6 +289,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
             "too many missed start times. Set or decrease .spec.startingDeadlineSeconds or check clock skew".to_owned();
         steps.push(vec![event(cron_job, true, "TooManyMissedTimes", message)]);
     }
+
     let Some(due) = latest.filter(|due| last.is_none_or(|last| *due > last)) else {
         return Ok((steps, next));
     };
@@ -299,6 +307,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
         Some("Replace") => steps.push(running.iter().map(|job| delete(cron_job, job)).collect()),
         _ => {}
     }
+
     steps.push(vec![create(cron_job, due, &zone)]);
     steps.push(vec![patch_status(
         cron_job,
@@ -309,7 +318,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
 }
 
 /// The parsed schedule and its time zone.
-fn plan_of(cron_job: &CronJob) -> Result<(schedule::Schedule, TimeZone), Box<Step>> {
+fn parse_schedule(cron_job: &CronJob) -> Result<(schedule::Schedule, TimeZone), Box<Step>> {
     let text = cron_job.spec.schedule.as_str();
     // Objects of old clusters may have the zone in the schedule.
     let (named, text) = match text
@@ -321,6 +330,7 @@ fn plan_of(cron_job: &CronJob) -> Result<(schedule::Schedule, TimeZone), Box<Ste
             .map_or((None, rest), |(zone, rest)| (Some(zone), rest.trim())),
         None => (cron_job.spec.time_zone.as_deref(), text),
     };
+
     let zone = named.map_or(Ok(TimeZone::UTC), TimeZone::get);
     let zone = zone.map_err(|error| {
         let message = format!("invalid timeZone: {:?}: {error}", named.unwrap_or_default());
@@ -347,6 +357,7 @@ fn create(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Step {
         SCHEDULED_AT.into(),
         format!("{}{offset}", local.strftime("%Y-%m-%dT%H:%M:%S")),
     );
+
     let object = json!({
         "apiVersion": "batch/v1",
         "kind": "Job",
@@ -359,6 +370,7 @@ fn create(cron_job: &CronJob, due: Timestamp, zone: &TimeZone) -> Step {
         },
         "spec": template.spec,
     });
+
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, cron_job),
         component: COMPONENT,

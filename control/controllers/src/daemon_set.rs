@@ -13,7 +13,6 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::{ControllerRevision, DaemonSet};
 use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -61,7 +60,7 @@ impl Controller for DaemonSets {
                     }
                 }
             }
-            Changed::Node(change) if has_moved(change.old.as_deref(), change.new.as_deref()) => {
+            Changed::Node(change) if affects_fit(change.old.as_deref(), change.new.as_deref()) => {
                 keys.extend(cluster.daemon_sets.iter().map(|set| set.key()));
             }
             _ => {}
@@ -88,7 +87,7 @@ impl Controller for DaemonSets {
 }
 
 /// Whether pods may fit a node now that did not before, or the reverse. Heartbeats change neither.
-fn has_moved(old: Option<&Node>, new: Option<&Node>) -> bool {
+fn affects_fit(old: Option<&Node>, new: Option<&Node>) -> bool {
     let taints = |node: &Node| node.spec.as_ref().and_then(|spec| spec.taints.clone());
     match (old, new) {
         (Some(old), Some(new)) => {
@@ -142,10 +141,12 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
         return Plan::nothing();
     };
+
     let pods::claims::Claims { owned, writes } =
         pods::claims::claim(cluster, &KIND, set, &selector, |_| true);
     let mut plan = Plan::nothing();
     plan.then(writes);
+
     let history = Revisions::of(cluster, set);
     let update = match history.latest(
         (&KIND, set),
@@ -159,6 +160,7 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
             return plan;
         }
     };
+
     let probe = nodes::probe(&set.spec.template);
     let view = View {
         set,
@@ -171,15 +173,11 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
         hash: update.label(revisions::HASH_LABEL).unwrap_or_default(),
         now,
     };
+
     if let Some(patch) = object::status_patch(&json!(set.status), status(&view)) {
-        let patch = object::guarded(set, json!({"status": patch}));
-        plan.then([Action::Patch {
-            target: object::target(&KIND, set),
-            subresource: Some("status"),
-            patch,
-        }
-        .into()]);
+        plan.patch_status(&KIND, set, patch);
     }
+
     let ready_at = owned
         .iter()
         .filter_map(|pod| pods::ready_since(pod))
@@ -187,6 +185,8 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     if let Some(at) = ready_at.filter(|at| *at > now).min() {
         plan.wake(at);
     }
+
+    // A rollout only advances once every node has the pods that it should.
     let mut changes = nodes::manage(&view);
     if changes.create_on.is_empty() && changes.delete.is_empty() {
         let wake_at = changes.wake_at;
@@ -196,6 +196,7 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
     if let Some(at) = changes.wake_at {
         plan.wake(at);
     }
+
     plan.then(changes.events);
     let deletions = changes.delete.iter().take(limits::PODS_PER_SYNC_MAX);
     plan.then(deletions.map(|pod| pods::delete(pod, outcome_events(set))));
@@ -206,6 +207,7 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
             &changes.create_on,
         )));
     }
+
     let used = revisions::used(&owned);
     let is_used = |revision: &ControllerRevision| {
         revision.name() == update.name()
@@ -230,6 +232,7 @@ fn by_node(owned: &[Arc<Pod>]) -> BTreeMap<String, Vec<Arc<Pod>>> {
                 .push(Arc::clone(pod));
         }
     }
+
     let age = |pod: &Arc<Pod>| {
         (
             pods::node_name(pod).is_none(),
@@ -262,14 +265,17 @@ fn event(set: &DaemonSet, warning: bool, reason: &'static str, message: String) 
 }
 
 fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> {
-    let (set, namespace) = (view.set, view.set.namespace());
+    let set = view.set;
+    let namespace = view.set.namespace();
     if nodes.is_empty() {
         return Vec::new();
     }
+
     let count = nodes.len().min(pods::copies_per_sync(&set.spec.template));
     let suffixes = Suffixes::new(set.name(), set.uid());
     let seen = cluster.pods.recent_names(namespace, suffixes.prefix());
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));
+
     let create = |(node, name): (&String, &String)| {
         let owner = object::controller_reference(&KIND, set);
         let mut pod = pods::from_template(&set.spec.template, namespace, name, owner);
@@ -287,8 +293,12 @@ fn creations(cluster: &Cluster, view: &View<'_>, nodes: &[String]) -> Vec<Step> 
 }
 
 fn status(view: &View<'_>) -> Value {
-    let (mut desired, mut current, mut misscheduled) = (0, 0, 0);
-    let (mut ready, mut available, mut updated) = (0, 0, 0);
+    let mut desired = 0;
+    let mut current = 0;
+    let mut misscheduled = 0;
+    let mut ready = 0;
+    let mut available = 0;
+    let mut updated = 0;
     for (node, fit) in &view.nodes {
         let first = view.pods_on(node.name()).first();
         if !fit.starts {
@@ -303,6 +313,7 @@ fn status(view: &View<'_>) -> Value {
             updated += i64::from(view.is_updated(pod));
         }
     }
+
     json!({
         "observedGeneration": view.set.metadata.generation,
         "desiredNumberScheduled": desired,

@@ -47,7 +47,7 @@ impl Controller for Deployments {
                         .old
                         .iter()
                         .chain(&change.new)
-                        .filter_map(|set| owner(set)),
+                        .filter_map(|set| set.controlled_by(&KIND)),
                 );
                 if let Some(orphan) = change.new.as_ref().filter(|set| set.controller().is_none()) {
                     let deployments = cluster.deployments.selecting(orphan.as_ref());
@@ -60,14 +60,9 @@ impl Controller for Deployments {
             }
             // A Recreate rollout waits for the last old pod.
             Changed::Pod(change) if change.new.is_none() => {
-                let pod = change.object();
-                let set = pod.controller().filter(|owner| owner.kind == "ReplicaSet");
-                let set = set.and_then(|owner| {
-                    cluster
-                        .replica_sets
-                        .get(&Key::new(pod.namespace(), &owner.name))
-                });
-                keys.extend(set.and_then(|set| owner(set.as_ref())));
+                let set = change.object().controlled_by(&Resource::REPLICA_SET);
+                let set = set.and_then(|key| cluster.replica_sets.get(&key));
+                keys.extend(set.and_then(|set| set.controlled_by(&KIND)));
             }
             _ => {}
         }
@@ -91,13 +86,6 @@ impl Controller for Deployments {
     }
 }
 
-fn owner(set: &ReplicaSet) -> Option<Key> {
-    let owner = set
-        .controller()
-        .filter(|owner| owner.kind == "Deployment")?;
-    Some(Key::new(set.namespace(), &owner.name))
-}
-
 fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Timestamp) -> Plan {
     let (owned, claims) = sets(cluster, deployment);
     if !claims.is_empty() && !deployment.is_terminating() {
@@ -106,13 +94,15 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         plan.then(claims);
         return plan;
     }
+
     let sets = Revisions::of(deployment, owned);
     let goal = goal(deployment);
     let mut plan = Plan::nothing();
     if !deployment.is_terminating() {
         plan.then(roll(cluster, deployment, &sets, &goal, attempt));
-        plan.then(forget(deployment, &sets, &goal));
+        plan.then(prune_history(deployment, &sets, &goal));
     }
+
     let (mut status, deadline) = status::status(deployment, &sets, &goal, attempt, now);
     if let Some(Failure::AlreadyExists(_)) = &attempt.last
         && sets.new.is_none()
@@ -120,20 +110,16 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         // A ReplicaSet of another owner has this name.
         status["collisionCount"] = (status["collisionCount"].as_i64().unwrap_or(0) + 1).into();
     }
+
     // After a write of the Deployment, that of its status would conflict. The next reconcile
     // follows at once.
     let is_annotated = plan.batches.iter().flatten().any(
         |step| matches!(&step.action, Action::Patch { target, .. } if target.resource == KIND),
     );
     if !is_annotated && let Some(patch) = object::status_patch(&json!(deployment.status), status) {
-        let patch = object::guarded(deployment, json!({"status": patch}));
-        plan.then([Action::Patch {
-            target: object::target(&KIND, deployment),
-            subresource: Some("status"),
-            patch,
-        }
-        .into()]);
+        plan.patch_status(&KIND, deployment, patch);
     }
+
     if let Some(at) = deadline {
         plan.wake(at);
     }
@@ -151,12 +137,12 @@ fn selects(selector: Option<&LabelSelector>, set: &ReplicaSet) -> bool {
 /// The Deployment's ReplicaSets, and the writes that adopt matching orphans and release sets that
 /// no longer match.
 fn sets(cluster: &Cluster, deployment: &Deployment) -> (Vec<Arc<ReplicaSet>>, Vec<Step>) {
-    let (selector, us) = (
-        selector(deployment),
-        object::controller_reference(&KIND, deployment),
-    );
+    let selector = selector(deployment);
+    let us = object::controller_reference(&KIND, deployment);
     let is_selected = |set: &ReplicaSet| selects(selector.as_ref(), set);
-    let (mut owned, mut claims) = (Vec::new(), Vec::new());
+
+    let mut owned = Vec::new();
+    let mut claims = Vec::new();
     for set in cluster
         .replica_sets
         .claimable(deployment, selector.as_ref())
@@ -181,9 +167,11 @@ fn goal(deployment: &Deployment) -> Goal {
     let replicas = i64::from(spec.replicas.unwrap_or(1));
     let strategy = spec.strategy.as_ref();
     let is_recreate = strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("Recreate");
-    let rolling = strategy
-        .and_then(|strategy| strategy.rolling_update.as_ref())
-        .filter(|_| !is_recreate);
+    let rolling = match strategy {
+        Some(strategy) if !is_recreate => strategy.rolling_update.as_ref(),
+        _ => None,
+    };
+
     let max_surge = pods::part_of(
         rolling.and_then(|rolling| rolling.max_surge.as_ref()),
         replicas,
@@ -198,6 +186,7 @@ fn goal(deployment: &Deployment) -> Goal {
         // Percentages may round to nothing, and then nothing would ever happen.
         max_unavailable = 1;
     }
+
     let is_paused = spec.paused.unwrap_or(false);
     Goal {
         replicas,
@@ -226,6 +215,7 @@ fn roll(
         old: old_sizes,
         new: new_size,
     } = rollout::next(goal, &old, &new, sets.new.is_some());
+
     let mut steps: Vec<Step> = sets
         .old
         .iter()
@@ -233,6 +223,7 @@ fn roll(
         .filter_map(|(set, size)| scale(deployment, set, size, goal))
         .flatten()
         .collect();
+
     let annotations = revisions::annotations(deployment, sets.number(), goal);
     match &sets.new {
         Some(set) => {
@@ -255,6 +246,7 @@ fn roll(
         }
         None => {}
     }
+
     let number = sets.number().to_string();
     if sets.new.is_some() && deployment.annotation(revisions::REVISION) != Some(&number) {
         let wanted = json!({"metadata": {"annotations": {revisions::REVISION: number}}});
@@ -308,6 +300,7 @@ fn create(
         collisions + i32::from(matches!(attempt.last, Some(Failure::AlreadyExists(_))));
     let hash = pods::names::template_hash(&deployment.spec.template, collisions);
     let object = revisions::new_set(deployment, &hash, size, annotations);
+
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, deployment),
         component: COMPONENT,
@@ -340,6 +333,7 @@ fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> O
         let record = || json!({"metadata": {"annotations": revisions::scale_annotations(goal)}});
         return is_stale.then(|| vec![patch(set, record()).into()]);
     }
+
     let direction = if size > current { "up" } else { "down" };
     let event = EventRecord {
         about: object::reference(&KIND, deployment),
@@ -365,7 +359,7 @@ fn patch(set: &ReplicaSet, patch: serde_json::Value) -> Action {
 }
 
 /// Deletes the oldest empty ReplicaSets beyond the history limit, once the rollout is complete.
-fn forget(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
+fn prune_history(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
     let limit = deployment.spec.revision_history_limit.unwrap_or(10);
     let available = sets
         .new
@@ -375,6 +369,7 @@ fn forget(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
     if !goal.is_paused && i64::from(available) < goal.replicas {
         return Vec::new();
     }
+
     let is_empty = |set: &&Arc<ReplicaSet>| {
         let current = set
             .status
@@ -391,6 +386,7 @@ fn forget(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
         .len()
         .saturating_sub(usize::try_from(limit).unwrap_or(usize::MAX));
     oldest.sort_by_key(|set| revisions::revision(set.as_ref()));
+
     let delete = |set: &Arc<ReplicaSet>| -> Step {
         Action::Delete {
             target: object::target(&Resource::REPLICA_SET, set.as_ref()),

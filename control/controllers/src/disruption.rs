@@ -12,7 +12,6 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -107,10 +106,12 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
     let pods = selector
         .map(|selector| cluster.pods.selected(budget.namespace(), &selector))
         .unwrap_or_default();
+
     let disrupted = disrupted(budget, &pods, now);
     if let Some(first) = disrupted.values().map(|time| time.0).min() {
         plan.wake(first + DELETION_TIMEOUT);
     }
+
     let (status, events) = match expected(cluster, budget, &pods) {
         Ok(expected) => (status(budget, &pods, expected, &disrupted, now), Vec::new()),
         Err(why) => {
@@ -124,17 +125,11 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
             )
         }
     };
+
     if let Some(patch) = object::status_patch(&json!(budget.status), with_removals(budget, status))
     {
         plan.then(events);
-        let patch = object::guarded(budget, json!({"status": patch}));
-        let target = object::target(&KIND, budget);
-        plan.then([Action::Patch {
-            target,
-            subresource: Some("status"),
-            patch,
-        }
-        .into()]);
+        plan.patch_status(&KIND, budget, patch);
     }
     plan
 }
@@ -189,6 +184,7 @@ fn expected(
             healthy,
         });
     }
+
     match &spec.min_available {
         Some(IntOrString::Int(number)) => Ok(Expected {
             pods: i64::try_from(pods.len()).unwrap_or(i64::MAX),
@@ -240,6 +236,7 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
             }),
             _ => None,
         };
+
         let (uid, replicas) =
             found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
         scales.insert(uid, i64::from(replicas.unwrap_or(1)));
@@ -263,6 +260,7 @@ fn status(
     } else {
         0
     };
+
     let (status, reason) = if allowed > 0 {
         ("True", "SufficientPods")
     } else {
@@ -310,18 +308,14 @@ fn with_removals(budget: &PodDisruptionBudget, mut status: Value) -> Value {
     let wanted = status["disruptedPods"]
         .as_object()
         .is_some_and(|wanted| !wanted.is_empty());
-    match (old.filter(|old| !old.is_empty()), wanted) {
-        (None, false) | (Some(_), false) => status["disruptedPods"] = Value::Null,
-        (None, true) => {}
-        (Some(old), true) => {
-            for name in old
-                .keys()
-                .filter(|name| status["disruptedPods"].get(name.as_str()).is_none())
-                .cloned()
-                .collect::<Vec<_>>()
-            {
-                status["disruptedPods"][name] = Value::Null;
-            }
+    if !wanted {
+        status["disruptedPods"] = Value::Null;
+        return status;
+    }
+
+    for name in old.into_iter().flat_map(BTreeMap::keys) {
+        if status["disruptedPods"].get(name).is_none() {
+            status["disruptedPods"][name] = Value::Null;
         }
     }
     status

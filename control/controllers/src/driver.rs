@@ -155,13 +155,12 @@ impl Driver {
                     );
                     self.record(panics::of_change(controller.as_ref(), change));
                 }
+
                 let can_wait = !keys.is_empty() && controller.can_wait(change);
                 for work in keys.drain(..).map(|key| (index, key)) {
-                    if let Some(work) = if can_wait {
-                        self.burst.admit(work)
-                    } else {
-                        Some(work)
-                    } {
+                    if !can_wait {
+                        self.queue.add(work);
+                    } else if let Some(work) = self.burst.admit(work) {
                         self.queue.add(work);
                     }
                 }
@@ -180,10 +179,11 @@ impl Driver {
                 "controllers started"
             );
         }
-        self.burst
-            .release(self.clock.now())
-            .into_iter()
-            .for_each(|work| self.queue.add(work));
+
+        for work in self.burst.release(self.clock.now()) {
+            self.queue.add(work);
+        }
+
         while self.started && self.running.len() < limits::PLANS_AT_ONCE_MAX {
             let now = self.clock.now();
             let Some((shares, (work, attempt))) = self.next_work(now) else {
@@ -212,6 +212,7 @@ impl Driver {
             .get(&key.name)
             .map_or(key, |vertex| &vertex.key)
             .namespace;
+
         let controller = Share {
             name: format!("{index}/"),
             size: limits::PLANS_PER_CONTROLLER_MAX,
@@ -241,6 +242,7 @@ impl Driver {
                 self.report_panic(&work);
                 Plan::nothing()
             });
+
         if let Some(at) = plan.wake_at {
             self.queue.add_at(work.clone(), at);
         }
@@ -248,6 +250,7 @@ impl Driver {
             self.queue.done(work, None, now);
             return;
         }
+
         tracing::trace!(controller = self.controllers[*index].name(), %key, batches = plan.batches.len(), "executing plan");
         let executor = Arc::clone(&self.executors[*index]);
         self.burst.wrote(&work);
@@ -282,6 +285,7 @@ impl Driver {
             };
             self.enqueue(&changed);
         }
+
         if let Some(failure) = &failure {
             self.report(&work, failure);
         }
@@ -320,10 +324,12 @@ impl Driver {
         let now = self.clock.now();
         let changed = self.cluster.expire_unconfirmed(now);
         self.enqueue(&changed);
+
         if now >= self.next_resync {
             self.next_resync = now + limits::RESYNC_PERIOD;
             self.resync = self.cluster.all_objects();
         }
+
         let batch = self
             .resync
             .split_off(self.resync.len().saturating_sub(limits::RESYNC_BATCH));

@@ -35,7 +35,7 @@ pub(crate) struct Slices;
 const MANAGED_BY: &str = "endpointslice.kubernetes.io/managed-by";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 const ZONE: &str = "topology.kubernetes.io/zone";
-const US: &str = "endpointslice-controller.k8s.io";
+const CONTROLLER: &str = "endpointslice-controller.k8s.io";
 const MIRROR: &str = "endpointslicemirroring-controller.k8s.io";
 
 impl Controller for Slices {
@@ -69,10 +69,11 @@ impl Controller for Slices {
                 .for_each(|pod| services_of(cluster, pod, keys)),
             Changed::EndpointSlice(change) => {
                 let slice = change.object();
-                let service = slice
-                    .label(SERVICE_NAME)
-                    .filter(|_| matches!(slice.label(MANAGED_BY), Some(US | MIRROR)));
-                keys.extend(service.map(|service| Key::new(slice.namespace(), service)));
+                if matches!(slice.label(MANAGED_BY), Some(CONTROLLER | MIRROR))
+                    && let Some(service) = slice.label(SERVICE_NAME)
+                {
+                    keys.push(Key::new(slice.namespace(), service));
+                }
             }
             _ => {}
         }
@@ -86,7 +87,7 @@ impl Controller for Slices {
         let Some(service) = cluster.services.get(key) else {
             return Plan::nothing();
         };
-        let mut batches = sync(cluster, service, US, endpoints(cluster, service));
+        let mut batches = sync(cluster, service, CONTROLLER, endpoints(cluster, service));
         batches.extend(sync(
             cluster,
             service,
@@ -135,7 +136,10 @@ fn sync(
         .filter(|slice| !slice.is_terminating())
         .collect();
     let labels = labels(service, manager);
-    let (mut writes, mut surplus, mut kept) = (Vec::new(), Vec::new(), Vec::new());
+
+    let mut writes = Vec::new();
+    let mut surplus = Vec::new();
+    let mut kept = Vec::new();
     for slice in existing {
         let group = group_of(slice);
         let Some(pending) = wanted.get_mut(&group) else {
@@ -151,6 +155,8 @@ fn sync(
         pending.endpoints = rest;
         kept.push((slice, group, own));
     }
+
+    // New endpoints fill the existing slices before any is created.
     for (slice, group, mut endpoints) in kept {
         let pending = wanted.entry(group).or_default();
         let room = limits::ENDPOINTS_PER_SLICE_MAX
@@ -164,12 +170,7 @@ fn sync(
         pending.has_slice = true;
         writes.extend(update(slice, endpoints, None, &labels));
     }
-    let suffixes = Suffixes::new(service.name(), service.uid());
-    let all = || {
-        cluster
-            .endpoint_slices
-            .named(service.namespace(), suffixes.prefix())
-    };
+
     let mut new = Vec::new();
     for (group, pending) in &wanted {
         let chunks = pending.endpoints.chunks(limits::ENDPOINTS_PER_SLICE_MAX);
@@ -178,6 +179,7 @@ fn sync(
             new.push((group, &[]));
         }
     }
+
     // A surplus slice takes the place of a new one, so that clients never see the empty one beside
     // its successor.
     new.retain(|(group, chunk)| {
@@ -195,9 +197,18 @@ fn sync(
         ));
         false
     });
+
     // Existing slices stay current while a finalizer holds the Service. A new one would hold up its
     // deletion.
-    new.retain(|_| !service.is_terminating());
+    if service.is_terminating() {
+        new.clear();
+    }
+    let suffixes = Suffixes::new(service.name(), service.uid());
+    let all = || {
+        cluster
+            .endpoint_slices
+            .named(service.namespace(), suffixes.prefix())
+    };
     let is_taken = |name: &str| all().any(|slice| slice.name() == name);
     let names = suffixes.fresh(all().map(|slice| slice.name()), new.len(), is_taken);
     writes.extend(
@@ -205,6 +216,7 @@ fn sync(
             .zip(&names)
             .map(|((group, chunk), name)| create(service, group, chunk, name, &labels)),
     );
+
     // New addresses appear before old ones vanish.
     let deletions: Vec<Step> = surplus.into_iter().map(|slice| delete(slice)).collect();
     [writes, deletions]
@@ -226,6 +238,7 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
     let Some(selector) = selector(service) else {
         return groups;
     };
+
     let spec = service.spec.clone().unwrap_or_default();
     let publishes_all = spec.publish_not_ready_addresses == Some(true);
     let pods = cluster.pods.labelled(service.namespace(), selector);
@@ -233,6 +246,7 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
         .ip_families
         .filter(|families| !families.is_empty())
         .unwrap_or_else(|| vec!["IPv4".into()]);
+
     for pod in pods.into_iter().filter(|pod| !pods::is_finished(pod)) {
         // The pod of a deleted Node stays ready until it is collected, but no route leads to it.
         let is_orphan = pods::node_name(pod)
@@ -254,6 +268,7 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
                 .push(endpoint);
         }
     }
+
     for family in families {
         if !groups.keys().any(|(other, _)| *other == family) {
             groups.insert((family, Vec::new()), Pending::default());
@@ -269,11 +284,13 @@ fn endpoint(
     service: &str,
     publishes_all: bool,
 ) -> Endpoint {
-    let (is_ready, is_terminating) = (pods::is_ready(pod), pod.is_terminating());
+    let is_ready = pods::is_ready(pod);
+    let is_terminating = pod.is_terminating();
     let mut target_ref = object::reference(&Resource::POD, pod);
     // Both would change without a change of the endpoint.
     target_ref.resource_version = None;
     target_ref.api_version = None;
+
     let node = pods::node_name(pod);
     let zone = node.and_then(|node| {
         let node = cluster.nodes.get(&Key::cluster(node))?;
@@ -281,6 +298,7 @@ fn endpoint(
     });
     let spec = pod.spec.as_ref();
     let hostname = spec.filter(|spec| spec.subdomain.as_deref() == Some(service));
+
     Endpoint {
         addresses: vec![address],
         conditions: Some(EndpointConditions {
@@ -332,6 +350,7 @@ fn labels(service: &Service, manager: &str) -> BTreeMap<String, String> {
     if cluster_ip.is_none_or(|address| address == "None" || address.is_empty()) {
         labels.insert(HEADLESS.into(), String::new());
     }
+
     labels.insert(SERVICE_NAME.into(), service.name().to_owned());
     labels.insert(MANAGED_BY.into(), manager.into());
     labels
@@ -344,7 +363,7 @@ fn update(
     labels: &BTreeMap<String, String>,
 ) -> Option<Step> {
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
-    let mut old = Vec::from_iter(slice.endpoints.iter().flatten());
+    let mut old: Vec<_> = slice.endpoints.iter().flatten().collect();
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     if old.into_iter().eq(&kept)
         && ports.is_none()
@@ -352,6 +371,8 @@ fn update(
     {
         return None;
     }
+
+    // A merge patch has to name the labels that it removes.
     let removed = slice
         .metadata
         .labels
@@ -360,6 +381,7 @@ fn update(
         .filter(|(name, _)| !labels.contains_key(*name));
     let mut patched = json!(labels);
     removed.for_each(|(name, _)| patched[name.as_str()] = serde_json::Value::Null);
+
     let mut patch = object::guarded(
         slice,
         json!({"metadata": {"labels": patched}, "endpoints": kept}),
@@ -383,7 +405,9 @@ fn ports(service: &Service, (_, ports): &Group) -> Vec<EndpointPort> {
         .spec
         .iter()
         .flat_map(|spec| spec.ports.iter().flatten());
-    let app_protocols = BTreeMap::from_iter(declared.map(|port| (&port.name, &port.app_protocol)));
+    let app_protocols: BTreeMap<_, _> = declared
+        .map(|port| (&port.name, &port.app_protocol))
+        .collect();
     let port = |(name, port, protocol): &(Option<String>, i32, String)| EndpointPort {
         name: Some(name.clone().unwrap_or_default()),
         port: Some(*port),

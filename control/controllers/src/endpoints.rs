@@ -58,10 +58,12 @@ impl Controller for ServiceEndpoints {
         if selector(service).is_none() {
             return Plan::nothing();
         }
+
         let (subsets, is_over) = subsets(cluster, service);
         let annotations =
             json!({"endpoints.kubernetes.io/over-capacity": is_over.then_some("truncated")});
         let labels = labels(service);
+
         match cluster.endpoints.get(key) {
             None if service.is_terminating() => Plan::nothing(),
             None => {
@@ -88,9 +90,10 @@ impl Controller for ServiceEndpoints {
                     .iter()
                     .flatten()
                     .map(|(key, _)| (key, None));
-                let labels = BTreeMap::from_iter(
-                    stale.chain(labels.iter().map(|(key, value)| (key, Some(value)))),
-                );
+                let labels: BTreeMap<_, _> = stale
+                    .chain(labels.iter().map(|(key, value)| (key, Some(value))))
+                    .collect();
+
                 let subsets = if subsets.is_empty() {
                     Value::Null
                 } else {
@@ -154,6 +157,7 @@ fn remove(cluster: &Cluster, key: &Key) -> Plan {
     let Some(endpoints) = ours else {
         return Plan::nothing();
     };
+
     let target = object::target(&Resource::ENDPOINTS, endpoints.as_ref());
     // The cache may not have the Service yet.
     let mut plan = Plan::one(Action::RequireAbsent {
@@ -181,24 +185,29 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     let Some(selector) = selector(service) else {
         return (Vec::new(), false);
     };
+
     let spec = service.spec.clone().unwrap_or_default();
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let mut count = 0;
     for pod in cluster.pods.labelled(service.namespace(), selector) {
-        let ready = pods::is_ready(pod) || spec.publish_not_ready_addresses == Some(true);
-        let Some(address) = address(pod, service).filter(|_| pods::is_active(pod)) else {
+        if !pods::is_active(pod) {
+            continue;
+        }
+        let Some(address) = address(pod, service) else {
             continue;
         };
+
         if count == limits::ENDPOINTS_MAX {
             return (finish(groups), true);
         }
         count += 1;
+
         let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
-        let (yes, no) = groups.entry(ports).or_default();
-        if ready {
-            yes.push(address)
+        let (ready, not_ready) = groups.entry(ports).or_default();
+        if pods::is_ready(pod) || spec.publish_not_ready_addresses == Some(true) {
+            ready.push(address);
         } else {
-            no.push(address)
+            not_ready.push(address);
         }
     }
     (finish(groups), false)
@@ -245,18 +254,17 @@ fn address(pod: &Pod, service: &Service) -> Option<EndpointAddress> {
     let (_, ip) = addresses(pod)
         .into_iter()
         .find(|(family, _)| family == primary)?;
-    let service = service.name();
+
     let spec = pod.spec.as_ref()?;
+    let is_subdomain = spec.subdomain.as_deref() == Some(service.name());
     let mut target_ref = object::reference(&Resource::POD, pod);
     // Both would change without a change of the address.
     target_ref.resource_version = None;
     target_ref.api_version = None;
+
     Some(EndpointAddress {
         ip,
-        hostname: spec
-            .hostname
-            .clone()
-            .filter(|_| spec.subdomain.as_deref() == Some(service)),
+        hostname: is_subdomain.then(|| spec.hostname.clone()).flatten(),
         node_name: pods::node_name(pod).map(str::to_owned),
         target_ref: Some(target_ref),
     })
@@ -280,6 +288,7 @@ pub(super) fn resolve(ports: &[ServicePort], pod: &Pod) -> Ports {
             ))
             .or_insert(port.container_port);
     }
+
     let resolve = |port: &ServicePort| {
         let protocol = port.protocol.as_deref().unwrap_or("TCP");
         let number = match &port.target_port {
@@ -311,12 +320,6 @@ pub(crate) fn addresses(pod: &Pod) -> Vec<(String, String)> {
 }
 
 pub(crate) fn family(address: &str) -> Option<String> {
-    Some(
-        if address.parse::<IpAddr>().ok()?.is_ipv4() {
-            "IPv4"
-        } else {
-            "IPv6"
-        }
-        .to_owned(),
-    )
+    let is_ipv4 = address.parse::<IpAddr>().ok()?.is_ipv4();
+    Some(if is_ipv4 { "IPv4" } else { "IPv6" }.to_owned())
 }

@@ -32,11 +32,9 @@ impl Controller for EphemeralVolumes {
             Changed::Pod(change) if change.old.is_none() => {
                 let pod = change.object();
                 let mut volumes = volumes::claims_of(pod).map(|(volume, _)| volume);
-                keys.extend(
-                    volumes
-                        .any(|volume| volume.ephemeral.is_some())
-                        .then(|| pod.key()),
-                );
+                if volumes.any(|volume| volume.ephemeral.is_some()) {
+                    keys.push(pod.key());
+                }
             }
             Changed::PersistentVolumeClaim(change) if change.new.is_none() => {
                 let pods = cluster.pods.by(&Index::Claim(change.object().key()));
@@ -50,6 +48,7 @@ impl Controller for EphemeralVolumes {
         let Some(pod) = cluster.pods.get(key).filter(|pod| pods::is_active(pod)) else {
             return Plan::nothing();
         };
+
         let mut plan = Plan::nothing();
         let volumes = volumes::claims_of(pod).filter_map(|(volume, claim)| {
             let template = volume.ephemeral.as_ref()?.volume_claim_template.as_ref()?;
@@ -91,6 +90,7 @@ fn create(pod: &Pod, volume: &str, claim: &Key, template: &PersistentVolumeClaim
         },
         "spec": template.spec,
     });
+
     let failure = format!("ephemeral volume {volume}: create PVC {}: ", claim.name);
     let outcome_events = OutcomeEvents {
         about: object::reference(&Resource::POD, pod),

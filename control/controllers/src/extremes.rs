@@ -128,6 +128,7 @@ impl World {
                 }
             };
         }
+
         let watched = with_kinds!(watched);
         let mut changed = self.cluster.feed(watched, self.now);
         let key = Key::new(meta(&object, "namespace"), meta(&object, "name"));
@@ -144,6 +145,7 @@ impl World {
                     .feed(measured(autoscaler, &scale, &[answer]), self.now),
             );
         }
+
         if *resource == Resource::SECRET {
             changed.extend(self.cluster.record_write(
                 resource,
@@ -151,6 +153,7 @@ impl World {
                 self.now,
             ));
         }
+
         self.stored.insert(
             Target::new(
                 resource.clone(),
@@ -231,18 +234,21 @@ impl World {
     }
 
     fn schedule(self) {
-        let (cluster, mut view) = (self.cluster, ClusterView::default());
-        (view.namespaces, view.budgets) = (cluster.namespaces, cluster.budgets);
-        (view.owners.services, view.owners.replica_sets) = (cluster.services, cluster.replica_sets);
-        (
-            view.owners.stateful_sets,
-            view.owners.replication_controllers,
-        ) = (cluster.stateful_sets, cluster.replication_controllers);
-        (view.storage.claims, view.storage.volumes) = (cluster.claims, cluster.volumes);
-        (view.storage.classes, view.storage.csi_nodes) =
-            (cluster.storage_classes, cluster.csi_nodes);
-        (view.storage.csi_drivers, view.storage.capacities) =
-            (cluster.csi_drivers, cluster.capacities);
+        let cluster = self.cluster;
+        let mut view = ClusterView::default();
+        view.namespaces = cluster.namespaces;
+        view.budgets = cluster.budgets;
+        view.owners.services = cluster.services;
+        view.owners.replica_sets = cluster.replica_sets;
+        view.owners.stateful_sets = cluster.stateful_sets;
+        view.owners.replication_controllers = cluster.replication_controllers;
+        view.storage.claims = cluster.claims;
+        view.storage.volumes = cluster.volumes;
+        view.storage.classes = cluster.storage_classes;
+        view.storage.csi_nodes = cluster.csi_nodes;
+        view.storage.csi_drivers = cluster.csi_drivers;
+        view.storage.capacities = cluster.capacities;
+
         cluster
             .nodes
             .iter()
@@ -250,6 +256,7 @@ impl World {
         for pod in cluster.pods.iter() {
             view.update(pod, false);
         }
+
         for pod in cluster
             .pods
             .iter()

@@ -50,6 +50,7 @@ impl Controller for GarbageCollector {
                 .is_some_and(|owner| owner.terminating)
         });
         keys.extend(waiting.map(|owner| Key::cluster(&owner.uid)));
+
         let is_present = |owner: &OwnerReference, vertex: &Vertex| {
             matches!(
                 owner_state(&cluster.graph, vertex, owner),
@@ -77,6 +78,7 @@ impl Controller for GarbageCollector {
         let Some(vertex) = graph.get(&key.name) else {
             return Plan::nothing();
         };
+
         if vertex.terminating && !cluster.is_listed() {
             // Dependents of a kind that is not listed yet would be missed.
             return Plan {
@@ -84,6 +86,7 @@ impl Controller for GarbageCollector {
                 ..Plan::nothing()
             };
         }
+
         if vertex.terminating && vertex.has_finalizer(ORPHAN) {
             orphan_dependents(graph, vertex)
         } else if vertex.waits_for_dependents() {
@@ -116,11 +119,13 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     let is_blocking =
         |dependent: &&Vertex| blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid);
     let mut blocking = graph.dependents(&owner.uid).filter(is_blocking).peekable();
+
     let mut plan = Plan::nothing();
     if blocking.peek().is_none() {
         plan.then([drop_finalizer(owner, FOREGROUND)]);
         return plan;
     }
+
     for dependent in blocking.filter(|d| !d.terminating) {
         let others = dependent.owners.iter().filter(|o| *o.uid != *owner.uid);
         let has_other = others
@@ -151,7 +156,8 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
 /// The uids of the objects whose foreground deletion waits for this one, directly or through
 /// others.
 fn waiting_for<'a>(graph: &'a OwnerGraph, vertex: &'a Vertex) -> BTreeSet<&'a str> {
-    let (mut found, mut open) = (BTreeSet::new(), vec![vertex]);
+    let mut found = BTreeSet::new();
+    let mut open = vec![vertex];
     while let Some(dependent) = open.pop() {
         let blocked = dependent
             .owners
@@ -175,7 +181,8 @@ fn blocks(dependent: &Vertex, owner_uid: &str) -> bool {
 /// Deletes an object without living owners, and removes references to absent ones.
 fn check_owners(graph: &OwnerGraph, vertex: &Vertex) -> Plan {
     let mut plan = Plan::nothing();
-    let (mut present, mut waiting) = (Vec::new(), Vec::new());
+    let mut present = Vec::new();
+    let mut waiting = Vec::new();
     let mut absent: Vec<&OwnerReference> = Vec::new();
     let mut checks: Vec<Step> = Vec::new();
     let mut warnings: Vec<Step> = Vec::new();
@@ -201,10 +208,12 @@ fn check_owners(graph: &OwnerGraph, vertex: &Vertex) -> Plan {
             OwnerState::UnknownKind => return plan,
         }
     }
+
     if absent.is_empty() && (waiting.is_empty() || present.is_empty()) {
         // Nothing to do, or handled when the owner is reconciled.
         return plan;
     }
+
     plan.then(warnings);
     plan.then(checks);
     if !present.is_empty() {
@@ -247,6 +256,7 @@ fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> O
             OwnerState::Present
         };
     }
+
     if graph.was_deleted(&owner.uid) {
         return OwnerState::Deleted;
     }
@@ -315,6 +325,7 @@ fn invalid_owner(vertex: &Vertex, owner: &OwnerReference) -> Step {
         uid: Some(vertex.uid.to_string()),
         ..ObjectReference::default()
     };
+
     let OwnerReference {
         api_version,
         kind,

@@ -1,6 +1,6 @@
 //! The Gateway API, for GatewayClasses with the controller `kontiki/gateway`.
 //!
-//! A Gateway gets a Service of type `LoadBalancer`, which each node leads to its own proxy, and a
+//! A Gateway gets a Service of type `LoadBalancer`, which each node DNATs to its own proxy, and a
 //! Secret that tells the proxies about its [`listeners`] and [`routes`]. Keys have the form
 //! `KIND/NAME`.
 
@@ -47,6 +47,7 @@ impl Controller for Gateways {
         if !is_relevant {
             return;
         }
+
         let key = |kind: &str, of: Key| Key::new(of.namespace, format!("{kind}/{}", of.name));
         keys.extend(
             cluster
@@ -69,17 +70,20 @@ impl Controller for Gateways {
                 ..Plan::nothing()
             };
         }
+
         let (kind, name) = key.name.split_once('/').unwrap_or_default();
         let key = Key::new(&key.namespace, name);
         if kind == "Secret" {
             return serve::withdraw(cluster, &key);
         }
+
         let Some((resource, objects)) = cache(cluster, kind) else {
             return Plan::nothing();
         };
         let Some(object) = objects.get(&key).filter(|object| !object.is_terminating()) else {
             return Plan::nothing();
         };
+
         let report = Report {
             generation: object.metadata.generation,
             now,
@@ -95,11 +99,10 @@ impl Controller for Gateways {
             CLASS | GATEWAY => return plan,
             _ => routes::status(cluster, kind, object, report),
         };
+
         if object::status_patch(&object.status, status.clone()).is_some() {
-            let (target, patch) = (
-                object::target(resource, &**object),
-                object::guarded(&**object, json!({"status": status})),
-            );
+            let target = object::target(resource, &**object);
+            let patch = object::guarded(&**object, json!({"status": status}));
             plan.then([Action::Patch {
                 target,
                 subresource: Some("status"),
@@ -182,6 +185,7 @@ fn permit(
         items(&grant.spec, "/from").iter().any(is_from)
             && items(&grant.spec, "/to").iter().any(is_to)
     };
+
     match to.namespace == from.namespace()
         || all(cluster, GRANT).any(|grant| grant.namespace() == to.namespace && permits(grant))
     {

@@ -10,11 +10,12 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::object;
-use kontiki_informers::object::{Object, node_condition};
+use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_rules::ingress::{self, OwnClasses, SOCKETS_ANNOTATION};
 use serde_json::{Value, json};
 
+use super::cluster::nodes::ready_status;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, Plan};
@@ -53,6 +54,7 @@ impl Controller for Ingresses {
         if !classes.serve(ingress) {
             return Plan::nothing();
         }
+
         let mut by_address: BTreeMap<IpAddr, BTreeSet<u16>> = BTreeMap::new();
         for socket in cluster.nodes.iter().flat_map(|node| sockets(node)) {
             by_address
@@ -68,6 +70,7 @@ impl Controller for Ingresses {
             json!({"ip": address, "ports": ports})
         };
         let wanted: Vec<Value> = by_address.iter().map(point).collect();
+
         let current = ingress
             .status
             .as_ref()
@@ -81,6 +84,7 @@ impl Controller for Ingresses {
         if current.unwrap_or_default() == wanted {
             return Plan::nothing();
         }
+
         let patch = object::guarded(
             ingress.as_ref(),
             json!({"status": {"loadBalancer": {"ingress": wanted}}}),
@@ -96,13 +100,10 @@ impl Controller for Ingresses {
 
 /// Where a node serves Ingresses, if it is alive.
 fn sockets(node: &Node) -> BTreeSet<SocketAddr> {
-    let is_ready =
-        node_condition(node, "Ready").is_some_and(|condition| condition.status == "True");
-    let named = node
-        .annotation(SOCKETS_ANNOTATION)
-        .filter(|_| is_ready)
-        .unwrap_or_default();
-    ingress::sockets(named).collect()
+    match node.annotation(SOCKETS_ANNOTATION) {
+        Some(named) if ready_status(node) == "True" => ingress::sockets(named).collect(),
+        _ => BTreeSet::new(),
+    }
 }
 
 #[cfg(test)]

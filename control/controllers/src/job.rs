@@ -49,7 +49,6 @@ pub(crate) struct Jobs {
 }
 
 impl Jobs {
-    #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             backoff: Backoff::new(config.job_backoff, config.job_backoff_max),
@@ -195,6 +194,7 @@ impl Jobs {
             plan.then(claims);
             return plan;
         }
+
         let pods: Vec<Arc<Pod>> = cluster
             .pods
             .by(&Index::Controller(job.uid().to_owned()))
@@ -211,6 +211,7 @@ impl Jobs {
         if finished(&old).is_some() {
             return clean_up(&view);
         }
+
         let mut plan = Plan::nothing();
         let mut status = old.clone();
         let mut events = Vec::new();
@@ -221,6 +222,7 @@ impl Jobs {
         set_counts(&view, &mut status);
         verdict::finish(&view, &mut status, &mut events);
 
+        // The status comes first: a pod loses its finalizer only once it is recorded there.
         let retired = retired::update(&view, &work);
         if status != old || retired.is_some() {
             plan.then([status_write(job, &status, retired)]);
@@ -228,6 +230,7 @@ impl Jobs {
         plan.then(events);
         plan.then(tracking::release(&view, &status, &tally));
         plan.batches.extend(work.batches);
+
         let wake_ups = [verdict::deadline(&view, &status), work.wake_at]
             .into_iter()
             .flatten();
@@ -273,6 +276,7 @@ fn start_or_suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<St
         status.start_time = None;
         return;
     }
+
     if was_suspended {
         set_condition(
             status,
@@ -358,6 +362,7 @@ fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step 
         "terminating": terminating,
         "uncountedTerminatedPods": uncounted,
     }});
+
     if let Some(names) = retired {
         patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
     }
@@ -392,6 +397,7 @@ fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> P
         }
         writes.push(pods::remove_finalizer(pod, FINALIZER).into());
     }
+
     checks.dedup();
     plan.then(checks.into_iter().map(Step::from));
     plan.then(writes);

@@ -39,6 +39,7 @@ impl Controller for TokenCleaner {
         else {
             return Plan::nothing();
         };
+
         let due = object::seconds_after(expires, limits::EXPIRED_TOKEN_KEPT_S);
         if due > now {
             return Plan {
@@ -46,6 +47,7 @@ impl Controller for TokenCleaner {
                 ..Plan::nothing()
             };
         }
+
         Plan::one(Action::Delete {
             target: object::target(&Resource::SECRET, secret.as_ref()),
             uid: secret.uid().to_owned(),

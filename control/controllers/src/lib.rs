@@ -99,7 +99,6 @@ impl ClientFactory {
         Self(Arc::new(client_of))
     }
 
-    #[must_use]
     pub fn client(&self, name: &str) -> kube::Client {
         (self.0)(name)
     }
@@ -179,7 +178,7 @@ pub async fn lead(
 ) {
     crate::watchdog::feed_now(watchdog);
 
-    // After a jump of the clock, as at the end of a suspend, that no longer holds.
+    // Only the first run gets it: a jump of the clock may be the end of a suspend.
     let mut steady_revision = config.steady_revision;
     let run = |clock, stop| {
         let config = ControllersConfig {
@@ -292,7 +291,7 @@ async fn run_with(
 
     tokio::join!(
         driver.run(controller_events, shutdown.clone()),
-        run_apart(scheduler, Arc::clone(&wants_feed), watchdog.clone()),
+        run_in_own_task(scheduler, Arc::clone(&wants_feed), watchdog.clone()),
         shutdown.run_until_cancelled(supervise),
     );
     tasks.shutdown().await;
@@ -300,7 +299,7 @@ async fn run_with(
 
 /// Runs an event loop in a task of its own, which feeds the watchdog on request. Its panic is the
 /// caller's, and it ends with the caller.
-async fn run_apart(
+async fn run_in_own_task(
     event_loop: impl Future<Output = ()> + Send + 'static,
     wants_feed: Arc<Notify>,
     watchdog: Watchdog,
@@ -323,7 +322,7 @@ async fn run_apart(
     }
 }
 
-/// Those that decide which pods exist, and what they can mount.
+/// The controllers that decide which pods exist, and what they can mount.
 pub fn of_workloads(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
     vec![
         Box::new(replication::Replication::<ReplicationController>::default()),
@@ -397,7 +396,7 @@ mod tests {
 
     #[tokio::test]
     async fn the_panic_of_a_loop_that_runs_apart_ends_the_caller() {
-        let running = run_apart(
+        let running = run_in_own_task(
             async { panic!("a bug") },
             Arc::default(),
             Watchdog::default(),

@@ -86,6 +86,7 @@ impl Controller for LoadBalancers {
         else {
             return Plan::nothing();
         };
+
         let outcome = self.addresses(cluster, service);
         let wanted = outcome.clone().unwrap_or_default();
         let old = service
@@ -94,24 +95,25 @@ impl Controller for LoadBalancers {
             .and_then(|status| status.conditions.as_deref())
             .unwrap_or_default();
         let announced = old.iter().find(|condition| condition.type_ == ANNOUNCED);
-        let pooled = wanted
-            .first()
-            .filter(|_| !self.pool.is_empty())
-            .and_then(|address| address.parse().ok());
+        let pooled = match wanted.first() {
+            Some(address) if !self.pool.is_empty() => address.parse().ok(),
+            _ => None,
+        };
         let announce = pooled.map(|address| {
             announcement(&pool::announcers(cluster, service, address), announced, now)
         });
+
         let mut plan = Plan::nothing();
         if ingress(service) != wanted || announced != announce.as_ref() {
             let points: Vec<Value> = wanted
                 .iter()
                 .map(|ip| json!({"ip": ip, "ipMode": "VIP"}))
                 .collect();
-            let conditions = Vec::from_iter(
-                old.iter()
-                    .filter(|condition| condition.type_ != ANNOUNCED)
-                    .chain(&announce),
-            );
+            let conditions: Vec<_> = old
+                .iter()
+                .filter(|condition| condition.type_ != ANNOUNCED)
+                .chain(&announce)
+                .collect();
             let status = json!({
                 "loadBalancer": {"ingress": (!points.is_empty()).then_some(points)},
                 "conditions": (!conditions.is_empty()).then_some(conditions),
@@ -124,6 +126,7 @@ impl Controller for LoadBalancers {
                 patch,
             });
         }
+
         let (reason, message) = match outcome {
             Err(why) => ("SyncLoadBalancerFailed", why),
             Ok(_) if !wanted.is_empty() && ingress(service).is_empty() => {
@@ -132,7 +135,8 @@ impl Controller for LoadBalancers {
             Ok(_) => return plan,
         };
         let about = object::reference(&Resource::SERVICE, service.as_ref());
-        let (component, warning) = (self.name(), outcome.is_err());
+        let component = self.name();
+        let warning = outcome.is_err();
         plan.then([Step::from(EventRecord {
             about,
             component,
@@ -161,6 +165,7 @@ impl LoadBalancers {
         }) {
             return Err("load balancers have IPv4 addresses, but spec.ipFamilies lacks IPv4");
         }
+
         if !self.pool.is_empty() {
             return Ok([pool::address(&self.pool, cluster, service)?.to_string()].into());
         }
@@ -179,6 +184,7 @@ fn announcement(nodes: &[&str], old: Option<&Condition>, now: Timestamp) -> Cond
     if messages.is_empty() {
         messages.push("no ready node can serve the address".to_owned());
     }
+
     old.filter(|old| messages.contains(&old.message))
         .cloned()
         .unwrap_or_else(|| Condition {

@@ -73,7 +73,8 @@ impl QueueMetrics {
         let Some(since) = self.since.get_mut(work) else {
             return;
         };
-        let (name, now) = (self.names[work.0], Instant::now());
+        let name = self.names[work.0];
+        let now = Instant::now();
         DEPTH.add([name], -1.0);
         WAIT.observe([name], (now - std::mem::replace(since, now)).as_secs_f64());
     }

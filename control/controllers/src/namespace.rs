@@ -32,6 +32,7 @@ impl Controller for Namespaces {
         if let Changed::Namespace(change) = changed {
             keys.push(change.object().key());
         }
+
         // The plan and the conditions depend only on what exists, what is terminating, and what
         // holds it.
         let Changed::Vertex(change) = changed else {
@@ -42,6 +43,7 @@ impl Controller for Namespaces {
         {
             return;
         }
+
         let key = Key::cluster(&change.object().key.namespace);
         if cluster
             .namespaces
@@ -74,6 +76,7 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
     let name = namespace.name();
     let mut plan = Plan::nothing();
     let remaining: Vec<&Vertex> = cluster.graph.in_namespace(name).collect();
+
     let conditions = conditions(namespace, &remaining, attempt, now);
     if namespace
         .status
@@ -81,15 +84,13 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
         .and_then(|s| s.conditions.as_ref())
         != conditions.as_ref()
     {
-        let patch = object::guarded(namespace, json!({"status": {"conditions": conditions}}));
-        let target = object::target(&Resource::NAMESPACE, namespace);
-        plan.then([Action::Patch {
-            target,
-            subresource: Some("status"),
-            patch,
-        }
-        .into()]);
+        plan.patch_status(
+            &Resource::NAMESPACE,
+            namespace,
+            json!({"conditions": conditions}),
+        );
     }
+
     if remaining.is_empty() {
         let kinds = cluster.namespaced_kinds.iter().flatten().cloned();
         plan.then(kinds.map(|resource| {
@@ -102,6 +103,7 @@ fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Times
         plan.then([finalize(namespace)]);
         return plan;
     }
+
     let (pods, others): (Vec<&Vertex>, Vec<&Vertex>) =
         remaining.iter().partition(|v| *v.resource == Resource::POD);
     let next = if pods.is_empty() { others } else { pods };
@@ -126,6 +128,7 @@ fn finalize(namespace: &Namespace) -> Step {
         .iter()
         .flat_map(|s| s.finalizers.iter().flatten());
     let remaining: Vec<&String> = held.filter(|f| *f != "kubernetes").collect();
+
     let mut object: Value =
         serde_json::to_value(namespace).expect("a namespace can be written as JSON");
     object["apiVersion"] = "v1".into();
@@ -161,6 +164,7 @@ fn conditions(
             *finalizers.entry(finalizer).or_default() += 1;
         }
     }
+
     let content: Vec<String> = counts
         .iter()
         .map(|(kind, n)| format!("{kind} has {n} resource instances"))
@@ -176,6 +180,7 @@ fn conditions(
     let error = failed
         .map(|f| format!("Failed to delete all resource types, 1 remaining: {f}"))
         .unwrap_or_default();
+
     let facts = [
         (
             "NamespaceDeletionDiscoveryFailure",
@@ -229,6 +234,7 @@ fn conditions(
             ),
         ),
     ];
+
     let old = namespace
         .status
         .as_ref()
@@ -238,6 +244,7 @@ fn conditions(
     if old.is_empty() && facts.iter().all(|(_, holds, ..)| !holds) {
         return None;
     }
+
     let conditions: Vec<NamespaceCondition> = facts
         .into_iter()
         .map(|(kind, holds, bad, good)| {

@@ -26,8 +26,8 @@ mod replicas;
 
 const COMPONENT: &str = "node-controller";
 
-/// From when the node's failure may cost pods; `None` if it is ready. A time after `now` means: ask
-/// again then.
+/// From when the node's failure may evict pods; `None` if it is ready. A time after `now` means:
+/// ask again then.
 ///
 /// A taint alone does not say so. It outlasts an outage of the control plane, during which the node
 /// may have recovered.

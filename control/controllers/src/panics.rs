@@ -17,7 +17,6 @@ use super::controller::Controller;
 ///
 /// Keys have no kind, and a Deployment often has the name of its Service. The object is the one
 /// whose change would make the controller work on this key.
-#[must_use]
 pub(super) fn of_key(
     cluster: &Cluster,
     controller: &dyn Controller,
@@ -32,6 +31,7 @@ pub(super) fn of_key(
         };
     }
     with_kinds!(collect);
+
     let leads_to_key = |change: &&Changed| {
         let mut keys = Vec::new();
         contained(|| controller.affected(cluster, change, &mut keys));
@@ -57,7 +57,6 @@ pub(super) fn of_key(
 }
 
 /// For a panic while the controller looked at a change.
-#[must_use]
 pub(super) fn of_change(controller: &dyn Controller, change: &Changed) -> Option<EventRecord> {
     macro_rules! about {
         ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {

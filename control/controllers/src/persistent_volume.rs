@@ -62,6 +62,7 @@ impl Controller for PersistentVolumes {
                         .chain(&change.new)
                         .filter_map(|volume| volumes::claimant(volume)),
                 );
+
                 let wants = |claim: &&Arc<PersistentVolumeClaim>| {
                     volumes::wanted_class(claim).unwrap_or_default() == volumes::class_name(volume)
                 };
@@ -98,6 +99,7 @@ impl Controller for PersistentVolumes {
                         .is_some_and(|claim| !volumes::is_bound(claim))
                 };
                 keys.extend(claims.map(|(_, key)| key).filter(is_pending));
+
                 let used = change
                     .new
                     .iter()

@@ -11,7 +11,10 @@ use std::borrow::Cow;
 use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::object::{self, Object};
+use kontiki_informers::resource::Resource;
 use kontiki_rules::events::EventRecord;
+use serde_json::{Value, json};
 
 /// Kubernetes events that report the outcome of an action.
 #[derive(Clone, Debug, PartialEq)]
@@ -54,7 +57,6 @@ pub struct Plan {
 }
 
 impl Plan {
-    #[must_use]
     pub(crate) fn nothing() -> Self {
         Self::default()
     }
@@ -71,6 +73,16 @@ impl Plan {
         if !batch.is_empty() {
             self.batches.push(batch);
         }
+    }
+
+    /// Appends a merge patch of the object's status, which fails if the object has changed.
+    pub(crate) fn patch_status(&mut self, kind: &Resource, object: &impl Object, status: Value) {
+        let action = Action::Patch {
+            target: object::target(kind, object),
+            subresource: Some("status"),
+            patch: object::guarded(object, json!({"status": status})),
+        };
+        self.then([action.into()]);
     }
 
     /// Schedules another reconcile, unless an earlier one is scheduled.

@@ -47,6 +47,7 @@ impl Controller for PodGarbageCollector {
                 let is_stray =
                     |pod: &&Arc<Pod>| has_node(pod).map_or(pod.is_terminating(), |exists| !exists);
                 keys.extend(change.new.iter().filter(is_stray).map(|pod| pod.key()));
+
                 let finishes = change.new.as_ref().is_some_and(|p| pods::is_finished(p));
                 if finishes && cluster.pods.count(&Index::Finished) > self.terminated_max {
                     keys.push(Key::cluster(FINISHED));
@@ -66,6 +67,7 @@ impl Controller for PodGarbageCollector {
         if key.namespace.is_empty() {
             return self.delete_surplus(cluster);
         }
+
         let Some(pod) = cluster.pods.get(key) else {
             return Plan::nothing();
         };
@@ -87,6 +89,7 @@ impl PodGarbageCollector {
         let mut finished: Vec<&Arc<Pod>> = cluster.pods.by(&Index::Finished).collect();
         let surplus = finished.len().saturating_sub(self.terminated_max);
         finished.sort_by_key(|p| (p.created_at(), p.key()));
+
         let mut plan = Plan::nothing();
         plan.then(
             finished
@@ -109,12 +112,14 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
     });
     let Some(seen) = seen else {
         // The grace period starts with this condition, so a new leader continues it.
-        let (reason, message) = ("DeletionByPodGC", "PodGC: node no longer exists");
+        let reason = "DeletionByPodGC";
+        let message = "PodGC: node no longer exists";
         plan.then([
             pods::set_condition(pod, "DisruptionTarget", "True", reason, message, now).into(),
         ]);
         return plan;
     };
+
     let due = seen.last_transition_time.as_ref().map_or(now, |t| t.0) + limits::ORPHANED_POD_GRACE;
     if due > now {
         return Plan {
@@ -122,6 +127,7 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
             ..Plan::nothing()
         };
     }
+
     if !pods::is_finished(pod) {
         // The owner has to count the pod as failed.
         plan.then([Step::from(pods::patch(

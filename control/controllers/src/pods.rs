@@ -28,7 +28,6 @@ pub(crate) mod names;
 
 /// Whether two pod templates differ at most in empty values, such as `readOnly: false`, or in how
 /// quantities are spelt. Any write normalises those, but stored objects may still have them.
-#[must_use]
 pub(crate) fn is_same_template(a: &Value, b: &Value) -> bool {
     let type_ = catalog::kind("", "podtemplates")
         .type_ref()
@@ -67,6 +66,7 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<
             .map(|c| c.restart_count)
             .max()
             .unwrap_or(0);
+
         // Negated, so that later times sort first.
         let recent = |at: Option<Timestamp>| at.map_or(i64::MIN, |t| -t.as_second());
         (
@@ -82,7 +82,6 @@ pub(crate) fn sort_for_deletion(pods: &mut [Arc<Pod>], pods_per_node: &BTreeMap<
 }
 
 /// Number of pods on each node.
-#[must_use]
 pub(crate) fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
     let mut counts = BTreeMap::new();
     for node in pods.iter().filter_map(|p| node_name(p)) {
@@ -92,7 +91,6 @@ pub(crate) fn per_node(pods: &[Arc<Pod>]) -> BTreeMap<String, usize> {
 }
 
 /// A number, or a percentage of `total`.
-#[must_use]
 pub(crate) fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) -> i64 {
     match value {
         None => 0,
@@ -119,7 +117,6 @@ pub(crate) fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
     }
 }
 
-#[must_use]
 pub(crate) fn from_template(
     template: &PodTemplateSpec,
     namespace: &str,
@@ -151,6 +148,7 @@ pub(crate) fn create(pod: &Pod, outcome_events: OutcomeEvents) -> Step {
         map.insert("apiVersion".into(), "v1".into());
         map.insert("kind".into(), "Pod".into());
     }
+
     let action = Action::Create {
         resource: Resource::POD,
         namespace: pod.namespace().to_owned(),
@@ -270,13 +268,11 @@ pub(crate) fn adopt(pod: &Pod, owner: &OwnerReference) -> Action {
     patch(pod, None, json!({"metadata": {"ownerReferences": owners}}))
 }
 
-#[must_use]
 pub(crate) fn is_taken(cluster: &Cluster, namespace: &str, name: &str) -> bool {
     cluster.pods.get(&Key::new(namespace, name)).is_some()
 }
 
 /// Nothing can be created in a terminating namespace.
-#[must_use]
 pub(crate) fn can_create(cluster: &Cluster, namespace: &str) -> bool {
     cluster
         .namespaces
@@ -285,7 +281,6 @@ pub(crate) fn can_create(cluster: &Cluster, namespace: &str) -> bool {
 }
 
 /// Limits the number of pods created or deleted in one reconcile.
-#[must_use]
 pub(crate) fn per_sync(wanted: i64) -> usize {
     usize::try_from(wanted)
         .unwrap_or(0)
@@ -293,7 +288,6 @@ pub(crate) fn per_sync(wanted: i64) -> usize {
 }
 
 /// How many objects one reconcile may create if each has a copy of `template`.
-#[must_use]
 pub(crate) fn copies_per_sync(template: &impl serde::Serialize) -> usize {
     let size = serde_json::to_vec(template)
         .expect("a template can be written as JSON")

@@ -47,6 +47,7 @@ impl Controller for PolicyStatus {
         let Some(policy) = cluster.validating_policies.get(key) else {
             return Plan::nothing();
         };
+
         let observed = policy
             .status
             .as_ref()

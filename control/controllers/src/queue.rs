@@ -95,6 +95,7 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
             self.entries.entry(key.clone()).or_default().timer = None;
             self.add(key);
         }
+
         let key = self.ready.pop_front()?;
         let entry = self
             .entries
@@ -113,6 +114,7 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
         entry.running = false;
         self.observer.done(&key, failure.is_some());
         let dirty = std::mem::take(&mut entry.dirty);
+
         match failure {
             None => entry.attempt = Attempt::default(),
             Some(failure) => {
@@ -122,6 +124,7 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
                 self.add_at(key.clone(), now + delay);
             }
         }
+
         if dirty {
             self.add(key.clone());
         }
@@ -132,7 +135,6 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
     }
 
     /// When the next scheduled key is due.
-    #[must_use]
     pub(crate) fn next_timer(&self) -> Option<Timestamp> {
         self.timers.first().map(|(at, _)| *at)
     }

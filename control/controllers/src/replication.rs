@@ -12,7 +12,7 @@ use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::action::Failure;
 use kontiki_informers::object;
 use kontiki_informers::object::{Object, selects};
 use kontiki_informers::resource::Key;
@@ -118,17 +118,14 @@ fn sync<K: Owner>(cluster: &Cluster, owner: &K, attempt: &Attempt, now: Timestam
     if let Some(at) = next_available(owner, &active, now) {
         plan.wake(at);
     }
+
+    // The status comes before the pods, so that it is written even if their creation fails.
     let missing = owner.replicas() - i64::try_from(active.len()).unwrap_or(i64::MAX);
     let status = status(owner, &active, terminating, missing, attempt, now);
     if let Some(patch) = object::status_patch(&owner.status(), status) {
-        let patch = object::guarded(owner, json!({"status": patch}));
-        plan.then([Action::Patch {
-            target: object::target(&K::KIND, owner),
-            subresource: Some("status"),
-            patch,
-        }
-        .into()]);
+        plan.patch_status(&K::KIND, owner, patch);
     }
+
     if owner.is_terminating() {
         return plan;
     }
@@ -186,11 +183,13 @@ fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> 
     let Some(template) = owner.template() else {
         return Vec::new();
     };
+
     let namespace = owner.namespace();
     let suffixes = Suffixes::new(owner.name(), owner.uid());
     let seen = cluster.pods.recent_names(namespace, suffixes.prefix());
     let count = count.min(pods::copies_per_sync(template));
     let names = suffixes.fresh(seen, count, |name| pods::is_taken(cluster, namespace, name));
+
     names
         .iter()
         .map(|name| {
@@ -241,6 +240,7 @@ fn status<K: Owner>(
     let fully_labeled = |pod: &Pod| {
         template_labels.is_none_or(|l| l.is_empty() || selects(l, pod.metadata.labels.as_ref()))
     };
+
     let mut status = json!({
         "replicas": active.len(),
         "fullyLabeledReplicas": count(&fully_labeled),
@@ -266,6 +266,7 @@ fn conditions<K: Owner>(owner: &K, missing: i64, attempt: &Attempt, now: Timesta
         .filter(|c| c["type"] != "ReplicaFailure")
         .cloned()
         .collect();
+
     if let Some(Failure::Rejected { message, .. }) = &attempt.last
         && missing != 0
     {

@@ -5,7 +5,6 @@
 use std::collections::HashMap;
 
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -56,6 +55,7 @@ impl Controller for Quotas {
             measured.remove(key);
             return plan;
         };
+
         // A measurement takes time for each object, and all controllers wait for it.
         let size = u32::try_from(cluster.graph.size_of(&key.namespace)).unwrap_or(u32::MAX);
         let interval = (QUOTA_INTERVAL_PER_OBJECT * size).clamp(QUOTA_INTERVAL, QUOTA_INTERVAL_MAX);
@@ -68,6 +68,7 @@ impl Controller for Quotas {
             return plan;
         }
         measured.insert(key.clone(), now);
+
         let kinds = cluster
             .graph
             .kinds()
@@ -75,18 +76,10 @@ impl Controller for Quotas {
         let wanted = resource_quota::status(&json!(quota), kinds, |group, plural| {
             objects(cluster, quota.namespace(), group, plural)
         });
+
         let stored = json!(quota.status);
         if stored != wanted {
-            let patch = object::guarded(
-                &**quota,
-                json!({"status": object::merge_patch(&stored, wanted)}),
-            );
-            plan.then([Action::Patch {
-                target: object::target(&KIND, &**quota),
-                subresource: Some("status"),
-                patch,
-            }
-            .into()]);
+            plan.patch_status(&KIND, &**quota, object::merge_patch(&stored, wanted));
         }
         plan
     }
@@ -96,7 +89,8 @@ impl Controller for Quotas {
 fn namespace_of_growth(changed: &Changed) -> Option<&str> {
     match changed {
         Changed::Pod(change) => {
-            let (old, new) = (change.old.as_ref()?, change.new.as_ref()?);
+            let old = change.old.as_ref()?;
+            let new = change.new.as_ref()?;
             (old.spec != new.spec || pods::is_finished(old) != pods::is_finished(new))
                 .then(|| new.namespace())
         }

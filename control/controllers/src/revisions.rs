@@ -59,6 +59,7 @@ impl Revisions {
             .and_then(|revision| revision.revision)
             .unwrap_or(0)
             + 1;
+
         let is_same = |own: &Value| {
             *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"])
         };
@@ -83,6 +84,7 @@ impl Revisions {
             }
             None => {}
         }
+
         let collisions = match &attempt.last {
             Some(Failure::AlreadyExists(_)) => i32::try_from(attempt.failures).unwrap_or(i32::MAX),
             _ => 0,
@@ -96,6 +98,7 @@ impl Revisions {
         labels.insert(hash_label.to_owned(), hash.clone());
         let name = owner.name();
         let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
+
         let object = json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
@@ -109,7 +112,8 @@ impl Revisions {
             "data": data,
             "revision": next,
         });
-        let (resource, namespace) = (Resource::CONTROLLER_REVISION, owner.namespace().to_owned());
+        let resource = Resource::CONTROLLER_REVISION;
+        let namespace = owner.namespace().to_owned();
         Err(Box::new(
             Action::Create {
                 resource,
@@ -165,7 +169,6 @@ fn restoring(template: &PodTemplateSpec) -> Value {
 }
 
 /// The template that a revision restores.
-#[must_use]
 pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec> {
     let mut template = revision.data.0["spec"]["template"].clone();
     template.as_object_mut()?.remove("$patch");
@@ -173,7 +176,6 @@ pub(crate) fn template(revision: &ControllerRevision) -> Option<PodTemplateSpec>
 }
 
 /// Values of [`HASH_LABEL`] among the pods.
-#[must_use]
 pub(crate) fn used(pods: &[Arc<k8s_openapi::api::core::v1::Pod>]) -> BTreeSet<&str> {
     pods.iter()
         .filter_map(|pod| pod.label(HASH_LABEL))

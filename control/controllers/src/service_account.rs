@@ -42,6 +42,7 @@ impl Controller for ServiceAccounts {
         {
             return Plan::nothing();
         }
+
         let metadata = json!({"name": "default", "namespace": namespace});
         let object = json!({"apiVersion": "v1", "kind": "ServiceAccount", "metadata": metadata});
         Plan::one(Action::Create {
@@ -59,7 +60,6 @@ pub(crate) struct RootCa {
 }
 
 impl RootCa {
-    #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             pem: config.root_ca_pem.clone(),
@@ -85,6 +85,7 @@ impl Controller for RootCa {
         if self.pem.is_empty() || !is_active(cluster, key) {
             return Plan::nothing();
         }
+
         let data = json!({"ca.crt": self.pem});
         match cluster.root_cas.get(&Key::new(namespace, ROOT_CA)) {
             None => {

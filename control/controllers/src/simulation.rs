@@ -150,12 +150,14 @@ impl Simulation {
     }
 
     fn run(&mut self, controller: &dyn Controller, key: &Key, fault: Fault) -> Vec<String> {
-        let (mut lines, mut stale) = (Vec::new(), Plan::nothing());
+        let mut lines = Vec::new();
+        let mut stale = Plan::nothing();
         for _ in 0..300 {
             let plan = controller.reconcile(&self.cluster, key, &Attempt::default(), self.now);
             if !plan.actions().any(is_write) {
                 return lines;
             }
+
             let writes = plan.actions().filter(|action| is_write(action));
             for action in writes.take(if fault == Fault::Crash { 1 } else { usize::MAX }) {
                 lines.extend(self.apply(action));

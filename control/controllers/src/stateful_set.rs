@@ -13,7 +13,6 @@ use std::time::Duration;
 use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -111,6 +110,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
     let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
         return Plan::nothing();
     };
+
     let is_member = |pod: &Pod| identity::ordinal(set, pod).is_some();
     let pods::claims::Claims {
         owned: pods,
@@ -118,6 +118,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
     } = pods::claims::claim(cluster, &KIND, set, &selector, is_member);
     let mut plan = Plan::nothing();
     plan.then(writes);
+
     let history = Revisions::of(cluster, set);
     let label = "controller.kubernetes.io/hash";
     let update = match history.latest((&KIND, set), &set.spec.template, label, attempt) {
@@ -129,6 +130,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
             return plan;
         }
     };
+
     let current = set
         .status
         .as_ref()
@@ -146,18 +148,14 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
         update: Arc::clone(&update),
         now,
     };
+
     if let Some(patch) = object::status_patch(&json!(set.status), status(&view)) {
-        let patch = object::guarded(set, json!({"status": patch}));
-        plan.then([Action::Patch {
-            target: object::target(&KIND, set),
-            subresource: Some("status"),
-            patch,
-        }
-        .into()]);
+        plan.patch_status(&KIND, set, patch);
     }
     if set.is_terminating() {
         return plan;
     }
+
     let ready_at = view
         .pods
         .iter()
@@ -166,6 +164,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
     if let Some(at) = ready_at.filter(|at| *at > now).min() {
         plan.wake(at);
     }
+
     if pods::can_create(cluster, set.namespace()) {
         plan.batches.extend(
             order::next(&view)
@@ -173,6 +172,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
                 .filter(|batch| !batch.is_empty()),
         );
     }
+
     let used = revisions::used(&view.pods);
     let is_used = |revision: &ControllerRevision| {
         let name = revision.name();
@@ -188,7 +188,9 @@ fn status(view: &View<'_>) -> Value {
     let has = |pod: &Pod, revision: &ControllerRevision| {
         !pod.is_terminating() && pod.label(revisions::HASH_LABEL) == Some(revision.name())
     };
-    let (replicas, ready) = (count(&|_| true), count(&is_ready));
+
+    let replicas = count(&|_| true);
+    let ready = count(&is_ready);
     let updated = count(&|pod| has(pod, &view.update));
     let wanted = usize::try_from(view.set.spec.replicas.unwrap_or(1)).unwrap_or(0);
     let is_complete = [replicas, ready, updated]
@@ -199,6 +201,7 @@ fn status(view: &View<'_>) -> Value {
     } else {
         &view.current
     };
+
     let old = view.set.status.as_ref();
     json!({
         "observedGeneration": view.set.metadata.generation,

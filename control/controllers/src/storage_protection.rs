@@ -132,6 +132,7 @@ fn names_class(cluster: &Cluster, name: &str) -> bool {
     let is_named = |class: Option<&String>| class.is_some_and(|class| class == name);
     let mut claims = cluster.claims.iter();
     let mut volumes = cluster.volumes.iter();
+
     claims.any(|claim| {
         let status = claim.status.as_ref();
         let modified = status.and_then(|status| status.modify_volume_status.as_ref());
@@ -164,10 +165,12 @@ fn protect(
     is_used: bool,
     condition: Option<Action>,
 ) -> Plan {
-    let (is_leaving, is_protected) = (object.is_terminating(), object.has_finalizer(finalizer));
+    let is_leaving = object.is_terminating();
+    let is_protected = object.has_finalizer(finalizer);
     if is_leaving != is_protected || (is_leaving && is_used) {
         return Plan::nothing();
     }
+
     let others = object
         .metadata()
         .finalizers
@@ -177,8 +180,11 @@ fn protect(
         .filter(|name| *name != finalizer);
     let finalizers: Vec<&str> = others.chain((!is_leaving).then_some(finalizer)).collect();
     let patch = object::guarded(object, json!({"metadata": {"finalizers": finalizers}}));
+
     let mut plan = Plan::nothing();
-    plan.then(condition.filter(|_| is_leaving).map(Into::into));
+    if is_leaving {
+        plan.then(condition.map(Into::into));
+    }
     plan.then([Action::Patch {
         target: object::target(kind, object),
         subresource: None,

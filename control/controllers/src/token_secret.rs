@@ -26,7 +26,6 @@ pub(crate) struct TokenSecrets {
 }
 
 impl TokenSecrets {
-    #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             root_ca: ByteString(config.root_ca_pem.clone().into_bytes()),
@@ -63,6 +62,7 @@ impl Controller for TokenSecrets {
         else {
             return Plan::nothing();
         };
+
         let name = secret.annotation(ACCOUNT_NAME).unwrap_or_default();
         let uid = secret.annotation(ACCOUNT_UID).unwrap_or_default();
         let account = Key::new(secret.namespace(), name);
@@ -86,6 +86,7 @@ impl TokenSecrets {
                 .and_then(|data| data.get(name))
                 .filter(|value| !value.0.is_empty())
         };
+
         let mut data = json!({});
         if !self.root_ca.0.is_empty() && held("ca.crt") != Some(&self.root_ca) {
             data["ca.crt"] = json!(self.root_ca);
@@ -93,10 +94,12 @@ impl TokenSecrets {
         if held("namespace").is_none() {
             data["namespace"] = json!(ByteString(account.namespace.clone().into_bytes()));
         }
+
         let has_token = held("token").is_some();
         if has_token && data == json!({}) {
             return Plan::nothing();
         }
+
         let annotations = json!({ACCOUNT_NAME: account.name, ACCOUNT_UID: uid});
         let patch: Value = object::guarded(
             secret.as_ref(),

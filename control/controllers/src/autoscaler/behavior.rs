@@ -52,6 +52,7 @@ impl History {
             ),
         };
         report.set("AbleToScale", true, reason, message);
+
         let allowed = self.allowed(spec, current, now);
         let least = spec.min_replicas.unwrap_or(1);
         let (replicas, reason, message) = if stable > current
@@ -89,6 +90,7 @@ impl History {
                 "the desired count is within the acceptable range",
             )
         };
+
         report.set(
             "ScalingLimited",
             reason != "DesiredWithinRange",
@@ -109,6 +111,7 @@ impl History {
     ) -> i32 {
         self.recommendations
             .retain(|(at, _)| *at + REMEMBERED > now);
+
         let (up, down) = rules(spec);
         let window = |rules: Option<&HPAScalingRules>, default: i32| {
             let seconds = rules
@@ -120,6 +123,7 @@ impl History {
                 .filter(move |(at, _)| *at + window > now)
                 .map(|(_, replicas)| *replicas)
         };
+
         let lowest = window(up, 0).fold(wanted, i32::min);
         let highest = window(down, SCALE_DOWN_STABILIZATION_S).fold(wanted, i32::max);
         self.recommendations.push((now, wanted));
@@ -141,6 +145,7 @@ impl History {
         if self.recommendations.is_empty() {
             self.recommendations.push((now, current));
         }
+
         self.changes.retain(|(at, _)| *at + REMEMBERED > now);
         let attempt = self.attempt.take().filter(|(_, _, to)| *to == current);
         self.changes
@@ -154,6 +159,7 @@ impl History {
                 most: current.saturating_mul(2).max(4),
             };
         }
+
         let policy = |type_: &str, value: i32| HPAScalingPolicy {
             type_: type_.to_owned(),
             value,
@@ -189,6 +195,7 @@ impl History {
         if select == "Disabled" {
             return current;
         }
+
         let policies = rules
             .and_then(|rules| rules.policies.as_deref())
             .filter(|policies| !policies.is_empty());
@@ -209,6 +216,7 @@ impl History {
                 }
             }
         });
+
         // The largest change is the lowest count when scaling down.
         let bound = if (select == "Max") == (direction > 0) {
             bounds.max()

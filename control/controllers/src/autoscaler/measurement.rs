@@ -72,7 +72,8 @@ fn resource_of<'a>(
             .find(|kind| kind.group == group && kind.kind == reference.kind)
     };
     // Old manifests name Deployments without a group, or in the one that they came from.
-    let moved = || find("apps").filter(|_| matches!(group, "" | "extensions"));
+    let is_legacy_group = matches!(group, "" | "extensions");
+    let moved = || if is_legacy_group { find("apps") } else { None };
     find(group).or_else(moved).ok_or_else(|| {
         format!(
             "no matches for kind {:?} in group {group:?}",
@@ -124,6 +125,7 @@ impl Query {
         } else {
             (RESOURCE_METRICS, "pods".to_owned(), vec![pods])
         };
+
         let mut path = format!("namespaces/{}/{path}", scale.target.key.namespace);
         for (index, (name, value)) in parameters
             .iter()
@@ -175,6 +177,7 @@ pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, 
     if all.is_empty() {
         return Err("no metrics returned".to_owned());
     }
+
     if let Some(source) = &metric.resource {
         return Ok(all
             .iter()
@@ -187,12 +190,14 @@ pub(crate) fn samples(metric: &MetricSpec, list: &Value) -> Result<Vec<Sample>, 
             .filter_map(|pod| usage(pod, &source.name, Some(&source.container)))
             .collect());
     }
+
     if metric.object.is_some() && all.len() > 1 {
         return Err(format!(
             "the server returned {} results when we asked for exactly one",
             all.len()
         ));
     }
+
     let sample = |item: &Value| {
         let value = Quantity::from_json(&item["value"])
             .map_err(|error| format!("invalid value: {error}"))?;
@@ -224,6 +229,7 @@ fn usage(pod: &Value, resource: &str, container: Option<&str>) -> Option<Sample>
         .collect::<Option<Vec<i64>>>()?
         .into_iter()
         .reduce(i64::saturating_add)?;
+
     let at: Timestamp = text(pod, "/timestamp").parse().ok()?;
     let since = at
         .checked_sub(duration::parse(text(pod, "/window")).ok()?)

@@ -84,6 +84,7 @@ impl Workload<'_> {
         } else {
             return Err(format!("unknown metric source type {:?}", metric.type_));
         };
+
         proposal.status = json!({"type": metric.type_, field: proposal.status});
         Ok(proposal)
     }
@@ -119,6 +120,7 @@ impl Workload<'_> {
                 )
             }
         };
+
         let failed = |why: &dyn Display| format!("failed to get {resource} {what}: {why}");
         let samples = samples.map_err(|why| {
             failed(&format!(
@@ -127,18 +129,20 @@ impl Workload<'_> {
         })?;
         let per_pod =
             PerPod::new(self, goal, samples, resource == "cpu").map_err(|error| failed(&error))?;
+
         let format = if resource == "memory" {
             Format::BinarySi
         } else {
             Format::DecimalSi
         };
-        let mut status = json!({"name": resource, "current": {"averageValue": shown(per_pod.average(), format)}});
+        let mut status = json!({"name": resource, "current": {"averageValue": format_millis(per_pod.average(), format)}});
         if let Some(percent) = per_pod.utilization() {
             status["current"]["averageUtilization"] = percent.into();
         }
         if let Some(container) = container {
             status["container"] = container.into();
         }
+
         Ok(Proposal {
             replicas: per_pod.replicas(self),
             name,
@@ -156,7 +160,7 @@ impl Workload<'_> {
             samples.map_err(|why| format!("unable to get metric {}: {why}", metric.name))?;
         let goal = Goal::Average(target.average_value.as_ref().map_or(0, millis));
         let per_pod = PerPod::new(self, goal, samples, false).map_err(|error| error.to_string())?;
-        let status = json!({"metric": metric, "current": {"averageValue": shown(per_pod.average(), Format::DecimalSi)}});
+        let status = json!({"metric": metric, "current": {"averageValue": format_millis(per_pod.average(), Format::DecimalSi)}});
         Ok(Proposal {
             replicas: per_pod.replicas(self),
             name: format!("pods metric {}", metric.name),
@@ -177,6 +181,7 @@ impl Workload<'_> {
             .iter()
             .map(|sample| sample.millis)
             .fold(0, i64::saturating_add);
+
         let goal = if is_average {
             &target.average_value
         } else {
@@ -189,6 +194,7 @@ impl Workload<'_> {
         let Scale {
             wanted, existing, ..
         } = *self.scale;
+
         let (replicas, current) = if is_average {
             let average = (total as f64 / f64::from(existing.max(1))).ceil() as i64;
             let replicas = if self.is_tolerated(ratio / f64::from(existing)) {
@@ -198,7 +204,7 @@ impl Workload<'_> {
             };
             (
                 replicas,
-                json!({"averageValue": shown(average, Format::DecimalSi)}),
+                json!({"averageValue": format_millis(average, Format::DecimalSi)}),
             )
         } else {
             let replicas = match wanted {
@@ -206,8 +212,12 @@ impl Workload<'_> {
                 _ if self.is_tolerated(ratio) => wanted,
                 _ => rounded_up(ratio * self.ready_pods()? as f64),
             };
-            (replicas, json!({"value": shown(total, Format::DecimalSi)}))
+            (
+                replicas,
+                json!({"value": format_millis(total, Format::DecimalSi)}),
+            )
         };
+
         Ok(Proposal {
             replicas,
             name,
@@ -264,7 +274,7 @@ pub(super) fn millis(quantity: &ApiQuantity) -> i64 {
     Quantity::parse(&quantity.0).map_or(0, Quantity::millis)
 }
 
-fn shown(millis: i64, format: Format) -> String {
+fn format_millis(millis: i64, format: Format) -> String {
     Quantity {
         nanos: i128::from(millis) * 1_000_000,
         format,

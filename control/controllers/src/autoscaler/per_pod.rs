@@ -75,6 +75,7 @@ impl<'a> PerPod<'a> {
             .iter()
             .map(|sample| (sample.pod.as_str(), sample))
             .collect();
+
         let mut all = Self {
             goal,
             ready: Sum::default(),
@@ -106,6 +107,7 @@ impl<'a> PerPod<'a> {
                 sum.requested += requested(pod, resource, container)?;
             }
         }
+
         if all.ready.pods == 0 {
             return Err(PodsError::NoSamples);
         }
@@ -138,6 +140,8 @@ impl<'a> PerPod<'a> {
                 rounded_up(first * self.ready.pods as f64)
             };
         }
+
+        // Pods without a sample count as idle when scaling up, and as busy when scaling down.
         let used = match self.goal {
             _ if first >= 1.0 => 0,
             Goal::Utilization { percent, .. } => {
@@ -157,6 +161,7 @@ impl<'a> PerPod<'a> {
         } else {
             all
         };
+
         let second = self.ratio(all);
         let replicas = rounded_up(second * all.pods as f64);
         let is_reversed = (first < 1.0) != (second < 1.0) || (second < 1.0) != (replicas < current);
@@ -199,9 +204,12 @@ fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, Pods
         )))
     };
     let Some(spec) = &pod.spec else { return Ok(0) };
-    if let Some(whole) = request(&spec.resources).filter(|_| only.is_none()) {
+    if only.is_none()
+        && let Some(whole) = request(&spec.resources)
+    {
         return Ok(whole);
     }
+
     let sidecars = spec
         .init_containers
         .iter()
@@ -212,6 +220,7 @@ fn requested(pod: &Pod, resource: &str, only: Option<&str>) -> Result<i128, Pods
         .iter()
         .chain(sidecars)
         .filter(|it| only.is_none_or(|only| only == it.name));
+
     let mut total = None;
     for container in counted {
         let missing = || PodsError::MissingRequest {
@@ -239,6 +248,7 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
     let Some(changed) = &condition.last_transition_time else {
         return true;
     };
+
     let is_unready = condition.status == "False";
     let is_within = |period: Duration, at: Timestamp| {
         started

@@ -4,7 +4,6 @@ use k8s_openapi::api::autoscaling::v2::{
     HorizontalPodAutoscaler, HorizontalPodAutoscalerCondition as Condition,
 };
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_rules::events::EventRecord;
 use serde_json::{Value, json};
@@ -63,6 +62,7 @@ impl<'a> Report<'a> {
             last_transition_time: Some(since),
             observed_generation: None,
         };
+
         match self.conditions.iter_mut().find(|old| old.type_ == kind) {
             Some(old) => *old = condition,
             None => self.conditions.push(condition),
@@ -93,14 +93,7 @@ impl<'a> Report<'a> {
     pub(super) fn after(mut self, mut plan: Plan) -> Plan {
         self.status["conditions"] = json!(self.conditions);
         if let Some(patch) = object::status_patch(&json!(self.autoscaler.status), self.status) {
-            let patch = object::guarded(self.autoscaler, json!({"status": patch}));
-            let target = object::target(&KIND, self.autoscaler);
-            plan.then([Action::Patch {
-                target,
-                subresource: Some("status"),
-                patch,
-            }
-            .into()]);
+            plan.patch_status(&KIND, self.autoscaler, patch);
             plan.then(self.events);
         }
         plan

@@ -80,6 +80,7 @@ fn kubelet_serving(subject: &Subject, usages: &[String]) -> Result<(), String> {
     {
         return Err("DNS or IP subjectAltName is required".to_owned());
     }
+
     for (is_kind, kind) in ALTERNATIVE_NAMES
         .into_iter()
         .filter(|(_, kind)| ["Email", "URI"].contains(kind))
@@ -162,6 +163,7 @@ fn exactly(usages: &[String], purpose: &str) -> Result<(), String> {
     if has("digital signature") && has(purpose) && usages.iter().all(is_allowed) {
         return Ok(());
     }
+
     let mut wanted = ["digital signature", "key encipherment", purpose];
     wanted.sort_unstable();
     Err(format!("usages did not match [{}]", wanted.join(" ")))

@@ -59,6 +59,7 @@ impl Cluster {
         meta.entry("uid")
             .or_insert_with(|| json!(format!("uid-{name}")));
         meta.entry("resourceVersion").or_insert_with(|| json!("1"));
+
         macro_rules! dispatch {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 match kind.as_str() {

@@ -1,19 +1,19 @@
-//! Tells a node that is silent from a control plane that is deaf.
+//! Tells a silent node from a control plane that is cut off from its nodes.
 //!
 //! A lost quorum, a hanging disk, a pulled cable and a starved process all look like silent nodes.
 //! They have one thing in common: the other nodes go silent too. So the heartbeats of the others
-//! are the probe, and while more than half of them are overdue, we count ourselves as deaf. Nodes
-//! that were found dead earlier have no vote.
+//! are the probe, and while more than half of them are overdue, we assume that we are cut off.
+//! Nodes that were found dead earlier have no vote.
 //!
 //! The short grace period applies to a node that we have heard since our start and since we were
-//! last deaf. All others get [`limits::NODE_RETURN_GRACE`], because they may still be looking for a
-//! server. Hiccups shorter than the grace period do not start that time again, or an overloaded
+//! last cut off. All others get [`limits::NODE_RETURN_GRACE`], because they may still be looking
+//! for a server. Gaps shorter than the grace period do not start that time again, or an overloaded
 //! server would never find a node dead.
 //!
 //! A quick election is no outage. A node whose Lease was renewed since the last one keeps its
 //! standing under the new leader, and its silence counts from that leader's start.
 //!
-//! An overloaded control plane hears most nodes just in time, and so is never deaf. But their
+//! An overloaded control plane hears most nodes just in time, and so is never cut off. But their
 //! heartbeats lag. The worse that is, the longer a silent node keeps its pods.
 //!
 //! A node of a large cluster states a slower [pace](kontiki_rules::heartbeat) in its Lease, and is
@@ -50,12 +50,13 @@ pub(crate) struct Heartbeats {
     nodes: BTreeMap<String, Heartbeat>,
     /// Before the first lists are complete, a heartbeat may be of any age.
     is_listed: bool,
-    /// Until then, we are known to hear.
+    /// When to check next whether we are cut off.
     check_at: Option<Timestamp>,
-    /// While we are deaf: since when.
-    deaf_since: Option<Timestamp>,
-    deaf_at: Option<Timestamp>,
-    /// When we had last been deaf for longer than a hiccup.
+    /// While we are cut off: since when.
+    cut_off_since: Option<Timestamp>,
+    /// The last check that found us cut off.
+    cut_off_at: Option<Timestamp>,
+    /// When we had last been cut off for longer than the grace period.
     outage_at: Option<Timestamp>,
     /// When we had last not been running for that long.
     stalled_at: Option<Timestamp>,
@@ -99,7 +100,7 @@ struct Heartbeat {
 enum Standing {
     /// Not heard since our start or stall.
     Unheard,
-    /// Heard, but not since we were deaf.
+    /// Heard, but not since we were cut off.
     Heard,
     Steady,
 }
@@ -130,8 +131,8 @@ impl Heartbeats {
             nodes: BTreeMap::new(),
             is_listed: false,
             check_at: None,
-            deaf_since: None,
-            deaf_at: None,
+            cut_off_since: None,
+            cut_off_at: None,
             outage_at: None,
             stalled_at: None,
             voters: 0,
@@ -161,23 +162,22 @@ impl Heartbeats {
 
         let is_new = self.update(lease.name(), now, |heartbeat| {
             // Any change counts, because the agent's clock may be set back.
-            let Some(sent) = renewed.filter(|_| renewed != heartbeat.lease) else {
+            let Some(sent) = renewed.filter(|sent| heartbeat.lease != Some(*sent)) else {
                 return false;
             };
             heartbeat.interval = now
                 .duration_since(heartbeat.renewed_at)
                 .try_into()
                 .unwrap_or_default();
-            (heartbeat.lease, heartbeat.renewed_at) = (renewed, now);
+            heartbeat.lease = renewed;
+            heartbeat.renewed_at = now;
             heartbeat.lag.record(sent, now);
             if is_inherited {
+                heartbeat.standing = Standing::Steady;
+                heartbeat.is_inherited = true;
                 // The longest interval, because its agent may have to leave the server that has
                 // died.
-                (
-                    heartbeat.standing,
-                    heartbeat.is_inherited,
-                    heartbeat.interval,
-                ) = (Standing::Steady, true, grace);
+                heartbeat.interval = grace;
             }
 
             heartbeat.is_kubelet = [ENDS_PODS, RENEW_SECONDS]
@@ -190,6 +190,7 @@ impl Heartbeats {
             }
             true
         });
+
         if is_new {
             self.hear(lease.name(), now);
             self.renewals_since_lag += 1;
@@ -205,9 +206,10 @@ impl Heartbeats {
         let has_failed = taints_of(node)
             .iter()
             .any(|taint| is_failure(taint) || taint.key == OUT_OF_SERVICE);
+
         let is_new = self.update(node.name(), now, |heartbeat| {
-            (heartbeat.is_expected, heartbeat.is_ready) =
-                (!has_failed, ready_status(node) == "True");
+            heartbeat.is_expected = !has_failed;
+            heartbeat.is_ready = ready_status(node) == "True";
             reported.is_some() && std::mem::replace(&mut heartbeat.status, reported) != reported
         });
         if is_new {
@@ -244,7 +246,9 @@ impl Heartbeats {
             excused_until: Timestamp::MIN,
             is_kubelet: false,
         });
-        let (had_vote, was_ready) = (heartbeat.has_vote(), heartbeat.is_ready);
+
+        let had_vote = heartbeat.has_vote();
+        let was_ready = heartbeat.is_ready;
         let is_new = change(heartbeat);
         self.voters = self.voters + usize::from(heartbeat.has_vote()) - usize::from(had_vote);
         self.ready = self.ready + usize::from(heartbeat.is_ready) - usize::from(was_ready);
@@ -255,12 +259,14 @@ impl Heartbeats {
         // The first heartbeats after an outage may be retransmissions, whose sender is still stuck
         // in a later attempt.
         let is_steady = self
-            .deaf_at
-            .is_none_or(|deaf_at| now >= deaf_at + self.grace);
+            .cut_off_at
+            .is_none_or(|cut_off_at| now >= cut_off_at + self.grace);
         let Some(heartbeat) = self.nodes.get_mut(node) else {
             return;
         };
-        (heartbeat.seen_at, self.heard_at) = (now, now);
+
+        heartbeat.seen_at = now;
+        self.heard_at = now;
         if self.is_listed {
             heartbeat.standing = if is_steady {
                 Standing::Steady
@@ -276,44 +282,48 @@ impl Heartbeats {
         self.check_at
     }
 
-    /// Checks whether we still hear. Call it before recording anything that has arrived at `now`.
+    /// Checks whether we are cut off. Call it before recording anything that arrived at `now`.
     pub(crate) fn advance(&mut self, now: Timestamp) {
         let Some(due) = self.check_at.filter(|due| *due <= now) else {
             return;
         };
+
         let period = self.grace / 4;
+        // A late check means that this process was not running, and may have missed heartbeats.
         let is_stalled = now > due + period;
         if now >= due + self.grace {
             self.stalled_at = Some(now);
         }
         if is_stalled {
-            self.nodes
-                .values_mut()
-                .for_each(|heartbeat| heartbeat.standing = Standing::Unheard);
+            for heartbeat in self.nodes.values_mut() {
+                heartbeat.standing = Standing::Unheard;
+            }
         }
-        let hearing_until = self.hearing_until();
-        if is_stalled || hearing_until.is_some_and(|until| until <= now) {
-            self.deaf_at = Some(now);
-            if now >= *self.deaf_since.get_or_insert(due) + self.grace {
+
+        let majority_overdue_at = self.majority_overdue_at();
+        if is_stalled || majority_overdue_at.is_some_and(|until| until <= now) {
+            self.cut_off_at = Some(now);
+            if now >= *self.cut_off_since.get_or_insert(due) + self.grace {
                 self.outage_at = Some(now);
             }
-            self.nodes
-                .values_mut()
-                .for_each(|heartbeat| heartbeat.standing = heartbeat.standing.min(Standing::Heard));
+            for heartbeat in self.nodes.values_mut() {
+                heartbeat.standing = heartbeat.standing.min(Standing::Heard);
+            }
         } else {
-            self.deaf_since = None;
+            self.cut_off_since = None;
         }
+
         self.measure_lag(now);
         // A check visits every node, so heartbeats that are only just in time must not cause one
         // each.
-        let next = hearing_until
+        let next = majority_overdue_at
             .filter(|until| *until > now)
             .map_or(now + period, |until| until.max(now + period / 10));
         self.check_at = (!self.nodes.is_empty()).then_some(next);
     }
 
     /// When more than half of the nodes will be overdue, unless we hear them again.
-    fn hearing_until(&self) -> Option<Timestamp> {
+    fn majority_overdue_at(&self) -> Option<Timestamp> {
         // Well before the grace period ends, or the first node of an outage would fail while the
         // others still look fine.
         let time_limit = |heartbeat: &Heartbeat, grace: Duration| {
@@ -330,6 +340,7 @@ impl Heartbeats {
                 due
             }
         };
+
         let mut due: Vec<Timestamp> = self
             .nodes
             .values()
@@ -345,6 +356,7 @@ impl Heartbeats {
     pub(crate) fn lease_end(&self, lease: &Lease) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(lease.name())?;
         let mut duration = stated_duration(lease)?;
+
         // We have not seen what it stated before.
         let is_unheard = heartbeat.standing == Standing::Unheard || heartbeat.is_inherited;
         if is_unheard && lease.annotation(RENEW_SECONDS).is_some() {
@@ -377,13 +389,13 @@ impl Heartbeats {
         Some(self.deadline(heartbeat, is_prompt, self.stalled_at, now))
     }
 
-    /// Like [`Self::silent_at`], for a node that has been found silent already. Our deafness since
+    /// Like [`Self::silent_at`], for a node that has been found silent already. An outage since
     /// then does not excuse it.
     pub(crate) fn still_silent_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         Some(self.deadline(self.nodes.get(node)?, true, None, now))
     }
 
-    /// When the node's silence starts to cost pods. A time after `now` means: ask again then.
+    /// When the node's silence starts evictions. A time after `now` means: ask again then.
     pub(crate) fn lost_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
         let heartbeat = self.nodes.get(node)?;
         let deadline = self.deadline(
@@ -393,8 +405,8 @@ impl Heartbeats {
             now,
         );
         let deadline = self
-            .deaf_at
-            .map_or(deadline, |deaf_at| deadline.max(deaf_at + self.grace));
+            .cut_off_at
+            .map_or(deadline, |cut_off_at| deadline.max(cut_off_at + self.grace));
         if deadline > now {
             return Some(deadline);
         }
@@ -436,12 +448,14 @@ impl Heartbeats {
         if heartbeat.excused_until > now {
             return heartbeat.excused_until;
         }
+
         let deadline = if is_prompt {
             heartbeat.seen_at + self.grace
         } else {
             heartbeat.seen_at.max(outage.unwrap_or(Timestamp::MIN))
                 + self.grace.max(limits::NODE_RETURN_GRACE)
         };
+
         // The caller has been busy, and heartbeats may be waiting for it.
         if self.check_at.is_some_and(|due| due < now) {
             return deadline.clamp(now + limits::RETRY_STALE_FIRST, now + self.grace);

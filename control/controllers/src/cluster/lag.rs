@@ -30,6 +30,7 @@ impl Lag {
             self.zero = Some(transit);
             return;
         }
+
         self.zero = Some(zero);
         if lag >= self.peak(now) {
             self.peak = Some((lag, now));

@@ -1,6 +1,6 @@
 //! When a schedule is due.
 //!
-//! Times follow the clock on the wall: those skipped when clocks go forward do not happen, and
+//! Times follow local time: those skipped when clocks go forward do not happen, and
 //! those repeated when clocks go back happen twice, as in upstream's parser.
 
 use k8s_openapi::jiff::tz::TimeZone;
@@ -13,7 +13,6 @@ const YEARS_MAX: i16 = 5;
 pub(crate) const MISSED_MAX: usize = 100;
 
 /// The first time after `after`.
-#[must_use]
 pub(crate) fn next(schedule: &Schedule, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     match schedule {
         Schedule::Every { nanos } => {
@@ -35,6 +34,7 @@ fn next_match(calendar: &Calendar, zone: &TimeZone, after: Timestamp) -> Option<
     let mut at = Timestamp::from_second((after.as_second().div_euclid(60) + 1) * 60).ok()?;
     let mut local = at.to_zoned(zone.clone());
     let last_year = local.year() + YEARS_MAX;
+
     while local.year() <= last_year {
         let date = local.date();
         let on_date = has(calendar.days_of_month, date.day());
@@ -47,6 +47,7 @@ fn next_match(calendar: &Calendar, zone: &TimeZone, after: Timestamp) -> Option<
         } else {
             on_date && on_weekday
         };
+
         if !has(calendar.months, date.month()) || !is_day {
             at = date
                 .tomorrow()
@@ -77,7 +78,6 @@ pub(crate) struct Missed {
 }
 
 /// The times after `since`, up to `now`. Cheap even after years.
-#[must_use]
 pub(crate) fn missed(
     schedule: &Schedule,
     zone: &TimeZone,
@@ -109,10 +109,12 @@ fn latest(
     known: Timestamp,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let (mut low, mut high) = (known.as_second(), now.as_second());
+    let mut low = known.as_second();
+    let mut high = now.as_second();
     if let Schedule::Every { nanos } = schedule {
         return Timestamp::from_second(high - (high - low) % interval_s(*nanos)).ok();
     }
+
     // Bisects, because the gaps between times may differ. `low` is a time, and none lies after
     // `high`.
     while low < high {

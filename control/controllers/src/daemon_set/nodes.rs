@@ -32,7 +32,6 @@ pub(crate) struct Fit {
 }
 
 /// A pod as it would be created, but for no particular node.
-#[must_use]
 pub(crate) fn probe(template: &PodTemplateSpec) -> Pod {
     let mut spec = template.spec.clone().unwrap_or_default();
     tolerate(&mut spec);
@@ -42,7 +41,6 @@ pub(crate) fn probe(template: &PodTemplateSpec) -> Pod {
     }
 }
 
-#[must_use]
 pub(crate) fn fit(probe: &Pod, node: &Node) -> Fit {
     let is_chosen = pods::node_name(probe).is_none_or(|name| name == node.name())
         && affinity::accepts(probe, node);
@@ -90,6 +88,7 @@ pub(crate) fn pin(spec: &mut PodSpec, node: &str) {
         match_fields: Some(vec![by_name]),
         match_expressions: None,
     };
+
     let affinity = spec
         .affinity
         .get_or_insert_default()
@@ -101,11 +100,11 @@ pub(crate) fn pin(spec: &mut PodSpec, node: &str) {
 }
 
 /// The node that a pod runs on or is meant for.
-#[must_use]
 pub(crate) fn node_of(pod: &Pod) -> Option<&str> {
     if let Some(node) = pods::node_name(pod) {
         return Some(node);
     }
+
     let affinity = pod
         .spec
         .as_ref()?
@@ -144,12 +143,13 @@ pub(crate) fn manage(view: &View<'_>) -> Changes {
         } else {
             let (finished, running): (Vec<_>, Vec<_>) =
                 active.partition(|pod| pods::is_finished(pod));
-            finished
-                .into_iter()
-                .for_each(|pod| replace_finished(view, pod, node.name(), &mut changes));
+            for pod in finished {
+                replace_finished(view, pod, node.name(), &mut changes);
+            }
             prune(view, &running, node.name(), *fit, surges, &mut changes);
         }
     }
+
     let is_known = |name: &str| {
         view.nodes
             .binary_search_by(|(node, _)| node.name().cmp(name))
@@ -173,13 +173,15 @@ fn replace_finished(view: &View<'_>, pod: &Arc<Pod>, node: &str, changes: &mut C
     let has_failed = pods::phase(pod) == "Failed";
     let kept_until = pod
         .created_at()
-        .map(|at| at + limits::FAILED_DAEMON_POD_KEPT)
-        .filter(|_| has_failed);
-    if let Some(at) = kept_until.filter(|at| *at > view.now) {
+        .map(|at| at + limits::FAILED_DAEMON_POD_KEPT);
+    // Otherwise a pod that its node rejects would be replaced in a tight loop.
+    if has_failed && let Some(at) = kept_until.filter(|at| *at > view.now) {
         changes.wake_at = Some(changes.wake_at.map_or(at, |other| other.min(at)));
         return;
     }
-    let (namespace, name) = (pod.namespace(), pod.name());
+
+    let namespace = pod.namespace();
+    let name = pod.name();
     changes.events.push(if has_failed {
         let message = format!(
             "Found failed daemon pod {namespace}/{name} on node {node}, will try to kill it"
@@ -209,24 +211,18 @@ fn prune(
             .extend(running.iter().skip(1).map(|pod| Arc::clone(pod)));
         return;
     }
+
     if running.is_empty() && fit.starts && view.pods_on(node).iter().all(|pod| pod.is_terminating())
     {
         changes.create_on.push(node.to_owned());
     }
+
     let (new, old): (Vec<_>, Vec<_>) = running
         .iter()
         .copied()
         .partition(|pod| view.is_updated(pod));
-    changes.delete.extend(
-        new.iter()
-            .chain(&old)
-            .filter(|pod| {
-                let is_first = new.first().is_some_and(|first| Arc::ptr_eq(first, pod))
-                    || old.first().is_some_and(|first| Arc::ptr_eq(first, pod));
-                !is_first
-            })
-            .map(|pod| Arc::clone(pod)),
-    );
+    let duplicates = new.iter().skip(1).chain(old.iter().skip(1));
+    changes.delete.extend(duplicates.map(|pod| Arc::clone(pod)));
     if let (Some(new), Some(old)) = (new.first(), old.first())
         && (!pods::is_ready(old) || view.is_available(new))
     {

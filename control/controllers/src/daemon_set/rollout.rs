@@ -22,7 +22,6 @@ fn desired(view: &View<'_>) -> i64 {
 }
 
 /// How many nodes may run an old and a new pod at once.
-#[must_use]
 pub(crate) fn surge(view: &View<'_>) -> usize {
     let surge = rolling(view)
         .flatten()
@@ -63,7 +62,8 @@ fn pair<'a>(
 
 fn delete_first(view: &View<'_>, limit: usize) -> Changes {
     let mut unavailable = 0;
-    let (mut down, mut candidates) = (Vec::new(), Vec::new());
+    let mut down = Vec::new();
+    let mut candidates = Vec::new();
     for pods in view.pods.values() {
         match pair(view, pods) {
             (Some(old), None) if view.is_available(old) => candidates.push(Arc::clone(old)),
@@ -75,6 +75,8 @@ fn delete_first(view: &View<'_>, limit: usize) -> Changes {
             _ => unavailable += 1,
         }
     }
+
+    // Old pods that are down anyway are replaced whatever the limit.
     candidates.truncate(limit.saturating_sub(unavailable));
     down.extend(candidates);
     Changes {
@@ -85,7 +87,8 @@ fn delete_first(view: &View<'_>, limit: usize) -> Changes {
 
 fn create_first(view: &View<'_>, limit: usize) -> Changes {
     let mut surging = 0;
-    let (mut down, mut candidates) = (Vec::new(), Vec::new());
+    let mut down = Vec::new();
+    let mut candidates = Vec::new();
     let mut changes = Changes::default();
     for (node, fit) in &view.nodes {
         match pair(view, view.pods_on(node.name())) {
@@ -103,6 +106,7 @@ fn create_first(view: &View<'_>, limit: usize) -> Changes {
             (None, _) => {}
         }
     }
+
     candidates.truncate(limit.saturating_sub(surging));
     down.extend(candidates);
     changes.create_on = down;

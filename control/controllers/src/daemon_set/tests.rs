@@ -1,3 +1,4 @@
+use kontiki_informers::action::Action;
 use serde_json::{Value, json};
 
 use super::*;

@@ -39,7 +39,6 @@ pub(crate) struct Revisions {
 }
 
 impl Revisions {
-    #[must_use]
     pub(crate) fn of(deployment: &Deployment, mut sets: Vec<Arc<ReplicaSet>>) -> Self {
         sets.sort_by_key(|set| (set.created_at(), set.name().to_owned()));
         let template = without_hash(&deployment.spec.template);
@@ -47,6 +46,7 @@ impl Revisions {
             sets.iter()
                 .map(|set| set.spec.template.as_ref().map(without_hash))
         };
+
         // The exact comparison is cheap, and nearly always finds the set.
         let at = templates()
             .position(|own| own.as_ref() == Some(&template))
@@ -63,7 +63,6 @@ impl Revisions {
     }
 
     /// The revision that the new ReplicaSet has or gets. It moves to the end after a rollback.
-    #[must_use]
     pub(crate) fn number(&self) -> i64 {
         let latest = self
             .old
@@ -78,7 +77,6 @@ impl Revisions {
     }
 }
 
-#[must_use]
 pub(crate) fn revision(object: &impl Object) -> i64 {
     number(object, REVISION).unwrap_or(0)
 }
@@ -88,7 +86,6 @@ fn number(object: &impl Object, annotation: &str) -> Option<i64> {
 }
 
 /// The Deployment's replicas and largest total size when the set was last scaled.
-#[must_use]
 pub(crate) fn scaled_for(set: &ReplicaSet) -> (Option<i64>, Option<i64>) {
     (number(set, DESIRED), number(set, MAX))
 }
@@ -106,7 +103,6 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
 }
 
 /// Annotations that the new ReplicaSet should have.
-#[must_use]
 pub(crate) fn annotations(
     deployment: &Deployment,
     revision: i64,
@@ -122,7 +118,6 @@ pub(crate) fn annotations(
     annotations
 }
 
-#[must_use]
 pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
     [(DESIRED, goal.replicas), (MAX, goal.allowed())]
         .map(|(name, value)| (name.to_owned(), value.to_string()))
@@ -130,18 +125,18 @@ pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
 }
 
 /// The ReplicaSet for the current template.
-#[must_use]
 pub(crate) fn new_set(
     deployment: &Deployment,
     hash: &str,
     size: i64,
     annotations: &BTreeMap<String, String>,
 ) -> Value {
-    let spec = json!(deployment.spec);
-    let mut template = spec["template"].clone();
+    let spec = &deployment.spec;
+    let mut template = json!(spec.template);
     template["metadata"]["labels"][HASH_LABEL] = hash.into();
-    let mut selector = spec["selector"].clone();
+    let mut selector = json!(spec.selector);
     selector["matchLabels"][HASH_LABEL] = hash.into();
+
     let name = deployment.name();
     let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
     json!({
@@ -156,7 +151,7 @@ pub(crate) fn new_set(
         },
         "spec": {
             "replicas": size,
-            "minReadySeconds": spec["minReadySeconds"].as_i64().unwrap_or(0),
+            "minReadySeconds": spec.min_ready_seconds.unwrap_or(0),
             "selector": selector,
             "template": template,
         },

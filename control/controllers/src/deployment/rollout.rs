@@ -36,14 +36,12 @@ pub(crate) struct Sizes {
 
 impl Goal {
     /// The largest total size during a rollout.
-    #[must_use]
     pub(crate) fn allowed(&self) -> i64 {
         self.replicas + self.max_surge
     }
 }
 
 /// Plans the next step. `has_new` tells whether the new set exists.
-#[must_use]
 pub(crate) fn next(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
     let is_scaling = old
         .iter()
@@ -77,6 +75,7 @@ fn rolled(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
     } else {
         new.size + room.min(goal.replicas - new.size)
     };
+
     let mut sizes: Vec<i64> = old.iter().map(|set| set.size).collect();
     // One direction at a time, as upstream: growing may change what can be removed.
     if next_new != new.size {
@@ -85,6 +84,7 @@ fn rolled(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
             new: next_new,
         };
     }
+
     let min_available = goal.replicas - goal.max_unavailable;
     let mut removable = total - min_available - (new.size - new.available);
     if removable <= 0 {
@@ -93,12 +93,14 @@ fn rolled(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
             new: next_new,
         };
     }
+
     // Pods that are not available can go at once.
     for (size, set) in sizes.iter_mut().zip(old) {
         let cleaned = (*size - set.available).clamp(0, removable);
         *size -= cleaned;
         removable -= cleaned;
     }
+
     // The status of a set that has just shrunk still counts the pods that are about to go.
     let available: i64 = old
         .iter()
@@ -127,12 +129,11 @@ fn scaled(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
     let active: Vec<usize> = (0..old.len()).filter(|at| old[*at].size > 0).collect();
     match (active.as_slice(), has_new && new.size > 0) {
         ([], false) if has_new => sizes.new = goal.replicas,
-        ([], false) => sizes
-            .old
-            .iter_mut()
-            .rev()
-            .take(1)
-            .for_each(|latest| *latest = goal.replicas),
+        ([], false) => {
+            if let Some(latest) = sizes.old.last_mut() {
+                *latest = goal.replicas;
+            }
+        }
         ([], true) => sizes.new = goal.replicas,
         ([only], false) => sizes.old[*only] = goal.replicas,
         _ if new.size == goal.replicas && new.available == goal.replicas => sizes.old.fill(0),
@@ -147,6 +148,7 @@ fn distribute(goal: &Goal, old: &[Set], new: &Set, sizes: &mut Sizes) {
     let all: Vec<&Set> = old.iter().chain([new]).collect();
     let mut order: Vec<usize> = (0..all.len()).filter(|at| all[*at].size > 0).collect();
     let missing = allowed - all.iter().map(|set| set.size).sum::<i64>();
+
     // The largest first. Of equals, the newest grows first, and the oldest shrinks first.
     order.sort_by_key(|at| {
         (
@@ -158,6 +160,7 @@ fn distribute(goal: &Goal, old: &[Set], new: &Set, sizes: &mut Sizes) {
             },
         )
     });
+
     let mut left = missing;
     let mut next: Vec<i64> = all.iter().map(|set| set.size).collect();
     for at in &order {
@@ -177,6 +180,8 @@ fn distribute(goal: &Goal, old: &[Set], new: &Set, sizes: &mut Sizes) {
         next[*at] += share;
         left -= share;
     }
+
+    // What rounding has left over goes to the largest set.
     if let Some(largest) = order.first() {
         next[*largest] = (next[*largest] + left).max(0);
     }

@@ -14,7 +14,6 @@ use super::rollout::Goal;
 use crate::plan::Attempt;
 
 /// The wanted status, and when a rollout without progress times out.
-#[must_use]
 pub(crate) fn status(
     deployment: &Deployment,
     sets: &Revisions,
@@ -38,6 +37,7 @@ pub(crate) fn status(
         .as_ref()
         .and_then(|set| set.status.as_ref())
         .map_or(0, |status| status.replicas);
+
     let mut status = json!({
         "observedGeneration": deployment.metadata.generation,
         "replicas": sum(&|status| status.replicas),
@@ -48,6 +48,7 @@ pub(crate) fn status(
         "terminatingReplicas": sum(&|status| status.terminating_replicas.unwrap_or(0)),
         "collisionCount": deployment.status.as_ref().and_then(|status| status.collision_count),
     });
+
     let mut conditions = Conditions::of(deployment, now);
     if available >= goal.replicas - goal.max_unavailable {
         conditions.set(
@@ -60,6 +61,7 @@ pub(crate) fn status(
         let why = "Deployment does not have minimum availability.";
         conditions.set("Available", "False", "MinimumReplicasUnavailable", why);
     }
+
     let deadline = progress(deployment, sets, goal, &status, attempt, &mut conditions);
     match replica_failure(sets) {
         Some((reason, message)) => conditions.set("ReplicaFailure", "True", &reason, &message),
@@ -86,6 +88,7 @@ fn progress(
         conditions.remove("Progressing");
         return None;
     };
+
     let reason = conditions.reason("Progressing");
     if goal.is_paused {
         if reason != "ProgressDeadlineExceeded" {
@@ -106,6 +109,7 @@ fn progress(
             "Deployment is resumed",
         );
     }
+
     let what = match &sets.new {
         Some(set) => format!("ReplicaSet {:?}", set.name()),
         None => format!("Deployment {:?}", deployment.name()),
@@ -130,10 +134,12 @@ fn progress(
     {
         return None;
     }
+
     if let (None, Some(Failure::Rejected { message, .. })) = (&sets.new, &attempt.last) {
         conditions.set("Progressing", "False", "ReplicaSetCreateError", message);
         return None;
     }
+
     let before = deployment.status.as_ref();
     let old = |of: Option<i32>| i64::from(of.unwrap_or(0));
     let has_progressed = before.is_none_or(|before| {
@@ -156,6 +162,7 @@ fn progress(
             &format!("{what} is progressing."),
         );
     }
+
     let limit = Duration::from_secs(u64::try_from(deadline_s).unwrap_or(0));
     let deadline = conditions.updated_at("Progressing")? + limit;
     if deadline > conditions.now {
@@ -240,6 +247,7 @@ impl Conditions {
             "type": kind, "status": status, "reason": reason, "message": message,
             "lastUpdateTime": now, "lastTransitionTime": since.unwrap_or_else(|| now.clone()),
         });
+
         match self
             .list
             .iter_mut()

@@ -23,6 +23,7 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
     let source =
         source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
     let source = source.filter(|source| source.annotation(LEADER_LOCK).is_none());
+
     for subset in source
         .iter()
         .flat_map(|source| source.subsets.iter().flatten())
@@ -38,6 +39,7 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
             .iter()
             .flatten()
             .map(|address| (address, false));
+
         // Grouped first, so that the ports are not copied for each address.
         let mut by_family = BTreeMap::<String, Vec<Endpoint>>::new();
         for (address, is_ready) in ready.chain(unready).take(limits::ENDPOINTS_MAX) {
@@ -49,6 +51,7 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
                 .or_default()
                 .push(endpoint(address, is_ready));
         }
+
         for (family, endpoints) in by_family {
             groups
                 .entry((family, ports.clone()))

@@ -28,6 +28,7 @@ fn world(neighbours: usize) -> World {
             world.put(&target.resource, serde_json::from_str(&copy).unwrap());
         }
     }
+
     let metadata = json!({"name": "web-outside", "namespace": "default", "uid": "outside"});
     let spec = json!({"type": "LoadBalancer", "selector": {"app": OWN}, "ports": [{"port": 80}]});
     world.put(
@@ -47,6 +48,7 @@ fn changes(cluster: &Cluster) -> Vec<(&'static str, Changed)> {
         };
         [change(false, true), change(true, true), change(true, false)]
     }
+
     let mut all = Vec::new();
     macro_rules! collect {
         ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
@@ -56,6 +58,7 @@ fn changes(cluster: &Cluster) -> Vec<(&'static str, Changed)> {
         };
     }
     with_kinds!(collect);
+
     for change in cluster
         .graph
         .iter()
@@ -69,7 +72,8 @@ fn changes(cluster: &Cluster) -> Vec<(&'static str, Changed)> {
 
 /// By controller, and by the kind whose change it follows or `reconcile`.
 fn work(world: &World) -> BTreeMap<(&'static str, &'static str), usize> {
-    let (mut work, changes) = (BTreeMap::new(), changes(&world.cluster));
+    let mut work = BTreeMap::new();
+    let changes = changes(&world.cluster);
     let mut all = controllers(&ControllersConfig::default());
     all.push(Box::new(certificate_request::CertificateRequests));
     for controller in all {
@@ -81,6 +85,7 @@ fn work(world: &World) -> BTreeMap<(&'static str, &'static str), usize> {
             *work.entry((controller.name(), *name)).or_default() += VISITS.get() + keys.len();
             own.extend(keys.into_iter().filter(|key| !key.name.contains("other")));
         }
+
         VISITS.set(0);
         for key in own {
             controller.reconcile(&world.cluster, &key, &Attempt::default(), world.now);
@@ -92,7 +97,8 @@ fn work(world: &World) -> BTreeMap<(&'static str, &'static str), usize> {
 
 #[test]
 fn only_work_that_concerns_all_objects_of_a_kind_grows_with_them() {
-    let (few, many) = (work(&world(1)), work(&world(3)));
+    let few = work(&world(1));
+    let many = work(&world(3));
     let mut growing: BTreeMap<&str, Vec<&str>> = BTreeMap::new();
     for ((controller, cause), _) in many
         .iter()

@@ -37,6 +37,7 @@ impl<'a> Listener<'a> {
             other.spec["port"] == self.spec["port"]
                 && other.spec["protocol"] != self.spec["protocol"]
         };
+
         if !self.speaks_http() {
             Err((
                 "UnsupportedProtocol",
@@ -111,6 +112,7 @@ impl<'a> Listener<'a> {
         if self.spec["protocol"] != "HTTPS" {
             return Ok(None);
         }
+
         let invalid = |why: String| ("InvalidCertificateRef", why);
         let reference = &self.spec["tls"]["certificateRefs"][0];
         if reference["kind"] != "Secret" || !text(reference, "/group").is_empty() {
@@ -118,6 +120,7 @@ impl<'a> Listener<'a> {
         }
         let name = referent(self.gateway, reference);
         permit(cluster, (GATEWAY, self.gateway), ("Secret", &name))?;
+
         let secret = cluster
             .tls_secrets
             .get(&name)
@@ -127,12 +130,14 @@ impl<'a> Listener<'a> {
                 "there is no Secret {name} of type kubernetes.io/tls"
             ))
         })?;
+
         let field = |field| {
             data.get(field)
                 .map(|pem| String::from_utf8_lossy(&pem.0).into_owned())
                 .unwrap_or_default()
         };
-        let (chain, key) = (field("tls.crt"), field("tls.key"));
+        let chain = field("tls.crt");
+        let key = field("tls.key");
         key_pair_from_pem(chain.as_bytes(), key.as_bytes())
             .map_err(|error| invalid(format!("Secret {name}: {error}")))?;
         Ok(Some((chain, key)))

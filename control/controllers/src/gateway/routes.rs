@@ -35,20 +35,33 @@ pub(crate) fn status(cluster: &Cluster, kind: &str, object: &Custom, report: Rep
     };
     let old = items(&object.status, "/parents");
     let is_own = |entry: &&Value| entry["controllerName"] == CONTROLLER;
-    let own = items(&object.spec, "/parentRefs").iter().filter_map(|parent| {
-        let accepted = route.attachment(parent, route.gateway(parent)?).and_then(|()| route.rules().map(drop));
-        let mut backends = items(&object.spec, "/rules").iter().flat_map(|rule| items(rule, "/backendRefs"));
+
+    let parent_status = |parent: &Value| {
+        let attached = route.attachment(parent, route.gateway(parent)?);
+        let accepted = attached.and_then(|()| route.rules().map(drop));
+        let mut backends = items(&object.spec, "/rules")
+            .iter()
+            .flat_map(|rule| items(rule, "/backendRefs"));
         let resolved = backends.try_for_each(|backend| route.service(backend).map(drop));
-        let old = old.iter().filter(is_own).find(|old| old["parentRef"] == *parent).unwrap_or(&Value::Null);
-        let conditions = report.conditions(old, &[("Accepted", &accepted), ("ResolvedRefs", &resolved)]);
+
+        let old = old
+            .iter()
+            .filter(is_own)
+            .find(|old| old["parentRef"] == *parent)
+            .unwrap_or(&Value::Null);
+        let conditions =
+            report.conditions(old, &[("Accepted", &accepted), ("ResolvedRefs", &resolved)]);
         Some(json!({"parentRef": parent, "controllerName": CONTROLLER, "conditions": conditions}))
-    });
-    let own: Vec<Value> = own.collect();
+    };
+    let parents = items(&object.spec, "/parentRefs");
+    let own: Vec<Value> = parents.iter().filter_map(parent_status).collect();
+
     // Two controllers that each moved their entries to the end would never stop.
     if old.iter().filter(is_own).eq(&own) {
         return json!({"parents": old});
     }
-    json!({"parents": Vec::from_iter(old.iter().filter(|entry| !is_own(entry)).chain(&own))})
+    let foreign = old.iter().filter(|entry| !is_own(entry));
+    json!({"parents": foreign.chain(&own).collect::<Vec<_>>()})
 }
 
 /// The number of routes that are attached to a listener, and their rules.
@@ -64,7 +77,9 @@ pub(crate) fn of_listener(cluster: &Cluster, listener: Listener<'_>) -> (usize, 
         .filter(|route| route.is_attached_to(listener))
         .collect();
     routes.sort_by_cached_key(|route| (route.object.created_at(), route.object.key()));
-    let (mut count, mut rules) = (0, Vec::new());
+
+    let mut count = 0;
+    let mut rules = Vec::new();
     for route in routes {
         let Ok(of_route) = route.rules() else {
             continue;
@@ -77,6 +92,7 @@ pub(crate) fn of_listener(cluster: &Cluster, listener: Listener<'_>) -> (usize, 
             }));
         }
     }
+
     // Stable, so the older route wins a tie, and then the earlier rule.
     rules.sort_by_key(|Rule { hostname, when, .. }| {
         let path = match &when.path {
@@ -131,6 +147,7 @@ impl<'a> Route<'a> {
         let selected = || listeners(gateway).filter(|listener| selects(parent, *listener));
         let admitting =
             || selected().filter(|listener| listener.admits(self.cluster, self.kind, self.object));
+
         let (reason, message) = if selected().next().is_none() {
             (
                 "NoMatchingParent",
@@ -180,6 +197,7 @@ impl<'a> Route<'a> {
             );
             return Err(("UnsupportedValue", why));
         }
+
         let mut rules = Vec::new();
         for (index, rule) in items(&self.object.spec, "/rules").iter().enumerate() {
             rules.extend(
@@ -200,6 +218,7 @@ impl<'a> Route<'a> {
         {
             return Err(Invalid::new(format!("{field} is not supported")));
         }
+
         let backend = |reference: &Value| {
             let weight = reference["weight"].as_u64().unwrap_or(1);
             Ok(Backend {
@@ -208,6 +227,7 @@ impl<'a> Route<'a> {
                 filters: filters(reference)?,
             })
         };
+
         // There are no retries, so both timeouts mean the same.
         let timeouts = ["request", "backendRequest"]
             .into_iter()
@@ -216,6 +236,7 @@ impl<'a> Route<'a> {
         let timeouts = timeouts
             .map_err(|error| Invalid::new(format!("timeouts: {error}")))?
             .into_iter();
+
         let any = Rule {
             hostname: String::new(),
             when: Match::default(),
@@ -230,6 +251,7 @@ impl<'a> Route<'a> {
                 .filter(|ms| *ms > 0)
                 .min(),
         };
+
         let read = if any.is_grpc { grpc_match } else { parse };
         match items(rule, "/matches") {
             [] => Ok(vec![any]),
@@ -254,6 +276,7 @@ impl<'a> Route<'a> {
         }
         let name = referent(self.object, reference);
         permit(self.cluster, (self.kind, self.object), ("Service", &name))?;
+
         let spec = self
             .cluster
             .services

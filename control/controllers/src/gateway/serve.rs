@@ -44,15 +44,17 @@ pub(crate) fn gateway(
     if accepted.is_err() || is_foreign {
         ports.clear();
     }
+
     let existing = json!(existing);
-    let points = items(&existing, "/status/loadBalancer/ingress")
+    let mut addresses: Vec<_> = items(&existing, "/status/loadBalancer/ingress")
         .iter()
-        .filter(|_| !ports.is_empty());
-    let addresses = Vec::from_iter(
-        points
-            .filter_map(|point| Some(json!({"type": "IPAddress", "value": point.get("ip")?})))
-            .take(ADDRESSES_MAX),
-    );
+        .filter_map(|point| Some(json!({"type": "IPAddress", "value": point.get("ip")?})))
+        .take(ADDRESSES_MAX)
+        .collect();
+    if ports.is_empty() {
+        addresses.clear();
+    }
+
     let programmed = if is_foreign {
         Err(("NoResources", format!("the Service {name} exists already")))
     } else if ports.is_empty() {
@@ -65,6 +67,7 @@ pub(crate) fn gateway(
     } else {
         Ok(())
     };
+
     let service = (!ports.is_empty()).then(|| service(resource, gateway, &ports));
     let service =
         service.and_then(|wanted| write(Resource::SERVICE, name.clone(), &existing, wanted));
@@ -81,10 +84,9 @@ pub(crate) fn gateway(
         &json!(cluster.gateway_secrets.get(&secret_name(gateway))),
         secret,
     );
-    let (about, failure) = (
-        object::reference(resource, gateway),
-        Some(("FailedSync", "Cannot serve the Gateway: ".into())),
-    );
+
+    let about = object::reference(resource, gateway);
+    let failure = Some(("FailedSync", "Cannot serve the Gateway: ".into()));
     let outcome_events = Some(OutcomeEvents {
         about,
         component: "gateway-controller",
@@ -95,6 +97,7 @@ pub(crate) fn gateway(
         action,
         outcome_events: outcome_events.clone(),
     }));
+
     let mut conditions = report.conditions(
         &gateway.status,
         &[("Accepted", &accepted), ("Programmed", &programmed)],
@@ -114,6 +117,7 @@ pub(crate) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
     {
         return plan;
     }
+
     let service = gateway.and_then(|gateway| {
         cluster
             .services
@@ -136,9 +140,11 @@ pub(crate) fn withdraw(cluster: &Cluster, key: &Key) -> Plan {
 
 /// The listeners that work, and the status of all.
 fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Value>) {
-    let (mut ports, mut statuses) = (Ports::new(), Vec::new());
+    let mut ports = Ports::new();
+    let mut statuses = Vec::new();
     for listener in listeners(gateway) {
-        let (accepted, certificate) = (listener.accepted(), listener.certificate(cluster));
+        let accepted = listener.accepted();
+        let certificate = listener.certificate(cluster);
         let (attached, rules) = routes::of_listener(cluster, listener);
         let resolved = certificate.clone().and(listener.kinds_verdict());
         let programmed = accepted
@@ -156,6 +162,7 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
                 rules,
             });
         });
+
         let name = &listener.spec["name"];
         let old = items(&gateway.status, "/listeners")
             .iter()
@@ -169,15 +176,15 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
                 ("Programmed", &programmed),
             ],
         );
-        let kinds = Vec::from_iter(
-            listener
-                .kinds()
-                .iter()
-                .map(|kind| json!({"group": GROUP, "kind": kind})),
-        );
+        let kinds: Vec<_> = listener
+            .kinds()
+            .iter()
+            .map(|kind| json!({"group": GROUP, "kind": kind}))
+            .collect();
         statuses
             .push(json!({"name": name, "supportedKinds": kinds, "attachedRoutes": attached, "conditions": conditions}));
     }
+
     ports.values_mut().for_each(|listeners| {
         listeners.sort_by_key(|listener| Reverse(routes::specificity(&listener.hostname)))
     });
@@ -185,7 +192,8 @@ fn ports(cluster: &Cluster, gateway: &Custom, report: Report) -> (Ports, Vec<Val
 }
 
 fn accepted(gateway: &Custom) -> Verdict {
-    let (spec, addresses) = (&gateway.spec, items(&gateway.spec, "/addresses"));
+    let spec = &gateway.spec;
+    let addresses = items(&gateway.spec, "/addresses");
     let (reason, message) = if addresses.len() > 1
         || addresses
             .iter()
@@ -240,6 +248,7 @@ fn service(resource: &Resource, gateway: &Custom, ports: &Ports) -> Value {
             metadata[field] = map.clone().into();
         }
     }
+
     let spec = json!({
         "type": "LoadBalancer", "allocateLoadBalancerNodePorts": false, "ports": Value::from_iter(ports.keys().map(port)),
         "loadBalancerIP": gateway.spec["addresses"][0]["value"],
@@ -259,6 +268,7 @@ fn write(resource: Resource, key: Key, existing: &Value, mut wanted: Value) -> O
             object,
         });
     }
+
     let mut merged = existing.clone();
     json_patch::merge(&mut merged, &wanted);
     wanted["metadata"]["resourceVersion"] = existing["metadata"]["resourceVersion"].clone();
@@ -270,7 +280,8 @@ fn write(resource: Resource, key: Key, existing: &Value, mut wanted: Value) -> O
 }
 
 fn delete(resource: &Resource, object: &impl Object) -> Step {
-    let (target, uid) = (object::target(resource, object), object.uid().to_owned());
+    let target = object::target(resource, object);
+    let uid = object.uid().to_owned();
     Action::Delete {
         target,
         uid,

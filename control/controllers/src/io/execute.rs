@@ -54,7 +54,6 @@ pub(crate) struct Executor {
 }
 
 impl Executor {
-    #[must_use]
     pub(crate) fn new(client: Client, events: EventRecorder, signer: Option<Signer>) -> Self {
         Self {
             client,
@@ -75,6 +74,7 @@ impl Executor {
                 .buffered(limits::REQUESTS_AT_ONCE_MAX)
                 .collect()
                 .await;
+
             for result in results {
                 match result {
                     Ok(written) => outcome.written.extend(written),
@@ -100,6 +100,7 @@ impl Executor {
             outcome_events,
         } = step;
         let name = target_name(&action);
+
         let permit = match written_namespace(&action) {
             Some(namespace) => Some(
                 self.writes
@@ -110,6 +111,7 @@ impl Executor {
         };
         let result = self.execute(action).await;
         drop(permit);
+
         if let Some(outcome_events) = outcome_events {
             self.record_outcome(outcome_events, &name, &result);
         }
@@ -139,6 +141,7 @@ impl Executor {
                 true,
             ),
         };
+
         if let Some((reason, message)) = event {
             self.events.record(EventRecord {
                 about,
@@ -172,12 +175,10 @@ impl Executor {
                 subresource,
                 patch,
             } => {
-                let slash = if subresource.is_some() { "/" } else { "" };
-                let path = format!(
-                    "{}{slash}{}",
-                    target.path(),
-                    subresource.unwrap_or_default()
-                );
+                let path = match subresource {
+                    Some(subresource) => format!("{}/{subresource}", target.path()),
+                    None => target.path(),
+                };
                 let response = self
                     .write(Method::PATCH, &path, Some(&patch), MERGE_PATCH)
                     .await?;
@@ -263,6 +264,7 @@ impl Executor {
             .await?;
         object["metadata"]["uid"] = planned["metadata"]["uid"].clone();
         object["spec"] = planned["spec"].clone();
+
         let response = self
             .write(
                 Method::PUT,
@@ -323,6 +325,7 @@ impl Executor {
         let spec = json!({"expirationSeconds": TOKEN_EXPIRATION_S_MAX, "boundObjectRef": bound});
         let request =
             json!({"apiVersion": "authentication.k8s.io/v1", "kind": "TokenRequest", "spec": spec});
+
         let answer = self
             .request(Method::POST, &path, Some(&request), JSON)
             .await?;
@@ -365,6 +368,7 @@ impl Executor {
             Err(Failure::NotFound(_) | Failure::Rejected { code: 405, .. }) => return Ok(()),
             other => other?,
         };
+
         let items = list["items"]
             .as_array()
             .map(Vec::as_slice)
@@ -384,6 +388,7 @@ impl Executor {
             let options = delete_options(&uid, None, None, Some(Propagation::Background));
             deletions.push(self.delete(target, uid, options));
         }
+
         let results: Vec<_> = futures::stream::iter(deletions)
             .buffered(limits::REQUESTS_AT_ONCE_MAX)
             .collect()
@@ -525,7 +530,7 @@ fn removed(target: Target, uid: String) -> Written {
 /// it is gone.
 fn written(target: Target, response: Untyped) -> Written {
     let metadata = &response.metadata;
-    // Those of a namespace.
+    // A namespace also has finalizers in its spec.
     let has_finalizers = |fields: Value| {
         fields["spec"]["finalizers"]
             .as_array()
@@ -538,6 +543,7 @@ fn written(target: Target, response: Untyped) -> Written {
                 .is_some_and(|s| s > 0)
             || response.fields().is_ok_and(has_finalizers)
     };
+
     if metadata.is_terminating() && !is_held() {
         return removed(target, metadata.uid().to_owned());
     }

@@ -39,6 +39,7 @@ pub(crate) async fn follow(
         changes(&Resource::CUSTOM_RESOURCE_DEFINITION),
         changes(&Resource::API_SERVICE),
     );
+
     let mut retries = Backoff::new(limits::WATCH_RETRY_FIRST, limits::WATCH_RETRY_MAX);
     let mut watches: BTreeMap<Resource, AbortOnDropHandle<()>> = BTreeMap::new();
     loop {
@@ -51,11 +52,13 @@ pub(crate) async fn follow(
                 if !subscribers.send(Watched::Kinds(served.clone())).await {
                     return;
                 }
+
                 // Watches end only with the controllers, which have just received something.
                 assert!(
                     !watches.values().any(AbortOnDropHandle::is_finished),
                     "the watch of a kind has panicked"
                 );
+
                 let watched = served
                     .into_iter()
                     .filter(|kind| kind.watchable && !cached.contains(&kind.resource));
@@ -70,6 +73,7 @@ pub(crate) async fn follow(
                         )))
                     });
                 }
+
                 retries.reset();
                 limits::DISCOVERY_PERIOD
             }
@@ -78,6 +82,7 @@ pub(crate) async fn follow(
                 retries.next_delay()
             }
         };
+
         if tokio::time::timeout(next, changes.next()).await.is_ok() {
             // The server publishes a kind shortly after the definition is accepted. Others often
             // come with it.

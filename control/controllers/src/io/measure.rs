@@ -59,7 +59,9 @@ pub(crate) async fn follow(
         controllers,
         shares: Semaphores::default(),
     });
-    let (mut all, mut unlisted) = (BTreeMap::<Key, Followed>::new(), BTreeSet::new());
+
+    let mut all = BTreeMap::<Key, Followed>::new();
+    let mut unlisted = BTreeSet::new();
     while let Some(event) = events.recv().await {
         match event {
             WatchEvent::Init => unlisted = all.keys().cloned().collect(),
@@ -73,6 +75,7 @@ pub(crate) async fn follow(
                     followed.latest.send_replace(autoscaler);
                     continue;
                 }
+
                 meter.forget(all.remove_entry(&key)).await;
                 let (latest, receiver) = watch::channel(autoscaler);
                 let task = AbortOnDropHandle::new(tokio::spawn(meter.clone().repeat(receiver)));
@@ -98,6 +101,7 @@ impl Meter {
         // A measurement that arrived later would stay for ever.
         task.abort();
         let _ = task.await;
+        // A send fails only once the controllers have stopped.
         let _ = self.controllers.send(Watched::Measured(key, None)).await;
     }
 
@@ -111,6 +115,7 @@ impl Meter {
             else {
                 return;
             };
+
             let autoscaler = latest.borrow().clone();
             let next = tokio::time::Instant::now() + limits::AUTOSCALING_PERIOD;
             match contained_async(self.measure(autoscaler.clone(), &kinds)).await {
@@ -127,6 +132,7 @@ impl Meter {
                     tracing::error!(key = %autoscaler.key(), "measuring an autoscaler panicked")
                 }
             }
+
             // A chart installs a definition and its autoscaler together.
             let is_unknown = measurement::target(&autoscaler, &kinds).is_err();
             tokio::select! {
@@ -157,6 +163,7 @@ impl Meter {
                 };
             }
         };
+
         let specs = autoscaler.spec.metrics.as_deref().unwrap_or_default();
         let mut reads = Vec::new();
         for metric in specs.iter().take(limits::METRICS_PER_AUTOSCALER_MAX) {
@@ -170,6 +177,7 @@ impl Meter {
                 limits::METRICS_PER_AUTOSCALER_MAX
             )),
         );
+
         // Somebody may have scaled the workload while a slow adapter answered.
         Measurement {
             autoscaler,
@@ -198,6 +206,7 @@ impl Meter {
         let Query { group, path } = Query::of(metric, scale, kinds)?;
         let namespace = &scale.target.key.namespace;
         let failed = |why: String| format!("unable to fetch metrics from {group}: {why}");
+
         let mut version = "v1beta1".to_owned();
         if group == CUSTOM_METRICS {
             let offered = self
@@ -209,6 +218,7 @@ impl Meter {
                 .ok_or_else(|| failed("no known available metric versions found".to_owned()))?
                 .to_owned();
         }
+
         let list = self
             .get(group, namespace, &format!("/apis/{group}/{version}/{path}"))
             .await
@@ -221,6 +231,7 @@ impl Meter {
             .header(ACCEPT, JSON)
             .body(Vec::new())
             .map_err(|error| error.to_string())?;
+
         let answer = async {
             let _own = self
                 .shares
@@ -236,6 +247,7 @@ impl Meter {
                 .await;
             json_request::send(&self.client, request, limits::MEASUREMENT_SIZE_MAX).await
         };
+
         let answer = tokio::time::timeout(limits::MEASUREMENT_TIMEOUT, answer).await;
         answer
             .map_err(|_| "no answer in time")?

@@ -16,13 +16,13 @@ use super::discovery;
 use crate::limits;
 use crate::policy_status::{check, kinds, schemas};
 
-static TURNS: Semaphore = Semaphore::const_new(limits::TYPE_CHECKS_AT_ONCE_MAX);
+static PERMITS: Semaphore = Semaphore::const_new(limits::TYPE_CHECKS_AT_ONCE_MAX);
 
 pub(super) async fn warnings(
     client: &Client,
     policy: &ValidatingAdmissionPolicy,
 ) -> Result<Vec<ExpressionWarning>, Failure> {
-    let _turn = TURNS.acquire().await.expect("it is never closed");
+    let _permit = PERMITS.acquire().await.expect("it is never closed");
     let spec = Arc::new(policy.spec.clone().unwrap_or_default());
     let served = discovery::all_versions(client).await.map_err(failure)?;
     let chosen = Arc::clone(&spec);
@@ -33,6 +33,7 @@ pub(super) async fn warnings(
         )
     })
     .await;
+
     let mut found = fetch_schemas(client, matched.iter().chain(&params).cloned().collect()).await?;
     let params = found
         .iter()
@@ -47,13 +48,15 @@ async fn fetch_schemas(
     client: &Client,
     kinds: BTreeSet<Gvk>,
 ) -> Result<Vec<(Gvk, Schema)>, Failure> {
-    let (kinds, mut found) = (Vec::from_iter(kinds), Vec::new());
+    let kinds = Vec::from_iter(kinds);
+    let mut found = Vec::new();
     for kinds in kinds.chunk_by(|a, b| a.group == b.group && a.version == b.version) {
         let text = match fetch_document(client, &kinds[0]).await {
             // An aggregated API need not have a document.
             Err(Failure::NotFound(_) | Failure::Rejected { .. }) => continue,
             other => other?,
         };
+
         let kinds = kinds.to_vec();
         let read = compute(move || {
             let document = serde_json::from_str(&text).unwrap_or_default();

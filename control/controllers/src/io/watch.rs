@@ -30,8 +30,7 @@ use crate::limits;
 pub(crate) struct Subscribers {
     /// Receives all events.
     pub controllers: mpsc::Sender<Watched>,
-    /// Receives events of pods, nodes, namespaces, what pods belong to, and what volumes are made
-    /// of.
+    /// Receives events of pods, nodes, namespaces, the owners of pods, and storage.
     pub scheduler: mpsc::Sender<Watched>,
     /// For [`super::measure`].
     pub autoscalers: mpsc::Sender<WatchEvent<HorizontalPodAutoscaler>>,
@@ -40,7 +39,7 @@ pub(crate) struct Subscribers {
 impl Subscribers {
     /// Returns false once a receiver is closed.
     pub(super) async fn send(&self, watched: Watched) -> bool {
-        let is_scheduled_by = matches!(
+        let is_for_scheduler = matches!(
             watched,
             Watched::Pod(_)
                 | Watched::Namespace(_)
@@ -57,7 +56,8 @@ impl Subscribers {
                 | Watched::CSIDriver(_)
                 | Watched::CSIStorageCapacity(_)
         );
-        if is_scheduled_by && self.scheduler.send(watched.clone()).await.is_err() {
+
+        if is_for_scheduler && self.scheduler.send(watched.clone()).await.is_err() {
             return false;
         }
         if let Watched::HorizontalPodAutoscaler(event) = &watched
@@ -85,6 +85,7 @@ pub(crate) fn start(client: &Client, subscribers: &Subscribers, tasks: &mut Join
         };
     }
     with_kinds!(watch_all);
+
     let root_ca = watcher::Config::default().fields(&format!("metadata.name={ROOT_CA}"));
     watch(&Resource::CONFIG_MAP, root_ca, |event| {
         Ok(Watched::RootCa(read(event)?))
@@ -138,6 +139,7 @@ pub(crate) async fn watch_discovered(client: Client, resource: Resource, subscri
             .await;
         }
     };
+
     let api = Api::<PartialObjectMeta<Untyped>>::all_with(client.clone(), &resource);
     let metadata = |object: PartialObjectMeta<Untyped>| Ok(Arc::new(object.metadata));
     let read = |event| Ok(Watched::Other(resource.clone(), map(event, metadata)?));

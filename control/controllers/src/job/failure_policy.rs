@@ -41,7 +41,8 @@ pub(super) fn consequence(spec: &JobSpec, pod: &Pod) -> Consequence {
 
 /// Describes the container whose exit code matches. Containers that have succeeded never do.
 fn exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
-    let (wanted, status) = (rule.on_exit_codes.as_ref()?, pod.status.as_ref()?);
+    let wanted = rule.on_exit_codes.as_ref()?;
+    let status = pod.status.as_ref()?;
     let mut containers = status
         .container_statuses
         .iter()

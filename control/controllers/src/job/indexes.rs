@@ -34,6 +34,7 @@ impl Indexes {
     }
 
     fn insert_run(&mut self, mut first: i64, mut last: i64) {
+        // Absorbs every run that overlaps or touches the new one.
         while let Some((&start, &end)) = self
             .0
             .range(..=last + 1)
@@ -41,7 +42,8 @@ impl Indexes {
             .filter(|(_, end)| **end + 1 >= first)
         {
             self.0.remove(&start);
-            (first, last) = (first.min(start), last.max(end));
+            first = first.min(start);
+            last = last.max(end);
         }
         self.0.insert(first, last);
     }
@@ -59,10 +61,9 @@ impl Indexes {
 
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut both = self.clone();
-        other
-            .0
-            .iter()
-            .for_each(|(first, last)| both.insert_run(*first, *last));
+        for (first, last) in &other.0 {
+            both.insert_run(*first, *last);
+        }
         both
     }
 

@@ -25,6 +25,7 @@ pub(super) fn claim(cluster: &Cluster, job: &Job) -> Vec<Step> {
     let Some(selector) = selector(job) else {
         return Vec::new();
     };
+
     let write = |pod: &Pod| match (pod.controller(), selector.matches(|key| pod.label(key))) {
         (Some(owner), false) if owner.uid == job.uid() => {
             Some(pods::release(pod, job.uid()).into())
@@ -43,12 +44,12 @@ pub(super) fn claim(cluster: &Cluster, job: &Job) -> Vec<Step> {
 
 fn adopt(pod: &Pod, job: &Job) -> Step {
     let us = object::controller_reference(&KIND, job);
-    let owners = Vec::from_iter(
-        pod.owners()
-            .iter()
-            .filter(|owner| owner.uid != us.uid)
-            .chain([&us]),
-    );
+    let owners: Vec<_> = pod
+        .owners()
+        .iter()
+        .filter(|owner| owner.uid != us.uid)
+        .chain([&us])
+        .collect();
     let others = pod
         .metadata
         .finalizers
@@ -56,7 +57,8 @@ fn adopt(pod: &Pod, job: &Job) -> Step {
         .flatten()
         .map(String::as_str)
         .filter(|name| *name != FINALIZER);
-    let finalizers = Vec::from_iter(others.chain([FINALIZER]));
+    let finalizers: Vec<_> = others.chain([FINALIZER]).collect();
+
     pods::patch(
         pod,
         None,

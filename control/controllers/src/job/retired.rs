@@ -47,11 +47,13 @@ pub(super) fn update(view: &View<'_>, work: &Plan) -> Option<String> {
         .chain(deleted)
         .filter_map(names::suffix)
         .collect();
+
     // More than fit would displace each other for ever.
     let leaving: BTreeSet<&str> = all.into_iter().take(RETIRED_POD_NAMES_MAX).collect();
     if leaving.is_subset(&listed(view.job).collect()) {
         return None;
     }
+
     let older = listed(view.job).filter(|suffix| !leaving.contains(suffix));
     let mut list: Vec<&str> = leaving
         .iter()

@@ -39,7 +39,11 @@ impl Failures {
     pub(super) fn up_to(view: &View<'_>, pod: &Pod) -> Self {
         let before = Self::before(pod);
         let is_surplus = pod.is_terminating() && !pod.has_finalizer(FINALIZER);
-        match view.failure(pod).filter(|_| !is_surplus) {
+        if is_surplus {
+            return before;
+        }
+
+        match view.failure(pod) {
             None => before,
             Some(Consequence::Ignore) => Self {
                 ignored: before.ignored.saturating_add(1),
@@ -68,12 +72,12 @@ impl Failures {
 /// The latest pod of each index. Empty unless the Job has a limit per index.
 pub(super) fn latest<'a>(view: &'a View<'_>) -> BTreeMap<i64, &'a Pod> {
     let mut latest = BTreeMap::new();
+    if view.spec.backoff_limit_per_index.is_none() {
+        return latest;
+    }
+
     let order = |pod: &Pod| (Failures::before(pod).total(), pod.has_finalizer(FINALIZER));
-    for pod in view
-        .pods
-        .iter()
-        .filter(|_| view.spec.backoff_limit_per_index.is_some())
-    {
+    for pod in &view.pods {
         let Some(index) = indexes::of(pod) else {
             continue;
         };

@@ -55,9 +55,11 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
         succeeded = i32::try_from(tally.succeeded_indexes.len()).unwrap_or(i32::MAX);
     }
     track_finished(view, &mut uncounted, &tally);
+
     let waiting = |uids: &Option<Vec<String>>| uids.as_ref().map_or(0, |u| u.len() as i64);
     tally.succeeded = i64::from(succeeded) + waiting(&uncounted.succeeded);
     tally.failed = i64::from(failed) + waiting(&uncounted.failed);
+
     status.succeeded = (succeeded != 0).then_some(succeeded);
     status.failed = (failed != 0).then_some(failed);
     uncounted.succeeded = uncounted.succeeded.filter(|u| !u.is_empty());
@@ -73,6 +75,7 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
         failed_indexes: Indexes::parse(status.failed_indexes.as_deref(), view.completions()),
         ..Tally::default()
     };
+
     for pod in view.tracked() {
         let Some(index) = indexes::of(pod).filter(|index| tally.is_open(view, *index)) else {
             continue;
@@ -83,12 +86,14 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
             tally.failed_indexes.insert(index);
         }
     }
+
     if verdict::recorded(status).is_none() && !view.job.is_terminating() {
         let open = retries::latest(view)
             .into_iter()
             .filter(|(index, _)| tally.is_open(view, *index));
         tally.held = open.map(|(_, pod)| pod.uid().to_owned()).collect();
     }
+
     status.completed_indexes =
         Some(tally.succeeded_indexes.to_string()).filter(|text| !text.is_empty());
     status.failed_indexes = view
@@ -147,6 +152,7 @@ pub(super) fn release(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Vec
     let is_free = |pod: &Pod| {
         pods::is_finished(pod) && !needs_counting(view, pod) && !tally.held.contains(pod.uid())
     };
+
     let done = view
         .tracked()
         .filter(|pod| is_uncounted(pod.uid()) || is_free(pod));

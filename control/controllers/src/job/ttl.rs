@@ -36,6 +36,7 @@ impl Controller for FinishedJobs {
         let Some(condition) = job.status.as_ref().and_then(finished) else {
             return plan;
         };
+
         let finished_at = condition
             .last_transition_time
             .as_ref()
@@ -45,6 +46,7 @@ impl Controller for FinishedJobs {
             plan.wake(due);
             return plan;
         }
+
         Plan::one(Action::Delete {
             target: object::target(&KIND, job.as_ref()),
             uid: job.uid().to_owned(),

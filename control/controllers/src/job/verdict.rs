@@ -32,8 +32,8 @@ pub(super) fn decide(
     if recorded(status).is_none() {
         if let Some((reason, message)) = failure(view, status, tally) {
             set_condition(status, "FailureTarget", "True", reason, &message, view.now);
-        } else if let Some((reason, message)) =
-            success(view, tally).filter(|_| !view.is_suspended())
+        } else if !view.is_suspended()
+            && let Some((reason, message)) = success(view, tally)
         {
             set_condition(
                 status,
@@ -62,10 +62,9 @@ fn failure(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Option<(&'stat
             return Some(("PodFailurePolicy", message));
         }
     }
-    let (limit, failed_indexes) = (
-        i64::from(view.spec.backoff_limit.unwrap_or(6)),
-        tally.failed_indexes.len(),
-    );
+
+    let limit = i64::from(view.spec.backoff_limit.unwrap_or(6));
+    let failed_indexes = tally.failed_indexes.len();
     let (reason, message) = if tally.failed > limit || too_many_restarts(view, limit) {
         (
             "BackoffLimitExceeded",
@@ -104,6 +103,7 @@ fn success(view: &View<'_>, tally: &Tally) -> Option<(&'static str, String)> {
     {
         return Some(("SuccessPolicy", format!("Matched rules at index {index}")));
     }
+
     is_complete(view, tally).then(|| {
         (
             "CompletionsReached",
@@ -130,6 +130,7 @@ fn too_many_restarts(view: &View<'_>, limit: i64) -> bool {
     if template.and_then(|s| s.restart_policy.as_deref()) != Some("OnFailure") {
         return false;
     }
+
     let restarts: i64 = view
         .active()
         .filter_map(|pod| pod.status.as_ref())
@@ -172,6 +173,7 @@ pub(super) fn finish(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<S
     if !is_idle || !is_counted {
         return;
     }
+
     if let Some(target) = condition(status, "FailureTarget").cloned() {
         let reason = target.reason.unwrap_or_default();
         let message = target.message.unwrap_or_default();

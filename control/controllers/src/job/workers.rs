@@ -58,6 +58,7 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         }
         active = kept;
     }
+
     let running = i64::try_from(active.len()).unwrap_or(i64::MAX);
     let wanted = wanted(view, tally, running);
     if running > wanted {
@@ -66,6 +67,7 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         active.truncate(pods::per_sync(running - wanted));
         return delete_uncounted(view, &active);
     }
+
     let waiting = if view.only_replaces_failed() {
         i64::try_from(view.terminating().count()).unwrap_or(0)
     } else {
@@ -75,14 +77,17 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
     if missing == 0 || !pods::can_create(view.cluster, view.job.namespace()) {
         return Plan::nothing();
     }
+
     let missing = missing.min(pods::copies_per_sync(&view.spec.template));
     let mut plan = Plan::nothing();
-    let shared_backoff =
-        retry_at(view, backoff).filter(|_| view.spec.backoff_limit_per_index.is_none());
-    if let Some(at) = shared_backoff.filter(|at| *at > view.now) {
+    // With a limit per index, each index has a backoff of its own.
+    if view.spec.backoff_limit_per_index.is_none()
+        && let Some(at) = retry_at(view, backoff).filter(|at| *at > view.now)
+    {
         plan.wake(at);
         return plan;
     }
+
     let steps = if view.is_indexed() {
         create_indexed(view, tally, missing, backoff, &mut plan)
     } else {
@@ -131,6 +136,7 @@ fn retry_at(view: &View<'_>, backoff: &Backoff) -> Option<Timestamp> {
         .filter(|p| pods::phase(p) == "Succeeded")
         .map(|p| finished_at(p, view.now))
         .max();
+
     let failures: Vec<Timestamp> = view
         .pods
         .iter()
@@ -167,6 +173,7 @@ fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
             )
         })
         .max();
+
     let deleted = pod.metadata.deletion_timestamp.as_ref().map(|t| t.0);
     last.or(deleted)
         .or_else(|| {
@@ -186,6 +193,7 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
     let job = view.job;
     let owner = object::controller_reference(&KIND, job);
     let mut pod = pods::from_template(&view.spec.template, job.namespace(), name, owner);
+
     let labels = pod.metadata.labels.get_or_insert_default();
     for key in ["batch.kubernetes.io/controller-uid", "controller-uid"] {
         labels
@@ -197,6 +205,7 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
             .entry(key.into())
             .or_insert_with(|| job.name().to_owned());
     }
+
     pod.metadata
         .finalizers
         .get_or_insert_default()
@@ -236,11 +245,14 @@ fn create_indexed(
     plan: &mut Plan,
 ) -> Vec<Step> {
     let mut taken = tally.succeeded_indexes.union(&tally.failed_indexes);
-    let ending = view.terminating().filter(|_| view.only_replaces_failed());
-    view.active()
-        .chain(ending)
-        .filter_map(|p| indexes::of(p))
-        .for_each(|index| taken.insert(index));
+    let mut present: Vec<_> = view.active().collect();
+    if view.only_replaces_failed() {
+        present.extend(view.terminating());
+    }
+    for index in present.into_iter().filter_map(|pod| indexes::of(pod)) {
+        taken.insert(index);
+    }
+
     let latest = retries::latest(view);
     let create = |index: i64| {
         let failures = latest
@@ -254,12 +266,14 @@ fn create_indexed(
             plan.wake(at);
             return None;
         }
+
         let mut pod = new_indexed_pod(view, index);
         if view.spec.backoff_limit_per_index.is_some() {
             failures.annotate(&mut pod);
         }
         Some(pods::create(&pod, outcome_events(view.job)))
     };
+
     taken
         .missing(view.completions())
         .filter_map(create)
@@ -279,6 +293,7 @@ fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
         .labels
         .get_or_insert_default()
         .insert(ANNOTATION.into(), index.to_string());
+
     if let Some(spec) = &mut pod.spec {
         spec.hostname = Some(format!("{}-{index}", job.name()));
         let containers = spec

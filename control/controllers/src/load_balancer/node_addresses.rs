@@ -29,10 +29,12 @@ pub(super) fn addresses(
     cluster: &Cluster,
     service: &Service,
 ) -> Result<BTreeSet<String>, &'static str> {
-    let (wanted, current) = (ports(service), ingress(service));
+    let wanted = ports(service);
+    let current = ingress(service);
     if server_ports(cluster).any(|port| wanted.contains(&(port, "TCP"))) {
         return Err("one of the ports belongs to the servers");
     }
+
     let mut taken = BTreeSet::new();
     for other in cluster
         .services
@@ -48,6 +50,7 @@ pub(super) fn addresses(
         if current.is_empty() && node_ports.any(|port| wanted.contains(&port)) {
             return Err("one of the ports is a node port of another Service");
         }
+
         if (is_ours(other) || spec.external_ips.is_some()) && !ports(other).is_disjoint(&wanted) {
             if is_ours(other) && rank(other) < rank(service) {
                 return Err("another Service has one of the ports");
@@ -55,6 +58,7 @@ pub(super) fn addresses(
             taken.extend(spec.external_ips.iter().flatten().map(String::as_str));
         }
     }
+
     let with_pods = cluster
         .pods
         .by(&Index::Exposed)
@@ -72,6 +76,7 @@ pub(super) fn addresses(
             taken.extend(served_at(node));
         }
     }
+
     let is_requested = |address: &&str| requested(service).is_none_or(|wanted| wanted == *address);
     // Without any pod, all nodes are listed: the addresses mark who has the ports.
     let local = local_nodes(cluster, service).filter(|with_pods| {
@@ -87,6 +92,7 @@ pub(super) fn addresses(
         .filter(is_requested)
         .collect();
     let has_candidate = !candidates.is_empty();
+
     // Pods and external IPs that came later do not have the port.
     let is_free = |address: &&str| {
         !listening.contains(*address) && (current.contains(*address) || !taken.contains(*address))
@@ -96,6 +102,7 @@ pub(super) fn addresses(
         .filter(is_free)
         .map(str::to_owned)
         .collect();
+
     match (has_candidate, requested(service)) {
         (true, _) if free.is_empty() => Err(OF_NODES),
         (true, _) => Ok(free),

@@ -31,15 +31,15 @@ pub(crate) fn address(
         .map(AsRef::as_ref)
         .collect();
     waiting.sort_by_key(|other| age(other));
+
     let mut owners: BTreeMap<IpAddr, &str> = BTreeMap::new();
     let current = |service: &Service| {
         ingress(service)
             .pop_first()
             .filter(|has| requested(service).is_none_or(|ip| ip == has))
     };
-    for claim in [current, |service: &Service| {
-        requested(service).map(str::to_owned)
-    }] {
+    let request = |service: &Service| requested(service).map(str::to_owned);
+    for claim in [current, request] {
         waiting.retain(|other| {
             let address = claim(other).and_then(|text| text.parse().ok());
             let address =
@@ -52,6 +52,7 @@ pub(crate) fn address(
     if let Some((address, _)) = owners.iter().find(|(_, owner)| **owner == service.uid()) {
         return Ok(*address);
     }
+
     // Times have whole seconds. A newcomer must not come before a Service whose address is still
     // being written.
     waiting.sort_by_key(|other| (age(other).0, other.resource_version_number()));
@@ -60,6 +61,7 @@ pub(crate) fn address(
         .filter(|other| requested(other).is_none())
         .position(|other| other.uid() == service.uid());
     let position = position.ok_or("spec.loadBalancerIP is in use, or not in the pool")?;
+
     let all = pool
         .iter()
         .flat_map(|network| (0..network.size()).map(|offset| network.nth(offset)));
@@ -84,6 +86,7 @@ pub(crate) fn announcers<'a>(
         .filter(|node| !is_kubelet(node) && is_on_link(node))
         .map(|node| node.name())
         .collect();
+
     if let Some(with_pods) = local_nodes(cluster, service) {
         names.retain(|name| with_pods.contains(name));
     }

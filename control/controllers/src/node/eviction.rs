@@ -34,7 +34,6 @@ pub(crate) struct Evictions {
 }
 
 impl Evictions {
-    #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             force_remove_after: config.force_remove_after,
@@ -56,22 +55,13 @@ impl Controller for Evictions {
                     .filter(|pod| is_at_risk(cluster, pod))
                     .map(|pod| pod.key()),
             ),
-            Changed::Node(change) => {
-                let old = change
-                    .old
-                    .as_deref()
-                    .map(|node| (ready_status(node), taints_of(node)));
-                if old
-                    != change
-                        .new
-                        .as_deref()
-                        .map(|node| (ready_status(node), taints_of(node)))
-                {
-                    let here = cluster
-                        .pods
-                        .by(&Index::Node(change.object().name().to_owned()));
-                    keys.extend(here.map(|p| p.key()));
-                }
+            Changed::Node(change)
+                if change.alters(|node| (ready_status(node), taints_of(node))) =>
+            {
+                let here = cluster
+                    .pods
+                    .by(&Index::Node(change.object().name().to_owned()));
+                keys.extend(here.map(|pod| pod.key()));
             }
             _ => {}
         }
@@ -85,6 +75,7 @@ impl Controller for Evictions {
         let Some(node) = node else {
             return Plan::nothing();
         };
+
         if pod.is_terminating() {
             return match removal_at(cluster, pod, node, self.force_remove_after, now) {
                 Some(at) if at <= now => Plan::one(pods::force_delete(pod)),
@@ -97,6 +88,7 @@ impl Controller for Evictions {
         if pods::is_finished(pod) {
             return Plan::nothing();
         }
+
         let unready_at = match ready_status(node) {
             _ if !pods::is_ready(pod) => None,
             "False" => Some(now),
@@ -107,6 +99,7 @@ impl Controller for Evictions {
         if unready_at.is_some_and(|at| at <= now) {
             return mark_not_ready(pod, now);
         }
+
         let taints = taints_of(node)
             .iter()
             .filter(|taint| taint.effect == "NoExecute");
@@ -156,6 +149,7 @@ fn eviction_at(
             now
         }
     };
+
     if !is_failure(taint) {
         return taints::toleration_s(pod, taint).map(after);
     }
@@ -193,6 +187,7 @@ fn is_tied_to(cluster: &Cluster, pod: &Pod, node: &Node) -> bool {
             || (spec.node_affinity.is_some()
                 && !others.any(|other| volumes::is_reachable(volume, other)))
     };
+
     // A replacement gets new ephemeral volumes.
     let lasting = volumes::claims_of(pod).filter(|(volume, _)| volume.ephemeral.is_none());
     lasting
@@ -201,7 +196,8 @@ fn is_tied_to(cluster: &Cluster, pod: &Pod, node: &Node) -> bool {
 }
 
 fn mark_not_ready(pod: &Pod, now: Timestamp) -> Plan {
-    let (reason, message) = ("NodeNotReady", "Node is not ready");
+    let reason = "NodeNotReady";
+    let message = "Node is not ready";
     let mut plan = Plan::one(pods::set_condition(
         pod, "Ready", "False", reason, message, now,
     ));
@@ -231,6 +227,7 @@ fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
         plan.then([mark(pod, now)]);
     }
     plan.then([pods::delete_action(pod, None).into()]);
+
     let is_silent = ready_status(node) == "Unknown"
         && taints_of(node)
             .iter()

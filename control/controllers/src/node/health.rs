@@ -38,6 +38,7 @@ impl Controller for NodeHealth {
         ) else {
             return Plan::nothing();
         };
+
         let mut plan = Plan::nothing();
         if silent_at > now {
             plan.wake(silent_at);
@@ -46,19 +47,19 @@ impl Controller for NodeHealth {
             // The taints follow once the condition is written.
             return plan;
         }
+
         let failed_at = failed_at(cluster, node, now);
         if let Some(at) = failed_at.filter(|at| *at > now) {
             plan.wake(at);
         }
-        let (is_due, is_tainted) = (
-            failed_at.is_some_and(|at| at <= now),
-            taints_of(node).iter().any(is_failure),
-        );
+        let is_due = failed_at.is_some_and(|at| at <= now);
+        let is_tainted = taints_of(node).iter().any(is_failure);
         // If no node is ready, the pods could not run anywhere else.
         let has_failed = is_due && cluster.heartbeats.is_any_ready();
         if is_due && !has_failed && !is_tainted {
             plan.wake(now + limits::STRANDED_REPLICA_RETRY);
         }
+
         // The taint stays through an outage: it records since when the node has been gone, and that
         // it has no vote.
         let taints = wanted_taints(node, has_failed || is_tainted, now);
@@ -107,6 +108,7 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
             None => conditions.push(unknown),
         }
     }
+
     let patch = object::guarded(node, json!({"status": {"conditions": conditions}}));
     let about = object::reference(&Resource::NODE, node);
     let message = format!("Node {} status is now: NodeNotReady", node.name());
@@ -164,6 +166,7 @@ fn wanted_taints(node: &Node, evicts: bool, now: Timestamp) -> Vec<Taint> {
             condition("NetworkUnavailable") == "True",
         ),
     ];
+
     let rule = |taint: &Taint| {
         ours.iter()
             .find(|(key, effect, _)| *key == taint.key && *effect == taint.effect)

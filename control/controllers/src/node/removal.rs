@@ -38,10 +38,15 @@ pub(super) fn removal_at(
     {
         return Some(now);
     }
-    let wait = wait.filter(|_| ready_status(node) == "Unknown")?;
+
+    let wait = wait?;
+    if ready_status(node) != "Unknown" {
+        return None;
+    }
     let taint = taints_of(node)
         .iter()
         .find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
+
     let due = if pod.owners().iter().any(|owner| owner.kind == "StatefulSet") {
         fenced_at(cluster, pod, node)?
     } else {
@@ -59,15 +64,17 @@ pub(super) fn removal_at(
 /// When an unreachable node has stopped a pod of a StatefulSet; `None` if it never does.
 pub(super) fn fenced_at(cluster: &Cluster, pod: &Pod, node: &Node) -> Option<Timestamp> {
     // A kubelet that has replaced an agent leaves its annotations on the Lease.
-    let lease = cluster
-        .leases
-        .get(&Key::new(NODE_LEASES, node.name()))
-        .filter(|_| !is_kubelet(node))?;
+    if is_kubelet(node) {
+        return None;
+    }
+
+    let lease = cluster.leases.get(&Key::new(NODE_LEASES, node.name()))?;
     let delay = match lease.annotation(ENDS_PODS)? {
         fencing::ON_REQUEST => fencing::delay(pod)?,
         fencing::ALL if fencing::is_exclusive(pod) => Duration::ZERO,
         _ => return None,
     };
+
     let expiry = cluster.heartbeats.lease_end(lease)?;
     (!may_have_local_volume(cluster, pod)).then(|| expiry + delay + limits::POD_END_TIME)
 }
@@ -87,10 +94,9 @@ pub(crate) fn ask_for_fencing(spec: &mut PodSpec, toleration_s: Option<i64>) {
     let Some(seconds) = toleration_s.filter(|seconds| *seconds < DEFAULT_TOLERATION_S) else {
         return;
     };
-    let (tolerations, taint) = (
-        spec.tolerations.get_or_insert_default(),
-        no_execute(UNREACHABLE),
-    );
+
+    let tolerations = spec.tolerations.get_or_insert_default();
+    let taint = no_execute(UNREACHABLE);
     if !tolerations
         .iter()
         .any(|toleration| tolerates(toleration, &taint))

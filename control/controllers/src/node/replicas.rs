@@ -44,7 +44,6 @@ struct Replica<'a> {
 }
 
 impl StrandedReplicas {
-    #[must_use]
     pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             profiles: config.scheduler_profiles.clone(),
@@ -66,13 +65,14 @@ impl StrandedReplicas {
         view.storage.csi_nodes = cluster.csi_nodes.clone();
         view.storage.csi_drivers = cluster.csi_drivers.clone();
         view.storage.capacities = cluster.capacities.clone();
-        cluster
-            .nodes
-            .iter()
-            .for_each(|node| view.set_node(Arc::clone(node)));
+
+        for node in cluster.nodes.iter() {
+            view.set_node(Arc::clone(node));
+        }
         for pod in cluster.pods.iter() {
             view.update(pod, false);
         }
+
         let is_gated = |pod: &Pod| {
             pod.spec
                 .iter()
@@ -98,16 +98,7 @@ impl Controller for StrandedReplicas {
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         let is_affected = match changed {
-            Changed::Node(change) => {
-                let old = change
-                    .old
-                    .as_deref()
-                    .map(|node| (ready_status(node), taints_of(node)));
-                old != change
-                    .new
-                    .as_deref()
-                    .map(|node| (ready_status(node), taints_of(node)))
-            }
+            Changed::Node(change) => change.alters(|node| (ready_status(node), taints_of(node))),
             Changed::Pod(change) => {
                 let node = pods::node_name(change.object())
                     .and_then(|name| cluster.nodes.get(&Key::cluster(name)));
@@ -115,6 +106,7 @@ impl Controller for StrandedReplicas {
             }
             _ => false,
         };
+
         // With a toleration for the whole cluster, replicas are pods like all others.
         if is_affected && cluster.unreachable_toleration_s.is_none() {
             keys.push(Key::cluster("replicas"));
@@ -122,7 +114,8 @@ impl Controller for StrandedReplicas {
     }
 
     fn reconcile(&self, cluster: &Cluster, _key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
-        let (mut plan, mut replicas) = (Plan::nothing(), Vec::new());
+        let mut plan = Plan::nothing();
+        let mut replicas = Vec::new();
         for node in cluster.nodes.by(&Index::Failed) {
             let Some(taint) = taints_of(node).iter().find(|taint| is_failure(taint)) else {
                 continue;
@@ -136,6 +129,7 @@ impl Controller for StrandedReplicas {
                 None => {}
             }
         }
+
         let (leaving, mut stranded): (Vec<_>, Vec<_>) = replicas
             .into_iter()
             .partition(|replica| replica.pod.is_terminating() || is_marked(replica.pod));
@@ -144,10 +138,12 @@ impl Controller for StrandedReplicas {
         if stranded.is_empty() {
             return plan;
         }
+
         let mut view = self.view(cluster);
         for replica in unreplaced(cluster, leaving) {
             replica.simulate(&mut view);
         }
+
         stranded.sort_by_key(|replica| {
             std::cmp::Reverse(replica.pod.spec.as_ref().and_then(|spec| spec.priority))
         });
@@ -187,6 +183,7 @@ impl<'a> Replica<'a> {
     fn of(cluster: &'a Cluster, pod: &'a Arc<Pod>, taint: &Taint) -> Option<Self> {
         let replica = Self::owned_by::<ReplicaSet>(cluster, pod);
         let replica = replica.or_else(|| Self::owned_by::<ReplicationController>(cluster, pod))?;
+
         // Only the template shows whether 300 s are the default or a choice.
         let has_chosen = replica
             .template
@@ -216,12 +213,14 @@ impl<'a> Replica<'a> {
     /// node.
     fn simulate(&self, view: &mut ClusterView) -> bool {
         let mut replacement = Pod::clone(self.pod);
-        (replacement.status, replacement.metadata.deletion_timestamp) = (None, None);
+        replacement.status = None;
+        replacement.metadata.deletion_timestamp = None;
         replacement
             .spec
             .get_or_insert_default()
             .node_name
             .clone_from(&self.template.node_name);
+
         view.displace(&self.pod.key());
         match schedule(view, &replacement, &mut |_| 0) {
             Decision::Bind { node } if pods::node_name(self.pod) != Some(node.as_str()) => {

@@ -46,6 +46,7 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     if let Some(volume) = found {
         return bind(volume, claim);
     }
+
     if claim.is_terminating() {
         return Plan::nothing();
     }
@@ -58,6 +59,7 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
             json!({"spec": {"storageClassName": class.name()}}),
         ));
     }
+
     // No pod can help a claim that has an obstacle, so it is reported at once.
     let obstacle = class.and_then(|class| volumes::local_obstacle(claim, class));
     if waits && claim.annotation(volumes::SELECTED_NODE).is_none() && obstacle.is_none() {
@@ -67,6 +69,7 @@ fn unbound(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
         return status(claim, "Pending", None)
             .map_or_else(|| provision::plan(cluster, claim, class), Plan::one);
     }
+
     let message = "no persistent volumes available for this claim and no storage class is set";
     pending(
         claim,
@@ -116,6 +119,7 @@ fn requested(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Pl
             Some(claim_event(claim, true, "FailedBinding", message)),
         );
     }
+
     match volumes::mismatch(volume, claim) {
         Some(why) => {
             let message = format!("Cannot bind to requested volume {name:?}: {why}");
@@ -148,6 +152,7 @@ fn bound(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Plan {
         }
         return plan;
     };
+
     if volumes::claimant(volume).is_none() || volumes::is_for(volume, claim) {
         return bind(volume, claim);
     }
@@ -162,6 +167,7 @@ fn bound(cluster: &Cluster, claim: &PersistentVolumeClaim, name: &str) -> Plan {
 fn bind(volume: &Arc<PersistentVolume>, claim: &PersistentVolumeClaim) -> Plan {
     let mut plan = Plan::nothing();
     plan.then(volumes::reserve(volume, claim).map(Step::from));
+
     let mut annotations = json!({});
     let mut change = json!({});
     if volumes::volume_name(claim) != Some(volume.name()) {
@@ -207,6 +213,7 @@ fn status(
         wanted["currentVolumeAttributesClassName"] =
             json!(spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()));
     }
+
     let change = object::status_patch(&old, wanted)?;
     Some(patch(claim, Some("status"), json!({"status": change})).into())
 }

@@ -46,6 +46,7 @@ pub(crate) fn plan(
         let name = volumes::wanted_class(claim).unwrap_or_default();
         return failed(format!("storageclass.storage.k8s.io {name:?} not found"));
     };
+
     match class.provisioner.as_str() {
         volumes::LOCAL_PROVISIONER if !cluster.has_local_storage => failed(format!(
             "the provisioner of StorageClass {:?} is turned off by --disable local-storage",
@@ -108,6 +109,7 @@ fn local(
     if let Some(why) = volumes::local_obstacle(claim, class) {
         return Err(LocalError::Unsuitable(why.to_string()));
     }
+
     let selected = claim.annotation(volumes::SELECTED_NODE);
     let selected = selected.ok_or(LocalError::NoNode)?;
     let Some(node) = cluster.nodes.get(&Key::cluster(selected)) else {
@@ -119,12 +121,14 @@ fn local(
     };
     let directory = node.annotation(volumes::VOLUME_DIRECTORY);
     let directory = directory.ok_or_else(|| LocalError::NoDirectory(selected.to_owned()))?;
+
     let mut plan = Plan::nothing();
     plan.then(
         [create(claim, class, node, directory)]
             .into_iter()
             .chain(note(claim, volumes::LOCAL_PROVISIONER)),
     );
+
     if let Some(mode) = volumes::access_modes(claim)
         .iter()
         .find(|mode| mode.ends_with("Many"))
@@ -155,6 +159,7 @@ fn create(
     let host = node.label(HOSTNAME).unwrap_or(node.name());
     let on_node =
         json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [host]}]});
+
     let object = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
@@ -178,6 +183,7 @@ fn create(
             "volumeMode": "Filesystem",
         },
     });
+
     let failure = format!(
         "Error creating provisioned PV object for claim {}: ",
         claim.key()

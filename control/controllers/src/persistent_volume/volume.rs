@@ -25,13 +25,16 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
     {
         return Plan::one(set_finalizer(volume, is_kept));
     }
+
     let claim_uid = volume
         .spec
         .as_ref()
         .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref())
         .unwrap_or_default();
-    let Some(key) = volumes::claimant(volume).filter(|_| !claim_uid.is_empty()) else {
-        return set_phase(volume, "Available", "").map_or_else(Plan::nothing, Plan::one);
+    let key = match volumes::claimant(volume) {
+        Some(key) if !claim_uid.is_empty() => key,
+        // A reference without a uid only reserves the volume.
+        _ => return set_phase(volume, "Available", "").map_or_else(Plan::nothing, Plan::one),
     };
     let Some(claim) = cluster
         .claims
@@ -48,6 +51,7 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
         };
         return release(cluster, volume, attempt, Some(absent));
     };
+
     match volumes::volume_name(claim) {
         Some(name) if name == volume.name() => {
             let step = set_phase(volume, "Bound", "").or_else(|| note_use(cluster, volume, key));
@@ -151,7 +155,8 @@ fn unbind(volume: &PersistentVolume) -> Step {
 }
 
 fn report_mode(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
-    let (volume_name, claim_name) = (volume.name(), claim.name());
+    let volume_name = volume.name();
+    let claim_name = claim.name();
     let about_volume = format!(
         "Cannot bind PersistentVolume to requested PersistentVolumeClaim {claim_name:?} due to incompatible volumeMode."
     );
@@ -176,6 +181,7 @@ fn release(
         plan.then(set_phase(volume, "Released", ""));
         return plan;
     }
+
     let provisioner = volume.annotation(volumes::PROVISIONED_BY);
     match (policy(volume), provisioner) {
         ("Recycle", _) => fail(
@@ -216,6 +222,7 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
             return plan;
         }
     }
+
     let path = volume
         .spec
         .as_ref()
@@ -243,19 +250,19 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
             outcome_events: Some(outcome_events),
         }]);
     }
+
     if volume.has_finalizer(DELETION_FINALIZER) {
         plan.then([set_finalizer(volume, false)]);
     }
     if !volume.is_terminating() {
         let target = object::target(&VOLUME, volume);
         let uid = volume.uid().to_owned();
-        let (resource_version, grace_period_s, propagation) = (None, None, None);
         plan.then([Action::Delete {
             target,
             uid,
-            resource_version,
-            grace_period_s,
-            propagation,
+            resource_version: None,
+            grace_period_s: None,
+            propagation: None,
         }
         .into()]);
     }

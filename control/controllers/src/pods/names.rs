@@ -24,7 +24,6 @@ const HASH_LENGTH: usize = 10;
 
 /// A short hash of a pod template. `collisions` yields another one when the name made from it is
 /// taken.
-#[must_use]
 pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let text = serde_json::to_vec(template).expect("a template can be written as JSON");
     let digest = Sha256::new()
@@ -55,7 +54,6 @@ pub(crate) struct Suffixes {
 
 impl Suffixes {
     /// `prefix` excludes the dash.
-    #[must_use]
     pub(crate) fn new(prefix: &str, owner_uid: &str) -> Self {
         let digest = Sha256::new()
             .chain_update(owner_uid)
@@ -69,6 +67,7 @@ impl Suffixes {
                     .expect("the slice has eight bytes"),
             )
         };
+
         // 27⁵ is a power of three, so multipliers that are not divisible by three are invertible.
         let multiplier = (word(0) % (VALUES / 3)) * 3 + 1;
         let end = prefix.floor_char_boundary(LABEL_LENGTH_MAX - LENGTH - 1);
@@ -80,12 +79,10 @@ impl Suffixes {
     }
 
     /// What all names begin with.
-    #[must_use]
     pub(crate) fn prefix(&self) -> &str {
         &self.prefix
     }
 
-    #[must_use]
     pub(crate) fn name(&self, number: u64) -> String {
         let mut value = (self.multiplier * (number % VALUES) + self.offset) % VALUES;
         let mut suffix = [0u8; LENGTH];
@@ -98,12 +95,12 @@ impl Suffixes {
     }
 
     /// The counter encoded in a name, or `None` for other names.
-    #[must_use]
     pub(crate) fn number(&self, name: &str) -> Option<u64> {
         let suffix = name.strip_prefix(&self.prefix)?;
         if suffix.len() != LENGTH {
             return None;
         }
+
         let mut value = 0;
         for byte in suffix.bytes() {
             value = value * 27 + ALPHABET.iter().position(|a| *a == byte)? as u64;
@@ -132,7 +129,9 @@ impl Suffixes {
 
 /// The modular inverse for 27⁵ = 3¹⁵, by Euler's theorem: the power to φ(3¹⁵) − 1.
 fn inverse(number: u64) -> u64 {
-    let (mut base, mut exponent, mut result) = (number % VALUES, VALUES / 3 * 2 - 1, 1);
+    let mut base = number % VALUES;
+    let mut exponent = VALUES / 3 * 2 - 1;
+    let mut result = 1;
     while exponent > 0 {
         if exponent & 1 == 1 {
             result = result * base % VALUES;

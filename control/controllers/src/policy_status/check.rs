@@ -28,7 +28,9 @@ pub(crate) fn warnings(
         .iter()
         .map(|(gvk, object)| (gvk, scope(spec, object, params, &mut work)))
         .collect();
-    let (mut warnings, mut size) = (Vec::new(), 0);
+
+    let mut warnings = Vec::new();
+    let mut size = 0;
     for (field_ref, expression) in expressions(spec) {
         if work.is_spent() || size > limits::TYPE_WARNINGS_SIZE_MAX {
             warnings.push(ExpressionWarning {
@@ -37,22 +39,17 @@ pub(crate) fn warnings(
             });
             break;
         }
-        let failures = scopes.iter().filter_map(
-            |(
-                Gvk {
-                    group,
-                    version,
-                    kind,
-                },
-                scope,
-            )| {
-                let error = work.compile(expression, scope).err()?.to_string();
-                Some(format!(
-                    "{group}/{version}, Kind={kind}: {}\n",
-                    truncated(&error, limits::TYPE_WARNING_SIZE_MAX)
-                ))
-            },
-        );
+
+        let failures = scopes.iter().filter_map(|(gvk, scope)| {
+            let Gvk {
+                group,
+                version,
+                kind,
+            } = gvk;
+            let error = work.compile(expression, scope).err()?.to_string();
+            let error = truncated(&error, limits::TYPE_WARNING_SIZE_MAX);
+            Some(format!("{group}/{version}, Kind={kind}: {error}\n"))
+        });
         let warning = failures.collect::<Vec<_>>().join("\n");
         if !warning.is_empty() {
             size += warning.len();
@@ -119,6 +116,7 @@ fn scope<'s>(
     if spec.param_kind.is_some() {
         scope.push(("params", params.map_or(Type::Dyn, type_of)));
     }
+
     let mut variables = Vec::new();
     for variable in spec.variables.iter().flatten() {
         if work.is_spent() {
@@ -129,6 +127,7 @@ fn scope<'s>(
             .compile(&variable.expression, &scope)
             .map_or(Type::Dyn, |type_| of_variable(&type_));
         variables.push((variable.name.clone(), type_));
+        // The next line copies all variables so far, which is work too.
         work.0 += variables.len();
         scope[0].1 = Type::Variables(variables.as_slice().into());
     }
@@ -170,10 +169,8 @@ fn map(value: &Value) -> Value {
 
 /// The part of an AdmissionRequest that upstream declares.
 static REQUEST: LazyLock<Schema> = LazyLock::new(|| {
-    let (kind, resource) = (
-        object("group version kind", &[]),
-        object("group version resource", &[]),
-    );
+    let kind = object("group version kind", &[]);
+    let resource = object("group version resource", &[]);
     let strings = list(&json!({"type": "string"}));
     let others = [
         ("kind", &kind),
@@ -199,7 +196,8 @@ static REQUEST: LazyLock<Schema> = LazyLock::new(|| {
 
 /// The part of a Namespace that upstream declares.
 static NAMESPACE: LazyLock<Schema> = LazyLock::new(|| {
-    let (string, integer) = (json!({"type": "string"}), json!({"type": "integer"}));
+    let string = json!({"type": "string"});
+    let integer = json!({"type": "integer"});
     let time = json!({"type": "string", "format": "date-time"});
     let metadata = [
         ("labels", &map(&string)),

@@ -17,6 +17,7 @@ pub(crate) fn of_kind(document: &Value, gvk: &Gvk) -> Option<Schema> {
             .is_some_and(|all| all.contains(&wanted))
     };
     let root = schemas.values().find(is_wanted)?;
+
     let mut resolver = Resolver {
         schemas,
         enclosing: Vec::new(),
@@ -50,6 +51,7 @@ impl<'a> Resolver<'a> {
         {
             return dynamic();
         }
+
         self.nodes_left -= 1;
         self.enclosing.push(schema);
         // A reference with a description is wrapped in `allOf`.
@@ -76,12 +78,14 @@ impl<'a> Resolver<'a> {
         if is_int_or_string || (schema["type"].is_null() && schema["oneOf"].is_array()) {
             return dynamic();
         }
+
         let mut resolved = json!({"type": schema["type"], "format": schema["format"]});
         for part in ["items", "additionalProperties"] {
             if schema[part].is_object() {
                 resolved[part] = self.resolve(&schema[part]);
             }
         }
+
         if let Some(properties) = schema["properties"].as_object() {
             if properties.len() > self.nodes_left {
                 return dynamic();

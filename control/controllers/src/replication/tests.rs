@@ -1,4 +1,5 @@
 use k8s_openapi::api::core::v1::ReplicationController;
+use kontiki_informers::action::Action;
 use serde_json::{Value, json};
 
 use super::*;

@@ -16,7 +16,6 @@ use super::{COMPONENT, KIND, View, identity};
 use crate::plan::{OutcomeEvents, Step};
 use crate::pods;
 
-#[must_use]
 pub(crate) fn name(set: &StatefulSet, template: &str, ordinal: i64) -> String {
     format!("{template}-{}-{ordinal}", set.name())
 }
@@ -30,7 +29,6 @@ pub(crate) fn possible_sets(claim: &str) -> impl Iterator<Item = &str> {
 }
 
 /// Whether a claim of this name belongs to a pod of the set.
-#[must_use]
 pub(crate) fn is_of(claim: &str, set: &StatefulSet) -> bool {
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let Some((prefix, _)) = identity::split(claim) else {
@@ -53,6 +51,7 @@ pub(crate) fn missing(view: &View<'_>, ordinal: i64) -> Vec<Step> {
             .get(&Key::new(set.namespace(), name))
             .is_none()
     };
+
     // Each gets the labels of the selector. The pod is pending until later reconciles have created
     // the rest.
     let missing = claims
@@ -69,9 +68,10 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
         "create Claim {name} for Pod {pod} in StatefulSet {} failed error: ",
         set.name()
     );
+
     let mut labels = template.metadata.labels.clone().unwrap_or_default();
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
-    let owners = retained_by(set, true).then(|| object::controller_reference(&KIND, set));
+    let owners = is_owned_by_set(set, true).then(|| object::controller_reference(&KIND, set));
     let object = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -84,6 +84,7 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
         },
         "spec": template.spec,
     });
+
     let action = Action::Create {
         resource: Resource::PERSISTENT_VOLUME_CLAIM,
         namespace: set.namespace().to_owned(),
@@ -101,6 +102,7 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
     }
 }
 
+/// Whether the retention policy is `Delete`: that of `whenScaled`, or else of `whenDeleted`.
 fn is_deleted(set: &StatefulSet, when_scaled: bool) -> bool {
     let policy = set.spec.persistent_volume_claim_retention_policy.as_ref();
     let policy = policy.and_then(|p| {
@@ -114,7 +116,7 @@ fn is_deleted(set: &StatefulSet, when_scaled: bool) -> bool {
 }
 
 /// Whether the set owns the claims of pods within or outside its range.
-fn retained_by(set: &StatefulSet, is_wanted: bool) -> bool {
+fn is_owned_by_set(set: &StatefulSet, is_wanted: bool) -> bool {
     is_deleted(set, false) && (is_wanted || !is_deleted(set, true))
 }
 
@@ -129,6 +131,7 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
         let Some(claim) = view.cluster.claims.get(&key) else {
             continue;
         };
+
         let mut owners: Vec<OwnerReference> = claim
             .owners()
             .iter()
@@ -137,11 +140,12 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
             .collect();
         if owners.iter().any(|owner| owner.controller == Some(true)) {
             // Somebody else manages this claim.
-        } else if retained_by(set, is_wanted) {
+        } else if is_owned_by_set(set, is_wanted) {
             owners.push(object::controller_reference(&KIND, set));
         } else if !is_wanted && is_deleted(set, true) {
             owners.push(object::controller_reference(&Resource::POD, pod));
         }
+
         if owners != claim.owners() {
             let target = object::target(&Resource::PERSISTENT_VOLUME_CLAIM, claim.as_ref());
             let patch = object::guarded(
@@ -162,7 +166,6 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
 }
 
 /// Whether a claim is about to be deleted with an earlier pod of this ordinal.
-#[must_use]
 pub(crate) fn are_stale(view: &View<'_>, ordinal: i64) -> bool {
     let set = view.set;
     let pod = format!("{}-{ordinal}", set.name());
@@ -173,6 +176,7 @@ pub(crate) fn are_stale(view: &View<'_>, ordinal: i64) -> bool {
             name(set, template.name(), ordinal),
         ))
     });
+
     is_deleted(set, true)
         && claims.any(|claim| {
             claim

@@ -11,7 +11,6 @@ use super::{KIND, View, claims};
 use crate::{node, pods, revisions};
 
 /// Splits a pod's name into that of its set and its ordinal.
-#[must_use]
 pub(crate) fn split(pod: &str) -> Option<(&str, i64)> {
     let (set, ordinal) = pod.rsplit_once('-')?;
     Some((
@@ -21,7 +20,6 @@ pub(crate) fn split(pod: &str) -> Option<(&str, i64)> {
 }
 
 /// The pod's ordinal; `None` if it is not named after this set.
-#[must_use]
 pub(crate) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i64> {
     split(pod.name())
         .filter(|(name, _)| *name == set.name())
@@ -29,7 +27,6 @@ pub(crate) fn ordinal(set: &StatefulSet, pod: &Pod) -> Option<i64> {
 }
 
 /// The first ordinal.
-#[must_use]
 pub(crate) fn start(set: &StatefulSet) -> i64 {
     set.spec
         .ordinals
@@ -40,7 +37,6 @@ pub(crate) fn start(set: &StatefulSet) -> i64 {
 }
 
 /// The pod with this ordinal. During a rollout, those below the partition keep the old revision.
-#[must_use]
 pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let set = view.set;
     let strategy = set.spec.update_strategy.as_ref();
@@ -49,6 +45,7 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
         .is_some_and(|rolling| ordinal < start(set) + i64::from(rolling.partition.unwrap_or(0)));
     let revision: &ControllerRevision = if is_old { &view.current } else { &view.update };
     let template = revisions::template(revision)?;
+
     let name = format!("{}-{ordinal}", set.name());
     let owner = object::controller_reference(&KIND, set);
     let mut pod = pods::from_template(&template, set.namespace(), &name, owner);
@@ -56,6 +53,7 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     labels.insert("statefulset.kubernetes.io/pod-name".into(), name.clone());
     labels.insert("apps.kubernetes.io/pod-index".into(), ordinal.to_string());
     labels.insert(revisions::HASH_LABEL.into(), revision.name().to_owned());
+
     let spec = pod.spec.get_or_insert_default();
     node::ask_for_fencing(spec, view.cluster.unreachable_toleration_s);
     spec.hostname = Some(name);
@@ -64,6 +62,7 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
         .service_name
         .clone()
         .filter(|service| !service.is_empty());
+
     let volumes = spec.volumes.get_or_insert_default();
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let mut claimed: HashSet<&str> = templates.clone().map(|template| template.name()).collect();

@@ -26,6 +26,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let is_ordered = set.spec.pod_management_policy.as_deref() != Some("Parallel");
     let start = identity::start(set);
     let end = start + i64::from(set.spec.replicas.unwrap_or(1));
+
     let mut numbered: Vec<(i64, &Arc<Pod>)> = view
         .pods
         .iter()
@@ -50,6 +51,8 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
             return batches;
         }
     }
+
+    // The claims get their new owners before the surplus pods are deleted.
     batches.push(
         surplus
             .iter()
@@ -73,6 +76,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
         let deletions = surplus.iter().filter(|(_, pod)| !pod.is_terminating());
         batches.extend(deletions.flat_map(|(_, pod)| delete(view, pod)));
     }
+
     batches.extend(
         outdated(view, &slots, is_ordered)
             .into_iter()
@@ -90,11 +94,11 @@ fn slots<'a>(numbered: &[(i64, &'a Arc<Pod>)], wanted: Range<i64>) -> Vec<Slot<'
     let mut slots: BTreeMap<i64, _> = existing
         .map(|(ordinal, pod)| (*ordinal, Some(*pod)))
         .collect();
-    let missing = Vec::from_iter(
-        wanted
-            .filter(|ordinal| !slots.contains_key(ordinal))
-            .take(limits::PODS_PER_SYNC_MAX),
-    );
+
+    let missing: Vec<_> = wanted
+        .filter(|ordinal| !slots.contains_key(ordinal))
+        .take(limits::PODS_PER_SYNC_MAX)
+        .collect();
     slots.extend(missing.into_iter().map(|ordinal| (ordinal, None)));
     slots.into_iter().collect()
 }
@@ -111,7 +115,7 @@ fn is_up(view: &View<'_>, pod: &Pod) -> bool {
     view.is_available(pod) && !pod.is_terminating()
 }
 
-/// Brings one ordinal into being. Returns whether its successors may follow.
+/// Creates or replaces the pod of one ordinal. Returns whether its successors may follow.
 fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
     let Some(pod) = pod else {
         if claims::are_stale(view, ordinal) {
@@ -123,6 +127,7 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
         }
         return (batches, false);
     };
+
     if pods::is_finished(pod) {
         // A StatefulSet restarts its pods whatever their exit code.
         return (
@@ -134,6 +139,7 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
             false,
         );
     }
+
     let mut steps = if pods::phase(pod) == "Pending" {
         claims::missing(view, ordinal)
     } else {
@@ -152,12 +158,14 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
     if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
         return Vec::new();
     }
+
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let total = i64::from(view.set.spec.replicas.unwrap_or(1));
     let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());
     let limit = pods::part_of(limit, total, false).max(1);
     let first = identity::start(view.set)
         + i64::from(rolling.and_then(|rolling| rolling.partition).unwrap_or(0));
+
     let up = slots
         .iter()
         .filter(|(_, pod)| pod.is_some_and(|pod| is_up(view, pod)))
@@ -166,6 +174,7 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
     let budget = usize::try_from(limit)
         .unwrap_or(usize::MAX)
         .saturating_sub(unavailable);
+
     let old = || {
         let pods = slots
             .iter()
@@ -219,6 +228,7 @@ fn reported(view: &View<'_>, mut step: Step, verb: &str, pod: &str) -> Vec<Vec<S
         failure: Some((reason, failure.into())),
         ..failure_events(view)
     });
+
     let success = EventRecord {
         about: object::reference(&KIND, view.set),
         component: COMPONENT,

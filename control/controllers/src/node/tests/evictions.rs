@@ -41,7 +41,7 @@ fn pods_of_a_failed_node_are_first_marked_as_not_ready() {
 }
 
 #[test]
-fn a_moment_of_deafness_does_not_keep_the_pods_of_a_failed_node_ready() {
+fn being_cut_off_briefly_does_not_keep_the_pods_of_a_failed_node_ready() {
     let ready = json!({"status": {"conditions": [{"type": "Ready", "status": "True"}]}});
     let mut timeline = Timeline::with_failed_node([pod(ready)]);
 
