@@ -61,9 +61,11 @@ impl Name {
         let reason = [Reason::Scheduled, Reason::Manual, Reason::Recover]
             .into_iter()
             .find(|it| it.word() == word)?;
+
         let time = Offset::UTC
             .to_timestamp(DateTime::strptime(TIME, time).ok()?)
             .ok()?;
+        // The round trip rejects names that we would not have written.
         Some(Self::new(reason, member, time.as_second().try_into().ok()?))
             .filter(|name| name.to_string() == text)
     }

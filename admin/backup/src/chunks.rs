@@ -95,9 +95,9 @@ impl Seal {
 
 fn checksum(position: Position, associated: &[u8], data: &[u8]) -> [u8; TAG] {
     let mut sum = digest::Context::new(&digest::SHA256);
-    [&position.nonce()[..], associated, data]
-        .into_iter()
-        .for_each(|part| sum.update(part));
+    for part in [&position.nonce()[..], associated, data] {
+        sum.update(part);
+    }
     sum.finish().as_ref()[..TAG]
         .try_into()
         .expect("SHA-256 is longer than a tag")
@@ -177,13 +177,16 @@ impl<'a> Reader<'a> {
         if offset.saturating_add(buffer.len() as u64) > self.plain_bytes {
             return Err(io::ErrorKind::UnexpectedEof.into());
         }
+
         let mut current = self.current.borrow_mut();
         while !buffer.is_empty() {
-            let (index, within) = (offset / CHUNK as u64, (offset % CHUNK as u64) as usize);
+            let index = offset / CHUNK as u64;
+            let within = (offset % CHUNK as u64) as usize;
             let chunk = match current.take() {
                 Some((held, chunk)) if held == index => chunk,
                 _ => self.chunk(index)?,
             };
+
             let (now, later) = buffer.split_at_mut(buffer.len().min(chunk.len() - within));
             now.copy_from_slice(&chunk[within..within + now.len()]);
             offset += now.len() as u64;
@@ -203,6 +206,7 @@ impl<'a> Reader<'a> {
         let offset = self.start + index * (CHUNK + TAG) as u64;
         let mut chunk = vec![0; left.min(CHUNK as u64) as usize + TAG];
         self.file.read_exact_at(&mut chunk, offset)?;
+
         if !self.seal.open(position, &[], &mut chunk) {
             let what =
                 format!("the backup is damaged: wrong checksum of the chunk at byte {offset}");

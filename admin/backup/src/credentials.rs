@@ -18,6 +18,7 @@ pub(crate) fn find(
             "no credentials for S3: set AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY, or --backup-s3-credentials-file",
         );
     };
+
     let text = std::fs::read(file).and_then(kontiki_encodings::text::decode);
     let text =
         text.with_context(|| format!("cannot read the credentials in {}", file.display()))?;
@@ -47,14 +48,13 @@ fn credential(value: impl Fn(&str) -> Option<String>) -> Option<AwsCredential> {
 /// The values of a profile, by name in upper case. A file of environment variables has no profiles,
 /// and works too.
 fn values(text: &str, profile: &str) -> BTreeMap<String, String> {
-    let (mut values, mut is_wanted) = (BTreeMap::new(), true);
+    let mut values = BTreeMap::new();
+    let mut is_wanted = true;
     for line in text.lines().map(str::trim) {
         if let Some((section, _)) = line.strip_prefix('[').and_then(|line| line.split_once(']')) {
             is_wanted = section.trim() == profile;
-        } else if let Some((name, value)) = line
-            .trim_start_matches("export ")
-            .split_once('=')
-            .filter(|_| is_wanted)
+        } else if is_wanted
+            && let Some((name, value)) = line.trim_start_matches("export ").split_once('=')
         {
             values.insert(
                 name.trim().to_uppercase(),

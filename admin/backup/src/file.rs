@@ -114,18 +114,23 @@ fn read_header(file: &File) -> Result<(Manifest, Vec<u8>)> {
         header.len() == HEADER,
         "the backup is truncated: it has only {size} bytes"
     );
+
     let sum = header.split_off(HEADER - SHA256_OUTPUT_LEN);
     ensure!(
         digest(&SHA256, &header).as_ref() == sum,
         "the backup is damaged: wrong checksum of its header"
     );
+
+    // Read untyped first: the manifest of a later version may have other fields.
     let json: serde_json::Value =
         serde_json::from_slice(&header[MAGIC.len()..MANIFEST_END]).context("invalid manifest")?;
-    let (version, release) = (&json["version"], &json["release"]);
+    let version = &json["version"];
+    let release = &json["release"];
     ensure!(
         *version == VERSION,
         "the backup has version {version}, which this release cannot read: use {release}"
     );
+
     let manifest: Manifest = serde_json::from_value(json).context("invalid manifest")?;
     let expected = manifest.file_bytes();
     ensure!(
@@ -158,6 +163,7 @@ impl Backup {
             Some(encryption) => encryption.seal(&passphrase()?.context(missing)?)?,
             None => Seal::Checksum,
         };
+
         let mut tag = header.split_off(MANIFEST_END);
         match (seal.open(Position::Header, &header, &mut tag), &seal) {
             (true, _) => Ok(Self {
@@ -184,6 +190,7 @@ impl Backup {
         };
         let seal =
             passphrase.map_or(Ok(Seal::Checksum), |passphrase| encryption.seal(passphrase))?;
+
         let manifest = Manifest {
             version: VERSION,
             unix_s: super::catalog::now_s(),
@@ -193,6 +200,7 @@ impl Backup {
             encryption: passphrase.map(|_| encryption),
             ..Manifest::default()
         };
+
         file.seek(SeekFrom::Start(HEADER as u64))?;
         Ok(Self {
             manifest,
@@ -220,6 +228,7 @@ impl Backup {
         writer.write(&encoded)?;
         writer.finish()?;
         self.sync_and_uncache()?;
+
         let mut manifest = Manifest {
             snapshot_bytes,
             keys_bytes: encoded.len() as u64,
@@ -231,16 +240,19 @@ impl Backup {
             contents.keys().context("cannot read the backup back")? == *keys,
             "the keys were read back wrong"
         );
+
         let mut header = [MAGIC, &serde_json::to_vec(&manifest)?].concat();
         ensure!(
             header.len() <= MANIFEST_END,
             "the member's name is too long"
         );
         header.resize(MANIFEST_END, b' ');
+
         let mut tag = Vec::new();
         self.seal.close(Position::Header, &header, &mut tag);
         header.extend(tag);
         let sum = digest(&SHA256, &header);
+
         self.file
             .write_all_at(&[&header, sum.as_ref()].concat(), 0)?;
         self.sync_and_uncache()?;
@@ -292,12 +304,14 @@ impl Contents<'_> {
             "the keys take {} bytes, which is too much",
             self.keys_bytes
         );
+
         let mut bytes = vec![0; self.keys_bytes as usize];
         self.reader.read_at(&mut bytes, self.snapshot_bytes)?;
         // The parser's error may quote a key.
         let encoded: BTreeMap<String, String> = serde_json::from_slice(&bytes)
             .ok()
             .context("invalid list of keys")?;
+
         let decode = |(name, key): (String, String)| {
             ensure!(
                 Path::new(&name).file_name() == Some(name.as_ref()),

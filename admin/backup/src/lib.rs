@@ -49,7 +49,7 @@ use self::file::Manifest;
 pub use self::file::is_backup;
 use self::limits::LARGE_BYTES;
 pub use self::restore::FORMER_CREDENTIALS;
-use self::save::Order;
+use self::save::SaveOptions;
 pub use self::schedule::Schedule;
 use self::settings::Record;
 pub use self::settings::{Destination, RECORD};
@@ -168,7 +168,8 @@ pub trait IsForeign: AsyncFn(&Path, &str) -> bool {}
 impl<F: AsyncFn(&Path, &str) -> bool> IsForeign for F {}
 
 pub fn run(arguments: &Arguments, is_foreign: impl IsForeign) -> Result<()> {
-    let (runtime, server) = (net::current_thread()?, &arguments.server);
+    let runtime = net::current_thread()?;
+    let server = &arguments.server;
     match &arguments.command {
         Command::Save(arguments) => runtime.block_on(arguments.run(server)),
         Command::List(arguments) => runtime.block_on(arguments.run(&server.data_dir)),
@@ -209,7 +210,7 @@ impl Save {
         }
 
         let passphrase = destination.passphrase()?;
-        let order = Order {
+        let options = SaveOptions {
             data_dir,
             file: &file,
             member: &member,
@@ -218,16 +219,18 @@ impl Save {
         };
 
         match server.store().await {
-            Ok(store) => save_and_print(store, order).await?,
+            Ok(store) => save_and_print(store, options).await?,
             Err(unreachable) => {
                 let Ok(stopped) = Stopped::lock(data_dir, None) else {
                     return Err(unreachable);
                 };
                 eprintln!("The server is not running: saving the data that it has left.");
                 let member = stopped.start().await?;
-                let saved =
-                    save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order)
-                        .await;
+                let saved = save_and_print(
+                    edge::embedded(member.clone(), EdgeConfig::default()),
+                    options,
+                )
+                .await;
                 member.shutdown().await;
                 saved?;
             }
@@ -259,10 +262,10 @@ async fn upload(destination: &Destination, file: &Path, name: &Name) -> Result<(
 
 async fn save_and_print(
     store: impl kontiki_auth::pki::StoreTransport + Clone,
-    order: Order<'_>,
+    options: SaveOptions<'_>,
 ) -> Result<()> {
-    let file = order.file;
-    let manifest = save::save(store, order).await?;
+    let file = options.file;
+    let manifest = save::save(store, options).await?;
 
     let encrypted = if manifest.encryption.is_some() {
         "encrypted"
@@ -289,18 +292,20 @@ pub async fn before_recovery(
     let directory = destination.directory(data_dir);
     let backup = Name::unused(Reason::Recover, name, &directory);
 
-    let (file, passphrase) = (
-        &directory.join(backup.to_string()),
-        destination.passphrase()?,
-    );
-    let order = Order {
+    let file = &directory.join(backup.to_string());
+    let passphrase = destination.passphrase()?;
+    let options = SaveOptions {
         data_dir,
         file,
         member: name,
         passphrase,
         progress: Progress::shown(),
     };
-    save_and_print(edge::embedded(member.clone(), EdgeConfig::default()), order).await?;
+    save_and_print(
+        edge::embedded(member.clone(), EdgeConfig::default()),
+        options,
+    )
+    .await?;
 
     // Only on request: S3 may be as unreachable as the other servers.
     if given.backup_s3.is_some() {

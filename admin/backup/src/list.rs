@@ -57,6 +57,7 @@ impl Arguments {
         // The local ones are shown even if S3 fails.
         let outcome = remote.map(|remote| entries.extend(remote));
         entries.sort_by(|a, b| a.time.cmp(&b.time));
+
         match self.output {
             Format::Json => println!("{}", serde_json::to_string_pretty(&entries)?),
             Format::Table if entries.is_empty() => {
@@ -72,12 +73,14 @@ impl Arguments {
 pub(crate) fn local(directory: &Path) -> Result<Vec<Entry>> {
     let mut entries = Vec::new();
     for file in catalog::files(directory)? {
-        let (path, name) = (directory.join(&file), Name::parse(&file));
+        let path = directory.join(&file);
+        let name = Name::parse(&file);
         if name.is_none()
             && (file.starts_with('.') || !File::open(&path).is_ok_and(|file| is_backup(&file)))
         {
             continue;
         }
+
         let mut entry = name.as_ref().map(named).unwrap_or_default();
         entry.bytes = path.metadata().map_or(0, |metadata| metadata.len());
         let manifest = Manifest::of_file(&path);
@@ -91,18 +94,22 @@ pub(crate) fn local(directory: &Path) -> Result<Vec<Entry>> {
                 encryption,
                 ..
             }) => {
-                (entry.time, entry.member) = (catalog::timestamp(unix_s).to_string(), member);
-                (entry.revision, entry.release) = (Some(revision), Some(release));
+                entry.time = catalog::timestamp(unix_s).to_string();
+                entry.member = member;
+                entry.revision = Some(revision);
+                entry.release = Some(release);
                 entry.encrypted = Some(encryption.is_some());
             }
             Err(error) => entry.error = Some(format!("{error:#}")),
         }
+
         entries.push(Entry {
             name: file,
             location: path.display().to_string(),
             ..entry
         });
     }
+
     entries.sort_by(|a, b| (&a.time, a.revision, &a.name).cmp(&(&b.time, b.revision, &b.name)));
     Ok(entries)
 }
@@ -122,13 +129,11 @@ pub(crate) fn newest(entries: &[Entry]) -> Result<Option<&Entry>> {
 
     let is_of_other_cluster =
         |entry: &&Entry| entry.cluster.is_some() && entry.cluster != latest.cluster;
-    if let Some(other) = entries
-        .iter()
-        .rev()
-        .find(is_of_other_cluster)
-        .filter(|_| latest.cluster.is_some())
+    if latest.cluster.is_some()
+        && let Some(other) = entries.iter().rev().find(is_of_other_cluster)
     {
-        let (latest, other) = (escaped(&latest.location), escaped(&other.location));
+        let latest = escaped(&latest.location);
+        let other = escaped(&other.location);
         bail!(
             "the latest backup, {latest}, is of another cluster than {other}: name the one to restore"
         );
@@ -137,7 +142,8 @@ pub(crate) fn newest(entries: &[Entry]) -> Result<Option<&Entry>> {
     if let (Some(low), Some(high)) = (latest.revision, highest.revision)
         && low < high
     {
-        let (latest, highest) = (escaped(&latest.location), escaped(&highest.location));
+        let latest = escaped(&latest.location);
+        let highest = escaped(&highest.location);
         bail!(
             "the latest backup, {latest}, has revision {low}, but {highest} has {high}: name the one to restore"
         );

@@ -101,6 +101,7 @@ impl Arguments {
             "the server needs a name and a peer URL"
         );
         let peers = identity::initial_peers(&name, &parsed, "")?;
+
         eprintln!("Verifying {}", escaped(&input.title));
         let revision = verify_snapshot(&*input.snapshot)
             .with_context(|| format!("cannot use {}", input.title))?;
@@ -111,6 +112,7 @@ impl Arguments {
         if foreign_agent.is_some() {
             plan += "This machine's node joins the restored cluster, and stops the pods of its present one.\n";
         }
+
         // On a new machine, there is nothing to lose.
         if data_dir.join("member").exists()
             || data_dir.join("pki").exists()
@@ -120,6 +122,7 @@ impl Arguments {
         } else {
             print!("{plan}");
         }
+
         durable::create_dir(data_dir)
             .with_context(|| format!("cannot create {}", data_dir.display()))?;
         let _held = held.map_or_else(|| local::lock(data_dir), Ok)?;
@@ -130,7 +133,8 @@ impl Arguments {
             None if data_dir.join("format").exists() => format::open(data_dir)?,
             None => format::INITIAL,
         };
-        let order = Restore {
+
+        let options = Restore {
             snapshot: Default::default(),
             data_dir: swap::begin(data_dir)?,
             wal_dir: None,
@@ -146,14 +150,16 @@ impl Arguments {
             ),
             mark_compacted: true,
         };
+
         eprintln!("Restoring");
-        build(&order, input, address, data_format).inspect_err(|_| swap::abandon(data_dir))?;
+        build(&options, input, address, data_format).inspect_err(|_| swap::abandon(data_dir))?;
         if let Some(aside) = swap::commit(data_dir)? {
             println!(
                 "The previous data is in {}. Remove it when you no longer need it.",
                 aside.display()
             );
         }
+
         if let Some(dir) = foreign_agent {
             let moved = fs::rename(
                 dir.join(kontiki_admin::layout::CREDENTIALS),
@@ -166,6 +172,7 @@ impl Arguments {
                 )
             })?;
         }
+
         println!("Restored. Start the server as usual, such as with `systemctl start kontiki`.");
         println!(
             "On each other server, run `kontiki reset --server`, and join it again with the command that"
@@ -228,10 +235,8 @@ async fn foreign_agent(
     data_dir: &Path,
     is_foreign: impl IsForeign,
 ) -> Option<PathBuf> {
-    let (dir, ca_pem) = (
-        local::agent_beside(data_dir)?,
-        input.keys.as_ref()?.get("ca.crt")?,
-    );
+    let dir = local::agent_beside(data_dir)?;
+    let ca_pem = input.keys.as_ref()?.get("ca.crt")?;
     is_foreign(&dir, &String::from_utf8_lossy(ca_pem))
         .await
         .then_some(dir)
@@ -267,31 +272,31 @@ async fn running_servers(input: &Input<'_>, data_dir: &Path) -> String {
     lines
 }
 
-fn build(order: &Restore, input: &Input<'_>, address: IpAddr, data_format: u16) -> Result<()> {
-    unpack(order, input)?;
+fn build(options: &Restore, input: &Input<'_>, address: IpAddr, data_format: u16) -> Result<()> {
+    unpack(options, input)?;
     // The server starts at this address, and knows that it may change its peer URL if it is given
     // another.
     if !address.is_loopback() {
         durable::write(
-            &order.data_dir.join(ADDRESS_FILE),
+            &options.data_dir.join(ADDRESS_FILE),
             address.to_string().as_bytes(),
         )
         .context("cannot restore")?;
     }
     Ok(format::set(
-        &order.data_dir,
+        &options.data_dir,
         data_format.max(format::INITIAL),
     )?)
 }
 
 /// Writes the member's data and the keys into an empty directory.
-pub(super) fn unpack(order: &Restore, input: &Input<'_>) -> Result<()> {
-    restore_from(order, &*input.snapshot).context("cannot restore")?;
+pub(super) fn unpack(options: &Restore, input: &Input<'_>) -> Result<()> {
+    restore_from(options, &*input.snapshot).context("cannot restore")?;
 
     let Some(keys) = &input.keys else {
         return Ok(());
     };
-    let folder = order.data_dir.join("pki");
+    let folder = options.data_dir.join("pki");
     durable::create_dir(&folder).with_context(|| format!("cannot create {}", folder.display()))?;
     let write = |(name, key): (&String, &Vec<u8>)| durable::write(&folder.join(name), key);
     keys.iter()

@@ -78,6 +78,7 @@ pub(crate) fn check_endpoint(endpoint: &str) -> Result<String> {
             && is_port
             && !url.contains(['?', '#'])
     };
+
     ensure!(
         url.parse().is_ok_and(is_server),
         "the endpoint of S3 must be a URL like https://s3.example.com:9000"
@@ -145,10 +146,11 @@ impl Bucket {
             .map_err(flat)
             .with_context(|| format!("cannot list {}", self.url))?
             .objects;
+
         let named = objects
             .iter()
             .filter_map(|object| Some((Name::parse(object.location.filename()?)?, object.size)));
-        let mut backups = Vec::from_iter(named);
+        let mut backups: Vec<_> = named.collect();
         backups.sort();
         Ok(backups)
     }
@@ -182,6 +184,7 @@ impl Bucket {
                 .map(drop)
                 .map_err(flat);
         }
+
         let mut upload = self.store.put_multipart(key).await.map_err(flat)?;
         let sending = async {
             for start in (0..size).step_by(S3_PART_BYTES as usize) {

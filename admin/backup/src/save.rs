@@ -29,7 +29,7 @@ use super::{Progress, catalog};
 /// Starts the name of a backup that is being written.
 pub(crate) const UNFINISHED: &str = ".unfinished-kontiki-backup-";
 
-pub(crate) struct Order<'a> {
+pub(crate) struct SaveOptions<'a> {
     pub data_dir: &'a Path,
     pub file: &'a Path,
     pub member: &'a str,
@@ -39,9 +39,9 @@ pub(crate) struct Order<'a> {
 
 pub(crate) async fn save(
     store: impl StoreTransport + Clone,
-    mut order: Order<'_>,
+    mut options: SaveOptions<'_>,
 ) -> Result<Manifest> {
-    let file = order.file;
+    let file = options.file;
     let directory = file
         .parent()
         .filter(|parent| !parent.as_os_str().is_empty())
@@ -49,19 +49,22 @@ pub(crate) async fn save(
     durable::create_dir(directory)
         .with_context(|| format!("cannot create {}", directory.display()))?;
     remove_abandoned(directory);
+
     if !catch_up(store.clone()).await {
-        order
+        options
             .progress
             .note("No quorum confirms that this server is up to date: saving what it has.");
     }
+
     for _ in 0..ATTEMPTS_MAX {
         let part = unfinished(directory)
             .with_context(|| format!("cannot write to {}", directory.display()))?;
-        let written = write(store.clone(), part.as_file(), &mut order).await;
+        let written = write(store.clone(), part.as_file(), &mut options).await;
         let Some(manifest) = written.with_context(|| format!("cannot save {}", file.display()))?
         else {
             continue;
         };
+
         let named = part
             .persist(file)
             .map_err(io::Error::from)
@@ -70,9 +73,10 @@ pub(crate) async fn save(
             .map(|()| manifest)
             .with_context(|| format!("cannot save {}", file.display()));
     }
+
     bail!(
         "the keys in {} keep changing: try again after the rotation",
-        order.data_dir.join("pki").display()
+        options.data_dir.join("pki").display()
     )
 }
 
@@ -121,21 +125,22 @@ fn remove_abandoned(directory: &Path) {
 async fn write(
     store: impl StoreTransport,
     file: &File,
-    order: &mut Order<'_>,
+    options: &mut SaveOptions<'_>,
 ) -> Result<Option<Manifest>> {
-    let data_format = format::open(order.data_dir)?;
+    let data_format = format::open(options.data_dir)?;
     let mut backup = Backup::create(
         file.try_clone()?,
-        order.member,
+        options.member,
         data_format,
-        order.passphrase.as_deref(),
+        options.passphrase.as_deref(),
     )?;
-    // A backup without it is better than none.
-    backup.manifest.cluster = ClusterIdentity::read(order.data_dir)
+    // A backup without the cluster's identity is better than none.
+    backup.manifest.cluster = ClusterIdentity::read(options.data_dir)
         .ok()
         .flatten()
         .map(|identity| identity.to_string());
-    let keys = read_keys(order.data_dir)?;
+
+    let keys = read_keys(options.data_dir)?;
     let mut client = MaintenanceClient::new(store);
     let response = timeout(
         SNAPSHOT_SILENCE_MAX,
@@ -146,10 +151,13 @@ async fn write(
         .context("the store does not answer")?
         .context("cannot fetch a snapshot")?
         .into_inner();
-    if read_keys(order.data_dir)? != keys {
+    if read_keys(options.data_dir)? != keys {
         return Ok(None);
     }
-    let (mut writer, mut written, mut next_check) = (backup.writer(), 0, 0);
+
+    let mut writer = backup.writer();
+    let mut written = 0;
+    let mut next_check = 0;
     loop {
         let message = timeout(SNAPSHOT_SILENCE_MAX, stream.message())
             .await
@@ -157,17 +165,19 @@ async fn write(
         let Some(message) = message.context("the snapshot was interrupted")? else {
             break;
         };
+
         let missing = message.blob.len() as u64 + message.remaining_bytes;
         if written >= next_check {
-            check_room(file, order.data_dir, missing, written + missing)?;
+            check_room(file, options.data_dir, missing, written + missing)?;
             next_check = written + DISK_CHECK_BYTES;
         }
-        order.progress.show("saved", written, written + missing);
+        options.progress.show("saved", written, written + missing);
         writer.write(&message.blob)?;
         written += message.blob.len() as u64;
     }
+
     if written > LARGE_BYTES {
-        order.progress.note("verifying");
+        options.progress.note("verifying");
     }
     backup.finish(writer, written, &keys).map(Some)
 }
@@ -175,7 +185,7 @@ async fn write(
 fn read_keys(data_dir: &Path) -> Result<Keys> {
     let folder = data_dir.join("pki");
     let mut keys = Keys::new();
-    // Those are about to replace another file.
+    // Files that end in `.next` are about to replace another file.
     for name in catalog::files(&folder)?
         .into_iter()
         .filter(|name| !name.ends_with(".next"))
@@ -199,6 +209,7 @@ fn check_room(file: &File, data_dir: &Path, missing: u64, total: u64) -> Result<
     if disk.f_blocks == 0 {
         return Ok(());
     }
+
     let is_shared = file.metadata()?.dev() == fs::metadata(data_dir)?.dev();
     has_room(
         disk.f_bavail.saturating_mul(disk.f_frsize),

@@ -16,7 +16,7 @@ use tokio_util::task::AbortOnDropHandle;
 
 use super::catalog::{self, Name, Reason};
 use super::limits::{FIRST_DELAY, METRIC_INTERVAL, RETRY_INTERVAL};
-use super::save::{Order, save};
+use super::save::{SaveOptions, save};
 use super::settings::{Destination, Record};
 use super::{Progress, s3};
 
@@ -58,6 +58,7 @@ impl Schedule {
         if self.destination.bucket()?.is_some() && !is_encrypted {
             tracing::warn!("{}", s3::UNENCRYPTED);
         }
+
         let has_details = backup_s3_endpoint.is_some() || backup_s3_region.is_some();
         if backup_s3.is_none() && (has_details || backup_s3_credentials_file.is_some()) {
             tracing::warn!("no backup goes to S3 without --backup-s3");
@@ -67,7 +68,8 @@ impl Schedule {
 
     /// Records the settings for the commands, and takes backups until the handle is dropped.
     pub fn start(&self, member: &Member, data_dir: &Path) -> AbortOnDropHandle<()> {
-        let (name, interval) = (member.name().to_owned(), self.backup_interval);
+        let name = member.name().to_owned();
+        let interval = self.backup_interval;
         let before = Record::load(data_dir).unwrap_or_default();
         let record = Record {
             destination: self
@@ -76,7 +78,11 @@ impl Schedule {
                 .unwrap_or_else(|_| self.destination.clone()),
             member: Some(name.clone()),
             interval_s: (!interval.is_zero()).then_some(interval.as_secs()),
-            last_error: before.last_error.clone().filter(|_| !interval.is_zero()),
+            last_error: if interval.is_zero() {
+                None
+            } else {
+                before.last_error.clone()
+            },
             first_start_unix_s: if before.member.is_some() {
                 before.first_start_unix_s
             } else {
@@ -86,9 +92,11 @@ impl Schedule {
         if record != before {
             store(&record, data_dir);
         }
+
         let metric = keep_metric(data_dir.to_owned());
-        let (member, data_dir, retention) =
-            (member.clone(), data_dir.to_owned(), self.backup_retention);
+        let member = member.clone();
+        let data_dir = data_dir.to_owned();
+        let retention = self.backup_retention;
         let runner = Runner {
             member,
             name,
@@ -127,6 +135,7 @@ impl Runner {
         if self.interval.is_zero() {
             return;
         }
+
         let stop = CancellationToken::new();
         let _stops_on_abort = stop.clone().drop_guard();
         let mut pause = FIRST_DELAY;
@@ -137,16 +146,15 @@ impl Runner {
                 .await
                 .ok()
                 .flatten();
-            let (due, has_failed) = (
-                last.map(|last| self.due_after(&last)),
-                self.record.last_error.is_some(),
-            );
+            let due = last.map(|last| self.due_after(&last));
+            let has_failed = self.record.last_error.is_some();
 
             let now = SystemTime::now();
             let next = next_run(due, now, pause.min(self.interval), has_failed);
             machine::wait_during(now..next).await;
 
-            let (runner, stop) = (self.clone(), stop.clone());
+            let runner = self.clone();
+            let stop = stop.clone();
             let outcome = tokio::task::spawn_blocking(move || {
                 net::current_thread()?
                     .block_on(stop.run_until_cancelled(runner.catch_up()))
@@ -189,6 +197,7 @@ impl Runner {
             Some(last) => last,
             None => self.take(&directory).await?,
         };
+
         for old in catalog::expired(
             self.record.own_backups(&directory, &self.data_dir)?,
             &latest,
@@ -198,6 +207,7 @@ impl Runner {
             std::fs::remove_file(&file)
                 .with_context(|| format!("cannot prune {}", file.display()))?;
         }
+
         let Some(bucket) = self.record.destination.bucket()? else {
             return Ok(());
         };
@@ -206,6 +216,7 @@ impl Runner {
             .upload(&directory.join(&name), &name, Progress::default())
             .await?;
         tracing::info!(url = bucket.url(&name), "uploaded a backup");
+
         let uploaded = bucket
             .list()
             .await?
@@ -220,21 +231,21 @@ impl Runner {
 
     async fn take(&self, directory: &Path) -> Result<Name> {
         let name = Name::unused(Reason::Scheduled, &self.name, directory);
-        let (file, passphrase) = (
-            &directory.join(name.to_string()),
-            self.record.destination.passphrase()?,
-        );
-        let (data_dir, progress) = (&self.data_dir, Progress::default());
-        let order = Order {
+        let file = &directory.join(name.to_string());
+        let passphrase = self.record.destination.passphrase()?;
+        let data_dir = &self.data_dir;
+        let progress = Progress::default();
+        let options = SaveOptions {
             data_dir,
             file,
             member: &self.name,
             passphrase,
             progress,
         };
+
         let manifest = save(
             edge::embedded(self.member.clone(), EdgeConfig::default()),
-            order,
+            options,
         )
         .await?;
         backup_metrics::set_newest(Some(name.unix_s));
@@ -255,7 +266,7 @@ impl Runner {
     }
 }
 
-/// The server runs on without it.
+/// A failure is only logged, because the server does not need the record.
 fn store(record: &Record, data_dir: &Path) {
     if let Err(error) = record.store(data_dir) {
         tracing::warn!("{error:#}");

@@ -43,7 +43,8 @@ pub struct Destination {
 impl Destination {
     /// Takes what is not given from `other`.
     pub(super) fn or(&self, other: &Self) -> Self {
-        let (given, other) = (self.clone(), other.clone());
+        let given = self.clone();
+        let other = other.clone();
         Self {
             backup_dir: given.backup_dir.or(other.backup_dir),
             backup_passphrase_file: given
@@ -77,6 +78,7 @@ impl Destination {
         {
             *path = std::path::absolute(&path).with_context(|| format!("invalid path {path:?}"))?;
         }
+
         if resolved.backup_s3.is_none() {
             return Ok(resolved);
         }
@@ -102,6 +104,7 @@ impl Destination {
         let Some(file) = &self.backup_passphrase_file else {
             return Ok(None);
         };
+
         let bytes = fs::read(file)
             .with_context(|| format!("cannot read the passphrase in {}", file.display()))?;
         let mut passphrase = kontiki_encodings::text::unmarked(bytes);

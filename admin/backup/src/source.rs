@@ -63,7 +63,8 @@ impl Choice {
         }
 
         let backup = Backup::open(file, || destination.passphrase()).context(location.clone())?;
-        let (manifest, release) = (&backup.manifest, escaped(&backup.manifest.release));
+        let manifest = &backup.manifest;
+        let release = escaped(&backup.manifest.release);
         ensure!(
             manifest.data_format <= format::NEWEST,
             "{location} has a newer data format: use release {release}"
@@ -94,12 +95,11 @@ impl Opened {
                 })
             }
             Contents::Backup(backup) => {
-                let (manifest, contents) = (&backup.manifest, backup.contents());
+                let manifest = &backup.manifest;
+                let contents = backup.contents();
                 let keys = Some(contents.keys().context(location.clone())?);
-                let (member, time) = (
-                    escaped(&manifest.member),
-                    catalog::timestamp(manifest.unix_s),
-                );
+                let member = escaped(&manifest.member);
+                let time = catalog::timestamp(manifest.unix_s);
                 let title = format!("{location}, taken on {member} at {time}");
                 Ok(Input {
                     snapshot: Box::new(contents),
@@ -125,6 +125,7 @@ async fn find(
         };
         return download(&remote.bucket()?.expect("it has a URL"), "", data_dir).await;
     }
+
     let directory = destination.directory(data_dir);
     let path = match wanted {
         None => directory,
@@ -142,6 +143,7 @@ async fn find(
             ),
         },
     };
+
     let path = if path.is_dir() || wanted.is_none() {
         let missing = || {
             format!(
@@ -157,6 +159,7 @@ async fn find(
     } else {
         path
     };
+
     let file = File::open(&path).with_context(|| format!("cannot read {}", path.display()))?;
     Ok((path.display().to_string(), file))
 }
@@ -177,14 +180,15 @@ async fn download(bucket: &Bucket, name: &str, data_dir: &Path) -> Result<(Strin
         }
         None => bail!("no backup at {}", bucket.url(name)),
     };
+
     // On the disk of the data, because /tmp may be small. The file has no name, so it never
     // outlives the process.
-    let place = data_dir
+    let directory = data_dir
         .ancestors()
         .find(|dir| dir.is_dir())
         .unwrap_or(Path::new("."));
-    let file = tempfile::tempfile_in(place)
-        .with_context(|| format!("cannot write to {}", place.display()))?;
+    let file = tempfile::tempfile_in(directory)
+        .with_context(|| format!("cannot write to {}", directory.display()))?;
     bucket
         .download(&name, size, &file, Progress::shown())
         .await?;

@@ -32,7 +32,7 @@ pub(crate) fn ensure_possible(data_dir: &Path) -> Result<()> {
     Ok(())
 }
 
-/// An empty place for a data directory.
+/// Returns an empty directory in which to build the new data.
 pub(crate) fn begin(data_dir: &Path) -> Result<PathBuf> {
     finish(data_dir)?;
     abandon(data_dir);
@@ -65,11 +65,14 @@ fn finish(data_dir: &Path) -> Result<Option<PathBuf>> {
 }
 
 fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
-    let (ready, new) = (data_dir.join(READY), data_dir.join(READY).join(NEW));
-    // It describes the old data. The server records the new one.
+    let ready = data_dir.join(READY);
+    let new = data_dir.join(READY).join(NEW);
+    // The identity file describes the old data. The server records the new one.
     if new.join("member").exists() && data_dir.join(identity::FILE).exists() {
         rename(&data_dir.join(identity::FILE), &ready.join(identity::FILE))?;
     }
+
+    // Only what is still in `new` is moved, so an interrupted swap can be repeated.
     for name in [
         "format",
         kontiki_admin::layout::ADDRESS_FILE,
@@ -84,12 +87,15 @@ fn swap(data_dir: &Path) -> io::Result<Option<PathBuf>> {
         }
         rename(&new.join(name), &data_dir.join(name))?;
     }
+
     if new.exists() {
         fs::remove_dir(&new)?;
     }
+    // This succeeds only if it is empty, that is, if there was no old data.
     if fs::remove_dir(&ready).is_ok() {
         return Ok(None);
     }
+
     let name = |unix_s| {
         format!(
             "before-restore-{}",
@@ -116,12 +122,14 @@ pub fn finish_restore(values: &Values) -> Result<()> {
     let data_dir = Path::new(values.text("data-dir"));
     format::check(data_dir)?;
     finish(data_dir)?;
+
     // A new, empty cluster would look as if all data were lost.
     ensure!(
         !data_dir.join(BUILDING).exists() || data_dir.join("member").exists(),
         "a restore into {} was interrupted: run `kontiki backup restore` again",
         data_dir.display()
     );
+
     let (inside, outside) = (data_dir.join("member/log"), values.text("wal-dir"));
     let has_log_inside = fs::read_dir(&inside).is_ok_and(|mut entries| entries.next().is_some());
     ensure!(

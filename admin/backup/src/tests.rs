@@ -38,7 +38,7 @@ pub(super) async fn member(data_dir: &Path) -> Member {
 async fn saved(data_dir: &Path, passphrase: Option<&str>) -> Vec<u8> {
     let (member, file) = (member(data_dir).await, &data_dir.join("backups/mine"));
     let passphrase = passphrase.map(Vec::from);
-    let order = Order {
+    let order = SaveOptions {
         data_dir,
         file,
         member: "a",

@@ -68,7 +68,7 @@ impl Arguments {
         let dir = scratch.path().join("server");
         durable::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
 
-        let order = Restore {
+        let options = Restore {
             snapshot: Default::default(),
             data_dir: dir.clone(),
             wal_dir: None,
@@ -82,7 +82,7 @@ impl Arguments {
             bump_revision: 0,
             mark_compacted: false,
         };
-        unpack(&order, input).context("in the scratch directory, whose place TMPDIR names")?;
+        unpack(&options, input).context("in the scratch directory, whose place TMPDIR names")?;
 
         // A plain snapshot is restored with the keys of this machine.
         let keys = if input.keys.is_some() { &dir } else { data_dir }.join("pki");
@@ -104,13 +104,13 @@ fn report(
         malformed,
     }: &Inventory,
 ) -> String {
-    let mut text = String::from_iter(
-        objects
-            .iter()
-            .map(|(resource, count)| format!("{count:8}  {}\n", escaped(resource))),
-    );
+    let mut text: String = objects
+        .iter()
+        .map(|(resource, count)| format!("{count:8}  {}\n", escaped(resource)))
+        .collect();
 
-    let (all, lost): (usize, usize) = (objects.values().sum(), undecryptable.values().sum());
+    let all: usize = objects.values().sum();
+    let lost: usize = undecryptable.values().sum();
     text += &format!("{all:8}  objects were read, of which {decrypted} were decrypted\n");
     if lost > 0 {
         text += &format!("{lost:8}  objects cannot be decrypted\n");
