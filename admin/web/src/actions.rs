@@ -46,7 +46,7 @@ pub(super) async fn act(
             json!({"metadata": {"uid": uid}, "spec": {"replicas": replicas}}),
         ),
         Action::Restart => {
-            // As `kubectl rollout restart`, but two within a second are two.
+            // As `kubectl rollout restart`, but with fractions, so that each restart counts.
             let annotations =
                 json!({"kubectl.kubernetes.io/restartedAt": Timestamp::now().to_string()});
             let template = json!({"metadata": {"annotations": annotations}});
@@ -134,7 +134,8 @@ impl Draft {
         target: &Target,
         planned: &str,
     ) -> Result<(), Failure> {
-        let (edit, mut attempt) = (self.edit()?, 1);
+        let edit = self.edit()?;
+        let mut attempt = 1;
         loop {
             let live = target.get(client, &self.uid).await?;
             if fingerprint(&live) != planned {

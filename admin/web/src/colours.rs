@@ -31,10 +31,11 @@ pub(super) fn classes(cell: &Cell) -> String {
         .into_iter()
         .filter(|(is_set, _)| *is_set)
         .map(|(_, name)| name.to_owned());
+
     let colours = [("fg", cell.fgcolor()), ("bg", cell.bgcolor())].into_iter();
     let colours =
         colours.filter_map(|(layer, colour)| Some(format!("{layer}{}", nearest(colour)?)));
-    Vec::from_iter(colours.chain(styles)).join(" ")
+    colours.chain(styles).collect::<Vec<_>>().join(" ")
 }
 
 /// One of the eight basic colours, or grey. The style sheet has them for light and for dark.
@@ -43,6 +44,7 @@ fn nearest(colour: Color) -> Option<u8> {
         Color::Default => return None,
         Color::Idx(index @ ..=GREY) => return Some(index),
         Color::Idx(bright @ ..16) => return Some(bright - 8),
+        // The 6×6×6 colour cube of xterm's 256 colours.
         Color::Idx(cube @ ..232) => [36, 6, 1].map(|step| (cube - 16) / step % 6),
         Color::Idx(_) => return Some(GREY),
         Color::Rgb(red, green, blue) => [red, green, blue],
@@ -57,7 +59,7 @@ fn nearest(colour: Color) -> Option<u8> {
 
 /// Splits a log's line at its colour codes. Every other control character but the tab is spelt out.
 pub(super) fn of_line(line: &str) -> Vec<Run> {
-    let plain = |text: &str| Vec::from_iter(text.split('\t').map(escaped)).join("\t");
+    let plain = |text: &str| text.split('\t').map(escaped).collect::<Vec<_>>().join("\t");
     let mut parts = line.split("\x1b[");
     let mut runs = Vec::new();
     append(
@@ -67,7 +69,8 @@ pub(super) fn of_line(line: &str) -> Vec<Run> {
     );
 
     // The emulator reads the codes, and a cell of it shows what they mean.
-    let (mut terminal, mut style) = (None, String::new());
+    let mut terminal = None;
+    let mut style = String::new();
     for part in parts {
         let is_code = |(code, _): &(&str, &str)| {
             code.bytes()

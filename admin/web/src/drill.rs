@@ -141,6 +141,7 @@ impl Drill {
     pub(super) async fn run(&self, app: &Arc<App>) {
         // The time since the last run was no gap.
         self.record.lock().forget_lanes();
+
         let terms = Mutex::new(BTreeMap::new());
         let asking = join_all(
             self.servers
@@ -157,7 +158,8 @@ impl Drill {
     }
 
     async fn write(&self) {
-        let (mut lease, mut acknowledged) = (None::<Value>, 0);
+        let mut lease = None::<Value>;
+        let mut acknowledged = 0;
         for Server { api, .. } in self.servers.iter().cycle() {
             loop {
                 sleep(WRITE_INTERVAL).await;
@@ -165,6 +167,7 @@ impl Drill {
                 let Ok(Ok(stored)) = timeout(TIMEOUT, step(api, lease.take())).await else {
                     break;
                 };
+
                 let count = stored["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
                 let mut record = self.record.lock();
                 if is_write {
@@ -173,7 +176,8 @@ impl Drill {
                 } else {
                     record.lost += u64::saturating_sub(acknowledged, count);
                 }
-                (lease, acknowledged) = (Some(stored), count);
+                lease = Some(stored);
+                acknowledged = count;
             }
         }
     }
@@ -200,6 +204,7 @@ impl Drill {
                     .into_inner();
                 (status.header?.member_id == status.leader).then_some(status.raft_term)
             };
+
             match timeout(TIMEOUT, asking).await.ok().flatten() {
                 Some(term) => terms.lock().insert(&server.name, term),
                 None => terms.lock().remove(&*server.name),
@@ -211,15 +216,17 @@ impl Drill {
     async fn observe(&self, app: &Arc<App>, terms: &Mutex<BTreeMap<&str, u64>>) {
         loop {
             sleep(SAMPLE_INTERVAL).await;
-            let (shelves, mut record) = (app.shelves(), self.record.lock());
+            let caches = app.caches();
+            let mut record = self.record.lock();
             let leader = terms
                 .lock()
                 .iter()
                 .max_by_key(|(_, term)| **term)
                 .map(|(name, term)| ((*name).to_owned(), *term));
             sample(&mut record.leader, leader);
-            for node in shelves.nodes().items.values() {
-                let pods = shelves
+
+            for node in caches.nodes().items.values() {
+                let pods = caches
                     .pods()
                     .items
                     .values()
@@ -244,6 +251,7 @@ async fn step(client: &Client, lease: Option<Value>) -> Result<Value, api::Failu
             read => read,
         };
     };
+
     lease["spec"]["leaseTransitions"] =
         (lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0) + 1).into();
     let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/json");

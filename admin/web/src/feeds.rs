@@ -91,13 +91,15 @@ impl App {
                     .entry(key.clone())
                     .and_modify(|(_, latest)| *latest = Some(result));
                 self.changed.send_replace(());
-                // An expensive question gets less than half of the server's time.
+
+                // An expensive request gets at most half of the server's time.
                 tokio::join!(
                     next,
                     sleep(started.elapsed().clamp(PAUSE_MIN, REFUSED_INTERVAL))
                 );
             }
         };
+
         let idle = async {
             while self
                 .feeds
@@ -109,6 +111,7 @@ impl App {
                 sleep(IDLE_MAX / 4).await;
             }
         };
+
         tokio::select! {
             () = fetching => {}
             () = idle => {}
@@ -138,10 +141,8 @@ impl App {
         );
         let watch = api::with_query(path, &[("fieldSelector", selector), ("watch", "true")]);
         self.feed(&format!("listed {list} {accept}"), move |app| {
-            let (request, watch) = (
-                http::Request::get(&list).header(http::header::ACCEPT, accept),
-                watch.clone(),
-            );
+            let request = http::Request::get(&list).header(http::header::ACCEPT, accept);
+            let watch = watch.clone();
             async move {
                 let listed: Value = api::send(&app.client, request, Vec::new()).await?;
                 let version = api::encoded(

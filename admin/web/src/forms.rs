@@ -15,7 +15,8 @@ use super::pages::{self, Page, Parameters, edit, history, respond};
 use super::{App, shell};
 
 pub(super) async fn act(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> Response {
-    let (given, form) = (Parameters::of(&uri), Parameters::of_form(&body));
+    let given = Parameters::of(&uri);
+    let form = Parameters::of_form(&body);
     let target = given.target();
     let action = match given.get("action") {
         "scale" => form
@@ -52,7 +53,8 @@ pub(super) async fn open_editor(State(app): State<Arc<App>>, uri: Uri) -> Respon
 
 /// Whatever fails, the answer has the user's text.
 pub(super) async fn submit_editor(State(app): State<Arc<App>>, uri: Uri, body: Bytes) -> Response {
-    let (target, form) = (Parameters::of(&uri).target(), Parameters::of_form(&body));
+    let target = Parameters::of(&uri).target();
+    let form = Parameters::of_form(&body);
     let draft = Draft {
         shown: form.get("shown").to_owned(),
         text: form.get("text").to_owned(),

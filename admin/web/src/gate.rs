@@ -72,7 +72,9 @@ impl Gate {
         let Caller(Some(uid)) = caller else {
             return Verdict::Unknown;
         };
-        let (name, mut sessions) = (format!("kontiki-{}=", self.port), self.sessions.lock());
+
+        let name = format!("kontiki-{}=", self.port);
+        let mut sessions = self.sessions.lock();
         let mut current = self.token.lock();
         if token.is_some_and(|token| is_same(token, &current)) {
             *current = secret();
@@ -82,6 +84,7 @@ impl Gate {
             sessions.truncate(SESSIONS_MAX);
             return Verdict::Welcome(cookie);
         }
+
         let cookies = headers
             .get_all(header::COOKIE)
             .iter()
@@ -109,6 +112,7 @@ fn is_own_request(method: &Method, headers: &HeaderMap) -> bool {
     // Any port, because `ssh -L` may forward another.
     let (name, port) = host.split_once(':').unwrap_or((host, "80"));
     let is_loopback = matches!(name, "127.0.0.1" | "localhost") && port.parse::<u16>().is_ok();
+
     let is_read = matches!(*method, Method::GET | Method::HEAD);
     let has_own_origin =
         text("origin").map_or(is_read, |origin| origin == format!("http://{host}"));

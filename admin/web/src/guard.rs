@@ -48,6 +48,7 @@ fn field(text: &str) -> String {
     if is_plain(text) {
         return text.to_owned();
     }
+
     let shown = |character: char| {
         let text = character.to_string();
         match character {

@@ -71,20 +71,22 @@ fn condition<'a>(object: &'a Value, name: &str, status: &str) -> Option<&'a Valu
 
 impl Item {
     pub(super) fn of(kind: &'static str, object: &DynamicObject) -> Self {
-        let (metadata, fields) = (&object.metadata, &object.data);
-        let places = [
+        let metadata = &object.metadata;
+        let fields = &object.data;
+        let pointers = [
             "/spec/containers",
             "/spec/template/spec/containers",
             "/spec/jobTemplate/spec/template/spec/containers",
         ];
-        let images = places
+        let images = pointers
             .iter()
-            .flat_map(|place| list(fields, place))
+            .flat_map(|pointer| list(fields, pointer))
             .map(|container| text(container, "/image"));
         let owner = object
             .owner_references()
             .iter()
             .find(|owner| owner.controller == Some(true));
+
         let mut item = Self {
             kind,
             namespace: object.namespace().unwrap_or_default(),
@@ -96,9 +98,10 @@ impl Item {
                 .as_ref()
                 .map(|time| time.0)
                 .unwrap_or_default(),
-            images: Vec::from_iter(images).join(", "),
+            images: images.collect::<Vec<_>>().join(", "),
             ..Self::default()
         };
+
         match kind {
             "Node" => item.read_node(fields),
             "Pod" => item.read_pod(fields),
@@ -116,7 +119,9 @@ impl Item {
     }
 
     fn set(&mut self, health: Health, status: &str, message: &str) {
-        (self.health, self.status, self.message) = (health, status.to_owned(), message.to_owned());
+        self.health = health;
+        self.status = status.to_owned();
+        self.message = message.to_owned();
     }
 
     fn set_by(&mut self, health: Health, reason: &Value) {
@@ -158,6 +163,7 @@ impl Item {
         self.restarts = all()
             .filter_map(|container| container["restartCount"].as_i64())
             .fold(0, i64::saturating_add);
+
         let is_starting = |waiting: &Value| {
             matches!(
                 text(waiting, "/reason"),
@@ -167,6 +173,7 @@ impl Item {
         let stuck = all()
             .map(|container| &container["state"]["waiting"])
             .find(|waiting| !is_starting(waiting));
+
         match (
             text(pod, "/status/phase"),
             stuck.or(condition(pod, "PodScheduled", "False")),
@@ -220,6 +227,7 @@ impl Item {
             .or(count(&["desiredNumberScheduled"]))
             .unwrap_or(0);
         self.ready = count(&["readyReplicas", "numberReady"]).unwrap_or(0);
+
         let present = count(&["replicas", "currentNumberScheduled"]).unwrap_or(0);
         let is_updated = self.kind == "ReplicaSet"
             || count(&["updatedReplicas", "updatedNumberScheduled"]).unwrap_or(0) >= present;

@@ -85,10 +85,8 @@ impl View {
             .await
             .map_err(|error| net::cannot_listen(address, error))?;
 
-        let (namespace, gate) = (
-            config.default_namespace.clone(),
-            gate::Gate::new(listener.local_addr()?.port()),
-        );
+        let namespace = config.default_namespace.clone();
+        let gate = gate::Gate::new(listener.local_addr()?.port());
         // A page shows a failure at once, and its feed tries again.
         config.default_retry = false;
         let client = kube::Client::try_from(config).context("invalid kubeconfig")?;

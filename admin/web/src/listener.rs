@@ -36,7 +36,7 @@ pub(super) async fn serve(listener: TcpListener, router: Router) -> Infallible {
 
 async fn connection(stream: TcpStream, caller: Caller, place: Arc<Place>, router: Router) {
     let router = TowerToHyperService::new(router);
-    // Only strangers are replaced when the port is full.
+    // Counts as busy, so that only unauthenticated connections are evicted at the limit.
     let _busy = place.request();
     let service = service_fn(move |mut request: Request<Inbound<Incoming>>| {
         request.extensions_mut().insert(caller);

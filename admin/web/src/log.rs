@@ -71,6 +71,7 @@ pub(super) fn follow(client: Client, source: Source) -> impl Stream<Item = Entry
                 Ok(stream) => {
                     yield Entry::Notice(String::new());
                     let mut stream = Box::pin(stream);
+                    // A new stream starts with the tail again, so lines up to here are skipped.
                     let shown = last;
                     while let Some(line) = next_line(&mut stream).await {
                         if let Some((time, runs)) = parse(&line).filter(|(time, _)| Some(*time) > shown) {
@@ -123,7 +124,11 @@ fn parse(line: &str) -> Option<(Timestamp, Vec<Run>)> {
 
 fn contains(runs: &[Run], filter: &str) -> bool {
     filter.is_empty()
-        || String::from_iter(runs.iter().map(|(_, text)| text.to_lowercase())).contains(filter)
+        || runs
+            .iter()
+            .map(|(_, text)| text.to_lowercase())
+            .collect::<String>()
+            .contains(filter)
 }
 
 #[cfg(test)]

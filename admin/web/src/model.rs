@@ -13,7 +13,7 @@ use parking_lot::{RwLock, RwLockReadGuard};
 use super::App;
 use super::item::Item;
 
-/// With their groups. The order is that of [`Shelves`].
+/// With their groups. The order is that of [`Caches`].
 const KINDS: [(&str, &str); 8] = [
     ("", "Node"),
     ("", "Pod"),
@@ -30,15 +30,15 @@ const REFUSED_INTERVAL: Duration = Duration::from_secs(10);
 #[derive(Default)]
 pub(super) struct Model {
     started: OnceLock<()>,
-    shelves: RwLock<Shelves>,
+    caches: RwLock<Caches>,
 }
 
 #[derive(Default)]
-pub(super) struct Shelves([Shelf; KINDS.len()]);
+pub(super) struct Caches([KindCache; KINDS.len()]);
 
 /// The objects of one kind. They stay through a failure, as last seen.
 #[derive(Default)]
-pub(super) struct Shelf {
+pub(super) struct KindCache {
     /// By namespace and name.
     pub items: BTreeMap<(String, String), Item>,
     /// `None` until the first list has ended.
@@ -47,39 +47,39 @@ pub(super) struct Shelf {
     pub is_narrowed: bool,
 }
 
-impl Shelves {
-    pub(super) fn nodes(&self) -> &Shelf {
+impl Caches {
+    pub(super) fn nodes(&self) -> &KindCache {
         &self.0[0]
     }
 
-    pub(super) fn pods(&self) -> &Shelf {
+    pub(super) fn pods(&self) -> &KindCache {
         &self.0[1]
     }
 
     /// All but pods.
     pub(super) fn workloads(&self) -> impl Iterator<Item = &Item> {
-        self.0[2..].iter().flat_map(|shelf| shelf.items.values())
+        self.0[2..].iter().flat_map(|cache| cache.items.values())
     }
 
     pub(super) fn with_uid(&self, namespace: &str, name: &str, uid: &str) -> Option<&Item> {
         let key = (namespace.to_owned(), name.to_owned());
         self.0
             .iter()
-            .filter_map(|shelf| shelf.items.get(&key))
+            .filter_map(|cache| cache.items.get(&key))
             .find(|item| item.uid == uid)
     }
 
     pub(super) fn is_loading(&self) -> bool {
-        self.0.iter().any(|shelf| shelf.state.is_none())
+        self.0.iter().any(|cache| cache.state.is_none())
     }
 }
 
 impl App {
-    pub(super) fn shelves<'a>(self: &'a Arc<Self>) -> RwLockReadGuard<'a, Shelves> {
+    pub(super) fn caches<'a>(self: &'a Arc<Self>) -> RwLockReadGuard<'a, Caches> {
         self.model.started.get_or_init(|| {
             (0..KINDS.len()).for_each(|index| drop(tokio::spawn(self.clone().follow(index))))
         });
-        self.model.shelves.read()
+        self.model.caches.read()
     }
 
     async fn follow(self: Arc<Self>, index: usize) {
@@ -98,16 +98,17 @@ impl App {
                     )
                     .await;
             }
+
             let pause = if failure.is_passing() {
                 RETRY_INTERVAL
             } else {
                 REFUSED_INTERVAL
             };
-            self.edit(index, |shelf| {
+            self.edit(index, |cache| {
                 if !failure.is_passing() {
-                    shelf.items.clear();
+                    cache.items.clear();
                 }
-                shelf.state = Some(Err(failure));
+                cache.state = Some(Err(failure));
             });
             tokio::time::sleep(pause).await;
         }
@@ -120,6 +121,7 @@ impl App {
             let item = Item::of(KINDS[index].1, object);
             ((item.namespace.clone(), item.name.clone()), item)
         };
+
         let mut listed = BTreeMap::new();
         while let Some(event) = events.next().await {
             match event {
@@ -127,8 +129,8 @@ impl App {
                 Ok(Event::InitApply(object)) => listed.extend([entry(&object)]),
                 Ok(Event::InitDone) => {
                     let items = std::mem::take(&mut listed);
-                    self.edit(index, |shelf| {
-                        *shelf = Shelf {
+                    self.edit(index, |cache| {
+                        *cache = KindCache {
                             items,
                             state: Some(Ok(())),
                             is_narrowed,
@@ -136,10 +138,10 @@ impl App {
                     });
                 }
                 Ok(Event::Apply(object)) => {
-                    self.edit(index, |shelf| shelf.items.extend([entry(&object)]))
+                    self.edit(index, |cache| cache.items.extend([entry(&object)]))
                 }
                 Ok(Event::Delete(object)) => {
-                    self.edit(index, |shelf| drop(shelf.items.remove(&entry(&object).0)))
+                    self.edit(index, |cache| drop(cache.items.remove(&entry(&object).0)))
                 }
                 Err(
                     watcher::Error::InitialListFailed(error)
@@ -154,8 +156,8 @@ impl App {
         Failure::unanswered("the watch has ended")
     }
 
-    fn edit(&self, index: usize, edit: impl FnOnce(&mut Shelf)) {
-        edit(&mut self.model.shelves.write().0[index]);
+    fn edit(&self, index: usize, edit: impl FnOnce(&mut KindCache)) {
+        edit(&mut self.model.caches.write().0[index]);
         self.changed.send_replace(());
     }
 }

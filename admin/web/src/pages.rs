@@ -61,7 +61,7 @@ impl Parameters {
 
     pub(super) fn target(&self) -> Target {
         // Any site can make a link, which must not lead to a subresource such as a proxy.
-        let segments = Vec::from_iter(self.get("kind").split('/'));
+        let segments: Vec<_> = self.get("kind").split('/').collect();
         let is_collection =
             segments.len() <= 3 && !segments.iter().any(|segment| segment.starts_with('.'));
         let collection = if is_collection { self.get("kind") } else { "" };
@@ -112,14 +112,15 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
         now: Timestamp::now(),
         is_loading: Cell::new(false),
     };
-    let segments = Vec::from_iter(
-        uri.path()
-            .split('/')
-            .skip(1)
-            .map(|segment| percent_decode_str(segment).decode_utf8_lossy()),
-    );
+
+    let segments: Vec<_> = uri
+        .path()
+        .split('/')
+        .skip(1)
+        .map(|segment| percent_decode_str(segment).decode_utf8_lossy())
+        .collect();
     let (section, content) = match (
-        &*Vec::from_iter(segments.iter().map(AsRef::as_ref)),
+        &*segments.iter().map(AsRef::as_ref).collect::<Vec<_>>(),
         &app.drill,
     ) {
         ([""], _) => ("Cluster", cluster::page(&screen)),
@@ -141,6 +142,7 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
             );
         }
     };
+
     let name = segments
         .get(2)
         .map_or(screen.given.get("name"), AsRef::as_ref);
@@ -157,8 +159,8 @@ pub(super) fn render(app: &Arc<App>, uri: &Uri) -> Page {
 }
 
 fn outage(app: &Arc<App>) -> Markup {
-    let shelves = app.shelves();
-    let why = shelves
+    let caches = app.caches();
+    let why = caches
         .pods()
         .state
         .as_ref()

@@ -93,6 +93,7 @@ async fn guard(
     let asset = ASSETS
         .iter()
         .find(|(path, ..)| *path == request.uri().path());
+
     let verdict = app
         .gate
         .check(request.method(), request.headers(), token, caller);
@@ -124,6 +125,7 @@ async fn guard(
         (Verdict::Admitted, None) if token.is_some() => Redirect::to("/").into_response(),
         (Verdict::Admitted, None) => next.run(request).await,
     };
+
     for (name, value) in HEADERS {
         response
             .headers_mut()
@@ -133,7 +135,8 @@ async fn guard(
 }
 
 async fn page(State(app): State<Arc<App>>, uri: Uri) -> Response {
-    let (deadline, mut changed) = (Instant::now() + FIRST_PAINT_MAX, app.changed.subscribe());
+    let deadline = Instant::now() + FIRST_PAINT_MAX;
+    let mut changed = app.changed.subscribe();
     loop {
         let page = pages::render(&app, &uri);
         if !page.is_loading || Instant::now() >= deadline {
@@ -148,8 +151,10 @@ async fn live(State(app): State<Arc<App>>, uri: Uri) -> Response {
     let Ok(shown) = Parameters::of(&uri).get("page").parse::<Uri>() else {
         return StatusCode::BAD_REQUEST.into_response();
     };
+
     let updates = async_stream::stream! {
-        let (mut changed, mut last) = (app.changed.subscribe(), String::new());
+        let mut changed = app.changed.subscribe();
+        let mut last = String::new();
         loop {
             let started = Instant::now();
             let content = super::guard::html(pages::render(&app, &shown).content);
@@ -177,6 +182,7 @@ async fn follow_log(State(app): State<Arc<App>>, uri: Uri) -> Response {
         is_previous: !given.get("previous").is_empty(),
         filter: given.get("q").to_lowercase(),
     };
+
     let events = log::follow(app.client.clone(), source).map(|entry| match entry {
         log::Entry::Line(runs) => match &runs[..] {
             [] => Event::default().json_data(""),

@@ -63,6 +63,8 @@ pub(super) async fn serve(
             .unwrap_or_else(|| "The connection has ended.".to_owned()),
         Err(why) => why.message,
     };
+
+    // The page may be gone already.
     let _ = page
         .send(PageMessage::text(
             json!({"end": kontiki_output::guarded(end)}).to_string(),
@@ -107,7 +109,9 @@ async fn connect(client: &Client, path: &str) -> Result<Exec, Failure> {
 
 /// Returns how the shell has ended; `None` if a connection has.
 async fn relay(page: &mut WebSocket, mut exec: Exec) -> Option<String> {
-    let (mut terminal, mut is_stale, mut frames) = (Terminal::new(), true, interval(FRAME));
+    let mut terminal = Terminal::new();
+    let mut is_stale = true;
+    let mut frames = interval(FRAME);
     frames.set_missed_tick_behavior(MissedTickBehavior::Delay);
     let picture =
         |terminal: &Terminal| PageMessage::text(json!({"screen": terminal.runs()}).to_string());

@@ -95,7 +95,7 @@ impl Target {
     }
 
     pub(super) fn subject(&self) -> Subject {
-        let resource = match Vec::from_iter(self.collection.split('/'))[..] {
+        let resource = match self.collection.split('/').collect::<Vec<_>>()[..] {
             [group, _, plural] => format!("{plural}.{group}"),
             [_, plural] => plural.to_owned(),
             _ => String::new(),

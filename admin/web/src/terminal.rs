@@ -115,7 +115,8 @@ impl Terminal {
     }
 
     pub(super) fn runs(&self) -> Vec<Run> {
-        let (screen, (rows, columns)) = (self.0.screen(), self.size());
+        let screen = self.0.screen();
+        let (rows, columns) = self.size();
         let cursor =
             (!screen.hide_cursor() && screen.scrollback() == 0).then(|| screen.cursor_position());
 

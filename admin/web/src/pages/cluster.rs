@@ -11,7 +11,7 @@ use serde_json::Value;
 use super::parts::{badge, bar, class, cores, empty, failure, link, memory, search_link, table};
 use super::{Screen, findings};
 use crate::item::{Health, Item, amounts, list, text};
-use crate::model::Shelves;
+use crate::model::Caches;
 
 const STATUS_INTERVAL: Duration = Duration::from_secs(1);
 /// Each poll asks every agent.
@@ -30,30 +30,31 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
         .polled("/apis/metrics.k8s.io/v1beta1/nodes", USAGE_INTERVAL)
         .and_then(Result::ok)
         .unwrap_or_default();
-    let shelves = screen.app.shelves();
+    let caches = screen.app.caches();
+
     html! {
         h1 { "Cluster" }
-        section #attention aria-label="Needs attention" { (attention(screen, &shelves, &status)) }
-        section #figures .figures aria-label="Figures" { (figures(&shelves, &status)) }
+        section #attention aria-label="Needs attention" { (attention(screen, &caches, &status)) }
+        section #figures .figures aria-label="Figures" { (figures(&caches, &status)) }
         section #servers { h2 { "Servers" } (screen.show(loaded, servers)) }
-        section #nodes { h2 { "Nodes" } (nodes(screen, &shelves, &usage)) }
+        section #nodes { h2 { "Nodes" } (nodes(screen, &caches, &usage)) }
     }
 }
 
-fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
+fn attention(screen: &Screen<'_>, caches: &Caches, status: &Value) -> Markup {
     let reported = list(status, "/report/problems");
-    let namespace = if shelves.pods().is_narrowed {
+    let namespace = if caches.pods().is_narrowed {
         &*screen.app.namespace
     } else {
         ""
     };
     let loaded = findings::diagnosis(screen, namespace);
     let diagnosis = loaded.clone().and_then(Result::ok).unwrap_or_default();
-    let found = Vec::from_iter(diagnosis.findings());
+    let found: Vec<_> = diagnosis.findings().collect();
 
     // The watches know of a failure before the next diagnosis can explain it. A Deployment repeats
     // the failure of its ReplicaSet.
-    let workloads = shelves
+    let workloads = caches
         .workloads()
         .filter(|item| item.kind != "ReplicaSet" || item.owner.is_none());
     let is_unexplained = |item: &&Item| {
@@ -65,10 +66,16 @@ fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
     };
     let is_bad = |item: &&Item| item.health == Health::Bad;
     let others = workloads
-        .chain(shelves.pods().items.values())
+        .chain(caches.pods().items.values())
         .filter(is_bad)
         .filter(is_unexplained);
-    let bad = Vec::from_iter(shelves.nodes().items.values().filter(is_bad).chain(others));
+    let bad: Vec<_> = caches
+        .nodes()
+        .items
+        .values()
+        .filter(is_bad)
+        .chain(others)
+        .collect();
     let unshown = bad.len().saturating_sub(PROBLEMS_MAX) + found.len().saturating_sub(FINDINGS_MAX);
 
     html! {
@@ -87,11 +94,11 @@ fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
                 @for finding in found.iter().take(FINDINGS_MAX) { (findings::line(finding)) }
                 @if unshown > 0 { li { a href="/workloads" { "and " (unshown) " more" } } }
             }
-        } @else if shelves.is_loading() || loaded.is_none() {
+        } @else if caches.is_loading() || loaded.is_none() {
             (screen.loading())
         } @else if let Some(Err(why)) = &loaded {
             (failure(why))
-        } @else if matches!(shelves.pods().state, Some(Ok(()))) {
+        } @else if matches!(caches.pods().state, Some(Ok(()))) {
             p.notice.good {
                 strong { "Nothing needs attention" }
                 @if !status["report"].is_object() || !diagnosis.unread.is_empty() { " in what this page can see" } "."
@@ -100,7 +107,7 @@ fn attention(screen: &Screen<'_>, shelves: &Shelves, status: &Value) -> Markup {
     }
 }
 
-fn figures(shelves: &Shelves, status: &Value) -> Markup {
+fn figures(caches: &Caches, status: &Value) -> Markup {
     let count = |items: &mut dyn Iterator<Item = &Item>, is_ready: fn(&Item) -> bool| {
         let (ready, all) = items.fold((0, 0), |(ready, all), item| {
             (ready + usize::from(is_ready(item)), all + 1)
@@ -108,13 +115,17 @@ fn figures(shelves: &Shelves, status: &Value) -> Markup {
         format!("{ready} of {all}")
     };
     let known = |is_known: bool, text: String| if is_known { text } else { "–".to_owned() };
-    let (report, nodes, pods) = (&status["report"], shelves.nodes(), shelves.pods());
+
+    let report = &status["report"];
+    let nodes = caches.nodes();
+    let pods = caches.pods();
     let running = &mut pods.items.values().filter(|pod| pod.health != Health::Done);
     let milliseconds = |field: &str| {
         status[field]
             .as_f64()
             .map_or("–".to_owned(), |ms| format!("{ms:.1} ms"))
     };
+
     let tiles = [
         (
             "Servers up",
@@ -147,6 +158,7 @@ fn servers(status: &Value) -> Markup {
     if let Some(why) = status["error"].as_str() {
         return empty(why);
     }
+
     let number = |value: &Value| {
         value
             .as_u64()
@@ -180,9 +192,9 @@ fn role(state: &str) -> Markup {
     badge(health, state)
 }
 
-fn nodes(screen: &Screen<'_>, shelves: &Shelves, usage: &Value) -> Markup {
-    let mut nodes = Vec::from_iter(shelves.nodes().items.values());
-    match &shelves.nodes().state {
+fn nodes(screen: &Screen<'_>, caches: &Caches, usage: &Value) -> Markup {
+    let mut nodes: Vec<_> = caches.nodes().items.values().collect();
+    match &caches.nodes().state {
         None => return screen.loading(),
         Some(Err(why)) if nodes.is_empty() => return failure(why),
         Some(_) if nodes.is_empty() => {
@@ -190,16 +202,16 @@ fn nodes(screen: &Screen<'_>, shelves: &Shelves, usage: &Value) -> Markup {
         }
         Some(_) => nodes.sort_by_key(|node| node.health),
     }
+
     let used: HashMap<&str, _> = list(usage, "/items")
         .iter()
         .map(|one| (text(one, "/metadata/name"), amounts(&one["usage"])))
         .collect();
     let mut pods: HashMap<&str, Vec<&Item>> = HashMap::new();
-    shelves
-        .pods()
-        .items
-        .values()
-        .for_each(|pod| pods.entry(&pod.node).or_default().push(pod));
+    for pod in caches.pods().items.values() {
+        pods.entry(&pod.node).or_default().push(pod);
+    }
+
     html! {
         div.cards { @for one in nodes.iter().take(NODES_MAX) {
             (node(one, used.get(&*one.name).copied(), pods.remove(&*one.name).unwrap_or_default()))
@@ -218,6 +230,7 @@ fn node(node: &Item, used: Option<(i64, i64)>, mut pods: Vec<&Item>) -> Markup {
             span.quiet { (used.map_or("–".to_owned(), shown)) " of " (shown(whole)) }
         } }
     };
+
     html! { article.card id=(node.uid) {
         div.row {
             h3 { a href=(link(node)) { (node.name) } }

@@ -64,7 +64,8 @@ pub(super) fn of_owner<'a>(kinds: &'a [Kind], owner: OwnerReference<'_>) -> Opti
 }
 
 fn listable(discovery: &Value) -> Vec<Kind> {
-    let (mut kinds, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut kinds = Vec::new();
+    let mut seen = BTreeSet::new();
     for group in list(discovery, "/items") {
         let name = text(group, "/metadata/name");
         let versions = list(group, "/versions").iter();

@@ -12,24 +12,28 @@ use crate::item::Health;
 
 /// A longer time between two acknowledged writes is drawn as a gap.
 const GAP_MIN: Duration = Duration::from_millis(150);
-/// A fault answers for the gaps of so long, or until the next fault.
+/// Gaps are attributed to a fault for this long, or until the next fault.
 const AFTERMATH: Duration = Duration::from_secs(5);
 /// Of the timeline's width. A narrower segment has no label.
 const LABEL_PERCENT_MIN: f64 = 5.0;
 
 pub(super) fn page(screen: &Screen<'_>, drill: &Drill) -> Markup {
+    // As a feed, the drill runs only while a page keeps asking for it.
     screen.app.feed::<(), _>("drill", |app| async move {
         if let Some(drill) = &app.drill {
             drill.run(&app).await;
         }
         std::future::pending().await
     });
-    let (record, now) = (drill.record.lock(), Instant::now());
+
+    let record = drill.record.lock();
+    let now = Instant::now();
     let leader = record.leader.back().and_then(|(_, leader)| leader.as_ref());
     let longest = gaps(&record, now)
         .map(|(begin, end)| end - begin)
         .max()
         .unwrap_or_default();
+
     html! {
         h1 { "Failover" }
         p.quiet { "While this page is open, a client writes through the API, and checks that no write is lost." }
@@ -61,6 +65,7 @@ fn process(name: &str, state: State, is_leader: bool) -> Markup {
             "Restart"
         },
     );
+
     html! { article.card id=(name) {
         div.row { h3 { (name) } @match state {
             State::Running if is_leader => (badge(Health::Good, "leader")),
@@ -100,6 +105,7 @@ fn lanes(record: &Record, now: Instant) -> Markup {
             @if width > LABEL_PERCENT_MIN { text x="6" y="17" { (label) } }
         } }
     };
+
     html! {
         span { "Faults" }
         svg role="img" aria-label="Faults" {
@@ -151,8 +157,9 @@ fn spans<T>(lane: &Lane<T>, now: Instant) -> impl Iterator<Item = (Instant, Inst
 }
 
 fn faults(record: &Record, now: Instant) -> Markup {
-    let recent =
-        Vec::from_iter(spans(&record.faults, now).filter(|(begin, ..)| now - *begin < WINDOW));
+    let recent = spans(&record.faults, now)
+        .filter(|(begin, ..)| now - *begin < WINDOW)
+        .collect::<Vec<_>>();
     let rows = html! { @for (begin, next, fault) in recent.iter().rev() {
         @let aftermath = *begin..=(*next).min(*begin + AFTERMATH);
         @let during = gaps(record, now).filter(|(from, to)| to > aftermath.start() && from < aftermath.end());
@@ -166,6 +173,7 @@ fn faults(record: &Record, now: Instant) -> Markup {
             td { @match elected { Some((name, term)) => { (name) ", term " (term) }, None => "–" } }
         }
     } };
+
     if recent.is_empty() {
         empty("None in the last minute. Kill the leader!")
     } else {

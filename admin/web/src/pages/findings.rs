@@ -65,7 +65,11 @@ pub(super) fn about(screen: &Screen<'_>, object: &Name) -> Markup {
 }
 
 fn explanation(screen: &Screen<'_>, finding: &Finding, asked: &Name) -> Markup {
-    let pod = finding.pods.first().filter(|_| asked.kind != "Pod");
+    let pod = if asked.kind == "Pod" {
+        None
+    } else {
+        finding.pods.first()
+    };
     html! { article.notice.bad {
         div.row {
             (badge(Health::Bad, finding.cause.label()))

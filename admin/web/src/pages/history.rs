@@ -84,12 +84,11 @@ pub(super) fn undo_link(
 }
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
-    let (subject, since, by) = (
-        subject(&screen.given),
-        screen.given.get("since"),
-        screen.given.get("by"),
-    );
+    let subject = subject(&screen.given);
+    let since = screen.given.get("since");
+    let by = screen.given.get("by");
     let authors = if by.is_empty() { BY_USERS } else { "" };
+
     html! {
         h1 { "History" }
         form #filter role="search" {
@@ -121,6 +120,7 @@ fn timeline(screen: &Screen<'_>, path: String, is_single: bool) -> Markup {
                 revision,
                 is_off,
             } = api::get(&app.client, &path).await?;
+
             let mut renewed = BTreeSet::new();
             let entries = changes.iter().rev().map(|change| {
                 let entry = entry(change, is_single, !renewed.contains(&change.subject));
@@ -128,6 +128,8 @@ fn timeline(screen: &Screen<'_>, path: String, is_single: bool) -> Markup {
                 entry
             });
             let entries = entries.collect();
+
+            // A long poll. Only its end matters: a failure shows in the next fetch.
             let next = async move {
                 drop(
                     api::get::<Value>(
@@ -170,6 +172,7 @@ fn entry(change: &Change, is_single: bool, is_latest: bool) -> Markup {
         Verb::Updated => Health::Busy,
         Verb::Deleting | Verb::Deleted => Health::Bad,
     };
+
     html! { li.card id={ "version-" (version) } {
         div.row {
             time.quiet datetime=(time) title=(local(*time, "%F %T %Z")) { (local(*time, "%a %T")) }
@@ -210,6 +213,7 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
         Ok(undo) => undo,
         Err(why) => return Page::refusal("Cannot undo", why, &link(&request.subject)),
     };
+
     let before = if let Point::Before(version) = request.point {
         version.to_string()
     } else {
@@ -220,6 +224,7 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
         &undo.subject,
         &[("before", &before), ("basis", &undo.basis.to_string())],
     );
+
     let content = html! { @if undo.changes {
         p {
             @if undo.present.is_null() {
@@ -244,7 +249,13 @@ pub(crate) fn undo_page(request: &UndoRequest, preview: &Result<Undo, Failure>) 
 
 /// For a deletion that has taken other objects along.
 pub(crate) fn recovery_page(subject: &Subject, recovery: &Recovery) -> Page {
-    let steps = serde_json::json!(Vec::from_iter(recovery.steps.iter().map(|(step, _)| step)));
+    let steps = serde_json::json!(
+        recovery
+            .steps
+            .iter()
+            .map(|(step, _)| step)
+            .collect::<Vec<_>>()
+    );
     let content = html! {
         @for left in &recovery.left_out {
             p.notice.busy { (title(&left.kind, &left.subject)) " is left out: " (left.why) "." }

@@ -19,14 +19,15 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
 }
 
 fn chosen(screen: &Screen<'_>, kinds: &[Kind]) -> Markup {
-    let (id, namespace) = (screen.given.get("kind"), screen.given.get("namespace"));
+    let id = screen.given.get("kind");
+    let namespace = screen.given.get("namespace");
     let id = if id.is_empty() { "v1/services" } else { id };
-    let options = Vec::from_iter(
-        kinds
-            .iter()
-            .filter(|kind| kind.is_preferred)
-            .map(|kind| (&*kind.id, &*kind.resource)),
-    );
+    let options: Vec<_> = kinds
+        .iter()
+        .filter(|kind| kind.is_preferred)
+        .map(|kind| (&*kind.id, &*kind.resource))
+        .collect();
+
     html! {
         form #filter role="search" {
             (select("kind", "Kind", id, &options))
@@ -74,8 +75,9 @@ struct Row<'a> {
 /// The headings, and the rows with the same columns.
 fn read<'a>(kind: &Kind, listed: &'a Value) -> (Vec<&'a str>, Vec<Row<'a>>) {
     let columns = list(listed, "/columnDefinitions").iter().enumerate();
-    let columns =
-        Vec::from_iter(columns.filter(|(_, column)| column["priority"].as_i64().unwrap_or(0) == 0));
+    let columns = columns
+        .filter(|(_, column)| column["priority"].as_i64().unwrap_or(0) == 0)
+        .collect::<Vec<_>>();
     let heads = columns.iter().map(|(_, column)| text(column, "/name"));
 
     let rows = list(listed, "/rows").iter().map(|row| {
@@ -115,10 +117,8 @@ fn shown(cell: &Value) -> String {
 
 fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
     let (heads, mut found) = read(kind, listed);
-    let (query, sort) = (
-        screen.given.get("q").to_lowercase(),
-        screen.given.get("sort"),
-    );
+    let query = screen.given.get("q").to_lowercase();
+    let sort = screen.given.get("sort");
     found.retain(|row| {
         row.cells
             .iter()
@@ -144,6 +144,7 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
         .saturating_add(if query.is_empty() { unlisted } else { 0 });
     let last = count.min(ROWS_MAX).div_ceil(ROWS_PER_PAGE).max(1);
     let number = page_number(screen).min(last);
+
     let link = |sort: &str, page: &str| {
         let [namespace, query] = ["namespace", "q"].map(|name| (name, screen.given.get(name)));
         api::with_query(
@@ -169,6 +170,7 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
     let body = html! { @for row in found.chunks(ROWS_PER_PAGE).nth(number - 1).unwrap_or_default() {
         (line(kind, row, heads.len()))
     } };
+
     html! {
         @if found.is_empty() {
             (empty(&format!("No {} found.", kind.resource)))
@@ -183,10 +185,8 @@ fn rows(screen: &Screen<'_>, kind: &Kind, listed: &Value) -> Markup {
 }
 
 fn line(kind: &Kind, row: &Row<'_>, width: usize) -> Markup {
-    let (target, name_at) = (
-        kind.target(row.namespace, row.name),
-        usize::from(kind.is_namespaced),
-    );
+    let target = kind.target(row.namespace, row.name);
+    let name_at = usize::from(kind.is_namespaced);
     // With an id, a new row does not make the script rewrite all below it.
     html! { tr id={ "row/" (row.namespace) "/" (row.name) } {
         @for (at, cell) in row.cells[..width].iter().enumerate() {

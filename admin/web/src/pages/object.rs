@@ -148,7 +148,7 @@ fn details(
                 (pod::facts(object))
             } @else if metadata.deletion_timestamp().is_some() {
                 (badge(Health::Done, "Terminating"))
-            } @else if let Some(item) = screen.app.shelves().with_uid(&target.namespace, &target.name, metadata.uid()) {
+            } @else if let Some(item) = screen.app.caches().with_uid(&target.namespace, &target.name, metadata.uid()) {
                 (badge(item.health, &item.status))
                 @if item.wanted > 0 { span { (item.ready) " of " (item.wanted) } }
             }
@@ -242,7 +242,7 @@ fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Valu
         return screen.loading();
     };
     screen.show(listed, |listed| {
-        let mut events = Vec::from_iter(list(listed, "/items").iter().map(core_v1::Event::of));
+        let mut events: Vec<_> = list(listed, "/items").iter().map(core_v1::Event::of).collect();
         events.sort_by_key(time);
         let rows = html! { @for event in events.iter().rev() { tr {
             td.quiet { (time(event).map(|time| screen.age(time)).unwrap_or_default()) }

@@ -45,17 +45,18 @@ pub(super) fn facts(pod: &Value) -> Markup {
 
 pub(super) fn shell_buttons(pod: &Value) -> Markup {
     let pod = core_v1::Pod::of(pod);
-    let (metadata, status) = (pod.metadata(), pod.status());
+    let metadata = pod.metadata();
+    let status = pod.status();
     let all = [
         status.container_statuses(),
         status.init_container_statuses(),
         status.ephemeral_container_statuses(),
     ];
-    let running = Vec::from_iter(
-        all.into_iter()
-            .flatten()
-            .filter(|one| one.state().running().is_present()),
-    );
+    let running: Vec<_> = all
+        .into_iter()
+        .flatten()
+        .filter(|one| one.state().running().is_present())
+        .collect();
 
     html! { @for container in &running {
         @let query = [("namespace", metadata.namespace()), ("pod", metadata.name()), ("container", container.name()), ("uid", metadata.uid())];
@@ -78,11 +79,13 @@ pub(super) fn sections(screen: &Screen<'_>, pod: &Value) -> Markup {
 }
 
 fn why(screen: &Screen<'_>, item: &Item) -> Markup {
-    let (namespace, name) = (item.namespace.clone(), item.name.clone());
+    let namespace = item.namespace.clone();
+    let name = item.name.clone();
     let explanation = screen
         .app
         .feed(&format!("why {} {}", item.uid, item.message), move |app| {
-            let (namespace, name) = (namespace.clone(), name.clone());
+            let namespace = namespace.clone();
+            let name = name.clone();
             async move {
                 let pod = read_pod(&app.client, &namespace, &name).await?;
                 Ok((
@@ -119,6 +122,7 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         .flatten()
         .and_then(Result::ok)
         .unwrap_or_default();
+
     let places = [
         "/status/containerStatuses",
         "/status/initContainerStatuses",
@@ -181,13 +185,14 @@ fn state(status: &Value) -> Markup {
 }
 
 fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
-    let names = Vec::from_iter(specs(pod).map(|spec| text(spec, "/name")));
+    let names: Vec<_> = specs(pod).map(|spec| text(spec, "/name")).collect();
     let chosen = names
         .iter()
         .find(|name| **name == screen.given.get("container"))
         .or(names.first())
         .unwrap_or(&"");
     let [previous, filter] = ["previous", "q"].map(|name| screen.given.get(name));
+
     let source = api::with_query(
         "/log",
         &[
@@ -198,6 +203,7 @@ fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
             ("q", filter),
         ],
     );
+
     html! {
         h2 { "Log" }
         form #filter role="search" {
@@ -214,11 +220,13 @@ fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
 }
 
 fn start(screen: &Screen<'_>, item: &Item) -> Markup {
-    let (namespace, name) = (item.namespace.clone(), item.name.clone());
+    let namespace = item.namespace.clone();
+    let name = item.name.clone();
     let stages = screen
         .app
         .feed(&format!("trace {} {}", item.uid, item.status), move |app| {
-            let (namespace, name) = (namespace.clone(), name.clone());
+            let namespace = namespace.clone();
+            let name = name.clone();
             async move {
                 let stages = trace::stages(
                     &app.client,
@@ -238,6 +246,7 @@ fn start(screen: &Screen<'_>, item: &Item) -> Markup {
                 ))
             }
         });
+
     screen.show(stages, |stages| waterfall(stages))
 }
 

@@ -32,26 +32,23 @@ struct Forest<'a> {
 }
 
 pub(super) fn page(screen: &Screen<'_>) -> Markup {
-    let (shelves, namespace, query) = (
-        screen.app.shelves(),
-        screen.given.get("namespace"),
-        screen.given.get("q"),
-    );
-    let all = || shelves.workloads().chain(shelves.pods().items.values());
-    let owners: HashMap<&str, u8> = shelves
+    let caches = screen.app.caches();
+    let namespace = screen.given.get("namespace");
+    let query = screen.given.get("q");
+    let all = || caches.workloads().chain(caches.pods().items.values());
+    let owners: HashMap<&str, u8> = caches
         .workloads()
         .map(|item| (&*item.uid, level(item)))
         .collect();
+
     let words = query.split_whitespace().map(str::to_lowercase).collect();
-    let (mut forest, mut roots) = (
-        Forest {
-            screen,
-            children: HashMap::new(),
-            words,
-            children_max: 0,
-        },
-        Vec::new(),
-    );
+    let mut forest = Forest {
+        screen,
+        children: HashMap::new(),
+        words,
+        children_max: 0,
+    };
+    let mut roots = Vec::new();
     for item in all().filter(|item| namespace.is_empty() || item.namespace == namespace) {
         match item
             .owner
@@ -62,9 +59,11 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             None => roots.push(item),
         }
     }
+
     roots.retain(|root| forest.has_match(root));
     let order = screen.given.get("sort");
     roots.sort_by_cached_key(|root| (forest.rank(root, order), &root.namespace, &root.name));
+
     let last = roots.len().div_ceil(TREES_PER_PAGE).max(1);
     let number = screen.given.get("page").parse().unwrap_or(1).clamp(1, last);
     let shown = roots
@@ -73,8 +72,13 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
         .unwrap_or_default();
     forest.children_max = (CHILDREN_MAX / shown.len().max(1)).max(CHILDREN_MIN);
 
-    let namespaces = BTreeSet::from_iter(all().map(|item| (&*item.namespace, &*item.namespace)));
-    let namespaces = Vec::from_iter([("", "All namespaces")].into_iter().chain(namespaces));
+    let namespaces: BTreeSet<_> = all()
+        .map(|item| (&*item.namespace, &*item.namespace))
+        .collect();
+    let namespaces: Vec<_> = [("", "All namespaces")]
+        .into_iter()
+        .chain(namespaces)
+        .collect();
     let to_page = |page: &str| {
         api::with_query(
             "/workloads",
@@ -86,6 +90,7 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             ],
         )
     };
+
     html! {
         h1 { "Workloads" }
         form #filter role="search" {
@@ -94,13 +99,13 @@ pub(super) fn page(screen: &Screen<'_>) -> Markup {
             (select("namespace", "Namespace", namespace, &namespaces))
             (select("sort", "Order", order, &ORDERS))
         }
-        @if shelves.pods().is_narrowed {
+        @if caches.pods().is_narrowed {
             p #narrowed .notice.done { "Your kubeconfig shows only the namespace " (screen.app.namespace) "." }
         }
         section #trees aria-label="Workloads" {
             @for root in shown { article.card.tree id=(root.uid) { (forest.root(root)) } }
-            @if shown.is_empty() { @match &shelves.pods().state {
-                _ if shelves.is_loading() => (screen.loading()),
+            @if shown.is_empty() { @match &caches.pods().state {
+                _ if caches.is_loading() => (screen.loading()),
                 Some(Err(why)) => (failure(why)),
                 _ if !query.is_empty() || !namespace.is_empty() => (empty("No workload or pod matches.")),
                 _ => p.empty { "Nothing runs yet. Try " code { "kubectl create deployment web --image=nginx" } },
@@ -194,12 +199,13 @@ impl Forest<'_> {
         let is_retired = |child: &Item| {
             child.kind == "ReplicaSet" && child.wanted == 0 && self.below(child).is_empty()
         };
-        let mut children = Vec::from_iter(
-            self.below(owner)
-                .iter()
-                .filter(|child| !is_retired(child) && (is_matched || self.has_match(child))),
-        );
+        let mut children: Vec<_> = self
+            .below(owner)
+            .iter()
+            .filter(|child| !is_retired(child) && (is_matched || self.has_match(child)))
+            .collect();
         children.sort_by_key(|child| (child.health != Health::Bad, Reverse(child.created)));
+
         html! { @if !children.is_empty() { ul {
             @for child in children.iter().take(self.children_max) { li id=(child.uid) {
                 div.row {
