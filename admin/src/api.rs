@@ -152,7 +152,7 @@ pub fn encoded(text: &str) -> String {
 
 /// Of a collection such as `v1/pods` or `apps/v1/deployments`. An empty `namespace` is all, or none.
 pub fn collection_path(collection: &str, namespace: &str) -> String {
-    let segments = Vec::from_iter(collection.split('/').map(encoded));
+    let segments: Vec<_> = collection.split('/').map(encoded).collect();
     let (plural, version) = segments.split_last().expect("a split has a part");
     let root = if version.len() > 1 { "apis" } else { "api" };
     let scope = if namespace.is_empty() {
@@ -174,8 +174,10 @@ pub fn object_path(collection: &str, namespace: &str, name: &str) -> String {
 /// The path with those parameters that are not empty.
 pub fn with_query(path: &str, parameters: &[(&str, &str)]) -> String {
     let given = parameters.iter().filter(|(_, value)| !value.is_empty());
-    let query =
-        Vec::from_iter(given.map(|(name, value)| format!("{name}={}", encoded(value)))).join("&");
+    let query = given
+        .map(|(name, value)| format!("{name}={}", encoded(value)))
+        .collect::<Vec<_>>()
+        .join("&");
     if query.is_empty() {
         path.to_owned()
     } else {

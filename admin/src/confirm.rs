@@ -19,6 +19,7 @@ impl Confirm {
         if self.yes {
             return Ok(());
         }
+
         let input = std::io::stdin();
         print!(
             "Continue? [y/N] {}",

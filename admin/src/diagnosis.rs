@@ -37,7 +37,7 @@ pub struct Name {
     pub name: String,
 }
 
-/// Those that others follow from come first.
+/// Root causes come before their consequences.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord, Serialize)]
 pub enum Cause {
     DeadWebhook,
@@ -64,7 +64,7 @@ pub struct Finding {
     pub object: Name,
     pub cause: Cause,
     pub sentence: String,
-    /// Those that have this trouble, the first to get it first.
+    /// The affected pods, the earliest first.
     pub pods: Vec<String>,
     /// The last change by a user that can have caused it.
     pub change: Option<Change>,
@@ -74,7 +74,7 @@ pub struct Finding {
     /// What else suffers from it, such as the Service in front.
     #[serde(skip)]
     affected: BTreeSet<Name>,
-    /// It may be intended, so it is told only to who asks about an object.
+    /// It may be intended, so it is reported only when the user asks about this object.
     #[serde(skip)]
     is_quiet: bool,
     #[serde(skip)]
@@ -237,13 +237,14 @@ impl Finding {
 
     /// Its change, if undo can take that back.
     pub fn undoable(&self) -> Option<&Change> {
-        let is_undoable =
-            |change: &&Change| change.write.verb != Verb::Created && change.write.omitted.is_none();
         // An object that is being deleted can be restored only once it is gone.
+        if self.cause == Cause::Finalizer {
+            return None;
+        }
+
         self.change
             .as_ref()
-            .filter(is_undoable)
-            .filter(|_| self.cause != Cause::Finalizer)
+            .filter(|change| change.write.verb != Verb::Created && change.write.omitted.is_none())
     }
 
     pub fn undo_command(&self) -> Option<String> {

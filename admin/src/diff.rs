@@ -38,23 +38,30 @@ impl Mark {
 
 /// `null` is an object that does not exist.
 pub fn lines(before: &Value, after: &Value) -> Vec<Line> {
-    let (before, after) = (yaml(before), yaml(after));
+    let before = yaml(before);
+    let after = yaml(after);
     let diff = TextDiff::configure()
         .timeout(SEARCH_MAX)
         .diff_lines(&before, &after);
-    let all = Vec::from_iter(diff.iter_all_changes().map(|change| {
-        let mark = match change.tag() {
-            ChangeTag::Equal => Mark::Same,
-            ChangeTag::Delete => Mark::Removed,
-            ChangeTag::Insert => Mark::Added,
-        };
-        Line {
-            mark,
-            text: escaped(change.value().trim_end_matches('\n')).into_owned(),
-        }
-    }));
+    let all: Vec<_> = diff
+        .iter_all_changes()
+        .map(|change| {
+            let mark = match change.tag() {
+                ChangeTag::Equal => Mark::Same,
+                ChangeTag::Delete => Mark::Removed,
+                ChangeTag::Insert => Mark::Added,
+            };
+            Line {
+                mark,
+                text: escaped(change.value().trim_end_matches('\n')).into_owned(),
+            }
+        })
+        .collect();
+
     // Backwards, so that each shown line can ask for the nearest line that is less indented.
-    let (mut shown, mut depth_wanted, mut has_skipped) = (Vec::new(), 0, false);
+    let mut shown = Vec::new();
+    let mut depth_wanted = 0;
+    let mut has_skipped = false;
     for (at, line) in all.iter().enumerate().rev() {
         let near = &all[at.saturating_sub(CONTEXT)..all.len().min(at + CONTEXT + 1)];
         // An empty line of a long text is as deep as the next.
@@ -76,6 +83,7 @@ pub fn lines(before: &Value, after: &Value) -> Vec<Line> {
             has_skipped = true;
         }
     }
+
     shown.reverse();
     shown
 }
@@ -92,6 +100,7 @@ fn yaml(object: &Value) -> String {
     }
     let mut sorted = object.clone();
     sorted.sort_all_objects();
+
     // An empty side of a partial object would differ from the key above the other side's fields.
     let text = kontiki_schema::yaml::to_string(&sorted);
     text.lines()

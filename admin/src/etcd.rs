@@ -24,7 +24,8 @@ pub fn write_environment(
         (ENDPOINTS, endpoints.join(",")),
     ];
     if let Some(files) = files {
-        let (authority, client) = (absolute(&files.authority)?, absolute(&files.client)?);
+        let authority = absolute(&files.authority)?;
+        let client = absolute(&files.client)?;
         let files = [
             ("ETCDCTL_CACERT", &authority),
             ("ETCDCTL_CERT", &client),
@@ -32,6 +33,7 @@ pub fn write_environment(
         ];
         variables.extend(files.map(|(name, file)| (name, file.display().to_string())));
     }
+
     let line = |(name, value): &(&str, String)| {
         format!("export {name}='{}'\n", value.replace('\'', r"'\''"))
     };

@@ -57,6 +57,7 @@ impl Failover {
             .await
             .map_err(|error| net::cannot_listen(listen, error))?;
         let address = listener.local_addr()?;
+
         let mut configured = servers_of(&file).context("the kubeconfig has no current cluster")?;
         configured.retain(|server| {
             ![address.to_string(), format!("localhost:{}", address.port())].contains(server)
@@ -65,6 +66,7 @@ impl Failover {
             !configured.is_empty(),
             "the kubeconfig names no server other than this proxy"
         );
+
         let config = kontiki_kubeconfig::direct(file, &KubeConfigOptions::default()).await;
         let mut config = config.context("invalid kubeconfig")?;
         config.tls_server_name = Some(API_SERVER_NAME.to_owned());
@@ -110,6 +112,7 @@ impl Failover {
     async fn forward(&self, mut client: TcpStream) {
         let mut servers = self.servers.borrow().clone();
         servers.sort_by_key(|server| !server.is_healthy());
+
         let mut hello = Vec::new();
         for server in servers {
             let Ok(Ok(mut upstream)) = timeout(TIMEOUT, TcpStream::connect(&server.address)).await
@@ -151,6 +154,7 @@ impl Failover {
                 || listed.contains(&server.address)
                 || self.configured.contains(&server.address)
         });
+
         for address in listed {
             if servers.iter().all(|server| server.address != *address) {
                 tracing::info!(address, "found another API server");
@@ -167,7 +171,8 @@ async fn relay(
     upstream: &mut TcpStream,
     hello: &mut Vec<u8>,
 ) -> io::Result<()> {
-    let (mut sent, mut first_byte) = (0, [0]);
+    let mut sent = 0;
+    let mut first_byte = [0];
     loop {
         upstream.write_all(&hello[sent..]).await?;
         sent = hello.len();
@@ -179,6 +184,8 @@ async fn relay(
             read = client.read_buf(hello), if sent < HELLO_BYTES_MAX => if !matches!(read, Ok(1..)) { return Ok(()) },
         }
     }
+
+    // The server has answered, so a later failure cannot be retried on another one.
     let _ = tokio::io::copy_bidirectional(client, upstream).await;
     Ok(())
 }
@@ -225,6 +232,7 @@ impl Server {
             .get("/api/v1/namespaces/default/endpoints/kubernetes?resourceVersion=0")
             .await?;
         let endpoints: Value = serde_json::from_str(&endpoints)?;
+
         let mut listed = Vec::new();
         for subset in endpoints["subsets"].as_array().into_iter().flatten() {
             let port = serde_json::from_value(subset["ports"][0]["port"].clone())?;
@@ -261,12 +269,17 @@ pub fn servers_of(file: &Kubeconfig) -> Option<Vec<String>> {
         .find(|entry| entry.name == *name)?
         .cluster
         .as_ref()?;
+
     let servers = file.clusters.iter().filter_map(|entry| {
         let cluster = entry.cluster.as_ref()?;
         let authority = &cluster.certificate_authority_data;
         let is_same = entry.name == *name
             || (authority.is_some() && *authority == current.certificate_authority_data);
-        let url: Uri = cluster.server.as_ref().filter(|_| is_same)?.parse().ok()?;
+        if !is_same {
+            return None;
+        }
+
+        let url: Uri = cluster.server.as_ref()?.parse().ok()?;
         Some(format!("{}:{}", url.host()?, url.port_u16().unwrap_or(443)))
     });
     Some(servers.collect())

@@ -9,14 +9,12 @@ use crate::api;
 pub const UNDO_PATH: &str = "/kontiki/v1/undo";
 
 pub fn path(subject: &Subject, since: &str, limit: usize) -> String {
-    let (
-        Subject {
-            resource,
-            namespace,
-            name,
-        },
-        limit,
-    ) = (subject, limit.to_string());
+    let Subject {
+        resource,
+        namespace,
+        name,
+    } = subject;
+    let limit = limit.to_string();
     let query = [
         ("resource", &**resource),
         ("namespace", namespace),

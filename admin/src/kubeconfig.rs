@@ -33,7 +33,7 @@ pub struct Chosen {
 }
 
 /// Where a kubeconfig may be, other than in a flag.
-struct Places {
+struct SearchPaths {
     /// In `KUBECONFIG`.
     listed: Vec<PathBuf>,
     home: Option<PathBuf>,
@@ -52,17 +52,17 @@ impl Source {
 
     /// The file, with the chosen context as its current one.
     pub fn read(&self) -> Result<Kubeconfig> {
-        Ok(self.select(&Places::of_process())?.file)
+        Ok(self.select(&SearchPaths::of_process())?.file)
     }
 
     /// A command that connects several times chooses once: the current context may be switched
     /// while it waits for an answer.
     pub fn choose(&self) -> Result<Chosen> {
-        self.choose_among(&Places::of_process())
+        self.choose_among(&SearchPaths::of_process())
     }
 
-    fn choose_among(&self, places: &Places) -> Result<Chosen> {
-        let chosen = self.select(places)?;
+    fn choose_among(&self, search: &SearchPaths) -> Result<Chosen> {
+        let chosen = self.select(search)?;
         ensure!(
             chosen.file.current_context.is_some(),
             "{} has no current context: pass --kubeconfig, or --context with one of [{}]",
@@ -72,8 +72,8 @@ impl Source {
         Ok(chosen)
     }
 
-    fn select(&self, places: &Places) -> Result<Chosen> {
-        let Chosen { mut file, origin } = self.find(places)?;
+    fn select(&self, search: &SearchPaths) -> Result<Chosen> {
+        let Chosen { mut file, origin } = self.find(search)?;
         ensure!(
             self.has_context(&file),
             "--context: the kubeconfig has no such context, only: {}",
@@ -84,23 +84,23 @@ impl Source {
         Ok(Chosen { file, origin })
     }
 
-    fn find(&self, places: &Places) -> Result<Chosen> {
+    fn find(&self, search: &SearchPaths) -> Result<Chosen> {
         if let Some(path) = &self.kubeconfig {
             return Chosen::merged([path]).context("--kubeconfig");
         }
-        if !places.listed.is_empty() {
+        if !search.listed.is_empty() {
             // kubectl skips those that are missing.
             let mut present: Vec<&PathBuf> =
-                places.listed.iter().filter(|path| path.exists()).collect();
+                search.listed.iter().filter(|path| path.exists()).collect();
             if present.is_empty() {
-                present.extend(&places.listed);
+                present.extend(&search.listed);
             }
             return Chosen::merged(present).context("KUBECONFIG");
         }
 
-        let home = places.home.as_ref().filter(|home| home.exists());
+        let home = search.home.as_ref().filter(|home| home.exists());
         let home = home.map(|home| Chosen::merged([home])).transpose()?;
-        let own = Chosen::merged([&places.server]);
+        let own = Chosen::merged([&search.server]);
         match home.filter(|home| !home.file.contexts.is_empty()) {
             Some(home) if self.has_context(&home.file) => Ok(home),
             Some(home) => Ok(own
@@ -126,7 +126,7 @@ impl Source {
     }
 }
 
-impl Places {
+impl SearchPaths {
     fn of_process() -> Self {
         let listed = std::env::var_os("KUBECONFIG").unwrap_or_default();
         Self {
@@ -264,7 +264,7 @@ mod tests {
             }
             path
         };
-        let places = Places {
+        let search = SearchPaths {
             listed: files[0]
                 .split_whitespace()
                 .enumerate()
@@ -278,7 +278,7 @@ mod tests {
             kubeconfig: None,
             context: context.map(str::to_owned),
         };
-        let chosen = source.choose_among(&places);
+        let chosen = source.choose_among(&search);
         chosen.map_or_else(
             |error| format!("{error:#}"),
             |chosen| chosen.file.current_context.unwrap(),

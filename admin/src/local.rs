@@ -224,6 +224,7 @@ pub async fn lock_to_run(data_dir: &Path) -> Result<File> {
             data_dir.display()
         );
     }
+
     let begun = Instant::now();
     while begun.elapsed() < PREDECESSOR_TIMEOUT && holder(data_dir).is_some() {
         tokio::time::sleep(LOCK_POLL_INTERVAL).await;
@@ -272,6 +273,7 @@ pub fn agent_beside(server_dir: &Path) -> Option<PathBuf> {
 /// The process that has locked a directory.
 pub fn holder(data_dir: &Path) -> Option<Pid> {
     let dir = data_dir.canonicalize().ok()?;
+    // If a shared lock can be taken, there is no holder to search `/proc` for.
     if flock(
         File::open(&dir).ok()?,
         FlockOperation::NonBlockingLockShared,
@@ -280,6 +282,7 @@ pub fn holder(data_dir: &Path) -> Option<Pid> {
     {
         return None;
     }
+
     let holds = |process: &Path, fd: std::fs::DirEntry| {
         let details = || {
             std::fs::read_to_string(process.join("fdinfo").join(fd.file_name())).unwrap_or_default()

@@ -55,6 +55,7 @@ pub fn address_towards(url: &str) -> Result<IpAddr> {
         .host()
         .with_context(|| format!("{url:?} has no host"))?
         .trim_matches(['[', ']']);
+
     let mut addresses = (host, uri.port_u16().unwrap_or(443))
         .to_socket_addrs()
         .with_context(|| format!("cannot resolve {host}"))?;

@@ -69,7 +69,9 @@ fn json_stream(bytes: &[u8]) -> Option<Vec<(usize, Value)>> {
         .filter(|text| text.trim_start().starts_with('{'))?;
     let mut stream = serde_json::Deserializer::from_str(&text).into_iter::<Value>();
 
-    let (mut documents, mut line, mut counted) = (Vec::new(), 1, 0);
+    let mut documents = Vec::new();
+    let mut line = 1;
+    let mut counted = 0;
     loop {
         let start = text.len() - text[stream.byte_offset()..].trim_start().len();
         line += text[counted..start].matches('\n').count();
@@ -128,15 +130,14 @@ fn required(value: &Value, pointer: &str) -> Result<String, Invalid> {
 impl Object {
     fn new(mut value: Value) -> Result<Self, Invalid> {
         let text = |pointer| required(&value, pointer);
-        let (version, kind, name) = (
-            text("/apiVersion")?,
-            text("/kind")?,
-            text("/metadata/name")?,
-        );
+        let version = text("/apiVersion")?;
+        let kind = text("/kind")?;
+        let name = text("/metadata/name")?;
         let kind = version
             .parse::<GroupVersion>()
             .map_err(Invalid::new)?
             .with_kind(&kind);
+
         // What `kubectl get -o yaml` adds would tie the file to one version of the object.
         for field in ["resourceVersion", "uid", "managedFields"] {
             value["metadata"]
@@ -154,6 +155,7 @@ impl Object {
             )
         };
         let (resource, capabilities) = pinned_kind(client, &self.kind).await.map_err(unknown)?;
+
         let namespace = self.value["metadata"]["namespace"]
             .as_str()
             .filter(|name| !name.is_empty());
@@ -163,6 +165,7 @@ impl Object {
                 Api::namespaced_with(client.clone(), namespace.unwrap_or("default"), &resource)
             }
         };
+
         let options = PatchParams::apply(FIELD_MANAGER)
             .force()
             .validation_strict();

@@ -31,6 +31,7 @@ pub fn holder(port: u16) -> Option<u32> {
     let inode = listening_inode("/proc/net/tcp", port)
         .or_else(|| listening_inode("/proc/net/tcp6", port))?;
     let wanted = format!("socket:[{inode}]");
+
     std::fs::read_dir("/proc")
         .ok()?
         .filter_map(Result::ok)
@@ -86,7 +87,8 @@ impl Connections {
             )),
             SocketAddr::V6(_) => None,
         };
-        let (client, server) = (spelled(client)?, spelled(server)?);
+        let client = spelled(client)?;
+        let server = spelled(server)?;
 
         self.0.iter_mut().find_map(|table| {
             io::Seek::rewind(table).ok()?;

@@ -51,6 +51,7 @@ pub fn pods(
 ) -> Vec<String> {
     let node = |pod: &Placement| pod.node.clone().unwrap_or_else(|| "no node yet".to_owned());
     let replaced = created.len().min(deleted.len());
+
     // A pod that keeps its name is its own replacement.
     let [created, deleted] = [(created, deleted), (deleted, created)].map(|(own, others)| {
         let mut sorted = Vec::from_iter(own);
@@ -62,6 +63,7 @@ pub fn pods(
         });
         sorted
     });
+
     let moves = deleted.iter().zip(&created).map(|(old, new)| {
         (
             "replace",
@@ -78,16 +80,19 @@ pub fn pods(
     let victims = preempted
         .iter()
         .map(|(pod, other)| ("preempt", pod, format!("on {}, for {other}", node(pod))));
-    let all = Vec::from_iter(moves.chain(more).chain(fewer).chain(victims));
+    let all: Vec<_> = moves.chain(more).chain(fewer).chain(victims).collect();
+
     if all.len() <= PODS_NAMED_MAX {
         return all
             .iter()
             .map(|(verb, pod, place)| format!("{verb} {} {place}", pod.pod))
             .collect();
     }
+
     let mut counts: BTreeMap<(&str, &str), usize> = BTreeMap::new();
-    all.iter()
-        .for_each(|(verb, _, place)| *counts.entry((verb, place)).or_default() += 1);
+    for (verb, _, place) in &all {
+        *counts.entry((verb, place)).or_default() += 1;
+    }
     counts
         .iter()
         .map(|((verb, place), count)| format!("{verb} {count} {place}"))

@@ -62,8 +62,8 @@ fn split(source: &Path) -> Vec<PathBuf> {
 
 /// The path itself, unless it is a pattern that matches something.
 fn expanded(path: &Path) -> Result<Vec<PathBuf>> {
-    let matches = match path.to_str().filter(|_| !path.exists()).map(glob::glob) {
-        Some(Ok(matches)) => matches.collect::<Result<Vec<_>, _>>()?,
+    let matches = match path.to_str().map(glob::glob) {
+        Some(Ok(matches)) if !path.exists() => matches.collect::<Result<Vec<_>, _>>()?,
         _ => Vec::new(),
     };
     Ok(if matches.is_empty() {
@@ -82,7 +82,7 @@ impl Input {
         }
 
         let entries = std::fs::read_dir(path).with_context(name)?;
-        let mut entries = Vec::from_iter(entries.flatten().map(|entry| entry.path()));
+        let mut entries: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
         entries.sort();
         for entry in entries {
             // A link to a directory could lead in a circle.
@@ -115,7 +115,9 @@ async fn download(mut url: Uri) -> Result<Bytes> {
             .headers()
             .get(LOCATION)
             .and_then(|value| value.to_str().ok());
-        if let Some(location) = location.filter(|_| response.status().is_redirection()) {
+        if response.status().is_redirection()
+            && let Some(location) = location
+        {
             url = url::join(&url, location).context("invalid redirect")?;
             continue;
         }

@@ -5,7 +5,7 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::Duration;
 
 use anyhow::{Context, Result, bail};
@@ -33,17 +33,15 @@ impl Stopped {
         let lock = local::lock(data_dir)?;
         format::check(data_dir)?;
         crate::ballast::release_if_full(data_dir);
+
         let inside = data_dir.join("member/log");
-        // A restore leaves the link, but puts the log inside.
-        let recorded = || {
-            std::fs::read_link(data_dir.join(crate::layout::WAL_LINK))
-                .ok()
-                .filter(|_| !inside.exists())
+        let log = match wal_dir {
+            Some(wal_dir) => wal_dir.to_owned(),
+            // A restore leaves the link, but puts the log inside.
+            None if inside.exists() => inside,
+            None => std::fs::read_link(data_dir.join(crate::layout::WAL_LINK)).unwrap_or(inside),
         };
-        let log = wal_dir
-            .map(PathBuf::from)
-            .or_else(recorded)
-            .unwrap_or(inside);
+
         let owner = wal::owner(&LocalDisk, &log)
             .with_context(|| format!("cannot read {}", log.display()))?;
         let owner = owner.with_context(|| {
@@ -52,12 +50,14 @@ impl Stopped {
                 log.display()
             )
         })?;
+
         // The member would wait for another one to repair it.
         if let Some(reason) = engine::damage(&data_dir.join("member/state")) {
             bail!(
                 "this server's data is corrupt ({reason}): use another server, or `kontiki backup restore`"
             );
         }
+
         let id = MemberId(owner.member);
         // The member's data replaces this entry.
         let peers = BTreeMap::from([(

@@ -13,12 +13,15 @@ pub fn size(bytes: u64) -> String {
     if bytes < 10 {
         return format!("{bytes} B");
     }
-    let (mut value, mut unit) = (bytes as f64, 0);
+
+    let mut value = bytes as f64;
+    let mut unit = 0;
     const UNITS: [&str; 6] = ["B", "kB", "MB", "GB", "TB", "PB"];
     while value >= 1000.0 && unit + 1 < UNITS.len() {
         value /= 1000.0;
         unit += 1;
     }
+
     let value = (value * 10.0 + 0.5).floor() / 10.0;
     match value < 10.0 {
         true => format!("{value:.1} {}", UNITS[unit]),
@@ -37,22 +40,23 @@ pub fn age(seconds: i64) -> String {
 
 /// Aligns the columns, and escapes control characters in the cells.
 pub fn table<const N: usize>(rows: &[[String; N]]) -> String {
-    let rows = Vec::from_iter(
-        rows.iter()
-            .map(|row| row.each_ref().map(|cell| escaped(cell).to_string())),
-    );
+    let rows: Vec<_> = rows
+        .iter()
+        .map(|row| row.each_ref().map(|cell| escaped(cell).to_string()))
+        .collect();
     let widths: [usize; N] = std::array::from_fn(|at| {
         rows.iter()
             .map(|row| row[at].chars().count())
             .max()
             .unwrap_or(0)
     });
+
     let line = |row: &[String; N]| {
-        let cells = Vec::from_iter(
-            row.iter()
-                .zip(widths)
-                .map(|(cell, width)| format!("{cell:<width$}")),
-        );
+        let cells: Vec<_> = row
+            .iter()
+            .zip(widths)
+            .map(|(cell, width)| format!("{cell:<width$}"))
+            .collect();
         format!("{}\n", cells.join("  ").trim_end())
     };
     rows.iter().map(line).collect()

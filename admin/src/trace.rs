@@ -32,6 +32,7 @@ pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
             "the pod has no node yet: `kontiki why` tells the reason",
         ));
     };
+
     let path = format!(
         "/api/v1/nodes/{}/proxy/pods/{}/timeline",
         encoded(node),
@@ -46,6 +47,7 @@ pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
         message: format!("node {node}: {}", why.message),
         ..why
     })?;
+
     // The scheduler notes when it learns of the pod, right after Raft has committed it.
     let explained = |(stage, time): Stage| {
         (
@@ -57,12 +59,11 @@ pub async fn stages(client: &Client, pod: &Pod) -> Result<Vec<Stage>, Failure> {
             time,
         )
     };
-    let mut stages = Vec::from_iter(
-        requests
-            .into_iter()
-            .chain(on_node.into_iter().map(explained))
-            .chain(first_line),
-    );
+    let mut stages: Vec<_> = requests
+        .into_iter()
+        .chain(on_node.into_iter().map(explained))
+        .chain(first_line)
+        .collect();
     stages.sort_by_key(|(_, time)| *time);
     Ok(stages)
 }
@@ -74,7 +75,9 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
         namespace: pod.namespace().unwrap_or_default(),
         name: pod.name_any(),
     };
-    let (mut stages, mut effect) = (Vec::new(), None);
+
+    let mut stages = Vec::new();
+    let mut effect = None;
     for _ in 0..OWNERS_MAX {
         let Ok(Changes { changes, .. }) =
             api::get(client, &history::path(&subject, "", CHANGES_READ_MAX)).await
@@ -84,10 +87,9 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
         let Some(change) = cause(&changes, effect) else {
             break;
         };
-        let (name, write) = (
-            format!("{} {}", change.write.kind, subject.name),
-            &change.write,
-        );
+
+        let name = format!("{} {}", change.write.kind, subject.name);
+        let write = &change.write;
         let received = change
             .time
             .checked_sub(std::time::Duration::from_micros(write.admission_us))
@@ -97,6 +99,7 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
             received,
         ));
         stages.push((format!("{name}: admitted"), change.time));
+
         let created = changes
             .iter()
             .rfind(|change| change.write.verb == Verb::Created);
@@ -114,7 +117,8 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
             .as_str()
             .and_then(|version| version.split_once('/'))
             .map_or("", |(group, _)| group);
-        (subject.resource, subject.name) = (format!("{kind}.{group}"), name.to_owned());
+        subject.resource = format!("{kind}.{group}");
+        subject.name = name.to_owned();
         effect = Some((change.version, change.time));
     }
     stages
@@ -138,6 +142,7 @@ async fn first_line(client: &Client, pod: &Pod) -> Option<Stage> {
     let container = &pod.spec.as_ref()?.containers.first()?.name;
     let mut statuses = pod.status.as_ref()?.container_statuses.iter().flatten();
     statuses.find(|status| status.name == *container && status.restart_count == 0)?;
+
     let path = format!(
         "/api/v1/namespaces/{}/pods/{}/log",
         encoded(&pod.namespace()?),
@@ -152,6 +157,7 @@ async fn first_line(client: &Client, pod: &Pod) -> Option<Stage> {
             ("limitBytes", "31"),
         ],
     );
+
     let start = client
         .request_text(http::Request::get(path).body(Vec::new()).ok()?)
         .await

@@ -62,13 +62,15 @@ async fn take(client: &Client, step: &Step) -> Result<Undo, Failure> {
     let deadline = Instant::now() + RETRY_TIMEOUT;
     loop {
         match api::post(client, STEP_PATH, step).await {
-            Err(why) if is_early(&why) && Instant::now() < deadline => sleep(RETRY_INTERVAL).await,
+            Err(why) if is_retryable(&why) && Instant::now() < deadline => {
+                sleep(RETRY_INTERVAL).await
+            }
             result => return result,
         }
     }
 }
 
-fn is_early(why: &Failure) -> bool {
+fn is_retryable(why: &Failure) -> bool {
     matches!(why.code, None | Some(429 | 503)) || why.message.contains("its kind is not served")
 }
 

@@ -25,6 +25,7 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     if claim.status().phase() == "Bound" || is_deleted(json) {
         return None;
     }
+
     let unbound = |sentence: String| {
         Trouble::new(Cause::UnboundClaim, sentence)
             .suspecting([Suspect::Touched(name_of(json), "/spec")])
@@ -37,10 +38,8 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
         (!name.is_empty() && snapshot.lacks(kind, "", name)).then(trouble)
     };
 
-    let (volume, class) = (
-        claim.spec().volume_name(),
-        claim.spec().storage_class_name().unwrap_or_default(),
-    );
+    let volume = claim.spec().volume_name();
+    let class = claim.spec().storage_class_name().unwrap_or_default();
     // Volumes made by hand may name a class that does not exist.
     let is_offered = snapshot
         .all("PersistentVolume")
@@ -48,8 +47,13 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
         .any(|offer| {
             offer.spec().storage_class_name() == class && offer.status().phase() == "Available"
         });
-    let without_class = absent("StorageClass", class).filter(|_| volume.is_empty() && !is_offered);
-    if let Some(trouble) = absent("PersistentVolume", volume).or(without_class) {
+    if let Some(trouble) = absent("PersistentVolume", volume) {
+        return Some(trouble);
+    }
+    if volume.is_empty()
+        && !is_offered
+        && let Some(trouble) = absent("StorageClass", class)
+    {
         return Some(trouble);
     }
 
@@ -63,12 +67,14 @@ pub(super) fn trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
     if let Some(why) = snapshot.warning(json, |event| !is_outdated(event.message())) {
         return Some(unbound(format!("It gets no volume: {why}")));
     }
+
     if waits_for_pod
         || !snapshot.has_read("StorageClass")
         || snapshot.seconds_since(claim.metadata().creation_timestamp()) < BINDING_MAX_S
     {
         return None;
     }
+
     Some(unbound(match class {
         Some(class) => format!(
             "The provisioner {} has not made its volume",

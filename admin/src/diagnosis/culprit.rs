@@ -72,12 +72,12 @@ impl Suspect {
 }
 
 fn has_left(selector: &Value, write: &Write) -> bool {
-    let place = if write.kind == "Pod" {
+    let pointer = if write.kind == "Pod" {
         "/metadata/labels"
     } else {
         "/spec/template/metadata/labels"
     };
-    let Some(labels) = write.before.pointer(place) else {
+    let Some(labels) = write.before.pointer(pointer) else {
         return false;
     };
 

@@ -27,7 +27,8 @@ pub(super) fn findings(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
 }
 
 fn finding(snapshot: &Snapshot, object: &Value) -> Option<Finding> {
-    let (metadata, name) = (typed::metadata(object), name_of(object));
+    let metadata = typed::metadata(object);
+    let name = name_of(object);
     let waited_s = snapshot.seconds_since(metadata.deletion_timestamp());
     if waited_s < DELETION_MAX_S {
         return None;
@@ -36,10 +37,11 @@ fn finding(snapshot: &Snapshot, object: &Value) -> Option<Finding> {
     let finalizers = metadata.finalizers().to_vec();
     let is_user =
         |pod: &&Value| claims::used_by(core_v1::Pod::of(pod)).any(|claim| claim == name.name);
-    let user = snapshot
-        .within("Pod", &name.namespace)
-        .find(is_user)
-        .filter(|_| finalizers.contains(&CLAIM_PROTECTION));
+    let user = if finalizers.contains(&CLAIM_PROTECTION) {
+        snapshot.within("Pod", &name.namespace).find(is_user)
+    } else {
+        None
+    };
     let remaining = [
         "NamespaceFinalizersRemaining",
         "NamespaceContentRemaining",
@@ -62,6 +64,7 @@ fn finding(snapshot: &Snapshot, object: &Value) -> Option<Finding> {
             several.join(", ")
         ),
     };
+
     let trouble = Trouble::new(
         Cause::Finalizer,
         format!("Its deletion has been waiting for {}: {why}", age(waited_s)),

@@ -46,7 +46,7 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         if !selected.iter().any(|one| pods::is_ready(one)) {
             spread(
                 findings,
-                &Vec::from_iter(selected.iter().map(|one| name_of(one))),
+                &selected.iter().map(|one| name_of(one)).collect::<Vec<_>>(),
                 name_of(service),
             );
         }
@@ -60,7 +60,7 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         let name = name_of(ingress);
         let services =
             backends(ingress).map(|backend| Name::new("Service", &name.namespace, backend.name()));
-        spread(findings, &Vec::from_iter(services), name.clone());
+        spread(findings, &services.collect::<Vec<_>>(), name.clone());
         findings.extend(ingress_trouble(snapshot, ingress).map(|trouble| {
             trouble
                 .suspecting([Suspect::Touched(name.clone(), "/spec")])
@@ -109,10 +109,8 @@ impl<'a> Labelled<'a> {
     }
 
     fn selected_by(&self, service: &'a Value) -> Vec<&'a Value> {
-        let (namespace, selector) = (
-            typed::metadata(service).namespace(),
-            core_v1::Service::of(service).spec().selector(),
-        );
+        let namespace = typed::metadata(service).namespace();
+        let selector = core_v1::Service::of(service).spec().selector();
         let candidates = selector.iter().map(|(key, value)| {
             self.0
                 .get(&(namespace, key, value))
@@ -143,17 +141,18 @@ fn template(object: &Value) -> core_v1::PodTemplateSpec<'_> {
 }
 
 fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<Finding> {
-    let (spec, name) = (core_v1::Service::of(json).spec(), name_of(json));
+    let spec = core_v1::Service::of(json).spec();
+    let name = name_of(json);
     if spec.selector().is_empty() || spec.type_() == "ExternalName" || !snapshot.has_read("Pod") {
         return None;
     }
 
     if selected.is_empty() {
-        let selector = Vec::from_iter(
-            spec.selector()
-                .iter()
-                .map(|(key, value)| format!("{key}={value}")),
-        );
+        let selector: Vec<_> = spec
+            .selector()
+            .iter()
+            .map(|(key, value)| format!("{key}={value}"))
+            .collect();
         let suspects = [
             Suspect::Touched(name.clone(), "/spec/selector"),
             Suspect::Unselected(name.namespace.clone(), spec.selector().json().clone()),
@@ -172,11 +171,10 @@ fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<
     let containers = selected
         .iter()
         .flat_map(|one| template(one).spec().all_containers());
-    let declared = BTreeSet::from_iter(
-        containers
-            .flat_map(|container| container.ports())
-            .map(|port| (port.container_port(), port.name())),
-    );
+    let declared: BTreeSet<_> = containers
+        .flat_map(|container| container.ports())
+        .map(|port| (port.container_port(), port.name()))
+        .collect();
     // A container may listen on a port that it does not declare, but a name has to be declared.
     let is_served = |port: &core_v1::ServicePort<'_>| match port.target_port() {
         Value::String(wanted) => declared.iter().any(|(_, name)| name == wanted),
@@ -184,10 +182,13 @@ fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<
     };
     let lost = spec.ports().iter().find(|port| !is_served(port))?;
 
-    let offered = Vec::from_iter(declared.iter().map(|(number, name)| match name.is_empty() {
-        true => number.to_string(),
-        false => format!("{number} ({name})"),
-    }));
+    let offered: Vec<_> = declared
+        .iter()
+        .map(|(number, name)| match name.is_empty() {
+            true => number.to_string(),
+            false => format!("{number} ({name})"),
+        })
+        .collect();
     let offered = if offered.is_empty() {
         "none".to_owned()
     } else {
@@ -222,17 +223,17 @@ fn backends(ingress: &Value) -> impl Iterator<Item = networking_v1::IngressServi
 }
 
 fn ingress_trouble(snapshot: &Snapshot, json: &Value) -> Option<Trouble> {
-    let (spec, namespace) = (
-        networking_v1::Ingress::of(json).spec(),
-        typed::metadata(json).namespace(),
-    );
+    let spec = networking_v1::Ingress::of(json).spec();
+    let namespace = typed::metadata(json).namespace();
     let absent = |kind: &str, namespace: &str, name: &str| {
         (!name.is_empty() && snapshot.lacks(kind, namespace, name))
             .then(|| pods::missing(kind, namespace, name))
     };
+
     let wrong_port = |backend: networking_v1::IngressServiceBackend<'_>| {
         let service = snapshot.get("Service", namespace, backend.name())?;
-        let (spec, wanted) = (core_v1::Service::of(service).spec(), backend.port());
+        let spec = core_v1::Service::of(service).spec();
+        let wanted = backend.port();
         let is_it = |port: core_v1::ServicePort<'_>| {
             port.port() == wanted.number()
                 || (!wanted.name().is_empty() && port.name() == wanted.name())
@@ -317,7 +318,8 @@ fn outage<'a>(
 ) -> (Option<String>, Vec<Suspect>) {
     let mut suspects = vec![Suspect::Touched(name_of(configuration), "/webhooks")];
     let target = webhook.client_config().service();
-    let (namespace, name) = (target.namespace(), target.name());
+    let namespace = target.namespace();
+    let name = target.name();
     if !target.is_present() || !snapshot.covers(namespace) {
         return (None, suspects);
     }
@@ -331,10 +333,9 @@ fn outage<'a>(
             suspects,
         );
     };
-    let (selected, selector) = (
-        labelled.selected_by(service),
-        core_v1::Service::of(service).spec().selector(),
-    );
+
+    let selected = labelled.selected_by(service);
+    let selector = core_v1::Service::of(service).spec().selector();
     suspects.push(Suspect::Touched(name_of(service), "/spec"));
     suspects.push(Suspect::Unselected(
         namespace.to_owned(),

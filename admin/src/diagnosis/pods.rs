@@ -36,17 +36,17 @@ pub(super) fn slimmed(mut pod: Value) -> Value {
         return pod;
     }
 
-    let containers = Vec::from_iter(
-        view.spec()
-            .all_containers()
-            .map(|container| json!({"ports": container.ports()})),
-    );
+    let containers: Vec<_> = view
+        .spec()
+        .all_containers()
+        .map(|container| json!({"ports": container.ports()}))
+        .collect();
     let volumes = view
         .spec()
         .volumes()
         .iter()
         .filter(|volume| volume.persistent_volume_claim().is_present());
-    let spec = json!({"containers": containers, "volumes": Vec::from_iter(volumes.map(core_v1::Volume::json))});
+    let spec = json!({"containers": containers, "volumes": volumes.map(core_v1::Volume::json).collect::<Vec<_>>()});
     let status = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
     json!({"metadata": pod["metadata"].take(), "spec": spec, "status": status})
 }
@@ -147,16 +147,18 @@ fn container(
     spec: core_v1::Container<'_>,
     status: Status<'_>,
 ) -> Option<Trouble> {
-    let (name, waiting) = (spec.name(), status.state().waiting());
+    let name = spec.name();
+    let waiting = status.state().waiting();
     match waiting.reason() {
         reason if IMAGE_REASONS.contains(&reason) => {
             // During the back-off, only the Event still has the reason.
             let event = snapshot.warning(pod.json(), |event| {
                 is_of(event, name) && event.message().starts_with("Failed to pull")
             });
-            let why = event
-                .filter(|_| reason == "ImagePullBackOff")
-                .unwrap_or(waiting.message());
+            let why = match event {
+                Some(message) if reason == "ImagePullBackOff" => message,
+                _ => waiting.message(),
+            };
             Some(Trouble::new(
                 Cause::Image,
                 format!(
@@ -190,11 +192,13 @@ fn crash(
     spec: core_v1::Container<'_>,
     status: Status<'_>,
 ) -> Option<Trouble> {
-    let (state, name) = (status.state(), spec.name());
+    let state = status.state();
+    let name = spec.name();
     let end = state
         .terminated()
         .present()
         .or(status.last_state().terminated().present())?;
+
     let is_looping = status.restart_count() >= CRASH_LOOP_RESTARTS
         || state.waiting().reason() == "CrashLoopBackOff";
     let is_recent = snapshot.seconds_since(state.running().started_at()) < CRASH_MEMORY_S;
@@ -231,7 +235,7 @@ fn crash(
         // The first probe comes at once.
         let may_have_killed =
             probe.is_present() && ran_s >= verdict_s(probe) - probe.period_seconds();
-        if let Some(why) = probe_failure(snapshot, pod, name, title).filter(|_| may_have_killed) {
+        if may_have_killed && let Some(why) = probe_failure(snapshot, pod, name, title) {
             let sentence = format!(
                 "The container {name} is restarted because its {} probe fails: {why}",
                 title.to_lowercase()
@@ -287,10 +291,8 @@ fn unready(
     spec: core_v1::Container<'_>,
     status: Status<'_>,
 ) -> Option<Trouble> {
-    let (probe, running) = (
-        spec.readiness_probe().present()?,
-        status.state().running().present()?,
-    );
+    let probe = spec.readiness_probe().present()?;
+    let running = status.state().running().present()?;
     if status.ready()
         || status.started() == Some(false)
         || snapshot.seconds_since(running.started_at()) <= verdict_s(probe)
@@ -316,11 +318,13 @@ fn stuck(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
 
     let has_started = statuses(pod)
         .any(|status| !status.state().waiting().is_present() || status.restart_count() > 0);
-    let mount = snapshot
-        .warning(json, |event| event.reason() == "FailedMount")
-        .filter(|_| !has_started);
+    let mount = if has_started {
+        None
+    } else {
+        snapshot.warning(json, |event| event.reason() == "FailedMount")
+    };
     let unmounted = mount.and_then(|message| reference(pod, message));
-    if let Some(trouble) = unmounted.filter(|trouble| !is_mended(snapshot, pod, trouble)) {
+    if let Some(trouble) = unmounted.filter(|trouble| !is_resolved(snapshot, pod, trouble)) {
         return Some(trouble);
     }
 
@@ -344,7 +348,7 @@ fn stuck(snapshot: &Snapshot, pod: core_v1::Pod<'_>) -> Option<Trouble> {
 }
 
 /// The Event stays while the pod goes on to pull its images.
-fn is_mended(snapshot: &Snapshot, pod: core_v1::Pod<'_>, trouble: &Trouble) -> bool {
+fn is_resolved(snapshot: &Snapshot, pod: core_v1::Pod<'_>, trouble: &Trouble) -> bool {
     let Some(Suspect::Deleted(Name {
         kind,
         namespace,
@@ -353,6 +357,7 @@ fn is_mended(snapshot: &Snapshot, pod: core_v1::Pod<'_>, trouble: &Trouble) -> b
     else {
         return false;
     };
+
     let last = snapshot.changes.iter().rfind(|change| {
         (
             &change.write.kind,
@@ -376,7 +381,9 @@ pub(super) fn since(pod: &Value) -> Option<&str> {
 fn reference(pod: core_v1::Pod<'_>, message: &str) -> Option<Trouble> {
     let namespace = pod.metadata().namespace();
     for (lead, kind) in [("secret", "Secret"), ("configmap", "ConfigMap")] {
-        if let Some(name) = quoted_after(message, lead).filter(|_| message.ends_with("not found")) {
+        if message.ends_with("not found")
+            && let Some(name) = quoted_after(message, lead)
+        {
             return Some(missing(kind, namespace, name));
         }
     }
@@ -400,6 +407,7 @@ fn reference(pod: core_v1::Pod<'_>, message: &str) -> Option<Trouble> {
             (key, kind, name)
         }
     };
+
     let suspect = Suspect::KeyRemoved(Name::new(kind, namespace, name), key.to_owned());
     Some(
         Trouble::new(
@@ -429,7 +437,7 @@ fn sources_of(volume: core_v1::Volume<'_>) -> impl Iterator<Item = (&'static str
 /// The Secrets and ConfigMaps that a pod reads.
 pub(super) fn configuration(pod: &Value) -> Vec<Name> {
     let pod = core_v1::Pod::of(pod);
-    let mut sources = Vec::from_iter(pod.spec().volumes().iter().flat_map(sources_of));
+    let mut sources: Vec<_> = pod.spec().volumes().iter().flat_map(sources_of).collect();
     for container in pod.spec().all_containers() {
         for from in container.env().iter().map(|variable| variable.value_from()) {
             sources.extend([

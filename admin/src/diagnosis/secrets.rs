@@ -1,4 +1,4 @@
-//! Hides the values of a workload's Secrets where its Events or its last words quote them.
+//! Hides the values of a workload's Secrets where its Events or termination messages quote them.
 //!
 //! A user who may not read a Secret gets such a message as kubectl would show it.
 
@@ -14,7 +14,7 @@ use super::snapshot::Snapshot;
 use super::{Cause, Finding, Name, pods};
 use crate::api;
 
-/// The sentences of the other causes quote nobody who has seen a value.
+/// Only these causes quote output that may contain a Secret's value.
 const QUOTING: [Cause; 4] = [Cause::Exit, Cause::Probe, Cause::Refused, Cause::NotReady];
 const READS_IN_FLIGHT_MAX: usize = 16;
 
@@ -39,6 +39,10 @@ pub fn values<'a>(object: &Value, secrets: impl IntoIterator<Item = &'a Value>) 
 
 pub(super) async fn hide(client: &Client, snapshot: &Snapshot, findings: &mut [Finding]) {
     let quoted = |finding: &Finding| {
+        if !QUOTING.contains(&finding.cause) {
+            return None;
+        }
+
         let Name {
             kind,
             namespace,
@@ -49,8 +53,8 @@ pub(super) async fn hide(client: &Client, snapshot: &Snapshot, findings: &mut [F
             .first()
             .and_then(|pod| snapshot.get("Pod", namespace, pod));
         pod.or(snapshot.get(kind, namespace, name))
-            .filter(|_| QUOTING.contains(&finding.cause))
     };
+
     let wanted: BTreeSet<String> = findings.iter().filter_map(quoted).flat_map(paths).collect();
     let secrets = read(client, wanted).await;
 

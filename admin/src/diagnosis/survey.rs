@@ -101,6 +101,7 @@ pub fn kind_named(given: &str) -> Option<(&'static str, &'static str, bool)> {
         .next()
         .filter(|name| !name.is_empty())?
         .to_lowercase();
+
     let is_it = |source: &&Source| {
         [
             source.plural(),
@@ -162,6 +163,7 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
             snapshot.scope.insert(other);
         }
     }
+
     let mut diagnosis = conclude(client, &snapshot).await;
     for finding in &mut diagnosis.findings {
         finding.is_quiet |= !["", namespace].contains(&&*finding.object.namespace);
@@ -182,7 +184,7 @@ async fn read(
     snapshot: &mut Snapshot,
 ) -> Result<(), Failure> {
     let lists = sources.map(async |source| (source, list(client, source, namespace).await));
-    for (source, listed) in join_all(Vec::from_iter(lists)).await {
+    for (source, listed) in join_all(lists.collect::<Vec<_>>()).await {
         match listed {
             Ok(objects) => snapshot.add(source.kind, objects),
             Err(Failure {
@@ -213,7 +215,8 @@ async fn list(client: &Client, source: &Source, namespace: &str) -> Result<Vec<V
         JSON
     };
 
-    let (mut objects, mut token) = (Vec::new(), String::new());
+    let mut objects = Vec::new();
+    let mut token = String::new();
     loop {
         let query = [
             ("fieldSelector", selector),
@@ -293,7 +296,7 @@ async fn deleting(client: &Client, changes: &[Change]) -> Vec<(String, Value)> {
                 .is_some()
                 .then_some((collection, object))
         });
-    join_all(Vec::from_iter(reads))
+    join_all(reads.collect::<Vec<_>>())
         .await
         .into_iter()
         .flatten()

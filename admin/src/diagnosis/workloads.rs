@@ -31,27 +31,31 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
         }
     };
 
-    let mut troubled = Vec::from_iter(snapshot.all("Pod").filter_map(|pod| of_pod(snapshot, pod)));
+    let mut troubled: Vec<_> = snapshot
+        .all("Pod")
+        .filter_map(|pod| of_pod(snapshot, pod))
+        .collect();
     troubled.sort_by_key(|finding| finding.since);
     troubled.into_iter().for_each(&mut add);
+
     for creator in CREATORS
         .iter()
         .flat_map(|kind| snapshot.all(kind))
         .filter(|creator| !is_deleted(creator))
     {
-        refusal(snapshot, creator)
-            .into_iter()
-            .for_each(|trouble| add(placed(snapshot, creator, trouble)));
+        if let Some(trouble) = refusal(snapshot, creator) {
+            add(placed(snapshot, creator, trouble));
+        }
     }
 
-    let mut findings = Vec::from_iter(found.into_values());
+    let mut findings: Vec<_> = found.into_values().collect();
     for workload in ["Deployment", "StatefulSet", "Job"]
         .iter()
         .flat_map(|kind| snapshot.all(kind))
     {
         let name = name_of(workload);
-        if let Some(trouble) =
-            own_trouble(workload).filter(|_| findings.iter().all(|other| other.object != name))
+        if let Some(trouble) = own_trouble(workload)
+            && findings.iter().all(|other| other.object != name)
         {
             let is_intended = trouble.cause == Cause::NoReplicas;
             let mut finding = placed(snapshot, workload, trouble);
@@ -111,12 +115,12 @@ fn placed(snapshot: &Snapshot, object: &Value, trouble: Trouble) -> Finding {
     finding
         .affected
         .extend(lineage.iter().map(|one| name_of(one)));
-    finding.is_quiet = job.is_some_and(|job| is_made_up_for(snapshot, job));
+    finding.is_quiet = job.is_some_and(|job| has_succeeded_since(snapshot, job));
     finding
 }
 
 /// Whether the Job, or a later one of its CronJob, has succeeded.
-fn is_made_up_for(snapshot: &Snapshot, job: &Value) -> bool {
+fn has_succeeded_since(snapshot: &Snapshot, job: &Value) -> bool {
     let metadata = typed::metadata(job);
     let owner = |job| {
         typed::metadata(job)
@@ -146,9 +150,8 @@ fn is_made_up_for(snapshot: &Snapshot, job: &Value) -> bool {
 /// Why the API server refuses a controller's pods.
 fn refusal(snapshot: &Snapshot, creator: &Value) -> Option<Trouble> {
     let event = || {
-        snapshot
-            .warning(creator, |event| event.reason() == "FailedCreate")
-            .filter(|_| lacks_pods(creator))
+        let event = snapshot.warning(creator, |event| event.reason() == "FailedCreate")?;
+        lacks_pods(creator).then_some(event)
     };
     let message = condition(creator, "ReplicaFailure", "True")
         .map(|failure| failure.message())
@@ -161,6 +164,7 @@ fn refusal(snapshot: &Snapshot, creator: &Value) -> Option<Trouble> {
     if let Some(account) = quoted_after(message, "serviceaccount") {
         return Some(pods::missing("ServiceAccount", namespace, account));
     }
+
     let quota = ["exceeded quota: ", "failed quota: "]
         .into_iter()
         .find_map(|lead| message.split_once(lead));
