@@ -54,6 +54,7 @@ impl Cluster {
             .and_then(Path::parent)
             .context("cannot locate the build directory")?
             .join("kontiki");
+
         let mut dev = Command::new(&program)
             .args([
                 "dev",
@@ -70,6 +71,7 @@ impl Cluster {
             .stdout(Stdio::piped())
             .spawn()
             .with_context(|| format!("cannot run {}", program.display()))?;
+
         let stdout = dev
             .stdout
             .take()
@@ -82,6 +84,7 @@ impl Cluster {
             let status = dev.wait().context("cannot wait for kontiki dev")?;
             bail!("kontiki dev did not start: {status}");
         }
+
         let ready = serde_json::from_str(&line).context("invalid output of kontiki dev")?;
         Ok(Self {
             dev,
@@ -159,12 +162,14 @@ impl Cluster {
             std::thread::sleep(Duration::from_millis(10));
         };
         ensure!(status.success(), "kontiki dev: {status}");
+
         let root = self
             .ready
             .kubeconfig
             .parent()
             .context("the kubeconfig has no parent directory")?;
         ensure!(!root.exists(), "{} was left behind", root.display());
+
         let mounts = std::fs::read_to_string("/proc/self/mounts")?;
         let left: Vec<&str> = mounts
             .lines()
@@ -175,6 +180,7 @@ impl Cluster {
             "mounts were left behind:\n{}",
             left.join("\n")
         );
+
         println!("no processes, mounts or directories are left");
         Ok(())
     }

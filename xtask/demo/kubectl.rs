@@ -48,6 +48,7 @@ impl Kubectl {
             .stderr(Stdio::piped())
             .spawn()
             .context("cannot run kubectl")?;
+
         if let (Some(text), Some(mut stdin)) = (input, child.stdin.take()) {
             stdin
                 .write_all(text.as_bytes())
@@ -57,6 +58,7 @@ impl Kubectl {
             .wait_with_output()
             .context("cannot wait for kubectl")?;
         let errors = String::from_utf8_lossy(&output.stderr);
+
         ensure!(
             output.status.success(),
             "kubectl {}: {}\n{errors}",

@@ -71,6 +71,7 @@ fn main() -> Result<()> {
         }
     }
     let image = image.context("missing --debian-image PATH (tar of a Debian root filesystem)")?;
+
     let runtime = tokio::runtime::Builder::new_multi_thread()
         .worker_threads(2)
         .enable_all()
@@ -80,6 +81,7 @@ fn main() -> Result<()> {
         let shown = show(&mut cluster).await;
         title("Clean-up");
         let stopped = cluster.stop();
+        // The cluster is stopped first, but the demonstration's own error is the one to report.
         shown?;
         stopped?;
         println!("\nAll checks passed.");
@@ -112,6 +114,7 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     let client = cluster.client().await?;
     let watch = timeline::watch(client, "default", "command-demo");
     print!("{EXAMPLE_POD}");
+
     let applied = Instant::now();
     kubectl.apply(EXAMPLE_POD)?;
     println!(
@@ -122,6 +125,7 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
         .await
         .context("the pod did not finish in time")??;
     timeline.print(applied);
+
     let log = kubectl.output(&["logs", "command-demo"])?;
     println!("$ kubectl logs command-demo\n{log}");
     let lines: Vec<&str> = log.lines().collect();
@@ -135,6 +139,7 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
             .is_some_and(|line| line.starts_with("tcp://") && line.ends_with(":443")),
         "the log does not show KUBERNETES_PORT"
     );
+
     kubectl.show(&["delete", "pod", "command-demo"])
 }
 
@@ -150,11 +155,13 @@ async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
         .first()
         .context("the leader is the only server")?
         .clone();
+
     let writer = writes::Writer::start(&survivor, &credentials)?;
     writer.await_writes(500).await?;
     let name = cluster.kill_server(&leader)?;
     println!("killed the leader, {name}; the client writes through {survivor}");
     writer.await_writes(500).await?;
+
     let report = writer.stop().await?;
     println!(
         "{} writes acknowledged; median latency {:.2} ms; longest gap between acknowledgements {:.0} ms",
@@ -162,6 +169,7 @@ async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
         millis(report.median),
         millis(report.longest_gap)
     );
+
     let lost = report.lost(&survivors, &credentials).await?;
     ensure!(lost == 0, "{lost} acknowledged writes were lost");
     println!("no acknowledged write was lost");
@@ -175,6 +183,7 @@ async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
 async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
     kubectl.apply(CONTROLLER)?;
     kubectl.apply(JOB)?;
+
     let client = cluster.client().await?;
     let controllers = Api::<ReplicationController>::namespaced(client.clone(), "default");
     until("three replicas to be ready", || async {
@@ -184,6 +193,7 @@ async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
             .is_some_and(|status| status.ready_replicas == Some(3)))
     })
     .await?;
+
     let jobs = Api::<Job>::namespaced(client, "default");
     until("the job to complete", || async {
         Ok(jobs
@@ -206,6 +216,7 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
         .into_iter()
         .find_map(|pod| pod.spec.and_then(|spec| spec.node_name))
         .context("no replica is running")?;
+
     let killed = Instant::now();
     cluster.kill_agent(&victim)?;
     println!("killed the agent of {victim}");
@@ -224,6 +235,7 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
         "three replicas are ready on live nodes {:.1} s later",
         killed.elapsed().as_secs_f64()
     );
+
     kubectl.show(&["get", "nodes"])?;
     kubectl.show(&["get", "pods", "-l", "app=sleepers", "-o", "wide"])?;
     kubectl.show(&[
@@ -261,6 +273,7 @@ async fn until<F: Future<Output = kube::Result<bool>>>(
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
+
     match last {
         Some(error) => {
             Err(error).with_context(|| format!("waited {} s for {what}", STEP_TIMEOUT.as_secs()))

@@ -34,6 +34,7 @@ pub async fn watch(client: kube::Client, namespace: &str, name: &str) -> Result<
             .watch(&WatchParams::default().fields(&about), "0")
             .await?,
     ));
+
     let mut timeline = Timeline::default();
     while timeline.finished.is_none() || timeline.image.is_none() {
         tokio::select! {
@@ -65,6 +66,7 @@ impl Timeline {
         if let Some(node) = pod.spec.as_ref().and_then(|spec| spec.node_name.clone()) {
             self.scheduled.get_or_insert((now, node));
         }
+
         let container = pod
             .status
             .as_ref()
@@ -96,12 +98,15 @@ impl Timeline {
             (Some(from), Some(at)) => format!("{:.0}", millis(at.saturating_duration_since(from))),
             _ => "?".to_owned(),
         };
+
         println!("  {:<10} {:>9} {:>12}", "", "since", "since");
         println!("  {:<10} {:>9} {:>12}", "step", "kubectl", "stored");
         let row = |step: &str, at: Option<Instant>, what: &str| {
-            let (total, own) = (since(Some(applied), at), since(self.stored, at));
+            let total = since(Some(applied), at);
+            let own = since(self.stored, at);
             println!("  {step:<10} {total:>6} ms {own:>9} ms   {what}");
         };
+
         row(
             "stored",
             self.stored,

@@ -61,11 +61,11 @@ impl Writer {
     /// Starts to write through one member.
     pub fn start(endpoint: &str, credentials: &Credentials) -> Result<Self> {
         let mut client = KvClient::new(credentials.channel(endpoint)?);
-        let (count, stop) = (
-            Arc::new(AtomicUsize::new(0)),
-            Arc::new(AtomicBool::new(false)),
-        );
-        let (counter, stopped) = (count.clone(), stop.clone());
+        let count = Arc::new(AtomicUsize::new(0));
+        let stop = Arc::new(AtomicBool::new(false));
+        let counter = count.clone();
+        let stopped = stop.clone();
+
         let task = tokio::spawn(async move {
             let mut gaps = Vec::new();
             let mut last = Instant::now();

@@ -31,6 +31,7 @@ pub fn check() -> Result<Verdict, Failure> {
     let Some(mut command) = cross_cargo("check")? else {
         return Ok(Verdict::Skipped(library_is_missing()));
     };
+
     step("checking the node agent for aarch64 (three minutes on two cores the first time)");
     command.args(["--quiet", "--package=kontiki-node-agent"]);
     // Nothing is linked, so the C code of AWS-LC and zstd need not be compiled.
@@ -82,6 +83,7 @@ fn cargo_with_library(subcommand: &str) -> Result<Option<Command>, Failure> {
     if Path::new(library.trim()).is_dir() {
         return Ok(Some(cargo(subcommand)));
     }
+
     if let Some(toolchain) = toolchain_with_sources() {
         let mut command = cargo_at(toolchain.join("bin/cargo"), subcommand);
         command
@@ -93,6 +95,7 @@ fn cargo_with_library(subcommand: &str) -> Result<Option<Command>, Failure> {
         command.env_remove("LD_LIBRARY_PATH");
         return Ok(Some(command));
     }
+
     if on_path("rustup").is_none() {
         return Ok(None);
     }

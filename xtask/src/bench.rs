@@ -48,7 +48,8 @@ struct Comparison {
 
 /// Runs everything. With arguments, runs only the comparison or only `cargo bench`.
 pub fn run_all(rest: &[String]) -> Result<(), Failure> {
-    let (only_comparison, target) = (Comparison::parse(rest)?, target_dir()?);
+    let only_comparison = Comparison::parse(rest)?;
+    let target = target_dir()?;
     let mut measured = Vec::new();
     if rest.is_empty() || only_comparison.is_some() {
         measured = only_comparison
@@ -56,6 +57,7 @@ pub fn run_all(rest: &[String]) -> Result<(), Failure> {
             .unwrap_or(&Comparison::default())
             .run(&target)?;
     }
+
     if only_comparison.is_none() {
         setup::ensure(setup::BUILD)?;
         let begin = SystemTime::now();
@@ -64,6 +66,7 @@ pub fn run_all(rest: &[String]) -> Result<(), Failure> {
             .args(rest))?;
         measured.extend(criterion_since(&target.join("criterion"), begin));
     }
+
     let history = target.join(HISTORY);
     let before = fs::read_to_string(&history).unwrap_or_default();
     print!("{}", table(&measured, &before));
@@ -76,7 +79,8 @@ pub fn run_all(rest: &[String]) -> Result<(), Failure> {
 impl Comparison {
     /// `None` if the arguments are for `cargo bench`.
     fn parse(arguments: &[String]) -> Result<Option<Self>, Failure> {
-        let (mut comparison, mut is_asked) = (Self::default(), false);
+        let mut comparison = Self::default();
+        let mut is_asked = false;
         let mut words = arguments.iter().map(String::as_str);
         while let Some(word) = words.next() {
             let (flag, value) = word
@@ -108,13 +112,13 @@ impl Comparison {
             setup::ensure(setup::BUILD)?;
             run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
         }
+
         step("comparing Kontiki with etcd");
-        let (program, report) = (
-            self.program
-                .clone()
-                .unwrap_or(target.join("release/kontiki")),
-            target.join(REPORT),
-        );
+        let program = self
+            .program
+            .clone()
+            .unwrap_or(target.join("release/kontiki"));
+        let report = target.join(REPORT);
         let mut command = Command::new(program);
         run(command
             .arg("bench")
@@ -129,10 +133,8 @@ impl Comparison {
     /// Those that were given, with defaults for the others. Loads have to come first.
     fn arguments(&self) -> Vec<String> {
         let has_loads = self.rest.first().is_some_and(|word| !word.starts_with('-'));
-        let loads = LOADS
-            .iter()
-            .filter(|_| !has_loads)
-            .map(|load| (*load).to_owned());
+        let loads = if has_loads { &[] } else { LOADS };
+        let loads = loads.iter().map(|load| (*load).to_owned());
         let missing = DEFAULTS
             .iter()
             .filter(|(flag, _)| !self.rest.iter().any(|word| word.starts_with(flag)));
@@ -154,6 +156,7 @@ fn criterion_since(dir: &Path, begin: SystemTime) -> Vec<Figure> {
                 .map(|entry| entry.path())
                 .filter(|path| path.is_dir()),
         );
+
         let estimates = dir.join("new/estimates.json");
         let is_new = fs::metadata(&estimates)
             .and_then(|file| file.modified())
@@ -166,6 +169,7 @@ fn criterion_since(dir: &Path, begin: SystemTime) -> Vec<Figure> {
             ));
         }
     }
+
     figures.sort_by(|one, other| one.name.cmp(&other.name));
     figures
 }
@@ -175,6 +179,7 @@ fn append(history: &Path, measured: &[Figure]) -> std::io::Result<()> {
         .duration_since(UNIX_EPOCH)
         .map_or(0, |since| since.as_secs());
     let commit = commit();
+
     let mut file = fs::File::options()
         .create(true)
         .append(true)
@@ -206,6 +211,7 @@ fn table(measured: &[Figure], history: &str) -> String {
         "{:<width$} {:>14} {:>14} {:>9}\n",
         "", "before", "now", "change"
     );
+
     for figure in measured {
         let (before, change) = match figure.before(history) {
             Some(before) => (

@@ -149,6 +149,7 @@ fn lint_scripts() -> Result<(), Failure> {
             .args(["-m", "ruff", "check", "--no-cache"])
             .args(PYTHON_SCRIPTS),
     )?;
+
     let mut mypy = Command::new(suites::virtual_environment("mypy", &[MYPY])?);
     timed(
         "Python types",
@@ -160,6 +161,7 @@ fn lint_scripts() -> Result<(), Failure> {
             FIGURES,
         ]),
     )?;
+
     timed(
         "the soak's verdict and the format of figures",
         Command::new("python3").current_dir(workspace()).args([
@@ -170,6 +172,7 @@ fn lint_scripts() -> Result<(), Failure> {
             "benches/figures/tables.py",
         ]),
     )?;
+
     setup::ensure(setup::SHELL_LINTS)?;
     timed(
         "shell lints",
@@ -226,6 +229,7 @@ fn deny() -> Result<(), Failure> {
             run(cargo("install").args(options).arg(&home))?;
         }
     }
+
     // It reads the manifests of crates for other platforms too, which no build has downloaded.
     run(cargo("fetch").args(["--quiet", "--locked"]))?;
     let checks = [

@@ -153,6 +153,7 @@ fn build_go(home: &Path) -> Result<(), Failure> {
             .map(str::to_owned)
             .ok_or_else(|| Failure::new(format!("cannot download {dependency}: {about}")))
     };
+
     GO_PROGRAMS
         .iter()
         .try_for_each(|(name, package)| build_program(&module, package, &home.join(name)))?;
@@ -189,6 +190,7 @@ fn install_javascript(home: &Path) -> Result<(), Failure> {
     if done.is_file() {
         return Ok(());
     }
+
     step("installing the JavaScript client (once per machine)");
     let mut npm = Command::new("npm");
     npm.args([

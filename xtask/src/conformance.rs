@@ -17,6 +17,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         ));
     }
     setup::ensure(setup::CONFORMANCE)?;
+
     let mut command = Command::new("python3");
     command
         .arg("-B")
@@ -25,6 +26,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         .arg("--cache")
         .arg(cache().join("suites/conformance"));
     command.arg("--out").arg(target_dir()?.join("conformance"));
+
     if !rest
         .iter()
         .any(|argument| argument.starts_with("--program") || argument == "--help")

@@ -18,10 +18,12 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         return Err(Failure::new("containerd-test needs root"));
     }
     setup::ensure(setup::CONTAINERD)?;
+
     let program = match rest.first() {
         Some(program) => PathBuf::from(program),
         None => programs::kontiki(programs::build()?)?,
     };
+
     // All processes and mounts end with the script.
     let mut command = Command::new("unshare");
     command.args([

@@ -50,7 +50,8 @@ pub fn check() -> Result<(), Failure> {
     run(cargo("build")
         .args(programs::TESTED)
         .args(["--example", "demo"]))?;
-    let (build, image) = (target_dir()?.join("debug"), rootfs::of_this_machine()?);
+    let build = target_dir()?.join("debug");
+    let image = rootfs::of_this_machine()?;
     if !setup::is_root() {
         return run(Command::new(build.join("examples/demo"))
             .arg("--debian-image")

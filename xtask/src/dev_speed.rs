@@ -30,7 +30,8 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         .args(["-C", "/", "bin/busybox"]))?;
     measure("To a running pod", || until_pod(&program, &image))?;
 
-    let (ours, upstream) = (scratch.join("kontiki"), scratch.join("upstream"));
+    let ours = scratch.join("kontiki");
+    let upstream = scratch.join("upstream");
     output(Command::new(&program).args(["dev", "envtest"]).arg(&ours))?;
     link_upstream(&upstream)?;
 
@@ -87,7 +88,9 @@ fn measure(title: &str, mut once: impl FnMut() -> Result<f64, Failure>) -> Resul
     let mut times = (0..RUNS).map(|_| once()).collect::<Result<Vec<_>, _>>()?;
     times.sort_by(f64::total_cmp);
 
-    let (least, median, most) = (times[0], times[RUNS / 2], times[RUNS - 1]);
+    let least = times[0];
+    let median = times[RUNS / 2];
+    let most = times[RUNS - 1];
     println!("{title}: {median:.2} s ({least:.2}–{most:.2})");
     Ok(())
 }

@@ -30,7 +30,7 @@ pub struct Packages {
 
 /// `cargo xtask dist [--test | --target TRIPLE]`
 pub fn command(rest: &[String]) -> Result<(), Failure> {
-    let target = match Vec::from_iter(rest.iter().map(String::as_str))[..] {
+    let target = match rest.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => Target::Host,
         ["--target", triple] => Target::named(triple)?,
         ["--test"] => {
@@ -57,6 +57,7 @@ pub fn release(target: Target) -> Result<Packages, Failure> {
         Some(deb) => println!("{}", deb.display()),
         None => step("no .deb: dpkg-deb is not installed"),
     }
+
     // The packages still serve machines like this one.
     if let Err(failure) = SymbolVersions::of(&program, target)?.check_baseline() {
         eprintln!("xtask: warning: {failure}");
@@ -76,6 +77,7 @@ fn pack_program(program: &Path, target: Target) -> Result<Packages, Failure> {
     let dist = &target_dir()?.join(target.directory());
     // Files of an earlier version must not slip into the packages.
     let _ = fs::remove_dir_all(dist);
+
     let tree = dist.join(format!("kontiki-{VERSION}-{}-linux", target.architecture()));
     stage(program, &tree, target)?;
     let tarball = pack(&tree)?;
@@ -92,27 +94,30 @@ fn stage(program: &Path, tree: &Path, target: Target) -> Result<(), Failure> {
     let installed = tree.join("bin/kontiki");
     create_dir(&tree.join("bin"))?;
     strip(program, &installed, target)?;
+
     for (shell, file) in [
         ("bash", "share/bash-completion/completions/kontiki"),
         ("fish", "share/fish/vendor_completions.d/kontiki.fish"),
         ("zsh", "share/zsh/site-functions/_kontiki"),
     ] {
-        place(
+        install(
             &tree.join(file),
             &output(target.runner(&installed).args(["completion", shell]))?,
             0o644,
         )?;
     }
+
     let man = tree.join("share/man/man1");
     create_dir(&man)?;
     run(target.runner(&installed).arg("man-pages").arg(&man))?;
+
     let packaging = workspace().join("xtask/packaging");
     for (from, to, mode) in [
         ("systemd", "lib/systemd/system", 0o644),
         ("default", "etc/default", 0o600),
     ] {
         for file in entries(&packaging.join(from))? {
-            place(
+            install(
                 &tree.join(to).join(file.file_name().unwrap_or_default()),
                 &read(&file)?,
                 mode,
@@ -126,12 +131,13 @@ fn stage(program: &Path, tree: &Path, target: Target) -> Result<(), Failure> {
         ),
         ("apparmor-profile", "share/kontiki/apparmor-profile"),
     ] {
-        place(&tree.join(to), &read(&packaging.join(from))?, 0o644)?;
+        install(&tree.join(to), &read(&packaging.join(from))?, 0o644)?;
     }
+
     for file in ["LICENSE-APACHE", "LICENSE-MIT", "NOTICE", "README.md"] {
-        place(&tree.join(file), &read(&workspace().join(file))?, 0o644)?;
+        install(&tree.join(file), &read(&workspace().join(file))?, 0o644)?;
     }
-    place(
+    install(
         &tree.join("install.sh"),
         &read(&workspace().join("install.sh"))?,
         0o755,
@@ -147,7 +153,7 @@ fn strip(program: &Path, stripped: &Path, target: Target) -> Result<(), Failure>
         .args([stripped, program]))
 }
 
-fn place(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
+fn install(file: &Path, text: &str, mode: u32) -> Result<(), Failure> {
     create_dir(file.parent().unwrap_or(Path::new("/")))?;
     write(file, text)?;
     fs::set_permissions(file, fs::Permissions::from_mode(mode)).map_err(|error| {
@@ -218,6 +224,7 @@ fn debian_package(
             .arg(tree.join(from))
             .arg(root.join(to)))?;
     }
+
     // Debian keeps this folder for packages, and the other for the administrator.
     let zsh = root.join("usr/share/zsh");
     fs::rename(zsh.join("site-functions"), zsh.join("vendor-completions")).map_err(|error| {
@@ -229,17 +236,18 @@ fn debian_package(
     run(Command::new("gzip")
         .args(["--best", "--no-name", "--recursive"])
         .arg(root.join("usr/share/man")))?;
+
     let copyright = format!(
         "Kontiki is licensed under either of Apache-2.0 or MIT.\n\n{}",
         read(&tree.join("LICENSE-MIT"))?
     );
-    place(
+    install(
         &root.join("usr/share/doc/kontiki/copyright"),
         &copyright,
         0o644,
     )?;
     for file in ["LICENSE-APACHE", "NOTICE"] {
-        place(
+        install(
             &root.join("usr/share/doc/kontiki").join(file),
             &read(&tree.join(file))?,
             0o644,
@@ -254,21 +262,23 @@ fn debian_package(
          Depends: {depends}, ca-certificates\nDescription: Kubernetes cluster in one program\n \
          A replicated key-value store that speaks etcd's API, a Kubernetes control plane\n and a node agent that runs pods.\n",
     );
-    place(&root.join("DEBIAN/control"), &control, 0o644)?;
+    install(&root.join("DEBIAN/control"), &control, 0o644)?;
+
     let settings = entries(&tree.join("etc/default"))?;
     let settings = settings
         .iter()
         .filter_map(|file| file.file_name())
         .map(|name| name.to_string_lossy());
-    place(
+    install(
         &root.join("DEBIAN/conffiles"),
         &settings
             .map(|name| format!("/etc/default/{name}\n"))
             .collect::<String>(),
         0o644,
     )?;
+
     for script in entries(&workspace().join("xtask/packaging/deb"))? {
-        place(
+        install(
             &root
                 .join("DEBIAN")
                 .join(script.file_name().unwrap_or_default()),
@@ -300,6 +310,7 @@ pub fn test() -> Result<Verdict, Failure> {
             "they can only be tested on Debian 12, the release of the test image".to_owned(),
         ));
     }
+
     step("packages");
     setup::ensure(setup::PACKAGES)?;
     let program = programs::kontiki(programs::build()?)?;
@@ -309,9 +320,11 @@ pub fn test() -> Result<Verdict, Failure> {
         .deb
         .ok_or_else(|| Failure::new("dpkg-deb is not installed"))?;
     let image = rootfs::debian()?;
+
     for unit in entries(&workspace().join("xtask/packaging/systemd"))? {
         check_unit(&unit)?;
     }
+
     in_debian(
         &image,
         &[
@@ -324,6 +337,7 @@ pub fn test() -> Result<Verdict, Failure> {
         && test -s $man/kontiki-server.1.gz && sh apparmor.sh \
         && dpkg --purge kontiki && test ! -e /usr/bin/kontiki && test ! -L /etc/apparmor.d/kontiki",
     )?;
+
     let checksum = packages.tarball.with_extension("gz.sha256");
     in_debian(
         &image,
@@ -368,6 +382,7 @@ fn check_unit(unit: &Path) -> Result<(), Failure> {
     if on_path("systemd-analyze").is_none() {
         return Ok(());
     }
+
     let verified = Command::new("systemd-analyze")
         .arg("verify")
         .arg(unit)

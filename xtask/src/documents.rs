@@ -35,7 +35,8 @@ fn code() -> String {
 
 #[test]
 fn tests_named_in_the_advisories_exist() {
-    let (document, code) = (read("docs/reference/advisories.md"), code());
+    let document = read("docs/reference/advisories.md");
+    let code = code();
     let rows = document.lines().filter(|line| line.starts_with("| CVE-"));
     let tests: Vec<&str> = rows
         .filter_map(|row| row.split('|').nth(3))

@@ -91,7 +91,8 @@ fn debian_12() -> Result<PathBuf, Failure> {
 
     step("downloading Debian 12 for arm64 (once per machine)");
     let scratch = Scratch::new(&cache().join("vm"))?;
-    let (downloads, partial) = (scratch.0.join("downloads"), scratch.0.join("unpacked"));
+    let downloads = scratch.0.join("downloads");
+    let partial = scratch.0.join("unpacked");
     let options = ["--arch=arm64", "--download-only", PACKAGES];
     rootfs::debootstrap(&options, "bookworm", &downloads)?;
 

@@ -42,10 +42,12 @@ pub fn ensure() -> Result<PathBuf, Failure> {
             "building etcd needs Go 1.26; or name a program with --etcd-bin",
         ));
     }
+
     step(&format!("building etcd {CURRENT_ETCD} (once per machine)"));
     create_dir(&home)?;
     write(&home.join("go.mod"), "module etcd\n")?;
     write(&home.join("main.go"), MAIN)?;
+
     let go = |words: &[&str]| {
         run(Command::new("go")
             .current_dir(&home)

@@ -26,7 +26,7 @@ type ModulePath = Vec<String>;
 type Modules = BTreeMap<ModulePath, String>;
 
 /// For each top module, those that it uses, each with one module that does so.
-type Arrows = BTreeMap<String, BTreeMap<String, String>>;
+type Dependencies = BTreeMap<String, BTreeMap<String, String>>;
 
 pub fn check() -> Result<(), Failure> {
     step("layers");
@@ -45,7 +45,7 @@ pub fn check() -> Result<(), Failure> {
 
         let mut modules = Modules::new();
         read_modules(&sources, root, Vec::new(), &mut modules)?;
-        if let Some(cycle) = find_cycle(&arrows(&modules)) {
+        if let Some(cycle) = find_cycle(&dependencies(&modules)) {
             return Err(Failure::new(format!(
                 "the modules in {} form a cycle:\n{cycle}",
                 sources.display()
@@ -111,22 +111,22 @@ fn without_tests_and_comments(text: &str) -> String {
     code
 }
 
-fn arrows(modules: &Modules) -> Arrows {
-    let mut arrows = Arrows::new();
+fn dependencies(modules: &Modules) -> Dependencies {
+    let mut dependencies = Dependencies::new();
     for (path, code) in modules {
         let Some(from) = top_module(path, modules) else {
             continue;
         };
         for used in used_paths(path, code) {
             if let Some(to) = top_module(&used, modules).filter(|to| *to != from) {
-                arrows
+                dependencies
                     .entry(from.clone())
                     .or_default()
                     .insert(to, path.join("::"));
             }
         }
     }
-    arrows
+    dependencies
 }
 
 /// `None` for the root, a group, and their own items.
@@ -188,10 +188,10 @@ fn is_in_name(character: char) -> bool {
     character.is_alphanumeric() || character == '_'
 }
 
-/// A line for each arrow of one cycle.
-fn find_cycle(arrows: &Arrows) -> Option<String> {
-    // What is left once no module lacks an arrow leads into a cycle.
-    let mut left = arrows.clone();
+/// A line for each edge of one cycle.
+fn find_cycle(dependencies: &Dependencies) -> Option<String> {
+    // Remove modules without outgoing edges, again and again. All that remain lead into a cycle.
+    let mut left = dependencies.clone();
     while let Some(lowest) = left
         .keys()
         .find(|from| left[*from].keys().all(|to| !left.contains_key(to)))
@@ -227,7 +227,7 @@ mod tests {
                 without_tests_and_comments(text),
             )
         };
-        find_cycle(&arrows(&files.iter().map(module).collect()))
+        find_cycle(&dependencies(&files.iter().map(module).collect()))
     }
 
     #[test]

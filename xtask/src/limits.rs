@@ -60,7 +60,7 @@ impl Constants {
         let lines = source
             .lines()
             .filter(|line| !line.trim_start().starts_with("//"));
-        let code = Vec::from_iter(lines).join(" ");
+        let code = lines.collect::<Vec<_>>().join(" ");
 
         let definitions = code.split("const ").skip(1).filter_map(|rest| {
             let (definition, _) = rest.split_once(';')?;
@@ -77,7 +77,8 @@ impl Constants {
     }
 
     fn fill(&self, template: &str) -> Result<String, Failure> {
-        let (mut text, mut rest) = (String::new(), template);
+        let mut text = String::new();
+        let mut rest = template;
         while let Some((before, after)) = rest.split_once('{') {
             let unclosed = || Failure::new(format!("{TEMPLATE}: a brace is not closed"));
             let (placeholder, after) = after.split_once('}').ok_or_else(unclosed)?;
@@ -111,11 +112,21 @@ impl Constants {
     /// `place` is a part of the file's path without `.rs`, or empty.
     fn find(&self, place: &str, name: &str) -> Result<&Constant, Failure> {
         let is_there = |constant: &&Constant| constant.file.replace(".rs", "/").contains(place);
-        match Vec::from_iter(self.0.get(name).into_iter().flatten().filter(is_there))[..] {
+        match self
+            .0
+            .get(name)
+            .into_iter()
+            .flatten()
+            .filter(is_there)
+            .collect::<Vec<_>>()[..]
+        {
             [constant] => Ok(constant),
             [] => Err(Failure::new(format!("there is no constant {name}"))),
             ref several => {
-                let files = Vec::from_iter(several.iter().map(|constant| constant.file.as_str()));
+                let files: Vec<_> = several
+                    .iter()
+                    .map(|constant| constant.file.as_str())
+                    .collect();
                 Err(Failure::new(format!(
                     "{name} is in {}",
                     files.join(" and ")

@@ -124,6 +124,7 @@ fn main() -> ExitCode {
     let mut arguments = std::env::args().skip(1);
     let command = arguments.next().unwrap_or_default();
     let rest: Vec<String> = arguments.collect();
+
     let result = match command.as_str() {
         "demo" => demo::show(&rest),
         "test" => test::command(&rest),
@@ -170,6 +171,7 @@ fn main() -> ExitCode {
             "unknown command {other:?}\n\n{USAGE}"
         ))),
     };
+
     match result {
         Ok(()) => ExitCode::SUCCESS,
         Err(failure) => {

@@ -16,6 +16,7 @@ pub fn record(rest: &[String]) -> Result<(), Failure> {
     };
     let kubeconfig = std::path::absolute(kubeconfig)
         .map_err(|error| Failure::new(format!("{kubeconfig}: {error}")))?;
+
     step("generating requests");
     run(Command::new("python3")
         .arg(workspace().join("tests/kubernetes/api_conformance/generate.py")))?;

@@ -73,12 +73,13 @@ impl Check {
 
     pub fn remember(&self) -> Result<(), Failure> {
         // After an edit during the run, it is unknown which version was built.
-        let Some(record) = self.record().filter(|_| self.is_current()) else {
-            return Ok(());
-        };
-
-        create_dir(&records())?;
-        write(&record, "")
+        if let Some(record) = self.record()
+            && self.is_current()
+        {
+            create_dir(&records())?;
+            write(&record, "")?;
+        }
+        Ok(())
     }
 
     fn record(&self) -> Option<PathBuf> {
@@ -115,7 +116,7 @@ fn hash_inputs(repository: &Path, sources: &[&str]) -> Option<u64> {
         .ok()
         .filter(|listing| !listing.is_empty())?;
     // git lists untracked files first, but a commit does not change the inputs.
-    let mut names = Vec::from_iter(listing.split_terminator('\0'));
+    let mut names: Vec<_> = listing.split_terminator('\0').collect();
     names.sort_unstable();
 
     for name in names {

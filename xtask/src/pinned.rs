@@ -124,21 +124,23 @@ pub fn from_conda_forge(package: &str, program: &str) -> Result<PathBuf, Failure
 impl Release {
     /// Downloads the programs that are missing.
     pub fn ensure(&self) -> Result<(), Failure> {
-        let missing = Vec::from_iter(
-            self.programs
-                .iter()
-                .filter(|program| !tools().join(program.name).is_file()),
-        );
+        let missing: Vec<_> = self
+            .programs
+            .iter()
+            .filter(|program| !tools().join(program.name).is_file())
+            .collect();
         if missing.is_empty() {
             return Ok(());
         }
-        let mut packages = Vec::from_iter(missing.iter().map(|program| program.package));
+
+        let mut packages: Vec<_> = missing.iter().map(|program| program.package).collect();
         packages.dedup();
         step(&format!(
             "downloading {} of Debian {} (once per machine)",
             packages.join(", "),
             self.suite
         ));
+
         create_dir(&tools())?;
         let scratch = tools().with_extension(std::process::id().to_string());
         let options = [
@@ -168,6 +170,7 @@ impl Pinned {
             .ok_or_else(|| {
                 Failure::new(format!("debootstrap has not downloaded {}", self.package))
             })?;
+
         let file = format!("./usr/bin/{}", self.file);
         run(Command::new("ar")
             .current_dir(scratch)
@@ -179,6 +182,7 @@ impl Pinned {
             "--file=data.tar.xz",
             &file,
         ]))?;
+
         fs::rename(scratch.join(file), tools().join(self.name)).map_err(|error| {
             Failure::new(format!(
                 "cannot move {} to {}: {error}",

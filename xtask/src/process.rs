@@ -82,6 +82,7 @@ pub fn cargo_at(program: PathBuf, subcommand: &str) -> Command {
         .current_dir(workspace())
         .arg(subcommand)
         .env("PATH", path_with_tools());
+
     let of_package =
         |name: &str| name.starts_with("CARGO_PKG_") || name.starts_with("CARGO_MANIFEST_");
     for (name, _) in std::env::vars_os().filter(|(name, _)| name.to_str().is_some_and(of_package)) {

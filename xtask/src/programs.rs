@@ -107,10 +107,9 @@ fn program(line: &str) -> Option<Program> {
         let start = line.find(&format!("\"{key}\":\""))? + key.len() + 4;
         Some(line[start..].split('"').next()?.to_owned())
     };
-    let (target, profile) = (
-        &line[line.find("\"target\":")?..],
-        &line[line.find("\"profile\":")?..],
-    );
+
+    let target = &line[line.find("\"target\":")?..];
+    let profile = &line[line.find("\"profile\":")?..];
     let manifest = PathBuf::from(text(line, "manifest_path")?);
     Some(Program {
         package: manifest

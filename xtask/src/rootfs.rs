@@ -18,6 +18,7 @@ pub fn debian() -> Result<PathBuf, Failure> {
     if archive.is_file() {
         return Ok(archive);
     }
+
     step("building the debian image with debootstrap (once per machine, about half a minute)");
     fs::create_dir_all(&images)
         .map_err(|e| Failure::new(format!("cannot create {}: {e}", images.display())))?;
@@ -46,6 +47,7 @@ pub fn debian() -> Result<PathBuf, Failure> {
             fs::rename(&partial, &archive)
                 .map_err(|e| Failure::new(format!("cannot keep the image: {e}")))
         });
+
     let _ = fs::remove_file(&partial);
     let _ = fs::remove_dir_all(&root);
     result.map(|()| archive)
@@ -90,6 +92,7 @@ pub fn debootstrap(options: &[&str], suite: &str, root: &Path) -> Result<(), Fai
     let errors = file
         .try_clone()
         .map_err(|e| Failure::new(format!("cannot write {}: {e}", log.display())))?;
+
     let mut command = Command::new("debootstrap");
     command
         .args(options)

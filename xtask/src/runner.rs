@@ -38,6 +38,7 @@ pub struct Test {
 pub fn list() -> Result<Vec<Test>, Failure> {
     let mut programs = programs::build()?;
     programs.sort_by_key(|program| program.name != END_TO_END);
+
     let mut tests = Vec::new();
     for program in programs
         .into_iter()
@@ -74,6 +75,7 @@ pub fn run(tests: &[Test], variables: &Variables) -> Vec<Outcome> {
                 BATCH_SIZE
             })
         });
+
     let run = |tests| batch::run(tests, variables, batch::TIMEOUT);
     let mut outcomes = in_lanes(batches.collect(), lanes(), run);
     outcomes.extend(in_lanes(alone.chunks(1).collect(), 1, run));
@@ -117,14 +119,15 @@ fn in_lanes<Job: Send>(
     let queue = Mutex::new(jobs.into_iter());
     let next = || queue.lock().expect("no lane panics").next();
     let lane = || {
-        Vec::from_iter(
-            std::iter::from_fn(next)
-                .flat_map(&run)
-                .inspect(Outcome::print),
-        )
+        std::iter::from_fn(next)
+            .flat_map(&run)
+            .inspect(Outcome::print)
+            .collect::<Vec<_>>()
     };
+
     std::thread::scope(|scope| {
-        let lanes = Vec::from_iter((0..lanes).map(|_| scope.spawn(lane)));
+        // Collected, so that all lanes start before the first is joined.
+        let lanes: Vec<_> = (0..lanes).map(|_| scope.spawn(lane)).collect();
         lanes
             .into_iter()
             .flat_map(|lane| lane.join().expect("no lane panics"))

@@ -18,6 +18,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         return Err(Failure::new("s3-test needs root"));
     }
     setup::ensure(setup::S3)?;
+
     let mut path = path_with_tools();
     if on_path("weed").is_none() {
         path.push(":");
@@ -27,6 +28,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         Some(program) => PathBuf::from(program),
         None => programs::kontiki(programs::build()?)?,
     };
+
     // All processes end with the script.
     let mut command = Command::new("unshare");
     command.args([

@@ -337,6 +337,7 @@ fn install(needs: &[&[Need]]) -> Result<(), Failure> {
     if missing.is_empty() {
         return Ok(());
     }
+
     for need in &missing {
         step(&format!(
             "missing: {} (package {})",
@@ -350,6 +351,7 @@ fn install(needs: &[&[Need]]) -> Result<(), Failure> {
             packages.join(" ")
         )));
     }
+
     update_package_lists()?;
     run(apt_get()
         .args(["--quiet", "--yes", "--no-install-recommends", "install"])
@@ -391,6 +393,7 @@ pub fn unpack_package(package: &str, root: &Path) -> Result<(), Failure> {
     run(apt_get()
         .current_dir(&downloads)
         .args(["--quiet", "download", package]))?;
+
     let prefix = format!("{package}_");
     let file = entries(&downloads)?
         .into_iter()
@@ -447,6 +450,7 @@ fn has_libclang() -> bool {
     let folders = llvm
         .map(|path| path.join("lib"))
         .chain(["/usr/lib64".into()]);
+
     // `libclang-14.so.1` is the library; `libclang-cpp.so.14` is a different library that comes
     // with compilers.
     let is_libclang = |name: String| {
@@ -472,6 +476,7 @@ fn is_static(program: &[u8]) -> bool {
                 .fold(0, |number, byte| number << 8 | usize::from(*byte)),
         )
     };
+
     // `e_phoff`, `e_phentsize` and `e_phnum` of elf(5).
     let (Some(table), Some(size), Some(count)) = (number(32, 8), number(54, 2), number(56, 2))
     else {

@@ -6,7 +6,7 @@ use crate::{programs, setup};
 const TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
-    let arguments = match *Vec::from_iter(rest.iter().map(String::as_str)) {
+    let arguments = match *rest.iter().map(String::as_str).collect::<Vec<_>>() {
         [] => "--minutes 1".to_owned(),
         ["--seed", seed] if seed.parse::<u64>().is_ok() => rest.join(" "),
         ["--minutes", minutes] if minutes.parse::<u32>().is_ok_and(|minutes| minutes > 0) => {
@@ -21,6 +21,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     };
     setup::ensure(setup::BUILD)?;
     step("building the store with optimisation");
+
     // With `kontiki`, which has no library, the dependencies get the features of the program and
     // share its build.
     let mut test = cargo("test");

@@ -13,6 +13,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         return Err(Failure::new("soak needs root"));
     }
     setup::ensure(setup::SOAK)?;
+
     let target = target_dir()?;
     let mut command = Command::new("unshare");
     command

@@ -36,6 +36,7 @@ pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
     if variables.iter().all(|(_, program)| program.is_file()) {
         return Ok(variables.into());
     }
+
     setup::ensure(setup::ETCD_CLIENT)?;
     step(&format!(
         "building the test suite of etcd-client {ETCD_CLIENT_VERSION} (once per machine)"
@@ -47,6 +48,7 @@ pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
         &home.join("fetch"),
         &source,
     )?;
+
     let target = home.join("target");
     let mut build = Command::new(std::env::var_os("CARGO").unwrap_or_else(|| "cargo".into()));
     build
@@ -57,6 +59,7 @@ pub fn etcd_client() -> Result<Vec<(&'static str, PathBuf)>, Failure> {
         build.args(["--test", name]);
     }
     run(&mut build)?;
+
     create_dir(&programs)?;
     for (name, _) in ETCD_CLIENT_PROGRAMS {
         copy(
@@ -75,6 +78,7 @@ fn unpack_crate(name: &str, version: &str, scratch: &Path, source: &Path) -> Res
         // Remove the remains of a failed attempt.
         let _ = std::fs::remove_dir_all(dir);
     }
+
     create_dir(&scratch.join("src"))?;
     let manifest = format!(
         "[package]\nname = \"fetch\"\nedition = \"2024\"\n\n[dependencies]\n{name} = \"={version}\"\n\n[workspace]\n"
@@ -85,6 +89,7 @@ fn unpack_crate(name: &str, version: &str, scratch: &Path, source: &Path) -> Res
     run(Command::new(cargo)
         .current_dir(scratch)
         .args(["fetch", "--quiet"]))?;
+
     let package = registry_source(&format!("{name}-{version}"))?;
     run(Command::new("cp")
         .arg("--recursive")
@@ -127,7 +132,8 @@ pub fn patroni() -> Result<[(&'static str, PathBuf); 2], Failure> {
 /// The interpreter of an environment with these packages, in a folder of the cache.
 pub fn virtual_environment(folder: &str, packages: &[&str]) -> Result<PathBuf, Failure> {
     let home = cache().join(folder);
-    let (python, done) = (home.join("bin/python"), home.join(packages.join("+")));
+    let python = home.join("bin/python");
+    let done = home.join(packages.join("+"));
     if !done.is_file() {
         setup::ensure(setup::PYTHON)?;
         step(&format!(

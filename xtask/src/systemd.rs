@@ -61,6 +61,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         return Err(Failure::new("systemd-test needs root on x86-64"));
     }
     setup::ensure(setup::SYSTEMD)?;
+
     let scratch = Scratch::new(&cache().join("vm"))?;
     let package = match rest.first().map(PathBuf::from) {
         Some(file) if file.extension().is_some_and(|extension| extension == "deb") => file,
@@ -70,7 +71,9 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
             &scratch.0.join("dist"),
         )?,
     };
-    let (root, disk) = (scratch.0.join("root"), scratch.0.join("disk"));
+
+    let root = scratch.0.join("root");
+    let disk = scratch.0.join("disk");
     quietly(
         Command::new("cp")
             .arg("--archive")
@@ -78,6 +81,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     )?;
     fill(&root, &package)?;
     guest::make_disk(&root, &disk, DISK_SIZE)?;
+
     let masks = String::from_iter(MASKED.map(|unit| format!(" systemd.mask={unit}")));
     // The kernel has NVMe built in.
     let machine = Machine {
@@ -128,6 +132,7 @@ fn fill(root: &Path, package: &Path) -> Result<(), Failure> {
         &tools().join("kubectl"),
         &root.join("usr/local/bin/kubectl"),
     )?;
+
     let enable = ["systemctl", "--quiet", "enable", "systemd-networkd", "test"];
     // It would warn that `/proc` is missing.
     quietly(

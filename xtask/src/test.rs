@@ -20,11 +20,15 @@ pub struct Selection {
 
 /// `cargo xtask test [--all] [FILTER…]`
 pub fn command(arguments: &[String]) -> Result<(), Failure> {
-    let filters = Vec::from_iter(arguments.iter().filter(|argument| *argument != "--all"));
+    let filters: Vec<_> = arguments
+        .iter()
+        .filter(|argument| *argument != "--all")
+        .collect();
     let is_all = filters.len() < arguments.len();
     if filters.iter().any(|filter| filter.starts_with('-')) {
         return Err(Failure::new("usage: cargo xtask test [--all] [FILTER…]"));
     }
+
     let report = match (filters.is_empty(), is_all) {
         (true, true) => Everything::prepare()?.run(),
         (true, false) => quick_tier()?,
@@ -157,6 +161,7 @@ impl Selection {
         if tests.is_empty() {
             return Err(Failure::new("no test matches"));
         }
+
         let has = |pattern: &str| tests.iter().any(|test| test.title.starts_with(pattern));
         let mut variables = Vec::new();
         if has(tiers::ETCD_CLIENT) {
@@ -258,6 +263,7 @@ impl Selection {
             report.run(&test.title, || Ok(Verdict::Skipped(reason)));
             false
         });
+
         step(&format!("running {} tests", self.tests.len()));
         report.extend(runner::run(&self.tests, &self.variables));
         report

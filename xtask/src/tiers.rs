@@ -274,15 +274,15 @@ pub fn runs_alone(title: &str) -> bool {
 /// Fails if a pattern matches none of the titles: a renamed test would change its tier unnoticed.
 pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
-    let stale = Vec::from_iter(
-        SLOW.iter()
-            .chain(SAMPLED)
-            .chain(SAMPLED_IN_VM)
-            .chain(ALONE)
-            .chain(ON_REQUEST)
-            .chain(ROOT)
-            .filter(is_stale),
-    );
+    let stale: Vec<_> = SLOW
+        .iter()
+        .chain(SAMPLED)
+        .chain(SAMPLED_IN_VM)
+        .chain(ALONE)
+        .chain(ON_REQUEST)
+        .chain(ROOT)
+        .filter(is_stale)
+        .collect();
     if stale.is_empty() {
         Ok(())
     } else {

@@ -61,6 +61,7 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
     if std::env::consts::ARCH != "x86_64" {
         return Err(Failure::new("vm-test supports only x86-64"));
     }
+
     setup::ensure(setup::VM)?;
     let kernel = match kernel {
         Some(directory) => Kernel::in_directory(&directory)?,
@@ -89,12 +90,13 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
         build()?.into_iter().partition(|program| program.is_test);
     step(&format!("virtual machines: Linux {}", kernel.version));
     let scratch = Scratch::new(&cache().join("vm"))?;
+
     let run_suite = |suite: &Program| {
         let Some(arguments) = tests.arguments(&suite.name) else {
             return Ok(());
         };
 
-        let programs = Vec::from_iter(shims.iter().chain([suite]));
+        let programs: Vec<_> = shims.iter().chain([suite]).collect();
         let guest = guest::make(
             &scratch.0.join(&suite.name),
             kernel,
@@ -113,23 +115,25 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
             minutes_max: 15,
         })
     };
+
     let taken = AtomicUsize::new(0);
     let lane = || {
         let own = std::iter::from_fn(|| suites.get(taken.fetch_add(1, Ordering::Relaxed)));
-        Vec::from_iter(own.filter_map(|suite| {
+        own.filter_map(|suite| {
             run_suite(suite)
                 .err()
                 .map(|why| format!("{}: {why}", suite.name))
-        }))
+        })
+        .collect::<Vec<_>>()
     };
+
     let failures = thread::scope(|scope| {
         let cores = thread::available_parallelism().map_or(1, usize::from);
-        let lanes = Vec::from_iter((0..cores).map(|_| scope.spawn(lane)));
-        Vec::from_iter(
-            lanes
-                .into_iter()
-                .flat_map(|lane| lane.join().expect("running a machine does not panic")),
-        )
+        let lanes: Vec<_> = (0..cores).map(|_| scope.spawn(lane)).collect();
+        lanes
+            .into_iter()
+            .flat_map(|lane| lane.join().expect("running a machine does not panic"))
+            .collect::<Vec<_>>()
     });
     if failures.is_empty() {
         Ok(())
@@ -162,6 +166,7 @@ impl Scratch {
                 let _ = std::fs::remove_dir_all(entry.path());
             }
         }
+
         let path = parent.join(own.to_string());
         std::fs::create_dir_all(&path)
             .map_err(|e| Failure::new(format!("cannot create {}: {e}", path.display())))?;

@@ -44,6 +44,7 @@ pub fn check_script() -> Result<(), Failure> {
         run(Command::new("npm").args(options).arg(&home).args(CHECKERS))?;
         write(&done, "")?;
     }
+
     let checker = |name: &str, options: &str| {
         let mut command = Command::new(home.join("node_modules/.bin").join(name));
         command
@@ -80,6 +81,7 @@ fn script(name: &str) -> Result<Command, Failure> {
     }
     setup::ensure(setup::SOAK)?;
     let (_, python) = browser()?;
+
     let mut command = Command::new("unshare");
     command
         .current_dir(workspace())

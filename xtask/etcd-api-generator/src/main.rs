@@ -19,6 +19,7 @@ fn main() -> Result<()> {
     let committed = Path::new("common/etcd-api/src/generated");
     let fresh = generate(Path::new("common/etcd-api/proto"))
         .context("cannot compile common/etcd-api/proto")?;
+
     match env::args().nth(1).as_deref() {
         Some("--check") => {
             ensure!(
@@ -41,12 +42,14 @@ fn main() -> Result<()> {
 fn generate(proto: &Path) -> Result<BTreeMap<OsString, Vec<u8>>> {
     let out = tempfile::tempdir()?;
     let descriptors = protox::compile(["v3election.proto", "v3lock.proto"], [proto])?;
+
     // The server only needs the types, not their comments.
     let mut bare = descriptors.clone();
     bare.file
         .iter_mut()
         .for_each(|file| file.source_code_info = None);
     fs::write(out.path().join("descriptors.bin"), bare.encode_to_vec())?;
+
     let mut prost = tonic_prost_build::Config::new();
     // Keys and values stay slices of the receive buffer.
     prost.bytes(["."]);

@@ -50,10 +50,9 @@ fn generate() -> String {
 /// Sorted, so that a diff shows which types have changed.
 fn line_per_entry(mut entries: Map<String, Value>) -> String {
     entries.sort_keys();
-    let lines = Vec::from_iter(
-        entries
-            .into_iter()
-            .map(|(key, value)| format!("{}: {value}", Value::from(key))),
-    );
+    let lines: Vec<_> = entries
+        .into_iter()
+        .map(|(key, value)| format!("{}: {value}", Value::from(key)))
+        .collect();
     format!("{{\n{}\n}}", lines.join(",\n"))
 }

@@ -58,6 +58,7 @@ pub fn from_kontiki_bench(results: &str) -> Vec<Figure> {
         Some((_, _, values)) => values.extend(value),
         None => series.extend(value.map(|value| (name, unit, vec![value]))),
     };
+
     let is_ours = |record: &&str| string(record, "\"server\":") == Some("kontiki");
     for run in results.split("\"load\":").skip(1).filter(is_ours) {
         let (Some(load), Some(rate)) = (string(run, ""), number(run, "\"per_second\":")) else {
@@ -66,6 +67,7 @@ pub fn from_kontiki_bench(results: &str) -> Vec<Figure> {
         note(format!("{load} rate"), Some(rate), "/s");
         note(load.to_owned(), number(run, "\"p50\":"), "µs");
     }
+
     for trial in results.split("\"fault\":").skip(1).filter(is_ours) {
         let Some(fault) = string(trial, "") else {
             continue;
@@ -76,6 +78,7 @@ pub fn from_kontiki_bench(results: &str) -> Vec<Figure> {
             "µs",
         );
     }
+
     let figure = |(name, unit, values)| Figure {
         name: format!("kontiki bench/{name}"),
         median: median(values),

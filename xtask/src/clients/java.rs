@@ -16,10 +16,8 @@ const COPY_LIBRARIES: &str =
 pub fn build() -> Result<(&'static str, PathBuf), Failure> {
     setup::ensure(setup::JAVA)?;
     step("building the Java clients");
-    let (home, sources) = (
-        cache().join("suites/java"),
-        workspace().join("tests/clients/java"),
-    );
+    let home = cache().join("suites/java");
+    let sources = workspace().join("tests/clients/java");
     let pom = fs::read_to_string(sources.join("pom.xml"));
     let pom = pom.map_err(|error| {
         Failure::new(format!(

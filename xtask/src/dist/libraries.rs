@@ -69,12 +69,18 @@ impl SymbolVersions {
             Some((release, ..)) => format!("libstdc++6 (>= {release})"),
             None => format!("libstdc++6 (>> {})", LIBSTDCXX[LIBSTDCXX.len() - 1].0),
         };
+
         // These two name their symbol versions after their releases.
         let at_least = |package: &str, family| {
             let numbers = self.newest(family).unwrap_or(vec![0]);
             format!(
                 "{package} (>= {})",
-                Vec::from_iter(numbers.iter().take(2).map(u32::to_string)).join(".")
+                numbers
+                    .iter()
+                    .take(2)
+                    .map(u32::to_string)
+                    .collect::<Vec<_>>()
+                    .join(".")
             )
         };
         [
@@ -92,12 +98,12 @@ impl SymbolVersions {
                 .iter()
                 .any(|(family, newest)| numbers(name, family).is_some_and(|it| it[..] <= **newest))
         };
-        let missing = Vec::from_iter(
-            self.0
-                .iter()
-                .map(String::as_str)
-                .filter(|name| !is_there(name)),
-        );
+        let missing: Vec<_> = self
+            .0
+            .iter()
+            .map(String::as_str)
+            .filter(|name| !is_there(name))
+            .collect();
         if missing.is_empty() {
             return Ok(());
         }

@@ -21,7 +21,8 @@ pub fn evaluate(
     let invalid = || Failure::new(format!("cannot evaluate `{text}`"));
 
     if let Some((left, operator, right)) = OPERATORS.iter().find_map(|level| split(text, level)) {
-        let (left, right) = (evaluate(left, constant)?, evaluate(right, constant)?);
+        let left = evaluate(left, constant)?;
+        let right = evaluate(right, constant)?;
         let value = match operator {
             "<<" => u32::try_from(right)
                 .ok()

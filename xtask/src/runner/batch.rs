@@ -48,9 +48,10 @@ fn run_process(
     variables: &Variables,
     timeout: Duration,
 ) -> io::Result<Vec<(Verdict, Duration)>> {
-    let names = Vec::from_iter(tests.iter().map(|test| test.name.as_str()));
+    let names: Vec<_> = tests.iter().map(|test| test.name.as_str()).collect();
     let folder = workspace().join(&tests[0].program.package);
     let (writer, mut reader) = unnamed_file()?;
+
     let mut command = isolated(&tests[0].program.path);
     // One at a time and uncaptured, so that the output shows which test is running and what it has
     // printed so far.
@@ -73,15 +74,18 @@ fn run_process(
         .envs(variables.iter().cloned());
     // kubectl and Helm run thousands of times, and are done before their garbage matters.
     command.env("GOGC", "800");
+
     let mut child = command.spawn()?;
     let start = Instant::now();
     let mut transcript = Transcript::new(&names);
     loop {
+        // Before the read, so that no output of an ended process is missed.
         let status = child.try_wait()?;
         let mut output = Vec::new();
         reader.read_to_end(&mut output)?;
         let now = start.elapsed();
         transcript.append(&String::from_utf8_lossy(&output), now);
+
         if let Some(status) = status {
             return Ok(transcript.verdicts((!status.success()).then(|| status.to_string()), now));
         }
@@ -120,6 +124,7 @@ fn kill(mut child: Child) -> io::Result<()> {
     });
     child.kill()?;
     child.wait()?;
+
     // A test may have stopped a child with SIGSTOP. Those that have ended meanwhile make `kill`
     // fail.
     let mut terminate = Command::new("sh");
@@ -141,6 +146,7 @@ fn isolated(program: &Path) -> Command {
         command.args(["--net", "sh", "-c", SETUP]).arg(program);
         command
     }
+
     static IS_POSSIBLE: LazyLock<bool> = LazyLock::new(|| {
         unshare(Path::new("true"))
             .output()

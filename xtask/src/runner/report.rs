@@ -42,11 +42,10 @@ fn panic_in(output: &str) -> String {
     let lines = output
         .lines()
         .skip_while(|line| !line.contains(" panicked at "));
-    String::from_iter(
-        lines
-            .take(LINES)
-            .map(|line| format!("    {line:.COLUMNS$}\n")),
-    )
+    lines
+        .take(LINES)
+        .map(|line| format!("    {line:.COLUMNS$}\n"))
+        .collect::<String>()
 }
 
 /// In CI, nothing may be skipped.
@@ -112,6 +111,7 @@ impl Report {
         for Outcome { title, time, .. } in self.0.iter().take(SLOWEST_SHOWN) {
             text += &format!("    {:5.1} s {title}\n", time.as_secs_f64());
         }
+
         // No single kernel runs every test of the node agent. Those that name the virtual machine
         // cannot skip there.
         let vm = self
@@ -122,7 +122,10 @@ impl Report {
             vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
         let may_skip =
             |reason: &str| !is_ci || (vm_has_passed && reason.contains(crate::tiers::VM_TEST));
-        let (mut left_out, mut skipped, mut failed) = (Vec::new(), Vec::new(), Vec::new());
+
+        let mut left_out = Vec::new();
+        let mut skipped = Vec::new();
+        let mut failed = Vec::new();
         for Outcome { title, verdict, .. } in &self.0 {
             match verdict {
                 Verdict::Passed => {}
@@ -138,13 +141,16 @@ impl Report {
                 }
             }
         }
+
         if !left_out.is_empty() {
-            let (titles, records) = (left_out.join(", "), passed::records());
+            let titles = left_out.join(", ");
+            let records = passed::records();
             text += &format!(
                 "Left out, having passed on this machine with the same inputs: {titles}\n"
             );
             text += &format!("To run them, remove {}\n", records.display());
         }
+
         let passed = self.0.len() - left_out.len() - skipped.len() - failed.len();
         let counts = format!(
             "{passed} passed, {} failed, {} skipped\n",

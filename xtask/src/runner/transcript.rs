@@ -34,6 +34,7 @@ impl<'a> Transcript<'a> {
         if output.is_empty() {
             return;
         }
+
         self.text.push_str(output);
         while let Some(name) = self.names.get(self.started.len()) {
             let from = self.started.last().map_or(0, |start| start.heading.1);
@@ -61,6 +62,7 @@ impl<'a> Transcript<'a> {
             let why = failure.as_deref().unwrap_or("the test did not start");
             return vec![(Verdict::Failed(format!("{}{why}", self.text)), now)];
         }
+
         let mut verdicts = Vec::new();
         let mut is_explained = failure.is_none();
         for (index, start) in self.started.iter().enumerate() {
@@ -71,6 +73,7 @@ impl<'a> Transcript<'a> {
             is_explained |= has_failed;
             let ended_the_process =
                 next.is_none() && !(is_explained && output.contains("\ntest result: "));
+
             let verdict = if ended_the_process {
                 Verdict::Failed(format!(
                     "{output}{}",

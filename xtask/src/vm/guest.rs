@@ -55,8 +55,11 @@ pub fn make(
     busybox: &Path,
     fill: impl FnOnce(&Path) -> Result<(), Failure>,
 ) -> Result<Guest, Failure> {
-    let (early, root) = (directory.join("early"), directory.join("root"));
-    let (initramfs, disk) = (directory.join("initramfs"), directory.join("disk"));
+    let early = directory.join("early");
+    let root = directory.join("root");
+    let initramfs = directory.join("initramfs");
+    let disk = directory.join("disk");
+
     fill_early(&early, kernel, busybox)?;
     pack(&early, &initramfs)?;
     fill(&root)?;
@@ -94,6 +97,7 @@ fn fill_system(root: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failu
     for program in ["bin/busybox", "bin/sh"] {
         install(busybox, &root.join(program))?;
     }
+
     write(&root.join("sbin/init"), INIT, 0o755)?;
     write(
         &root.join("etc/passwd"),
@@ -102,6 +106,7 @@ fn fill_system(root: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failu
     )?;
     write(&root.join("etc/group"), "root:x:0:\n", 0o644)?;
     write(&root.join("etc/hosts"), "127.0.0.1 localhost\n", 0o644)?;
+
     for module in kernel.modules(LATE_MODULES)? {
         install(&module, &root.join(kernel.installed_path(&module)))?;
     }
@@ -131,6 +136,7 @@ pub fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Re
         )?;
         libraries.extend(libraries_of(&suite.path)?);
     }
+
     for library in &libraries {
         install(library, &below(root, library))?;
     }
@@ -191,6 +197,7 @@ fn pack(directory: &Path, archive: &Path) -> Result<(), Failure> {
             .args(["find", "."])
             .current_dir(directory),
     )?;
+
     let file = fs::File::create(archive).map_err(|error| failure(&error))?;
     let mut cpio = Command::new(BUSYBOX)
         .args(["cpio", "-o", "-H", "newc"])
@@ -205,6 +212,7 @@ fn pack(directory: &Path, archive: &Path) -> Result<(), Failure> {
             .write_all(list.as_bytes())
             .map_err(|error| failure(&error))?;
     }
+
     let status = cpio.wait().map_err(|error| failure(&error))?;
     if status.success() {
         Ok(())

@@ -35,6 +35,7 @@ impl Kernel {
         {
             return Ok(kernel);
         }
+
         step("unpacking Debian 12's kernel (once per machine)");
         setup::update_package_lists()?;
         let depends = output(Command::new("apt-cache").args(["depends", NEWEST]))?;
@@ -47,6 +48,7 @@ impl Kernel {
                     "this machine's package sources have no {SERIES}*; see --kernel"
                 ))
             })?;
+
         let directory = kernels.join(package);
         setup::unpack_package(package, &directory)?;
         Self::in_directory(&directory)
@@ -67,6 +69,7 @@ impl Kernel {
             .unwrap_or_default()
             .trim_start_matches("vmlinuz-")
             .to_owned();
+
         let mut modules = BTreeMap::new();
         index(&directory.join("lib/modules").join(&version), &mut modules);
         if modules.is_empty() {
@@ -98,6 +101,7 @@ impl Kernel {
         if ordered.contains(file) {
             return Ok(());
         }
+
         let content = fs::read(file)
             .map_err(|e| Failure::new(format!("cannot read {}: {e}", file.display())))?;
         for dependency in dependencies(&content) {

@@ -66,6 +66,7 @@ pub fn run(machine: &Machine<'_>) -> Result<(), Failure> {
         }
         step("KVM does not work here: emulating");
     }
+
     // No AVX, which is slow to emulate. With two CPUs, qemu 7.2 sometimes freezes the guest when
     // its kernel patches its own code, as it does when the first cgroup gets a CPU limit and when
     // the last one loses it.
@@ -128,6 +129,7 @@ fn boot(
         // Errors of the KVM attempt are not interesting.
         command.stderr(Stdio::null());
     }
+
     match command.spawn() {
         Ok(child) => Running(child).watch(machine, time_limit),
         Err(error) => Some(Err(Failure::new(format!("cannot run qemu: {error}")))),
@@ -150,9 +152,11 @@ impl Running {
         } = machine;
         let limit = Duration::from_secs(minutes * 60);
         let deadline = Instant::now() + limit;
+
         let lines = self.lines();
         let first = lines.recv_timeout(time_limit.unwrap_or(limit)).ok()?;
         println!("    {label}: {first}");
+
         let mut has_passed = false;
         loop {
             match lines.recv_timeout(deadline.saturating_duration_since(Instant::now())) {
