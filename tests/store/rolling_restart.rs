@@ -10,7 +10,7 @@ use std::io::{BufRead, BufReader};
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use crate::support::store::StoreCluster;
 use crate::support::{client, text, wait_for};
@@ -219,6 +219,7 @@ async fn write(writer: usize, channels: Vec<Channel>, writing: Arc<Writing>) {
                 value: "v".into(),
                 ..Default::default()
             };
+            let sent = Instant::now();
             match KvClient::new(channels[member % channels.len()].clone())
                 .put(put)
                 .await
@@ -227,7 +228,7 @@ async fn write(writer: usize, channels: Vec<Channel>, writing: Arc<Writing>) {
                     break writing.record(key, answer.into_inner().header.unwrap().revision);
                 }
                 Err(status) if was_never_sent(&status) => member += 1,
-                Err(status) => panic!("writer {writer}: {status:?}"),
+                Err(status) => panic!("writer {writer}, after {:?}: {status:?}", sent.elapsed()),
             }
         }
     }

@@ -20,6 +20,7 @@
 mod connection;
 mod gate;
 pub mod limits;
+mod lingering;
 mod listening;
 mod on_wake;
 pub mod ports;
@@ -36,6 +37,7 @@ pub use kontiki_tls::{unverified as unverified_tls, verifier};
 pub use self::connection::{BoxError, Connection, Io};
 pub use self::gate::{Gate, Memory, NoMemory, Place, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;
+pub use self::lingering::Lingering;
 pub use self::listening::http_server;
 pub use self::on_wake::OnWake;
 pub use self::request_body::RequestBody;

@@ -18,7 +18,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{BoxError, Connection, Gate, GuardedIo, Place, Timeouts};
+use kontiki_connections::{BoxError, Connection, Gate, GuardedIo, Lingering, Place, Timeouts};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
@@ -30,8 +30,9 @@ use crate::io::network::Stream;
 use crate::limits;
 use crate::tls::{Accepted, Acceptor};
 
-/// How long open calls may run on after shutdown starts.
-const DRAIN: Duration = Duration::from_secs(2);
+/// How long open calls may run on after shutdown starts. As in etcd, a write that waits for an
+/// election or a slow disk still gets its answer.
+const DRAIN: Duration = limits::REQUEST_TIMEOUT;
 /// etcd's clients keep idle connections, and HTTP/2 pings detect dead ones, so only clients that
 /// never send a request time out.
 const TIMEOUTS: Timeouts = Timeouts {
@@ -63,16 +64,16 @@ impl Default for ServeOptions {
 
 impl Socket {
     /// Accepts the next client that `gate` admits.
-    async fn accept(&self, gate: &Arc<Gate>) -> io::Result<Client> {
+    async fn accept(&self, gate: &Arc<Gate>, draining: &CancellationToken) -> io::Result<Client> {
         match self {
             Self::Tcp(listener) => {
                 let (stream, peer, place) = gate.accept(listener, |_| false).await;
-                Ok(Client::new(stream, peer.to_string(), place))
+                Ok(Client::new(stream, peer.to_string(), place, draining))
             }
             Self::Unix(listener) => loop {
                 let (stream, _) = listener.accept().await?;
                 if let Some(place) = gate.enter(None) {
-                    return Ok(Client::new(stream, "unix".to_owned(), place));
+                    return Ok(Client::new(stream, "unix".to_owned(), place, draining));
                 }
             },
         }
@@ -87,7 +88,13 @@ struct Client {
 }
 
 impl Client {
-    fn new(stream: impl Stream, peer: String, place: Arc<Place>) -> Self {
+    fn new(
+        stream: impl Stream,
+        peer: String,
+        place: Arc<Place>,
+        draining: &CancellationToken,
+    ) -> Self {
+        let stream = Lingering::new(stream, draining.clone());
         let stream = GuardedIo::new(stream, place.clone());
         let stream = Box::new(place.account().below_tls(stream));
         Self {
@@ -124,7 +131,8 @@ impl Surface {
     }
 }
 
-/// Serves `service` on `socket` until `shutdown`. Open calls then have two seconds to finish.
+/// Serves `service` on `socket` until `shutdown`. Open calls then have the usual request timeout to
+/// finish.
 pub async fn serve<S, B>(
     socket: Socket,
     acceptor: Acceptor,
@@ -141,12 +149,15 @@ pub async fn serve<S, B>(
 {
     let gate = Gate::new(Limits::of_process());
     let open = TaskTracker::new();
+    let draining = CancellationToken::new();
+    let drain = draining.clone().drop_guard();
+
     loop {
         tokio::select! {
             () = shutdown.cancelled() => break,
-            accepted = socket.accept(&gate) => match accepted {
+            accepted = socket.accept(&gate, &draining) => match accepted {
                 Ok(client) => {
-                    let stop = shutdown.clone();
+                    let stop = draining.clone();
                     open.spawn(connection(client, acceptor.clone(), service.clone(), options, stop));
                 }
                 // Usually out of file descriptors: accepting works again when other connections
@@ -158,7 +169,12 @@ pub async fn serve<S, B>(
             }
         }
     }
+
+    // A client that reconnects at the GOAWAY must be refused. If its connection broke instead, it
+    // could not tell that its write is safe to retry.
     drop(socket);
+    drop(drain);
+
     open.close();
     open.wait().await;
 }
@@ -271,7 +287,45 @@ fn builder(options: ServeOptions) -> auto::Builder<TokioExecutor> {
 
 #[cfg(test)]
 mod tests {
+    use http_body_util::Empty;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
+    use tokio::net::{TcpListener, TcpStream};
+
     use super::*;
+
+    #[tokio::test]
+    async fn a_request_that_crosses_the_shutdown_does_not_reset_its_connection() {
+        const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: etcd\r\n\r\n";
+        let service = tower::service_fn(|_: http::Request<Received>| {
+            std::future::ready(Ok::<_, Infallible>(http::Response::new(
+                Empty::<Bytes>::new(),
+            )))
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        let shutdown = CancellationToken::new();
+        let server = tokio::spawn(serve(
+            Socket::Tcp(listener),
+            Acceptor::plaintext(),
+            service,
+            ServeOptions::default(),
+            shutdown.clone(),
+        ));
+
+        let mut client = TcpStream::connect(address).await.unwrap();
+        client.write_all(REQUEST).await.unwrap();
+        client.read_u8().await.unwrap();
+
+        shutdown.cancel();
+        client.read_to_end(&mut Vec::new()).await.unwrap();
+
+        // After an RST for the first, the second would fail.
+        client.write_all(REQUEST).await.unwrap();
+        client.write_all(REQUEST).await.unwrap();
+
+        drop(client);
+        server.await.unwrap();
+    }
 
     #[tokio::test]
     async fn a_stale_socket_is_replaced_but_a_live_one_is_not() {
