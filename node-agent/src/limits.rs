@@ -57,6 +57,8 @@ pub const LEASE_RESPONSE_TIMEOUT: Duration = Duration::from_millis(1500);
 pub const LEASE_RESPONSE_TIMEOUT_MIN: Duration = Duration::from_millis(700);
 pub const LEASE_RESPONSE_TIMEOUT_MAX: Duration = Duration::from_secs(3);
 pub const API_CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
+/// At a failover, the head start of each server over the next one in the list.
+pub(crate) const API_CONNECT_STAGGER: Duration = Duration::from_millis(100);
 pub const API_RETRY_FIRST: Duration = Duration::from_millis(50);
 pub const API_RETRY_MAX: Duration = Duration::from_secs(5);
 /// Requested duration of a watch; bounds how long a dead connection stays unnoticed.

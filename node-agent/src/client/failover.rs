@@ -1,16 +1,16 @@
 //! A Kubernetes client that fails over between API servers.
 //!
 //! All requests go to the current server until it is unreachable, times out or is unavailable; then
-//! the next one becomes current. A request that the server may have processed is retried only if it
-//! is a read. For a write the caller gets the error and decides whether a retry is safe. New
-//! servers and credentials apply from the next request.
+//! the next one that accepts a connection becomes current. A request that the server may have
+//! processed is retried only if it is a read. For a write the caller gets the error and decides
+//! whether a retry is safe. New servers and credentials apply from the next request.
 //!
 //! A server that has lost power closes no connections, and only a request notices that. So watches
-//! stay with the requests: they end, and thus resume on the current server, when a request times out
-//! or another server has taken over. A watch also ends when the bookmarks that its server has
-//! promised stay away, as after a firewall has forgotten its connection.
+//! and unanswered reads stay with the requests: they move to the current server when a request to
+//! theirs times out, or another has taken over. A watch also ends when the bookmarks that its server
+//! has promised stay away, as after a firewall has forgotten its connection.
 
-#![allow(clippy::disallowed_methods, reason = "reads the clock")]
+#![allow(clippy::disallowed_methods, reason = "reads the clock and connects")]
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -19,7 +19,7 @@ use std::time::{Duration, Instant};
 
 use bytes::Bytes;
 use futures::StreamExt as _;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt as _, Shared, select_ok};
 use http::request::Parts;
 use http::{Method, Request, Response, StatusCode};
 use http_body_util::combinators::UnsyncBoxBody;
@@ -29,13 +29,16 @@ use kontiki_encodings::metrics::standard;
 use kontiki_http_client::{BoxError, causes};
 use kube::client::Body;
 use parking_lot::Mutex;
+use tokio::net::TcpStream;
 use tokio::sync::watch;
 use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::access::ClusterAccess;
 use super::known_cluster::KnownCluster;
 use super::outage::Outage;
-use crate::limits::{API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT, BOOKMARKS_MISSED_MAX};
+use crate::limits::{
+    API_CONNECT_STAGGER, API_CONNECT_TIMEOUT, API_RESPONSE_TIMEOUT, BOOKMARKS_MISSED_MAX,
+};
 
 /// A request extension that shortens the timeout, provided that there is another server to try.
 #[derive(Clone, Copy, Debug)]
@@ -62,6 +65,8 @@ impl LockOut {
 }
 
 type ResponseBody = UnsyncBoxBody<Bytes, kube::Error>;
+/// Shared instead of locked, because the request that starts it may not be polled for a while.
+type Search = Shared<BoxFuture<'static, usize>>;
 
 #[derive(Clone)]
 struct Failover {
@@ -69,9 +74,12 @@ struct Failover {
     lock_out: watch::Sender<Option<LockOut>>,
 }
 
+#[derive(Clone)]
 struct Server {
-    /// Host and port.
+    /// The authority of its URL.
     name: String,
+    /// Host and port.
+    address: String,
     client: kube::Client,
 }
 
@@ -79,23 +87,38 @@ struct State {
     access: watch::Receiver<ClusterAccess>,
     servers: Arc<[Server]>,
     current: usize,
-    watches: Watches,
+    /// While it is open which server becomes current.
+    search: Option<Search>,
+    reads: Reads,
     outage: Outage,
     cluster: KnownCluster,
 }
 
-/// The open watches, by the name of their server. Dropping an entry ends them.
-#[derive(Default)]
-struct Watches(BTreeMap<String, (CancellationToken, DropGuard)>);
+impl State {
+    /// Makes one of `count` servers from `first` on current.
+    fn choose_among(&mut self, first: usize, count: usize) {
+        let search = first_to_accept(self.servers.clone(), first, count);
+        self.search = (count > 1).then(|| search.boxed().shared());
+        self.current = first;
+    }
+}
 
-impl Watches {
-    /// The token that ends a watch on `server`.
+/// The open watches and unanswered reads, by the name of their server. Dropping an entry ends them.
+#[derive(Default)]
+struct Reads(BTreeMap<String, (CancellationToken, DropGuard)>);
+
+impl Reads {
+    /// The token that ends a read on `server`.
     fn open(&mut self, server: &Server) -> CancellationToken {
         let (end, _) = self.0.entry(server.name.clone()).or_insert_with(|| {
             let end = CancellationToken::new();
             (end.clone(), end.drop_guard())
         });
         end.clone()
+    }
+
+    fn end(&mut self, server: &Server) {
+        self.0.remove(&server.name);
     }
 
     fn end_all(&mut self) {
@@ -117,15 +140,16 @@ pub(crate) fn client(
     lock_out: watch::Sender<Option<LockOut>>,
 ) -> Result<kube::Client, kube::Error> {
     let servers = clients(&access.borrow_and_update())?;
-    let (watches, outage) = Default::default();
     let state = Arc::new(Mutex::new(State {
         access,
         servers,
         current: 0,
-        watches,
-        outage,
+        search: None,
+        reads: Reads::default(),
+        outage: Outage::default(),
         cluster,
     }));
+
     Ok(kube::Client::new(Failover { state, lock_out }, "default"))
 }
 
@@ -138,12 +162,18 @@ fn clients(access: &ClusterAccess) -> Result<Arc<[Server]>, kube::Error> {
         config.connect_timeout = Some(API_CONNECT_TIMEOUT);
         // Failover replaces retries on the same server.
         config.default_retry = false;
-        let name = config
-            .cluster_url
-            .authority()
-            .map(ToString::to_string)
-            .unwrap_or_default();
-        kube::Client::try_from(config).map(|client| Server { name, client })
+
+        let url = &config.cluster_url;
+        let name = url.authority().map(ToString::to_string).unwrap_or_default();
+        let address = match url.port() {
+            Some(_) => name.clone(),
+            None => format!("{name}:443"),
+        };
+        kube::Client::try_from(config).map(|client| Server {
+            name,
+            address,
+            client,
+        })
     };
     access.servers.iter().cloned().map(single).collect()
 }
@@ -170,37 +200,43 @@ impl tower::Service<Request<Body>> for Failover {
 impl Failover {
     async fn send(&self, parts: Parts, body: Bytes) -> Result<Response<ResponseBody>, BoxError> {
         let is_read = matches!(parts.method, Method::GET | Method::HEAD);
-        let mut last = None;
-        let servers = self.servers();
         let is_watch = parts
             .uri
             .query()
             .is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
-        let shortened = parts
-            .extensions
-            .get::<FailOverAfter>()
-            .filter(|_| servers.len() > 1);
-        let timeout = shortened.map_or(API_RESPONSE_TIMEOUT, |after| after.0);
-        for _ in 0..servers.len() {
-            let at = self.state.lock().current % servers.len();
-            let (server, sent_at) = (&servers[at], Instant::now());
-            let end = is_watch.then(|| self.state.lock().watches.open(server));
+
+        let mut attempts_left = self.server_count();
+        let timeout = match parts.extensions.get() {
+            Some(FailOverAfter(shortened)) if attempts_left > 1 => *shortened,
+            _ => API_RESPONSE_TIMEOUT,
+        };
+
+        loop {
+            let (server, end) = self.current().await;
+            let sent_at = Instant::now();
             let request = Request::from_parts(parts.clone(), Body::from(body.clone()));
-            let answer = tokio::time::timeout(timeout, self.exchange(server, request)).await;
+            let answer = tokio::select! {
+                biased;
+                answer = tokio::time::timeout(timeout, self.exchange(&server, request)) => answer,
+                () = end.cancelled(), if is_read => continue,
+            };
+            let end = is_watch.then_some(end);
+
             let code = answer
                 .as_ref()
                 .ok()
                 .and_then(|answer| Some(answer.as_ref().ok()?.status()));
-            let duration_s = sent_at.elapsed().as_secs_f64();
             standard::count_request(
                 &server.name,
                 parts.method.as_str(),
                 code.as_ref().map(StatusCode::as_str),
-                duration_s,
+                sent_at.elapsed().as_secs_f64(),
             );
+
+            let is_timeout = answer.is_err();
             let (cause, may_retry, response) = match answer {
                 Ok(Ok(response)) if !is_unavailable(response.status()) => {
-                    self.answered(server, response.status(), is_read, sent_at);
+                    self.answered(&server, response.status(), is_read, sent_at);
                     return Ok(until(end, response));
                 }
                 Ok(Ok(response)) => match self.state.lock().cluster.mismatch(response.headers()) {
@@ -213,24 +249,33 @@ impl Failover {
                     is_read || is_connect_failure(&error),
                     None,
                 ),
-                Err(_) => {
-                    self.state.lock().watches.end_all();
-                    (format!("no response within {timeout:?}"), is_read, None)
-                }
+                Err(_) => (format!("no response within {timeout:?}"), is_read, None),
             };
-            self.fail_over(at);
-            self.state
-                .lock()
-                .outage
-                .failed(&server.name, &cause, sent_at, Instant::now());
-            let response = response.map(|response| until(end, response));
-            last =
-                Some(response.ok_or_else(|| BoxError::from(format!("{}: {cause}", server.name))));
-            if !may_retry {
-                break;
+            self.fail_over(&server, &cause, is_timeout, sent_at);
+
+            attempts_left -= 1;
+            if !may_retry || attempts_left == 0 {
+                let response = response.map(|response| until(end, response));
+                return response.ok_or_else(|| format!("{}: {cause}", server.name).into());
             }
         }
-        last.expect("invariant: there is at least one server")
+    }
+
+    /// The server for the next request, and the token that ends reads on it.
+    async fn current(&self) -> (Server, CancellationToken) {
+        let search = self.state.lock().search.clone();
+        if let Some(search) = search {
+            let found = search.clone().await;
+            let mut state = self.state.lock();
+            if state.search.take_if(|open| open.ptr_eq(&search)).is_some() {
+                state.current = found;
+            }
+        }
+
+        let mut state = self.state.lock();
+        let server = state.servers[state.current].clone();
+        let end = state.reads.open(&server);
+        (server, end)
     }
 
     /// Sends a request, and notices a refusal of the node's certificate.
@@ -258,7 +303,7 @@ impl Failover {
         let mut state = self.state.lock();
         if state.cluster.learn(response.headers()) {
             // They may be open on a server of the earlier epoch.
-            state.watches.end_all();
+            state.reads.end_all();
         }
     }
 
@@ -267,7 +312,7 @@ impl Failover {
 
         // Not at the failover itself: while no server serves, a watch would only back off.
         if code.is_success() && state.servers[state.current].name == server.name {
-            state.watches.end_all_but(server);
+            state.reads.end_all_but(server);
         }
 
         let outage = &mut state.outage;
@@ -283,29 +328,65 @@ impl Failover {
         }
     }
 
-    /// The current clients, rebuilt if `access` has changed.
-    fn servers(&self) -> Arc<[Server]> {
+    /// Also rebuilds the clients if `access` has changed.
+    fn server_count(&self) -> usize {
         let mut state = self.state.lock();
         // An error means that the sender is gone, so nothing changes any more.
         if state.access.has_changed().unwrap_or(false) {
             let clients = clients(&state.access.borrow_and_update());
             match clients {
-                Ok(servers) => (state.servers, state.current) = (servers, 0),
+                Ok(servers) => {
+                    let stays = state.search.is_none()
+                        && servers[0].name == state.servers[state.current].name;
+                    let candidates = if stays { 1 } else { servers.len() };
+                    state.servers = servers;
+                    state.choose_among(0, candidates);
+                }
                 Err(error) => {
                     tracing::error!(%error, "cannot use the new API servers or credentials")
                 }
             }
         }
-        state.servers.clone()
+        state.servers.len()
     }
 
     /// Makes the next server current, unless a concurrent request has already done so.
-    fn fail_over(&self, at: usize) {
+    fn fail_over(&self, server: &Server, cause: &str, is_timeout: bool, sent_at: Instant) {
         let mut state = self.state.lock();
         let count = state.servers.len();
-        if state.current % count == at {
-            state.current = (at + 1) % count;
+        if state.servers[state.current].name == server.name {
+            let next = (state.current + 1) % count;
+            state.choose_among(next, count - 1);
         }
+
+        // Under the same lock, or they could resume on the server that has just failed.
+        if is_timeout {
+            state.reads.end(server);
+        }
+        state
+            .outage
+            .failed(&server.name, cause, sent_at, Instant::now());
+    }
+}
+
+/// Races `count` servers from `first` on, as in Happy Eyeballs (RFC 8305). A list may have stale
+/// addresses, and a connect timeout would cost the node its heartbeat.
+async fn first_to_accept(servers: Arc<[Server]>, first: usize, count: usize) -> usize {
+    let mut attempts = Vec::new();
+    let mut delay = Duration::ZERO;
+    for index in (0..servers.len()).cycle().skip(first).take(count) {
+        let address = &servers[index].address;
+        attempts.push(Box::pin(async move {
+            tokio::time::sleep(delay).await;
+            TcpStream::connect(address).await.map(|_| index)
+        }));
+        delay += API_CONNECT_STAGGER;
+    }
+
+    match tokio::time::timeout(API_CONNECT_TIMEOUT, select_ok(attempts)).await {
+        Ok(Ok((index, _))) => index,
+        // The request then reports why.
+        Ok(Err(_)) | Err(_) => first,
     }
 }
 
@@ -353,213 +434,4 @@ fn is_connect_failure(error: &kube::Error) -> bool {
 }
 
 #[cfg(test)]
-mod tests {
-    use futures::FutureExt as _;
-    use kontiki_eventually::free_port;
-    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-
-    use super::*;
-
-    fn config(port: u16) -> kube::Config {
-        let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        kube::Config::new(format!("http://127.0.0.1:{port}").parse().unwrap())
-    }
-
-    /// Sends `response` to the first request on each connection.
-    async fn server(response: &'static str) -> u16 {
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        tokio::spawn(async move {
-            while let Ok((mut socket, _)) = listener.accept().await {
-                let mut head = [0; 4096];
-                let _ = socket.read(&mut head).await;
-                let _ = socket.write_all(response.as_bytes()).await;
-            }
-        });
-        port
-    }
-
-    fn client(servers: Vec<kube::Config>) -> Result<kube::Client, kube::Error> {
-        super::client(
-            watch::channel(access(servers)).1,
-            no_cluster(),
-            watch::Sender::default(),
-        )
-    }
-
-    fn no_cluster() -> KnownCluster {
-        KnownCluster::open(tempfile::tempdir().unwrap().path()).unwrap()
-    }
-
-    fn access(servers: Vec<kube::Config>) -> ClusterAccess {
-        ClusterAccess {
-            servers,
-            certificate: Vec::new(),
-            key: Vec::new(),
-            client_authority: Vec::new(),
-        }
-    }
-
-    const OK: &str = "HTTP/1.1 200 OK\r\ncontent-length: 2\r\nconnection: close\r\n\r\nok";
-    const UNAVAILABLE: &str =
-        "HTTP/1.1 503 Service Unavailable\r\ncontent-length: 2\r\nconnection: close\r\n\r\nno";
-
-    async fn send(client: &kube::Client, method: Method) -> Result<StatusCode, kube::Error> {
-        let request = Request::builder()
-            .method(method)
-            .uri("/x")
-            .body(Body::from(b"body".to_vec()))
-            .unwrap();
-        client.send(request).await.map(|response| response.status())
-    }
-
-    #[tokio::test]
-    async fn a_write_fails_over_if_the_connection_is_refused() {
-        let client = client(vec![config(free_port()), config(server(OK).await)]).unwrap();
-        assert_eq!(send(&client, Method::POST).await.unwrap(), StatusCode::OK);
-        assert_eq!(send(&client, Method::POST).await.unwrap(), StatusCode::OK);
-    }
-
-    #[tokio::test]
-    async fn reads_are_retried_and_writes_are_not() {
-        let servers =
-            || async { vec![config(server(UNAVAILABLE).await), config(server(OK).await)] };
-        let reading = client(servers().await).unwrap();
-        assert_eq!(send(&reading, Method::GET).await.unwrap(), StatusCode::OK);
-        let writing = client(servers().await).unwrap();
-        assert_eq!(
-            send(&writing, Method::POST).await.unwrap(),
-            StatusCode::SERVICE_UNAVAILABLE
-        );
-        assert_eq!(
-            send(&writing, Method::POST).await.unwrap(),
-            StatusCode::OK,
-            "the next request goes to the next server"
-        );
-    }
-
-    #[tokio::test]
-    async fn new_servers_are_used_for_the_next_request() {
-        let (sender, receiver) = watch::channel(access(vec![config(free_port())]));
-        let client = super::client(receiver, no_cluster(), watch::Sender::default()).unwrap();
-        assert!(send(&client, Method::GET).await.is_err());
-        sender.send_replace(access(vec![config(free_port()), config(server(OK).await)]));
-        assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::OK);
-    }
-
-    /// Answers writes with `code`, and reads with a body that never ends.
-    async fn watched_server(code: StatusCode) -> kube::Config {
-        let endless = async || {
-            axum::body::Body::from_stream(futures::stream::pending::<std::io::Result<Bytes>>())
-        };
-        let routes = axum::routing::get(endless).post(async move || code);
-
-        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
-        let port = listener.local_addr().unwrap().port();
-        tokio::spawn(axum::serve(listener, axum::Router::new().route("/x", routes)).into_future());
-        config(port)
-    }
-
-    async fn open_watch(client: &kube::Client) -> Body {
-        let request = Request::get("/x?watch=true").body(Body::empty()).unwrap();
-        client.send(request).await.unwrap().into_body()
-    }
-
-    fn is_open(watch: &mut Body) -> bool {
-        watch.frame().now_or_never().is_none()
-    }
-
-    #[tokio::test]
-    async fn watches_end_when_requests_return_to_the_first_server() {
-        let first = watched_server(StatusCode::OK).await;
-        let second = watched_server(StatusCode::OK).await;
-        let (sender, receiver) = watch::channel(access(vec![second.clone()]));
-        let client = super::client(receiver, no_cluster(), watch::Sender::default()).unwrap();
-        let mut watch = open_watch(&client).await;
-
-        sender.send_replace(access(vec![second.clone(), first.clone()]));
-        send(&client, Method::POST).await.unwrap();
-        assert!(is_open(&mut watch), "the requests have stayed");
-
-        sender.send_replace(access(vec![first, second]));
-        send(&client, Method::POST).await.unwrap();
-        assert!(!is_open(&mut watch));
-    }
-
-    #[tokio::test]
-    async fn a_silent_watch_ends_only_if_bookmarks_were_promised() {
-        let without = client(vec![watched_server(StatusCode::OK).await]).unwrap();
-        let mut unpromised = open_watch(&without).await;
-        assert!(is_open(&mut unpromised));
-
-        let response = Response::builder().header(kontiki_rules::BOOKMARK_HEADER, 1);
-        let response = response.body(open_watch(&without).await).unwrap();
-        let promised = until(Some(CancellationToken::new()), response).collect();
-
-        tokio::time::timeout(Duration::from_secs(60), promised)
-            .await
-            .unwrap()
-            .unwrap();
-        assert!(is_open(&mut unpromised));
-    }
-
-    #[tokio::test]
-    async fn watches_leave_an_unavailable_server_once_another_serves() {
-        let unavailable = watched_server(StatusCode::SERVICE_UNAVAILABLE).await;
-        let client = client(vec![unavailable, watched_server(StatusCode::OK).await]).unwrap();
-        let mut watch = open_watch(&client).await;
-
-        send(&client, Method::POST).await.unwrap();
-        assert!(is_open(&mut watch), "no other server has answered yet");
-
-        send(&client, Method::POST).await.unwrap();
-        assert!(!is_open(&mut watch));
-    }
-
-    #[tokio::test]
-    async fn the_last_error_is_returned_if_all_servers_fail() {
-        let last = free_port();
-        let client = client(vec![config(free_port()), config(last)]).unwrap();
-        let error = send(&client, Method::GET).await.unwrap_err().to_string();
-        assert!(
-            error.contains(&format!("127.0.0.1:{last}: Connection refused")),
-            "{error}"
-        );
-    }
-
-    #[tokio::test]
-    async fn only_a_401_that_names_a_revocation_locks_the_node_out() {
-        for (reason, is_node_deleted) in [
-            ("Unauthorized", None),
-            ("Revoked", Some(false)),
-            ("NodeDeleted", Some(true)),
-        ] {
-            let status = format!(r#"{{"reason": "{reason}", "message": "why"}}"#);
-            let response = format!(
-                "HTTP/1.1 401 Unauthorized\r\ncontent-length: {}\r\n\r\n{status}",
-                status.len()
-            );
-            let (servers, lock_out) = (
-                vec![config(server(response.leak()).await)],
-                watch::Sender::default(),
-            );
-            let client = super::client(
-                watch::channel(access(servers)).1,
-                no_cluster(),
-                lock_out.clone(),
-            )
-            .unwrap();
-            assert_eq!(
-                send(&client, Method::GET).await.unwrap(),
-                StatusCode::UNAUTHORIZED
-            );
-            assert_eq!(
-                lock_out
-                    .borrow()
-                    .as_ref()
-                    .map(|lock_out| lock_out.is_node_deleted),
-                is_node_deleted
-            );
-        }
-    }
-}
+mod tests;
