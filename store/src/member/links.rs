@@ -143,6 +143,15 @@ impl Links {
             .collect()
     }
 
+    pub(super) fn degraded(&self) -> Vec<MemberId> {
+        self.0
+            .lock()
+            .iter()
+            .filter(|(_, link)| link.is_degraded)
+            .map(|(member, _)| *member)
+            .collect()
+    }
+
     pub(super) fn are_mostly_degraded(&self) -> bool {
         let links = self.0.lock();
         2 * links.values().filter(|link| link.is_degraded).count() > links.len()

@@ -25,6 +25,8 @@ pub struct Overview {
     pub disk_wait: Duration,
     /// Its disk is older than what it has promised, and it has not caught up yet.
     pub is_rolled_back: bool,
+    /// Members that its small messages reach, but its large ones do not, or too slowly.
+    pub degraded_links: Vec<MemberId>,
     pub members: Vec<ListedMember>,
     /// Those members that count for the quorum.
     pub voters: Vec<MemberId>,

@@ -108,6 +108,7 @@ impl StatusPages {
             applied: status.applied,
             disk_wait: replica.log.busy_for(),
             is_rolled_back: self.rollback.is_recovering(),
+            degraded_links: replica.links.degraded(),
             members: member_list::applied(replica).members,
             voters: replica.raft.state().membership.voter_ids().collect(),
             size_bytes: replica.reader.size().total,

@@ -447,6 +447,10 @@ fn stalled(name: &str, stall: Stall) -> Problem {
             format!("the disk of server {name} was rolled back, and it has not caught up yet"),
             "it does so by itself once all other servers run; if one is lost, follow the runbook \"A machine was restored or cloned\"",
         ),
+        Stall::Link => warning(
+            format!("large messages from the leader reach server {name} too slowly, or not at all"),
+            "run `kontiki check` there, which tests the path MTU; otherwise check the link's bandwidth",
+        ),
         Stall::Replication(wait) => warning(
             format!("server {name} is behind, and has stored no entry within {wait:.0?}"),
             "run `kontiki check` there, which tests its disk and the path MTU; wait if the leader logs that it is sending a snapshot",

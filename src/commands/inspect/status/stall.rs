@@ -22,6 +22,8 @@ pub enum Stall {
     Replication(Duration),
     /// Its disk is older than what it has promised, so it does not vote.
     Rollback,
+    /// Large messages of the leader do not reach it in time, so it could not carry the load.
+    Link,
 }
 
 /// A timeout for a LAN, on a path with this round trip.
@@ -30,11 +32,11 @@ pub fn stretched(timeout: Duration, round_trip: Duration) -> Duration {
 }
 
 impl Stall {
-    /// `of_leader` is the leader's commit index, if there is a leader. A member that is behind it is
-    /// asked for its own again and again: only that tells a lag from a stall.
+    /// A member that is behind the leader is asked for its commit index again and again: only that
+    /// tells a lag from a stall.
     pub async fn of<F: Future<Output = Option<LogIndex>>>(
         overview: &Overview,
-        of_leader: Option<LogIndex>,
+        leader: Option<&Overview>,
         round_trip: Duration,
         mut committed: impl FnMut() -> F,
     ) -> Option<Self> {
@@ -44,7 +46,12 @@ impl Stall {
         if overview.is_rolled_back {
             return Some(Self::Rollback);
         }
-        if overview.committed >= of_leader? {
+
+        let leader = leader?;
+        if leader.degraded_links.contains(&overview.id) {
+            return Some(Self::Link);
+        }
+        if overview.committed >= leader.committed {
             return None;
         }
 
@@ -71,16 +78,32 @@ mod tests {
             disk_wait: Duration::from_secs(disk_wait_s),
             ..Overview::default()
         };
+        let leader = of_leader.map(|index| Overview {
+            committed: LogIndex(index),
+            ..Overview::default()
+        });
 
         let mut later = later.iter().copied();
         let committed = || std::future::ready(Some(LogIndex(later.next().unwrap_or(10))));
         Stall::of(
             &overview,
-            of_leader.map(LogIndex),
+            leader.as_ref(),
             Duration::from_millis(10),
             committed,
         )
         .await
+    }
+
+    #[tokio::test]
+    async fn a_member_behind_a_degraded_link_stalls_although_it_has_caught_up() {
+        let member = Overview::default();
+        let leader = Overview {
+            degraded_links: vec![member.id],
+            ..Overview::default()
+        };
+
+        let stall = Stall::of(&member, Some(&leader), Duration::ZERO, async || None).await;
+        assert_eq!(stall, Some(Stall::Link));
     }
 
     #[tokio::test]

@@ -147,12 +147,13 @@ impl Access {
     }
 
     async fn find_stalls(&self, asked: &mut [Asked], cluster: ClusterId) {
-        let of_leader = asked
+        let leader = asked
             .iter()
             .filter_map(Asked::overview)
             .filter(|overview| overview.leader == Some(overview.id))
-            .map(|leader| leader.committed)
-            .max();
+            .max_by_key(|leader| leader.committed)
+            .cloned();
+        let leader = leader.as_ref();
 
         // The stalled member may be this machine's, and the leader far away.
         let round_trip = asked
@@ -174,7 +175,7 @@ impl Access {
             };
             examinations.push(async move {
                 let committed = || self.committed(member.clone(), cluster);
-                *stall = Stall::of(overview, of_leader, round_trip, committed).await;
+                *stall = Stall::of(overview, leader, round_trip, committed).await;
             });
         }
         join_all(examinations).await;
