@@ -26,6 +26,7 @@ pub(crate) fn write(page: &mut Page) {
     if newest > 0 {
         page.add(&[], newest as f64);
     }
+
     let help = "Scheduled backups, and their uploads, that have failed.";
     page.family("kontiki_backup_failures_total", help)
         .add(&[], FAILURES.load(Ordering::Relaxed) as f64);

@@ -13,35 +13,29 @@ use rand::Rng;
 const SUFFIX_ALPHABET: &[u8] = b"bcdfghjklmnpqrstvwxz2456789";
 
 /// `2026-01-31T12:00:00Z`.
-#[must_use]
 pub(crate) fn now() -> String {
     kontiki_kinds::time::format(Timestamp::now())
 }
 
-#[must_use]
 pub(crate) fn timestamp() -> Timestamp {
     Timestamp::now()
 }
 
 /// Unix time in seconds.
-#[must_use]
 pub(crate) fn unix_s() -> u64 {
     u64::try_from(Timestamp::now().as_second()).unwrap_or(0)
 }
 
 /// Unix time in milliseconds.
-#[must_use]
 pub(crate) fn unix_ms() -> u64 {
     u64::try_from(Timestamp::now().as_millisecond()).unwrap_or(0)
 }
 
 /// Unix time in microseconds.
-#[must_use]
 pub(crate) fn unix_us() -> u64 {
     u64::try_from(Timestamp::now().as_microsecond()).unwrap_or(0)
 }
 
-#[must_use]
 pub(crate) fn new_uid() -> String {
     // `Uuid::new_v4` makes a system call.
     uuid::Builder::from_random_bytes(rand::random())
@@ -50,7 +44,6 @@ pub(crate) fn new_uid() -> String {
 }
 
 /// The time, identity and random values that the verbs use for a request.
-#[must_use]
 pub(crate) fn context(user: &User) -> Context {
     let mut random = rand::rng();
     let name_suffix = (0..5)

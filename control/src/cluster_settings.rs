@@ -51,9 +51,9 @@ pub struct Conflict {
 }
 
 /// The text of networks in a flag.
-#[must_use]
 pub fn text_of(networks: Networks) -> String {
-    Vec::from_iter(networks.iter().map(|network| network.to_string())).join(",")
+    let texts: Vec<_> = networks.iter().map(|it| it.to_string()).collect();
+    texts.join(",")
 }
 
 /// The cluster's settings, after those `given` to this `server` are stored. Waits for a store with
@@ -79,6 +79,7 @@ pub async fn adopt(
             tokio::time::sleep(RETRY_INTERVAL).await;
             continue;
         };
+
         let record =
             settle(&stored, given, &implied, server).map_err(|conflict| conflict.to_string())?;
         let flags = flags_of(&record);
@@ -86,6 +87,7 @@ pub async fn adopt(
         if record == stored {
             return Ok(flags);
         }
+
         let value = serde_json::to_vec(&record).expect("strings serialize to JSON");
         match storage.update(KEY, value, revision, &[], 0).await {
             Ok(Written::Done(_)) => conflicts(&stored, given).for_each(|Conflict { flag, given, stored }| {
@@ -128,7 +130,7 @@ fn changes(adopted: &Flags, reported: &Flags, current: &Flags) -> Vec<String> {
         })
     };
 
-    let flags = BTreeSet::from_iter(adopted.keys().chain(current.keys()));
+    let flags: BTreeSet<_> = adopted.keys().chain(current.keys()).collect();
     flags.into_iter().filter_map(change).collect()
 }
 
@@ -165,26 +167,21 @@ async fn read_with_implied(storage: &Storage) -> Result<(Record, i64, Flags), St
     let (record, revision) = read(storage).await?;
     let find = async |key: &'static str| match storage.get(key).await {
         Err(error @ StoreFailure::Unavailable(_)) => Err(error),
+        // After another failure the key counts as present, so that no default is imposed.
         Err(_) => Ok(Some(Value::Null)),
         Ok((found, _)) => {
             Ok(found.map(|found| serde_json::from_slice(&found.value).unwrap_or_default()))
         }
     };
+
     let mut implied = Flags::new();
-    if let Some(Value::Array(cidrs)) = find(SERVICE_CIDR)
-        .await?
-        .as_ref()
-        .map(|object| &object["spec"]["cidrs"])
-    {
-        implied.insert(
-            SERVICE_NETWORK.to_owned(),
-            Vec::from_iter(cidrs.iter().filter_map(Value::as_str)).join(","),
-        );
+    let published = find(SERVICE_CIDR).await?;
+    if let Some(Value::Array(cidrs)) = published.as_ref().map(|object| &object["spec"]["cidrs"]) {
+        let cidrs: Vec<_> = cidrs.iter().filter_map(Value::as_str).collect();
+        implied.insert(SERVICE_NETWORK.to_owned(), cidrs.join(","));
     } else if find(FIRST_NAMESPACE).await?.is_none() {
-        implied.insert(
-            SERVICE_NETWORK.to_owned(),
-            text_of(Ranges::default().services),
-        );
+        let services = text_of(Ranges::default().services);
+        implied.insert(SERVICE_NETWORK.to_owned(), services);
         implied.insert(POD_NETWORK.to_owned(), text_of(PodNetwork::default().0));
     }
     Ok((record, revision, implied))
@@ -215,16 +212,19 @@ fn settle(
     if let Some(conflict) = conflicts(stored, given).find(moves_services) {
         return Err(conflict);
     }
+
     let mut record = stored.clone();
     let is_network = |flag: &str| [POD_NETWORK, SERVICE_NETWORK].contains(&flag);
     record.retain(|flag, setting| {
         is_network(flag) || setting.server != server || given.contains_key(flag)
     });
+
     let setting = |value: &String| Setting {
         value: value.clone(),
         server: server.to_owned(),
     };
     for (flag, value) in given {
+        // A server that repeats a value does not take the setting over.
         if record.get(flag).is_none_or(|stored| stored.value != *value) {
             record.insert(flag.clone(), setting(value));
         }

@@ -33,7 +33,6 @@ pub enum Verb {
 }
 
 impl Verb {
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Created => "created",
@@ -103,7 +102,6 @@ pub(crate) struct Restoration {
 impl Write {
     /// Whether a controller, the scheduler or a node wrote, rather than a person or a program of
     /// theirs.
-    #[must_use]
     pub fn is_automatic(&self) -> bool {
         is_component(&self.user)
     }

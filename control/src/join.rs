@@ -11,8 +11,8 @@ pub use kontiki_auth::join_token::{JoinToken, Role};
 
 use crate::storage::{Storage, StoreFailure};
 
-/// Followed by the name of a node.
-/// For each node, the CA that has issued its certificate. Only written during a rotation.
+/// Followed by a node's name: the CA that has issued its certificate. Only written during a
+/// rotation.
 pub(crate) const NODE_AUTHORITIES: &str = "/kontiki/node-authorities/";
 
 /// Notes that a node has a certificate of this CA, and trusts it.
@@ -21,10 +21,6 @@ pub(crate) async fn record_node(
     node: &str,
     authority: String,
 ) -> Result<(), StoreFailure> {
-    storage
-        .put_all(
-            &[],
-            vec![(format!("{NODE_AUTHORITIES}{node}"), authority.into())],
-        )
-        .await
+    let entry = (format!("{NODE_AUTHORITIES}{node}"), authority.into());
+    storage.put_all(&[], vec![entry]).await
 }

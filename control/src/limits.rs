@@ -242,9 +242,9 @@ pub const REQUEST_SERIES_MAX: usize = 4096;
 
 /// Length of an encryption key's name in messages. A longer one is cut.
 pub const KEY_NAME_SIZE_MAX: usize = 256;
-/// Interval at which a server looks at its encryption keys on disk, and at an unfinished rotation.
+/// Interval at which a server checks its encryption keys on disk, and an unfinished rotation.
 pub const ROTATION_INTERVAL: Duration = Duration::from_secs(1);
-/// Time for one look. Then it starts again.
+/// Timeout of one such pass. Then it starts again.
 pub const ROTATION_PASS_TIMEOUT: Duration = Duration::from_secs(60);
 /// Lifetime of a rotation that `kontiki rotate` has not confirmed.
 pub const ROTATION_CHECK_TTL_S: i64 = 30;

@@ -142,6 +142,7 @@ pub fn plan_with(
             .filter(|object| is_secret(object))
             .cloned()
             .collect();
+
         let answers = submission::submit_all(client, objects, &options, &mut plan).await;
         let answers = answers.map_err(|error| without_values(error, &given))?;
         forecast(client, answers, plan).await
@@ -154,6 +155,7 @@ async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube
         Err(kube::Error::Api(status)) if status.code == 403 => plan.failure = Some(status.message),
         copied => copied?,
     }
+    // The copy is the starting point: only the input may set controllers to work.
     sandbox.changes.clear();
 
     let mut deleted = Vec::new();
@@ -172,9 +174,9 @@ async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube
 
     if plan.failure.is_none() {
         let mut simulation = Simulation::new(&mut sandbox);
-        deleted
-            .into_iter()
-            .for_each(|(resource, live)| simulation.delete(resource, live));
+        for (resource, live) in deleted {
+            simulation.delete(resource, live);
+        }
         simulation.run(&mut plan);
     }
 
@@ -291,13 +293,11 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
             } else {
                 add_once(&mut plan.problems, format!("{needs} does not exist"));
                 if !sandbox.has_namespace(namespace) {
-                    sandbox.create(
-                        &Resource::NAMESPACE,
-                        "",
-                        json!({"metadata": {"name": namespace}}),
-                    )?;
+                    let object = json!({"metadata": {"name": namespace}});
+                    sandbox.create(&Resource::NAMESPACE, "", object)?;
                 }
             }
+
             if let (Some((resource, _)), None) = (known, &answer.live) {
                 return sandbox.create(resource, namespace, estimate.clone());
             }
@@ -305,7 +305,10 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         }
     };
 
-    if let Some((resource, kind)) = known.filter(|_| answer.changes() && !result.is_null()) {
+    if let Some((resource, kind)) = known
+        && answer.changes()
+        && !result.is_null()
+    {
         sandbox.check_quota(kind, answer.live.as_ref(), result)?;
         sandbox.put(resource, result.clone());
     }
@@ -325,55 +328,57 @@ async fn copy_cluster(
             .filter_map(|answer| Some((answer.resource.as_ref()?, &answer.given)))
     };
     let has_pods = changed().any(|(resource, _)| sandbox::WORKLOADS.contains(resource));
-    for namespace in
-        BTreeSet::from_iter(changed().map(|(_, object)| typed::metadata(object).namespace()))
-    {
+
+    let namespaces = changed().map(|(_, object)| typed::metadata(object).namespace());
+    for namespace in namespaces.collect::<BTreeSet<_>>() {
         if namespace.is_empty() {
             continue;
         }
+
         let quotas = match list(client, &Resource::RESOURCE_QUOTA.path(namespace)).await {
             Err(kube::Error::Api(status)) if status.code == 403 => Vec::new(),
             quotas => quotas?,
         };
         let is_limited = !quotas.is_empty()
             || changed().any(|(resource, _)| *resource == Resource::RESOURCE_QUOTA);
-        quotas
-            .into_iter()
-            .for_each(|quota| sandbox.put(&Resource::RESOURCE_QUOTA, quota));
+        for quota in quotas {
+            sandbox.put(&Resource::RESOURCE_QUOTA, quota);
+        }
+        if !is_limited {
+            continue;
+        }
+
+        // Quotas also count what the controllers of a workload create.
         let made = [
             Resource::POD,
             Resource::PERSISTENT_VOLUME_CLAIM,
             Resource::REPLICA_SET,
         ];
-        let own = changed()
-            .map(|(resource, _)| resource)
-            .chain(made.iter().filter(|_| has_pods));
-        for resource in
-            BTreeSet::from_iter(own.filter(|resource| is_limited && resource.namespaced))
-        {
-            sandbox.count(
-                resource,
-                namespace,
-                &list(client, &resource.path(namespace)).await?,
-            );
+        let mut counted: BTreeSet<_> = changed().map(|(resource, _)| resource).collect();
+        if has_pods {
+            counted.extend(&made);
+        }
+        for resource in counted.into_iter().filter(|resource| resource.namespaced) {
+            let objects = list(client, &resource.path(namespace)).await?;
+            sandbox.count(resource, namespace, &objects);
         }
     }
+
     if !has_pods {
         return Ok(());
     }
+
     for resource in sandbox::consulted() {
-        list(client, &resource.path(""))
-            .await?
-            .into_iter()
-            .for_each(|object| sandbox.put(&resource, object));
+        for object in list(client, &resource.path("")).await? {
+            sandbox.put(&resource, object);
+        }
     }
     for resource in sandbox::WORKLOADS.iter().chain(&sandbox::SURROUNDINGS) {
         // Not as trees of JSON values, which would take gigabytes for a large cluster's pods.
         let objects: Items<Untyped> = get(client, &resource.path("")).await?;
-        objects
-            .items
-            .into_iter()
-            .for_each(|object| sandbox.feed(resource, object));
+        for object in objects.items {
+            sandbox.feed(resource, object);
+        }
     }
     Ok(())
 }

@@ -38,7 +38,6 @@ pub enum Target {
 impl Target {
     pub const ALL: [Self; 4] = [Self::StoreCa, Self::EncryptionKey, Self::Ca, Self::TokenKey];
 
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::StoreCa => "store-ca",
@@ -95,42 +94,36 @@ pub struct Record {
 
 impl Record {
     /// Begins the rotation of these keys. `None` if there are none.
-    #[must_use]
     pub fn new(targets: &[Target], phase: Phase, is_forced: bool) -> Option<Self> {
         let (target, queue) = targets.split_first()?;
-        let (step, since_s, waiting) = (
-            crate::clock::new_uid(),
-            crate::clock::unix_s(),
-            String::new(),
-        );
         Some(Self {
             target: *target,
             queue: queue.to_vec(),
             phase,
-            step,
+            step: crate::clock::new_uid(),
             new: None,
-            since_s,
+            since_s: crate::clock::unix_s(),
             is_forced,
-            waiting,
+            waiting: String::new(),
         })
     }
 
     /// The keys that are still to be replaced.
-    #[must_use]
     pub fn targets(&self) -> Vec<Target> {
         [&[self.target], &self.queue[..]].concat()
     }
 
     fn at(&self, phase: Phase) -> Self {
-        let next = Self::new(&self.targets(), phase, self.is_forced).expect("there is a target");
-        Self {
-            new: self.new.clone().filter(|_| phase > Phase::Create),
-            ..next
+        let mut next =
+            Self::new(&self.targets(), phase, self.is_forced).expect("there is a target");
+        // Going back to `Create` abandons the new key.
+        if phase > Phase::Create {
+            next.new.clone_from(&self.new);
         }
+        next
     }
 
     /// The phase, in words.
-    #[must_use]
     pub fn doing(&self) -> String {
         let doing = match (self.phase, self.target) {
             (Phase::Check, _) => "checking the servers",

@@ -49,22 +49,19 @@ fn masked(value: &Value, old: &Value, path: &[&str]) -> Value {
     match value {
         _ if is_public(path) => value.clone(),
         Value::Null => Value::Null,
-        Value::Object(fields) => fields
-            .iter()
-            .map(|(key, field)| {
-                (
-                    key.clone(),
-                    masked(field, &old[key], &[path, &[key.as_str()]].concat()),
-                )
-            })
-            .collect(),
+        Value::Object(fields) => {
+            let mask = |(key, field): (&String, &Value)| {
+                let path = [path, &[key.as_str()]].concat();
+                (key.clone(), masked(field, &old[key], &path))
+            };
+            fields.iter().map(mask).collect()
+        }
         _ if old.is_null() || old == value => HIDDEN.into(),
         _ => CHANGED.into(),
     }
 }
 
 /// For a message about one Secret. `versions` are that Secret as given and as it is.
-#[must_use]
 pub fn redacted(message: &str, versions: &[&Value]) -> String {
     let message = without_span(&without_span(message, "{", '}'), "map[", ']');
     Values::of(versions.iter().copied()).hidden_in(&message)
@@ -98,14 +95,12 @@ impl Values {
 
     /// For messages about other objects. Leaves out short values, and those in the `public` text: a
     /// user named `postgres` must not hide the container of that name.
-    #[must_use]
     pub fn distinct<'a>(secrets: impl IntoIterator<Item = &'a Value>, public: String) -> Self {
         let mut forms = Self::of(secrets).forms;
         forms.retain(|form| form.len() >= DISTINCT_SIZE_MIN);
         Self { forms, public }
     }
 
-    #[must_use]
     pub fn hidden_in(&self, message: &str) -> String {
         let quoted = self
             .forms
@@ -169,7 +164,8 @@ fn forms(value: &str) -> Vec<String> {
 
 /// Only where it stands alone: a value such as `e` must not garble the message.
 fn without_word(message: &str, word: &str) -> String {
-    let (mut result, mut done) = (String::new(), 0);
+    let mut result = String::new();
+    let mut done = 0;
     for (at, _) in message.match_indices(word) {
         let end = at + word.len();
         let is_joined = message[..at].ends_with(char::is_alphanumeric)

@@ -31,6 +31,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::apiserver::api::{Api, Plugins};
 use crate::apiserver::audit::AuditLog;
+use crate::apiserver::authorizers::Chain;
 use crate::apiserver::bootstrap::Registration;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
@@ -99,7 +100,6 @@ pub struct ControlConfig {
 }
 
 impl ControlConfig {
-    #[must_use]
     pub fn new(listen: SocketAddr, data_dir: impl Into<PathBuf>) -> Self {
         Self {
             listen,
@@ -194,266 +194,315 @@ impl ControlPlane {
         storage: Storage,
         leadership: watch::Receiver<bool>,
     ) -> BoxFuture<'static, Result<Running, StartError>> {
+        let startup = Startup {
+            config,
+            enabled_plugins,
+            storage,
+            leadership,
+            tasks: Tasks::default(),
+            watchdog: Watchdog::default(),
+        };
+
         // An `async fn` is compiled in the crate that awaits it, which would get its own copy of
         // the API server.
-        Box::pin(Self::launch(config, enabled_plugins, storage, leadership))
+        Box::pin(startup.launch())
     }
+}
 
-    async fn launch(
-        config: ControlConfig,
-        enabled_plugins: Vec<String>,
-        storage: Storage,
-        leadership: watch::Receiver<bool>,
-    ) -> Result<Running, StartError> {
-        let listener = bind(config.listen).await?;
-        let listener_for_pods = OptionFuture::from(config.listen_for_pods.map(bind))
-            .await
-            .transpose()?;
-        let address = listener.local_addr().map_err(|source| StartError::Listen {
-            address: config.listen,
-            source,
-        })?;
-        let authorizers = authorizers::connect(&config.authorizers)
-            .await
-            .map_err(StartError::Authorizer)?;
-        let token_webhook =
-            OptionFuture::from(config.token_webhook.as_ref().map(TokenWebhookClient::open)).await;
-        let token_webhook = token_webhook
-            .transpose()
-            .map_err(StartError::TokenWebhook)?;
+/// What the steps of a start share.
+struct Startup {
+    config: ControlConfig,
+    enabled_plugins: Vec<String>,
+    storage: Storage,
+    leadership: watch::Receiver<bool>,
+    tasks: Tasks,
+    watchdog: Watchdog,
+}
+
+impl Startup {
+    async fn launch(self) -> Result<Running, StartError> {
+        // A busy port or a wrong file is reported before the wait for the store.
+        let config = &self.config;
+        let (listeners, address) = self.bind_listeners().await?;
+        let (authorizers, token_webhook) = self.open_webhooks().await?;
         for warning in &config.admission.warnings {
             tracing::warn!("admission configuration: {warning}");
         }
-        let advertised = advertised(&config, address);
-        let (tasks, watchdog) = (Tasks::default(), Watchdog::default());
-        let shutdown = &tasks.shutdown;
 
-        let folder = config.data_dir.join("pki");
-        let pki =
-            Arc::new(bootstrap::open_pki(&storage, &folder, config.certificate_lifetime).await?);
-        let (hostnames, addresses) = certificate_names(&config, &advertised);
-        let shared_addresses = addresses
-            .iter()
-            .copied()
-            .filter(|address| *address != config.address)
-            .collect();
-        let given_tls = config.given_tls.clone();
-        let tls = Arc::new(CurrentTls::new(pki.clone(), move |pki| match &given_tls {
-            Some(given) => pki.given_api_tls(given),
-            None => pki.api_tls(hostnames.clone(), addresses.clone()),
-        })?);
-        let key_settings = crate::rotation::Settings {
-            folder: config.data_dir.join("pki"),
-            given: config.encryption.clone(),
-            member: config.member.clone(),
-            peer_certificate_lifetime: config.admits_servers.then_some(config.certificate_lifetime),
-        };
-        let keys = Follower::start(key_settings, storage.clone(), pki.clone()).await?;
+        // The watch caches need the encryption keys, so those come before the API.
+        let advertised = advertised(config, address);
+        let pki = self.open_pki().await?;
+        let tls = self.serving_tls(&pki, &advertised)?;
+        let keys = self.load_keys(&pki).await?;
+        let api = self.start_api();
 
-        let pod_security = config.admission.pod_security.clone();
-        let api = Api::new(
-            storage.clone(),
-            config.ranges.clone(),
-            pod_security,
-            Plugins::new(&enabled_plugins, &config.disabled_plugins),
-            history_size_max(&config),
-            config.history_retention,
-            tasks.clone(),
-        );
-        let disabled = config.controllers.disabled.clone();
-        if disabled.contains(Part::Metrics) {
-            api.caches().hide_metrics();
-        }
-        tasks.spawn_essential(
-            "history",
-            api.journal().clone().trim_history(shutdown.clone()),
-        );
-        tasks.spawn_essential(
-            "history watch",
-            api.journal().clone().follow_history(shutdown.clone()),
-        );
-        let server_keys = config.admits_servers.then_some(folder);
-        let encryption = crate::storage::encryption::digest(config.encryption.as_ref());
-        let join = JoinConfig {
-            pki: pki.clone(),
-            server_keys,
-            shared_addresses,
-            encryption,
-            unstarted: Default::default(),
-        };
         let access = Access::new(
-            join,
+            self.join_config(&pki, &advertised),
             &config.providers,
             config.anonymous.clone(),
             token_webhook,
             authorizers,
             config.audit.clone(),
         )?;
-        let pace = Announcer::new(config.member.clone());
-        let http = HttpServer::new(
-            api.clone(),
-            access,
-            watchdog.clone(),
-            pace.clone(),
-            shutdown.clone(),
-        );
-        let pace = pace.run(
-            storage.clone(),
-            leadership.clone(),
-            config.stretches_heartbeats,
-            shutdown.clone(),
-        );
-        tasks.spawn_essential("pace of heartbeats", pace);
-        let server = http.clone();
-        let clients =
-            ClientFactory::new(move |name| server.in_process_client(user::component(name)));
+        let http = self.start_http(&api, access).await;
+        for listener in listeners {
+            let serving = http.clone().serve(listener, tls.clone(), self.shutdown());
+            self.tasks.spawn_essential("listener", serving);
+        }
+
+        self.start_maintenance(&api, keys);
+        let first = advertised.first().copied().unwrap_or(address);
+        let registration = self.bootstrap(api, &pki, first);
+        let clients = self.start_controllers(&http, &pki);
+        tracing::info!(%address, "serving the Kubernetes API");
+
         // An embedding program holds the CA key anyway, so full access gives nothing away.
         let groups = vec![MASTERS.to_owned(), AUTHENTICATED.to_owned()];
-        let client = http.in_process_client(User::new("kontiki:embedder", groups));
-        tasks.spawn_essential(
-            "revocations",
-            http.revocations()
-                .load(storage.clone(), shutdown.clone())
-                .await,
+        Ok(Running {
+            address,
+            api_address: config.api_address,
+            registration,
+            pki,
+            client: http.in_process_client(User::new("kontiki:embedder", groups)),
+            clients,
+            http,
+            member: config.member.as_ref().map(|member| member.id()),
+            tasks: self.tasks,
+        })
+    }
+
+    /// Also returns the address of the main listener.
+    async fn bind_listeners(&self) -> Result<(Vec<TcpListener>, SocketAddr), StartError> {
+        let address = self.config.listen;
+        let mut listeners = vec![bind(address).await?];
+        if let Some(for_pods) = self.config.listen_for_pods {
+            listeners.push(bind(for_pods).await?);
+        }
+
+        let bound = listeners[0].local_addr();
+        let bound = bound.map_err(|source| StartError::Listen { address, source })?;
+        Ok((listeners, bound))
+    }
+
+    async fn open_webhooks(&self) -> Result<(Chain, Option<TokenWebhookClient>), StartError> {
+        let chain = authorizers::connect(&self.config.authorizers).await;
+        let chain = chain.map_err(StartError::Authorizer)?;
+
+        let settings = self.config.token_webhook.as_ref();
+        let tokens = OptionFuture::from(settings.map(TokenWebhookClient::open)).await;
+        Ok((chain, tokens.transpose().map_err(StartError::TokenWebhook)?))
+    }
+
+    async fn open_pki(&self) -> Result<Arc<ClusterPki>, PkiError> {
+        let lifetime = self.config.certificate_lifetime;
+        let pki = bootstrap::open_pki(&self.storage, &self.pki_folder(), lifetime).await?;
+        Ok(Arc::new(pki))
+    }
+
+    fn serving_tls(
+        &self,
+        pki: &Arc<ClusterPki>,
+        advertised: &[SocketAddr],
+    ) -> Result<Arc<CurrentTls<rustls::ServerConfig>>, PkiError> {
+        let (hostnames, addresses) = certificate_names(&self.config, advertised);
+        let given = self.config.given_tls.clone();
+        let tls = CurrentTls::new(pki.clone(), move |pki| match &given {
+            Some(given) => pki.given_api_tls(given),
+            None => pki.api_tls(hostnames.clone(), addresses.clone()),
+        });
+        tls.map(Arc::new)
+    }
+
+    async fn load_keys(&self, pki: &Arc<ClusterPki>) -> Result<Follower, PkiError> {
+        let config = &self.config;
+        let settings = crate::rotation::Settings {
+            folder: self.pki_folder(),
+            given: config.encryption.clone(),
+            member: config.member.clone(),
+            peer_certificate_lifetime: config.admits_servers.then_some(config.certificate_lifetime),
+        };
+        Follower::start(settings, self.storage.clone(), pki.clone()).await
+    }
+
+    /// Starts the watch caches and the history.
+    fn start_api(&self) -> Api {
+        let Self { config, tasks, .. } = self;
+        let api = Api::new(
+            self.storage.clone(),
+            config.ranges.clone(),
+            config.admission.pod_security.clone(),
+            Plugins::new(&self.enabled_plugins, &config.disabled_plugins),
+            history_size_max(config),
+            config.history_retention,
+            tasks.clone(),
         );
-        let identity = http
-            .identity()
-            .load(api.clone(), config.data_dir.clone(), shutdown.clone())
-            .await;
-        tasks.spawn_essential("identity", identity);
+        if config.controllers.disabled.contains(Part::Metrics) {
+            api.caches().hide_metrics();
+        }
+
+        let journal = || api.journal().clone();
+        tasks.spawn_essential("history", journal().trim_history(self.shutdown()));
+        tasks.spawn_essential("history watch", journal().follow_history(self.shutdown()));
+        api
+    }
+
+    fn join_config(&self, pki: &Arc<ClusterPki>, advertised: &[SocketAddr]) -> JoinConfig {
+        let (_, mut shared_addresses) = certificate_names(&self.config, advertised);
+        shared_addresses.retain(|address| *address != self.config.address);
+
+        JoinConfig {
+            pki: pki.clone(),
+            server_keys: self.config.admits_servers.then(|| self.pki_folder()),
+            shared_addresses,
+            encryption: crate::storage::encryption::digest(self.config.encryption.as_ref()),
+            unstarted: Default::default(),
+        }
+    }
+
+    /// Returns a server that is ready to listen: it knows which certificates are revoked.
+    async fn start_http(&self, api: &Api, access: Access) -> HttpServer {
+        let Self { config, tasks, .. } = self;
+        let pace = Announcer::new(config.member.clone());
+        let watchdog = self.watchdog.clone();
+        let http = HttpServer::new(api.clone(), access, watchdog, pace.clone(), self.shutdown());
+        let pace = pace.run(
+            self.storage.clone(),
+            self.leadership.clone(),
+            config.stretches_heartbeats,
+            self.shutdown(),
+        );
+        tasks.spawn_essential("pace of heartbeats", pace);
+
+        let storage = self.storage.clone();
+        let revocations = http.revocations().load(storage, self.shutdown());
+        tasks.spawn_essential("revocations", revocations.await);
+
+        let data_dir = config.data_dir.clone();
+        let identity = http.identity().load(api.clone(), data_dir, self.shutdown());
+        tasks.spawn_essential("identity", identity.await);
+
         tasks.spawn_essential("availability", http.aggregator().watch_availability());
-        for listener in [listener].into_iter().chain(listener_for_pods) {
-            tasks.spawn_essential(
-                "listener",
-                http.clone().serve(listener, tls.clone(), shutdown.clone()),
-            );
-        }
-        tasks.spawn_essential(
-            "keys",
-            keys.run(api.clone(), leadership.clone(), shutdown.clone()),
-        );
-        tasks.spawn_essential(
-            "definitions",
-            definitions::follow(api.clone(), leadership.clone(), shutdown.clone()),
-        );
-        let first = advertised.first().copied().unwrap_or(address);
-        tasks.spawn(
-            "default roles",
-            bootstrap::create_roles(api.clone(), shutdown.clone()),
-        );
-        tasks.spawn(
-            "built-in APIServices",
-            bootstrap::create_api_services(api.clone(), shutdown.clone()),
-        );
+        http
+    }
+
+    /// Starts the tasks that run on every server, and of which the leader's do more.
+    fn start_maintenance(&self, api: &Api, keys: Follower) {
+        let Self { storage, tasks, .. } = self;
+        let leadership = || self.leadership.clone();
+
+        let keys = keys.run(api.clone(), leadership(), self.shutdown());
+        let definitions = definitions::follow(api.clone(), leadership(), self.shutdown());
+        let compaction = compaction::run(storage.clone(), leadership(), self.shutdown());
+        let collection = revocation::collect(storage.clone(), leadership(), self.shutdown());
+
+        tasks.spawn_essential("keys", keys);
+        tasks.spawn_essential("definitions", definitions);
+        tasks.spawn_essential("compaction", compaction);
+        tasks.spawn_essential("expired certificates", collection);
+    }
+
+    /// Starts creating the objects that every cluster has, and registers this server's `address`.
+    fn bootstrap(&self, api: Api, pki: &ClusterPki, address: SocketAddr) -> Registration {
+        let Self { config, tasks, .. } = self;
+        let disabled = &config.controllers.disabled;
+
+        let roles = bootstrap::create_roles(api.clone(), self.shutdown());
+        tasks.spawn("default roles", roles);
+        let api_services = bootstrap::create_api_services(api.clone(), self.shutdown());
+        tasks.spawn("built-in APIServices", api_services);
+        // Without controllers, nothing would act on their objects.
         if config.run_controllers {
-            // Without controllers, nothing would act on their objects.
-            tasks.spawn(
-                "default classes",
-                bootstrap::create_classes(api.clone(), disabled.clone(), shutdown.clone()),
-            );
+            let classes = bootstrap::create_classes(api.clone(), disabled.clone(), self.shutdown());
+            tasks.spawn("default classes", classes);
         }
-        let named = config
-            .advertise_name
-            .as_ref()
-            .map(|name| format!("{name}:{}", first.port()));
+
+        let name = config.advertise_name.as_ref();
         let registration = Registration {
             api,
-            address: first,
-            named,
+            address,
+            named: name.map(|name| format!("{name}:{}", address.port())),
             withdrawn: CancellationToken::new(),
         };
         let objects = bootstrap::maintain_cluster_objects(
             registration.clone(),
             pki.ca_pem().to_owned(),
-            disabled,
-            shutdown.clone(),
+            disabled.clone(),
+            self.shutdown(),
         );
         tasks.spawn_essential("cluster objects", objects);
-        tasks.spawn_essential(
-            "compaction",
-            compaction::run(storage.clone(), leadership.clone(), shutdown.clone()),
-        );
-        let collection = revocation::collect(storage.clone(), leadership.clone(), shutdown.clone());
-        tasks.spawn_essential("expired certificates", collection);
-        let (member, api_address) = (
-            config.member.as_ref().map(|member| member.id()),
-            config.api_address,
-        );
+        registration
+    }
 
-        let (mut config, revocations) = (config, http.revocations().clone());
+    /// Returns the clients that the controllers use.
+    fn start_controllers(&self, http: &HttpServer, pki: &Arc<ClusterPki>) -> ClientFactory {
+        let server = http.clone();
+        let clients =
+            ClientFactory::new(move |name| server.in_process_client(user::component(name)));
+
+        let mut config = self.config.clone();
+        let revocations = http.revocations().clone();
         config.controllers.signer =
             Some(pki.signer_with_epochs(move |node| revocations.epoch(node)));
+
         let leading = run_while_leading(
             config,
             pki.clone(),
             clients.clone(),
-            storage,
-            leadership,
-            watchdog,
-            shutdown.clone(),
+            self.storage.clone(),
+            self.leadership.clone(),
+            self.watchdog.clone(),
+            self.shutdown(),
         );
-        tasks.spawn_essential("controllers and scheduler", leading);
-        tracing::info!(%address, "serving the Kubernetes API");
-        Ok(Running {
-            address,
-            api_address,
-            registration,
-            pki,
-            client,
-            clients,
-            http,
-            member,
-            tasks,
-        })
+        self.tasks
+            .spawn_essential("controllers and scheduler", leading);
+        clients
+    }
+
+    fn pki_folder(&self) -> PathBuf {
+        self.config.data_dir.join("pki")
+    }
+
+    fn shutdown(&self) -> CancellationToken {
+        self.tasks.shutdown.clone()
     }
 }
 
 impl Running {
     /// Address of the HTTPS listener.
-    #[must_use]
     pub fn address(&self) -> SocketAddr {
         self.address
     }
 
     /// The address that other machines use.
-    #[must_use]
     pub fn advertised(&self) -> SocketAddr {
         self.registration.address
     }
 
     /// [`ControlConfig::api_address`], with the API's port.
-    #[must_use]
     pub fn api_address(&self) -> Option<SocketAddr> {
         self.api_address
             .map(|address| (address, self.address.port()).into())
     }
 
     /// The URL that other machines use.
-    #[must_use]
     pub fn url(&self) -> String {
-        format!(
-            "https://{}",
-            self.registration
-                .named
-                .clone()
-                .unwrap_or_else(|| self.advertised().to_string())
-        )
+        match &self.registration.named {
+            Some(named) => format!("https://{named}"),
+            None => format!("https://{}", self.advertised()),
+        }
     }
 
     /// An in-process client with full access, for embedding programs and tests. The control plane
     /// itself does not use it.
-    #[must_use]
     pub fn client(&self) -> kube::Client {
         self.client.clone()
     }
 
     /// In-process clients for controllers and scheduler, each with the rights of its role.
-    #[must_use]
     pub fn clients(&self) -> ClientFactory {
         self.clients.clone()
     }
 
-    #[must_use]
     pub fn pki(&self) -> &ClusterPki {
         &self.pki
     }
@@ -481,7 +530,6 @@ impl Running {
 
     /// Why this server cannot decrypt objects: one reason for each such resource that has been
     /// read.
-    #[must_use]
     pub fn undecryptable(&self) -> Vec<String> {
         self.registration.api.undecryptable()
     }
@@ -532,6 +580,7 @@ fn advertised(config: &ControlConfig, bound: SocketAddr) -> Vec<SocketAddr> {
     if !config.advertise.is_empty() {
         return config.advertise.clone();
     }
+
     // 0.0.0.0 is not routable.
     let ip = if bound.ip().is_unspecified() {
         config.address
@@ -555,6 +604,7 @@ fn certificate_names(
         bootstrap::kubernetes_service_ip(&config.ranges),
     ]);
     addresses.extend(config.api_address.map(IpAddr::from));
+
     let mut hostnames = Vec::new();
     for name in &config.names {
         match name.parse() {
@@ -583,7 +633,9 @@ async fn run_while_leading(
                 return shutdown.cancelled().await;
             },
         }
+
         let term = shutdown.child_token();
+        // Subscribe before reading, so that no change is missed.
         let mut authorities = pki.ca_changes();
         pki.ca_pem().clone_into(&mut controllers.root_ca_pem);
         controllers.steady_revision = config
@@ -591,6 +643,7 @@ async fn run_while_leading(
             .as_ref()
             .and_then(|member| member.steady_revision());
         let mut restores = storage.restores().subscribe();
+
         let work = async {
             if config.run_controllers {
                 kontiki_controllers::lead(&clients, &controllers, &watchdog, &term).await;
@@ -606,6 +659,7 @@ async fn run_while_leading(
                 Ok(()) = authorities.changed() => term.cancel(),
             }
         };
+
         tracing::info!("became leader, starting controllers and scheduler");
         tokio::join!(work, watch_leadership);
         tracing::info!("no longer leader, stopped controllers and scheduler");

@@ -28,7 +28,7 @@ use tonic::codegen::StdError;
 use tonic::transport::ClientTlsConfig;
 
 use self::encryption::Encryption;
-use self::endpoints::{Endpoints, keep_alive_call, range_call, transport, txn_call};
+use self::endpoints::{Endpoints, keep_alive_call, transport};
 pub use self::endpoints::{StoreService, Transport, TransportError};
 pub use self::failure::StoreFailure;
 pub use self::watch::{StorePosition, StoreWatch, WatchBatch, WatchError};
@@ -219,13 +219,12 @@ impl Storage {
     }
 
     fn from_endpoints(endpoints: Endpoints) -> Self {
-        let (shared_leases, encryption, restores) = Default::default();
         Self {
             inner: Arc::new(Inner {
                 endpoints,
-                shared_leases,
-                encryption,
-                restores,
+                shared_leases: Mutex::default(),
+                encryption: Encryption::default(),
+                restores: Default::default(),
             }),
         }
     }
@@ -236,13 +235,11 @@ impl Storage {
     }
 
     /// A plain client of the current endpoint.
-    #[must_use]
     pub fn kv(&self) -> KvClient<Transport> {
         self.inner.endpoints.current().1.kv.clone()
     }
 
     /// A membership client of the current endpoint.
-    #[must_use]
     pub fn cluster(&self) -> ClusterClient<Transport> {
         self.inner.endpoints.current().1.cluster.clone()
     }
@@ -253,11 +250,7 @@ impl Storage {
             key: key.into(),
             ..Default::default()
         };
-        let (response, _) = self
-            .inner
-            .endpoints
-            .call(|e| range_call(e, request.clone()))
-            .await?;
+        let response = self.inner.endpoints.range(&request).await?;
         let revision = header_revision(response.header.as_ref());
         Ok((response.kvs.into_iter().next().map(stored), revision))
     }
@@ -283,11 +276,8 @@ impl Storage {
             revision,
             ..Default::default()
         };
-        let (response, _) = self
-            .inner
-            .endpoints
-            .call(|e| range_call(e, request.clone()))
-            .await?;
+        let response = self.inner.endpoints.range(&request).await?;
+
         let remaining =
             response.count - i64::try_from(response.kvs.len()).expect("a page's length fits");
         let revision = header_revision(response.header.as_ref());
@@ -356,16 +346,13 @@ impl Storage {
         let success = values.into_iter().map(|entry| pb::RequestOp {
             request: Some(Op::RequestPut(put(entry))),
         });
+
         let txn = pb::TxnRequest {
             compare,
             success: success.collect(),
             failure: Vec::new(),
         };
-        self.inner
-            .endpoints
-            .call(|e| txn_call(e, txn.clone()))
-            .await
-            .map(drop)
+        self.inner.endpoints.txn(&txn).await.map(drop)
     }
 
     /// Stores `value`, or deletes `key` without one.
@@ -382,6 +369,7 @@ impl Storage {
         } else {
             0
         };
+
         let mut compare = vec![mod_revision_is(key.clone(), expected)];
         compare.extend(preconditions.iter().filter_map(Precondition::compare));
         let op = match &value {
@@ -396,10 +384,12 @@ impl Storage {
                 ..Default::default()
             }),
         };
+        // If a comparison fails, the key's state tells a conflict from a failed precondition.
         let read = Op::RequestRange(pb::RangeRequest {
             key: key.clone(),
             ..Default::default()
         });
+
         let writes =
             std::iter::once(op).chain(preconditions.iter().filter_map(Precondition::effect));
         let txn = pb::TxnRequest {
@@ -411,11 +401,8 @@ impl Storage {
                 request: Some(read),
             }],
         };
-        let (response, tries) = self
-            .inner
-            .endpoints
-            .call(|e| txn_call(e, txn.clone()))
-            .await?;
+
+        let (response, tries) = self.inner.endpoints.txn(&txn).await?;
         Ok(outcome(response, value.as_ref(), expected, tries))
     }
 
@@ -435,6 +422,8 @@ impl Storage {
                 return Ok(lease.id);
             }
         }
+
+        // The last key that joins the lease must still get its whole TTL.
         let granted = ttl_s + i64::try_from(reuse.as_secs()).expect("at most 60");
         let request = pb::LeaseGrantRequest {
             ttl: granted,
@@ -445,6 +434,7 @@ impl Storage {
             .endpoints
             .call(|mut e| Box::pin(async move { e.lease.lease_grant(request).await }))
             .await?;
+
         if reuse > Duration::ZERO {
             self.inner.shared_leases.lock().push(SharedLease {
                 ttl_s,
@@ -462,11 +452,7 @@ impl Storage {
             key: key.into(),
             ..Default::default()
         };
-        let (found, _) = self
-            .inner
-            .endpoints
-            .call(|e| range_call(e, request.clone()))
-            .await?;
+        let found = self.inner.endpoints.range(&request).await?;
         let Some(id) = found.kvs.first().map(|kv| kv.lease).filter(|id| *id != 0) else {
             return Ok(false);
         };
@@ -506,12 +492,7 @@ impl Storage {
             range_end: prefix_end(prefix.as_bytes()),
             ..Default::default()
         };
-        let (found, _) = self
-            .inner
-            .endpoints
-            .call(|e| range_call(e, request.clone()))
-            .await?;
-        Ok(found.kvs)
+        Ok(self.inner.endpoints.range(&request).await?.kvs)
     }
 
     /// Compacts the history before `revision`.
@@ -595,6 +576,7 @@ fn outcome(
     if response.succeeded {
         return Written::Done(revision);
     }
+
     let present = response
         .responses
         .into_iter()
@@ -604,6 +586,7 @@ fn outcome(
             }
             _ => None,
         });
+
     if tries > 1 {
         match (&present, value) {
             (Some(present), Some(value)) if present.value == *value => {
@@ -613,6 +596,8 @@ fn outcome(
             _ => {}
         }
     }
+
+    // If the key itself is as expected, another comparison has failed.
     match &present {
         Some(present) if present.mod_revision == expected => Written::PreconditionFailed,
         None if expected == 0 => Written::PreconditionFailed,
@@ -643,7 +628,6 @@ fn header_revision(header: Option<&pb::ResponseHeader>) -> i64 {
 }
 
 /// The end of the range of keys with `prefix`.
-#[must_use]
 pub fn prefix_end(prefix: &[u8]) -> Bytes {
     let mut end = prefix.to_vec();
     while let Some(last) = end.pop() {
@@ -652,6 +636,7 @@ pub fn prefix_end(prefix: &[u8]) -> Bytes {
             return end.into();
         }
     }
+    // To etcd, a range that ends at the zero byte has no end.
     Bytes::from_static(&[0])
 }
 

@@ -97,13 +97,11 @@ impl ObjectKey<'_> {
 }
 
 /// A core kind that the API server itself depends on.
-#[must_use]
 pub(crate) fn core_kind(resource: &str) -> &'static Arc<Kind> {
     kind("", resource)
 }
 
 impl Api {
-    #[must_use]
     pub(crate) fn new(
         storage: Storage,
         ranges: Ranges,
@@ -123,7 +121,6 @@ impl Api {
             newest_record: next_record::NewestRecord::default(),
         });
 
-        let (fences, recent_writes) = Default::default();
         let inner = Inner {
             storage,
             converter,
@@ -131,25 +128,22 @@ impl Api {
             admission,
             journal,
             ranges,
-            fences,
-            recent_writes,
+            fences: fence::Fences::default(),
+            recent_writes: optimistic::RecentWrites::default(),
         };
         Self {
             inner: Arc::new(inner),
         }
     }
 
-    #[must_use]
     pub(crate) fn caches(&self) -> &Caches {
         &self.inner.caches
     }
 
-    #[must_use]
     pub(crate) fn admission(&self) -> &Admission {
         &self.inner.admission
     }
 
-    #[must_use]
     pub(crate) fn journal(&self) -> &Arc<Journal> {
         &self.inner.journal
     }
@@ -160,17 +154,14 @@ impl Api {
     }
 
     /// Short for [`Caches::catalog`].
-    #[must_use]
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.inner.caches.catalog()
     }
 
-    #[must_use]
     pub(crate) fn storage(&self) -> &Storage {
         &self.inner.storage
     }
 
-    #[must_use]
     pub(crate) fn ranges(&self) -> &Ranges {
         &self.inner.ranges
     }
@@ -187,6 +178,7 @@ impl Api {
                 None => return Err(key.not_found()),
             }
         }
+
         Ok(self.read(key).await?.0)
     }
 
@@ -199,6 +191,7 @@ impl Api {
             .caches
             .open_cache(key.kind)
             .and_then(|cache| cache.get(&key.cache_key()));
+
         match entry.filter(|entry| entry.revision == stored.mod_revision) {
             Some(entry) => Ok(entry.json.clone()),
             None => Ok(serde_json::to_vec(&self.decode(key, &stored).await?)
@@ -269,6 +262,7 @@ impl Api {
             namespace: None,
             name: namespace,
         };
+
         let cache = self.inner.caches.cache(kind);
         let cached = if fresh { None } else { cache.get(namespace) };
         let (object, revision) = match cached {
@@ -279,14 +273,12 @@ impl Api {
                 Err(error) => return Err(error),
             },
         };
-        let state = NamespaceState::of(&object);
-        Ok((
-            state,
-            Some(Precondition::At {
-                key: key.storage_key().into(),
-                mod_revision: revision,
-            }),
-        ))
+
+        let unchanged = Precondition::At {
+            key: key.storage_key().into(),
+            mod_revision: revision,
+        };
+        Ok((NamespaceState::of(&object), Some(unchanged)))
     }
 
     /// An object of a core kind, as the watch cache has it.

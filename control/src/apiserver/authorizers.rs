@@ -71,6 +71,7 @@ impl WebhookClient {
         if !self.settings.matches(review)? {
             return Ok(None);
         }
+
         let body = review.to_string().into_bytes();
         let key: [u8; 32] = Sha256::digest(&body).into();
         if let Some(Cached { verdict, at }) = self.cache.lock().get(&key)
@@ -78,8 +79,10 @@ impl WebhookClient {
         {
             return Ok(verdict.clone());
         }
+
         let response = self.webhook.post(&body, self.settings.timeout.0).await?;
         let verdict = chain::verdict(&response);
+
         let mut cache = self.cache.lock();
         if cache.len() >= limits::CACHED_VERDICTS_MAX {
             cache.clear();

@@ -66,7 +66,6 @@ pub(crate) async fn open_pki(
 }
 
 /// Cluster IP of `default/kubernetes`, the first in the range.
-#[must_use]
 pub(crate) fn kubernetes_service_ip(ranges: &Ranges) -> IpAddr {
     ranges.services.ipv4.nth(1)
 }
@@ -111,6 +110,7 @@ async fn create_objects(
         let namespace = json!({"metadata": {"name": name}});
         create_if_absent(api, core_kind("namespaces"), None, namespace).await?;
     }
+
     let service = json!({
         "metadata": {
             "name": "kubernetes", "namespace": "default",
@@ -126,16 +126,14 @@ async fn create_objects(
         create_dns_service(api).await?;
     }
     create_service_cidr(api).await?;
+
     for (name, value) in priority_class::SYSTEM_CLASSES {
         let class = json!({"metadata": {"name": name}, "value": value});
-        create_if_absent(
-            api,
-            kind("scheduling.k8s.io", "priorityclasses"),
-            None,
-            class,
-        )
-        .await?;
+        let classes = kind("scheduling.k8s.io", "priorityclasses");
+        create_if_absent(api, classes, None, class).await?;
     }
+
+    // Aggregated API servers read here how to authenticate the requests that we forward.
     let authentication = json!({
         "metadata": {"name": "extension-apiserver-authentication", "namespace": "kube-system"},
         "data": {
@@ -147,13 +145,8 @@ async fn create_objects(
             "requestheader-extra-headers-prefix": "[\"X-Remote-Extra-\"]",
         },
     });
-    create_if_absent(
-        api,
-        core_kind("configmaps"),
-        Some("kube-system"),
-        authentication,
-    )
-    .await
+    let config_maps = core_kind("configmaps");
+    create_if_absent(api, config_maps, Some("kube-system"), authentication).await
 }
 
 /// Creates the default StorageClass and IngressClass in a new cluster.
@@ -167,6 +160,7 @@ pub(crate) async fn create_classes(api: Api, disabled: Disabled, shutdown: Cance
         }
         Ok::<_, ApiError>(())
     };
+
     let work = async {
         while let Err(error) = create().await {
             tracing::debug!(%error, "cannot create the default classes yet, retrying");
@@ -180,6 +174,7 @@ async fn create_storage_class(api: &Api) -> Result<(), ApiError> {
     if api.storage().get(HAS_STORAGE_CLASS).await?.0.is_some() {
         return Ok(());
     }
+
     let class = json!({
         "metadata": {"name": "local-path", "annotations": {storage_class::DEFAULT_ANNOTATION: "true"}},
         "provisioner": LOCAL_PROVISIONER,
@@ -195,6 +190,7 @@ async fn create_ingress_class(api: &Api) -> Result<(), ApiError> {
     if api.storage().get(HAS_INGRESS_CLASS).await?.0.is_some() {
         return Ok(());
     }
+
     let kind = kind("networking.k8s.io", "ingressclasses");
     let classes = api.cache(kind);
     classes.wait_for_latest().await?;
@@ -202,6 +198,7 @@ async fn create_ingress_class(api: &Api) -> Result<(), ApiError> {
     let has_default = classes.all().iter().any(|class| {
         class.object()["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true"
     });
+
     let class = json!({
         "metadata": {
             "name": ingress::CLASS, "annotations": {ingress_class::DEFAULT_ANNOTATION: (!has_default).to_string()},
@@ -225,19 +222,14 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
             "ports": [{"name": "dns", "protocol": "UDP", "port": 53}, {"name": "dns-tcp", "protocol": "TCP", "port": 53}],
         },
     });
-    match create_if_absent(
-        api,
-        core_kind("services"),
-        Some("kube-system"),
-        service.clone(),
-    )
-    .await
-    {
+
+    let services = core_kind("services");
+    match create_if_absent(api, services, Some("kube-system"), service.clone()).await {
         // Another Service has the address, or the range is too small. Agents find the Service by
         // its name.
         Err(error) if error.code == 422 => {
             service["spec"]["clusterIP"] = "".into();
-            create_if_absent(api, core_kind("services"), Some("kube-system"), service).await
+            create_if_absent(api, services, Some("kube-system"), service).await
         }
         result => result,
     }
@@ -246,14 +238,15 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
 /// Publishes the range of cluster IPs.
 async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
     let kind = kind("networking.k8s.io", "servicecidrs");
-    let cidrs = Vec::from_iter(api.ranges().services.iter().map(|range| range.to_string()));
-    create_if_absent(
-        api,
-        kind,
-        None,
-        json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}}),
-    )
-    .await?;
+    let cidrs: Vec<_> = api
+        .ranges()
+        .services
+        .iter()
+        .map(|range| range.to_string())
+        .collect();
+    let cidr = json!({"metadata": {"name": "kubernetes"}, "spec": {"cidrs": cidrs}});
+    create_if_absent(api, kind, None, cidr).await?;
+
     let set_ready = |old: &Value, ctx: &Context| {
         let mut new = old.clone();
         if items(old, "/status/conditions").is_empty() {
@@ -293,6 +286,7 @@ pub(crate) async fn create_roles(api: Api, shutdown: CancellationToken) {
 async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
     // Authorization reads the same caches, so they have to know all roles before and after.
     api.caches().wait_for_policy().await?;
+
     let options = WriteOptions::of(system());
     let create = |each: defaults::Default| {
         let options = &options;
@@ -306,6 +300,7 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
             if api.cache(kind).get(&key).is_some() {
                 return Ok(());
             }
+
             match api
                 .create(kind, each.namespace.as_deref(), each.object, options)
                 .await
@@ -315,6 +310,7 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
             }
         }
     };
+
     futures::stream::iter(defaults::objects())
         .map(create)
         .buffered(ROLES_AT_ONCE)
@@ -350,11 +346,13 @@ async fn create_if_absent(
         namespace,
         name: object["metadata"]["name"].as_str().unwrap_or_default(),
     };
+
     // Read first: creating an existing Service fails because of its cluster IP, not its name.
     match api.get(key, false).await {
         Err(error) if error.code == 404 => {}
         found => return found.map(drop),
     }
+
     match api
         .create(kind, namespace, object, &WriteOptions::of(system()))
         .await

@@ -52,6 +52,7 @@ impl Schedule {
         if self.samples.len() <= SAMPLES as usize {
             return None;
         }
+
         let old = self.samples.pop_front();
         if !leads || self.pause > 0 {
             return None;

@@ -39,7 +39,6 @@ impl Converter {
         let _ = self.webhooks.set(webhooks);
     }
 
-    #[must_use]
     pub(crate) fn webhooks(&self) -> Option<&Arc<dyn Webhooks>> {
         self.webhooks.get()
     }
@@ -57,14 +56,11 @@ impl Converter {
         let Some(mut object) = parse(&plain) else {
             return Ok(None);
         };
+
         if let Some(webhook) = webhook(kind) {
-            self.convert(
-                kind,
-                webhook,
-                &kind.api_version(),
-                std::slice::from_mut(&mut object),
-            )
-            .await?;
+            let objects = std::slice::from_mut(&mut object);
+            self.convert(kind, webhook, &kind.api_version(), objects)
+                .await?;
         }
         Ok(Some(complete(kind, object, stored.mod_revision)))
     }
@@ -89,13 +85,13 @@ impl Converter {
         kind: &Kind,
         stored: &[Stored],
     ) -> Result<Vec<Option<Entry>>, StoreFailure> {
-        let plain = Vec::from_iter(
-            stored
-                .iter()
-                .map(|stored| self.encryption.open(kind, stored).ok()),
-        );
+        let plain: Vec<_> = stored
+            .iter()
+            .map(|stored| self.encryption.open(kind, stored).ok())
+            .collect();
         // A missing key is logged once, not for each object.
         let texts = plain.iter().map(Option::as_deref);
+
         let Some(webhook) = webhook(kind) else {
             let entry = |(stored, plain): (&Stored, Option<&[u8]>)| {
                 let plain = plain?;
@@ -104,8 +100,10 @@ impl Converter {
             };
             return Ok(stored.iter().zip(texts).map(entry).collect());
         };
-        let mut objects =
-            Vec::from_iter(texts.map(|plain| plain.and_then(parse).unwrap_or_default()));
+
+        let mut objects: Vec<Value> = texts
+            .map(|plain| plain.and_then(parse).unwrap_or_default())
+            .collect();
         self.convert(kind, webhook, &kind.api_version(), &mut objects)
             .await?;
         let entry = |(at, object): (usize, Value)| {
@@ -118,7 +116,6 @@ impl Converter {
 
     /// Whether an object is stored with a key, or in an API version, with which its kind is no
     /// longer written.
-    #[must_use]
     pub(crate) fn is_outdated(&self, kind: &Kind, stored: &Stored) -> bool {
         let object = || parse(&self.encryption.open(kind, stored).ok()?);
         let current = kind
@@ -143,15 +140,12 @@ impl Converter {
         else {
             return Ok(encode(kind, object));
         };
+
         let mut object = object.clone();
         set_meta(&mut object, "resourceVersion", None);
-        self.convert(
-            kind,
-            webhook,
-            custom.stored_api_version(),
-            std::slice::from_mut(&mut object),
-        )
-        .await?;
+        let objects = std::slice::from_mut(&mut object);
+        self.convert(kind, webhook, custom.stored_api_version(), objects)
+            .await?;
         Ok(encode(kind, &object))
     }
 
@@ -165,24 +159,16 @@ impl Converter {
         to: &Kind,
         object: &Value,
     ) -> Result<Value, StoreFailure> {
-        let new = match webhook(to) {
+        let mut new = object.clone();
+        match webhook(to) {
             Some(webhook) => {
-                let mut object = object.clone();
-                self.convert(
-                    to,
-                    webhook,
-                    &to.api_version(),
-                    std::slice::from_mut(&mut object),
-                )
-                .await?;
-                object
+                let objects = std::slice::from_mut(&mut new);
+                self.convert(to, webhook, &to.api_version(), objects)
+                    .await?;
             }
-            None => {
-                let mut object = object.clone();
-                from.strategy.convert_to_storage(&mut object);
-                object
-            }
-        };
+            None => from.strategy.convert_to_storage(&mut new),
+        }
+
         let mut new = complete(to, new, 0);
         set_meta(
             &mut new,
@@ -203,6 +189,7 @@ impl Converter {
         let is_other =
             |object: &&mut Value| object.is_object() && text(object, "/apiVersion") != api_version;
         let mut others: Vec<&mut Value> = objects.iter_mut().filter(is_other).collect();
+
         for batch in others.chunks_mut(limits::OBJECTS_PER_CONVERSION_MAX) {
             let old: Vec<&Value> = batch.iter().map(|object| &**object).collect();
             let converted = self.call(webhook, api_version, &old).await.map_err(|why| {
@@ -212,10 +199,9 @@ impl Converter {
                     kind.kind
                 ))
             })?;
-            batch
-                .iter_mut()
-                .zip(converted)
-                .for_each(|(object, new)| **object = new);
+            for (object, new) in batch.iter_mut().zip(converted) {
+                **object = new;
+            }
         }
         Ok(())
     }
@@ -230,6 +216,7 @@ impl Converter {
             .webhooks
             .get()
             .ok_or("failed: the server is starting")?;
+
         let uid = clock::new_uid();
         let review = webhook.review(&uid, api_version, objects);
         let answer = webhooks

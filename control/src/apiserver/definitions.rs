@@ -37,6 +37,7 @@ pub(crate) async fn follow(
 
 async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
     while api.caches().definitions().wait_ready().await.is_err() {}
+
     let mut cleanups = FuturesUnordered::new();
     let mut cleaned = BTreeSet::new();
     let new_watcher = || {
@@ -49,6 +50,7 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
         .0
     };
     let mut watcher = new_watcher();
+
     loop {
         api.caches().register();
         if *leadership.borrow_and_update() {
@@ -59,9 +61,11 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
                 }
             }
         } else {
+            // Dropping the futures stops them. The next leader starts over.
             cleanups.clear();
             cleaned.clear();
         }
+
         tokio::select! {
             events = watcher.next() => if events.is_err() {
                 // Too slow, or the cache has stopped and so will this task.
@@ -116,6 +120,7 @@ async fn edit(
         change(&mut new, &ctx.now);
         Ok(new)
     };
+
     let options = WriteOptions {
         subresource: "status".to_owned(),
         ..system()
@@ -155,6 +160,7 @@ async fn clean_up(api: &Api, name: String) -> String {
                         now,
                     );
                 };
+                // The condition only informs, and the next attempt sets it again.
                 let _ = edit(api, &name, fail).await;
             }
         }
@@ -176,6 +182,7 @@ fn finish(definition: &mut Value, now: &str) {
         "finalizers",
         (!others.is_empty()).then_some(others.into()),
     );
+
     let (reason, message) = if conditions::is_true(definition, "Established") {
         ("InstanceDeletionCompleted", "removed all instances")
     } else {
@@ -192,9 +199,11 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
     else {
         return Ok(true);
     };
+    // Its objects may be those of a built-in kind, which must stay.
     if Catalog::overlaps(&kind) {
         return Ok(true);
     }
+
     let everything = ListOptions {
         labels: LabelSelector::default(),
         fields: FieldSelector::default(),
@@ -209,6 +218,7 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
     if objects.is_empty() {
         return Ok(true);
     }
+
     let begin = |definition: &mut Value, now: &str| {
         let message = "CustomResource deletion is in progress";
         conditions::set(
@@ -221,6 +231,7 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
         );
     };
     edit(api, name, begin).await?;
+
     for object in objects {
         let namespace = kind.namespaced.then_some(&*object.namespace);
         let key = ObjectKey {
@@ -233,5 +244,6 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
             _ => {}
         }
     }
+    // Finalizers may keep some, so the caller lists again.
     Ok(false)
 }

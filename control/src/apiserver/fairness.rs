@@ -53,7 +53,6 @@ impl Level {
     ];
 
     /// Concurrent requests.
-    #[must_use]
     pub(crate) const fn seats(self) -> usize {
         match self {
             Self::LeaderElection => limits::LEADER_ELECTION_SEATS,
@@ -68,7 +67,6 @@ impl Level {
 
     /// Concurrent requests per user. A quarter of the seats stays free for others, even if one
     /// user's requests never end.
-    #[must_use]
     pub(crate) const fn seats_per_user(self) -> usize {
         self.seats() - self.seats().div_ceil(4)
     }

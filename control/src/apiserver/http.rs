@@ -217,13 +217,11 @@ impl Call {
 
     /// Options for writes by the caller, without those in the query.
     fn write_options(&self, subresource: &str) -> WriteOptions {
-        let (warnings, audit) = (self.warnings.clone(), self.audit.clone());
-        let (subresource, received_us) = (subresource.to_owned(), Some(self.received_us));
         WriteOptions {
-            subresource,
-            received_us,
-            warnings,
-            audit,
+            subresource: subresource.to_owned(),
+            received_us: Some(self.received_us),
+            warnings: self.warnings.clone(),
+            audit: self.audit.clone(),
             restoration: self.restoration.clone(),
             ..WriteOptions::of(self.user.clone())
         }
@@ -231,7 +229,6 @@ impl Call {
 }
 
 impl HttpServer {
-    #[must_use]
     pub(crate) fn new(
         api: Api,
         access: Access,
@@ -354,16 +351,18 @@ impl HttpServer {
     }
 
     /// An in-process client that acts as `user`.
-    #[must_use]
     #[allow(clippy::disallowed_methods, reason = "reads the clock")]
     pub(crate) fn in_process_client(&self, user: User) -> kube::Client {
         let server = self.clone();
         let service = tower::service_fn(move |request: Request<kube::client::Body>| {
-            let (server, peer) = (server.clone(), Peer::InProcess(user.clone()));
+            let server = server.clone();
+            let peer = Peer::InProcess(user.clone());
             async move {
-                let (method, started) = (request.method().clone(), std::time::Instant::now());
+                let method = request.method().clone();
+                let started = std::time::Instant::now();
                 let response = server.handle(request.map(Body::new), peer).await;
-                let (code, duration_s) = (response.status(), started.elapsed().as_secs_f64());
+                let code = response.status();
+                let duration_s = started.elapsed().as_secs_f64();
                 standard::count_request(
                     "in-process",
                     method.as_str(),

@@ -123,6 +123,7 @@ impl Follower {
         };
         self.identity.0.write().clone_from(&found);
 
+        // Epoch 0 means that the record could not be stored.
         let Some(found) = found.filter(|found| found.epoch != 0) else {
             return false;
         };
@@ -141,14 +142,8 @@ impl Follower {
             key: KEY.into(),
             ..Default::default()
         };
-        let response = self
-            .api
-            .storage()
-            .kv()
-            .range(request)
-            .await
-            .map_err(StoreFailure::from)?
-            .into_inner();
+        let response = self.api.storage().kv().range(request).await;
+        let response = response.map_err(StoreFailure::from)?.into_inner();
         let store_id = response.header.map_or(0, |header| header.cluster_id);
         let stored = response.kvs.first();
         let record = stored.and_then(|stored| serde_json::from_slice::<Record>(&stored.value).ok());
@@ -170,6 +165,7 @@ impl Follower {
             .flatten()
             .map_or(0, |known| known.epoch);
         let epoch = clock::unix_ms().max(earlier_epoch.max(on_disk).saturating_add(1));
+
         let value = serde_json::to_vec(&Record {
             uid: uid.clone(),
             epoch,
@@ -177,12 +173,8 @@ impl Follower {
         })
         .expect("records serialize to JSON");
         let expected = stored.map_or(0, |stored| stored.mod_revision);
-        match self
-            .api
-            .storage()
-            .update(KEY, value, expected, &[], 0)
-            .await
-        {
+        let storage = self.api.storage();
+        match storage.update(KEY, value, expected, &[], 0).await {
             Ok(Written::Done(_)) => Ok(identity(&uid, epoch)),
             // Another server was faster, or the store is full.
             Ok(_) | Err(_) => Ok(identity(&uid, 0)),

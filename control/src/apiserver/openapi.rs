@@ -91,7 +91,6 @@ impl Document {
     }
 
     /// The uncompressed document.
-    #[must_use]
     pub(crate) fn plain(&self) -> Bytes {
         let mut text = Vec::new();
         GzDecoder::new(self.gzip.as_ref())
@@ -102,12 +101,12 @@ impl Document {
 }
 
 impl OpenApi {
-    #[must_use]
     pub(crate) fn new(kinds: &[Arc<Kind>]) -> Self {
         let mut by_path: BTreeMap<String, Vec<Arc<Kind>>> = BTreeMap::new();
         for kind in kinds {
             by_path.entry(root(kind)).or_default().push(kind.clone());
         }
+
         let mut program = Sha256::new();
         for part in [
             env!("CARGO_PKG_VERSION"),
@@ -116,19 +115,16 @@ impl OpenApi {
         ] {
             program.update(part);
         }
+
         let group = |(path, kinds): (String, Vec<Arc<Kind>>)| {
             let mut hash = program.clone();
-            kinds
-                .iter()
-                .for_each(|kind| hash.update(kind.fingerprint()));
-            (
-                path,
-                GroupVersion {
-                    kinds,
-                    hash: hex(&hash.finalize()),
-                },
-            )
+            for kind in &kinds {
+                hash.update(kind.fingerprint());
+            }
+            let hash = hex(&hash.finalize());
+            (path, GroupVersion { kinds, hash })
         };
+
         Self {
             groups: by_path.into_iter().map(group).collect(),
             built: Mutex::default(),
@@ -136,7 +132,6 @@ impl OpenApi {
     }
 
     /// The documents of other kinds, with those of unchanged group-versions taken over.
-    #[must_use]
     pub(crate) fn update(&self, kinds: &[Arc<Kind>]) -> Self {
         let new = Self::new(kinds);
         let is_same = |id: &DocumentId| match id {
@@ -146,6 +141,7 @@ impl OpenApi {
             }
             DocumentId::V2(_) => false,
         };
+
         let built = self
             .built
             .lock()
@@ -166,7 +162,6 @@ impl OpenApi {
     }
 
     /// Body of `/openapi/v3`.
-    #[must_use]
     pub(crate) fn index(&self) -> Value {
         let entry = |(path, group): (&String, &GroupVersion)| {
             let url = format!("/openapi/v3/{path}?hash={}", group.hash);
@@ -177,12 +172,13 @@ impl OpenApi {
 
     /// The document at `/openapi/v3/<path>` or `/openapi/v2`; `None` for an unknown group-version.
     /// The first call takes tens of milliseconds, so call it where blocking is allowed.
-    #[must_use]
     pub(crate) fn document(&self, id: &DocumentId) -> Option<Document> {
+        // Held while building, so that only one JSON tree is in memory at a time.
         let mut built = self.built.lock();
         if let Some(document) = built.get(id) {
             return Some(document.clone());
         }
+
         let document = match id {
             DocumentId::V3(path) => {
                 let kinds = &self.groups.get(path)?.kinds;
@@ -221,10 +217,9 @@ fn build_v3(kinds: &[&Kind]) -> Value {
 fn build_v2(kinds: &[&Kind]) -> Value {
     let (mut paths, mut schemas) = paths_and_schemas(kinds);
     for (name, _) in kinds.iter().filter_map(|kind| custom::schema(kind)) {
-        schemas
-            .get_mut(&name)
-            .into_iter()
-            .for_each(custom::simplify_root);
+        if let Some(schema) = schemas.get_mut(&name) {
+            custom::simplify_root(schema);
+        }
     }
     v2::convert(&mut paths, &mut schemas);
     json!({"swagger": "2.0", "info": info(), "paths": paths, "definitions": schemas})

@@ -97,6 +97,7 @@ impl Announcer {
                 tokio::time::sleep(NODE_COUNT_INTERVAL).await;
             }
         };
+
         let lead = async {
             while leadership.wait_for(|leads| *leads).await.is_ok() {
                 // A leader that is deposed after this check writes for a term that is over.
@@ -107,6 +108,7 @@ impl Announcer {
                 tokio::time::sleep(NODE_COUNT_INTERVAL).await;
             }
         };
+
         shutdown
             .run_until_cancelled(futures::future::join(follow, lead))
             .await;
@@ -117,18 +119,13 @@ impl Announcer {
         let (stored, revision) = storage.get(KEY).await.ok()?;
         let mut watch = storage.changes(KEY, revision + 1).await.ok()?;
         let mut value = Some(stored.map(|stored| stored.value).unwrap_or_default());
+
         loop {
             if let Some(value) = value {
                 *self.stored.lock() = Choice::parse(&value).unwrap_or_default();
             }
-            value = watch
-                .next()
-                .await
-                .ok()?
-                .events
-                .pop()
-                .and_then(|event| event.kv)
-                .map(|kv| kv.value);
+            let last = watch.next().await.ok()?.events.pop();
+            value = last.and_then(|event| event.kv).map(|kv| kv.value);
         }
     }
 
@@ -146,6 +143,7 @@ impl Announcer {
         } else {
             0
         };
+
         let stored = *self.stored.lock();
         let Choice { term, pace } = stored.next(term, nodes.try_into().ok()?)?;
         let put = pb::PutRequest {

@@ -41,13 +41,13 @@ impl ReviewWebhook {
         if !matches!(config.cluster_url.scheme_str(), Some("http" | "https")) {
             return Err("server: must start with https:// or http://".into());
         }
+
         // The client would append a slash to a path in the server's URL.
-        let (mut url, root) = (
-            config.cluster_url.into_parts(),
-            PathAndQuery::from_static("/"),
-        );
+        let mut url = config.cluster_url.into_parts();
+        let root = PathAndQuery::from_static("/");
         let path = url.path_and_query.replace(root.clone()).unwrap_or(root);
         config.cluster_url = Uri::from_parts(url)?;
+
         Ok(Self {
             client: client(&config)?,
             path,
@@ -72,6 +72,7 @@ impl ReviewWebhook {
             }
             self.attempt(review).await
         };
+
         tokio::time::timeout(timeout, attempts)
             .await
             .unwrap_or_else(|_| Err(RequestError::new("no answer in time")))
@@ -94,6 +95,7 @@ fn client(config: &kube::Config) -> Result<kube::Client, Box<dyn Error + Send + 
         Some(roots) => of_servers(Roots::of_readable(roots.iter().cloned().map(Into::into))?),
         None => of_servers(Roots::of_system()),
     };
+
     // Without this, `kube` would insist on the system's authorities even for `http`.
     let mut for_identity = config.clone();
     for_identity.root_cert = Some(Vec::new());

@@ -34,6 +34,7 @@ impl Revocations {
     ) -> impl Future<Output = ()> + use<> {
         let this = self.clone();
         let mut opened = this.open(&storage).await;
+
         let following = async move {
             loop {
                 let ended = this.follow(opened).await;
@@ -68,6 +69,7 @@ impl Revocations {
             .next()
             .await
             .map_err(|ended| StoreFailure::Unavailable(ended.to_string()))?;
+
         let (revoked, revision) = records::revoked(storage).await?;
         self.0.send_replace(revoked);
         Ok((watch, revision))
@@ -79,6 +81,7 @@ impl Revocations {
                 Ok(batch) => batch.events,
                 Err(ended) => return ended,
             };
+
             for event in events {
                 let is_put = event.r#type() == EventType::Put;
                 let Some(kv) = event.kv.filter(|kv| kv.mod_revision > listed) else {
@@ -125,6 +128,7 @@ impl Revocations {
                 .wait_for(|revoked| revoked.check(certificate).is_err())
                 .await;
         };
+
         let left = certificate.expires_s.checked_sub(clock::unix_s());
         let _ = tokio::time::timeout(
             left.map_or(Duration::MAX, |left| Duration::from_secs(left + 1)),

@@ -67,6 +67,7 @@ impl TokenWebhookClient {
             .to_string()
             .into_bytes();
         let entry = self.entry(Sha256::digest(&review).into());
+
         let call = || async {
             let _permit = self
                 .calls
@@ -84,6 +85,7 @@ impl TokenWebhookClient {
                 at: Instant::now(),
             })
         };
+
         let cached =
             tokio::time::timeout(limits::TOKEN_REVIEW_TIMEOUT, entry.get_or_try_init(call)).await;
         let cached = cached.unwrap_or_else(|_| Err(RequestError::new("no answer in time")));
@@ -102,6 +104,7 @@ impl TokenWebhookClient {
         {
             return entry.clone();
         }
+
         if cache.len() >= limits::CACHED_VERDICTS_MAX {
             cache.retain(|_, entry| {
                 entry
@@ -113,6 +116,7 @@ impl TokenWebhookClient {
                 cache.clear();
             }
         }
+
         let entry = Arc::<OnceCell<Cached>>::default();
         cache.insert(key, entry.clone());
         entry

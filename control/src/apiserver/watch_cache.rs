@@ -128,6 +128,7 @@ impl State {
             if !is_full && !is_stale {
                 break;
             }
+
             self.window_bytes -= change_size(oldest);
             self.first_position += 1;
             self.complete_after = oldest.revision;
@@ -140,7 +141,8 @@ impl State {
     fn index(&mut self, key: &str, before: Option<&Arc<Entry>>, after: Option<&Arc<Entry>>) {
         let [from, to] =
             [before, after].map(|entry| entry?.field(NODE_NAME).filter(|node| !node.is_empty()));
-        if let Some(node) = from.filter(|_| from != to)
+        if from != to
+            && let Some(node) = from
             && let Some(items) = self.by_node.get_mut(node)
         {
             items.remove(key);
@@ -148,6 +150,7 @@ impl State {
                 self.by_node.remove(node);
             }
         }
+
         if let Some((node, entry)) = to.zip(after) {
             self.by_node
                 .entry(node.into())
@@ -175,7 +178,6 @@ pub(crate) struct Filter<'a> {
 }
 
 impl Filter<'_> {
-    #[must_use]
     pub(crate) fn is_empty(&self) -> bool {
         self.labels.is_empty() && self.fields.is_empty()
     }
@@ -191,7 +193,6 @@ impl Filter<'_> {
 
     /// Whether it may select an object of which only the key is known, relative to the resource's
     /// prefix.
-    #[must_use]
     pub(crate) fn may_accept(&self, key: &str) -> bool {
         let (namespace, name) = key.split_once('/').unwrap_or(("", key));
         let wanted_namespace = self.namespace.or(self.fields.pinned("metadata.namespace"));
@@ -203,7 +204,6 @@ impl Filter<'_> {
                 .is_none_or(|wanted| wanted == name)
     }
 
-    #[must_use]
     pub(crate) fn accepts(&self, entry: &Entry) -> bool {
         self.namespace.is_none_or(|n| n == &*entry.namespace)
             && (self.labels.is_empty() || self.labels.matches(|key| entry.label(key)))
@@ -212,7 +212,6 @@ impl Filter<'_> {
 }
 
 impl WatchCache {
-    #[must_use]
     pub(crate) fn new(kind: Arc<Kind>, storage: Storage, converter: Converter) -> Self {
         let (reached, _) = watch::channel(0);
         let (obstacle, _) = watch::channel(None);
@@ -229,25 +228,21 @@ impl WatchCache {
         }
     }
 
-    #[must_use]
     pub(crate) fn kind(&self) -> &Arc<Kind> {
         &self.kind
     }
 
     /// Key prefix of the resource in the store.
-    #[must_use]
     pub(crate) fn prefix(&self) -> String {
         format!("/registry/{}/", &self.kind.storage_prefix)
     }
 
     /// The revision that the cache has reached.
-    #[must_use]
     pub(crate) fn revision(&self) -> i64 {
         *self.reached.borrow()
     }
 
     /// Looks up an object by its key relative to the prefix. May be stale.
-    #[must_use]
     pub(crate) fn get(&self, key: &str) -> Option<Arc<Entry>> {
         self.state.read().items.get(key).cloned()
     }
@@ -263,6 +258,7 @@ impl WatchCache {
         if self.revision() > 0 {
             return Ok(());
         }
+
         let mut obstacle = self.obstacle.subscribe();
         tokio::select! {
             biased;
@@ -276,7 +272,6 @@ impl WatchCache {
     }
 
     /// Whether the first list has neither succeeded nor met an obstacle outside the store.
-    #[must_use]
     pub(crate) fn is_loading(&self) -> bool {
         self.revision() == 0 && self.obstacle.borrow().is_none()
     }
@@ -300,6 +295,7 @@ impl WatchCache {
         if self.revision() >= revision {
             return Ok(());
         }
+
         // The cache of a quiet resource lags, and not every etcd reports its progress.
         let in_store = async {
             self.storage
@@ -318,6 +314,7 @@ impl WatchCache {
         if *reached.borrow_and_update() >= revision {
             return true;
         }
+
         let deadline = tokio::time::sleep(time_limit);
         tokio::pin!(deadline);
         loop {
@@ -334,7 +331,6 @@ impl WatchCache {
 
     /// Lists matching objects in key order, from `start` (relative to the prefix), up to `limit` (0
     /// for all).
-    #[must_use]
     pub(crate) fn snapshot(&self, filter: &Filter<'_>, start: &str, limit: usize) -> Snapshot {
         self.select(&self.state.read(), filter, start, limit)
     }
@@ -401,13 +397,11 @@ impl WatchCache {
         }
     }
 
-    #[must_use]
     pub(crate) fn object_count(&self) -> usize {
         self.state.read().items.len()
     }
 
     /// The keys, relative to the prefix, of the objects that cannot be read.
-    #[must_use]
     pub(crate) fn unreadable(&self, namespace: Option<&str>) -> Vec<String> {
         let scope = namespace
             .map(|namespace| format!("{namespace}/"))
@@ -438,7 +432,6 @@ impl WatchCache {
     }
 
     /// All objects of the resource.
-    #[must_use]
     pub(crate) fn all(&self) -> Vec<Arc<Entry>> {
         self.state.read().items.values().cloned().collect()
     }
@@ -481,11 +474,8 @@ impl WatchCache {
                 current,
                 previous,
             };
-            subscribers.announce(
-                &key,
-                &change,
-                state.first_position + state.window.len() as u64,
-            );
+            let position = state.first_position + state.window.len() as u64;
+            subscribers.announce(&key, &change, position);
             state.window_bytes += change_size(&change);
             state.window.push_back((now, change));
         }
@@ -521,9 +511,9 @@ impl WatchCache {
         state.unreadable = unreadable;
         state.indexes = index::Indexes::default();
         state.by_node.clear();
-        items
-            .iter()
-            .for_each(|(key, entry)| state.index(key, None, Some(entry)));
+        for (key, entry) in &items {
+            state.index(key, None, Some(entry));
+        }
         state.items = items;
 
         // The changes between the old list and this one are unknown, so no watch can go on.
@@ -549,5 +539,6 @@ impl WatchCache {
 
 fn change_size(change: &Change) -> usize {
     let size = |entry: &Option<Arc<Entry>>| entry.as_ref().map_or(0, |e| e.json.len());
+    // The constant is a rough allowance for the bookkeeping.
     size(&change.current) + size(&change.previous) + 128
 }

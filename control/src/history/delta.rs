@@ -49,15 +49,16 @@ impl Level {
 }
 
 /// The object without its status and the server's bookkeeping.
-#[must_use]
 pub fn essence(object: &Value) -> Value {
     essence_at(object, Level::Top)
 }
 
 fn essence_at(value: &Value, level: Level) -> Value {
-    let Some(fields) = value.as_object().filter(|_| level != Level::Other) else {
-        return value.clone();
+    let fields = match value {
+        Value::Object(fields) if level != Level::Other => fields,
+        _ => return value.clone(),
     };
+
     let kept = fields
         .iter()
         .filter(|(field, _)| level.keeps(field))
@@ -71,21 +72,22 @@ fn essence_at(value: &Value, level: Level) -> Value {
 }
 
 /// The differing parts of `old` and of `new`. `None` if their [`essence`] is the same.
-#[must_use]
 pub fn between(old: &Value, new: &Value) -> Option<(Value, Value)> {
     between_at(old, new, Level::Top)
 }
 
 fn between_at(old: &Value, new: &Value, level: Level) -> Option<(Value, Value)> {
     let none = Fields::new();
-    let (old, new) = (
-        old.as_object().unwrap_or(&none),
-        new.as_object().unwrap_or(&none),
-    );
-    let (mut before, mut after) = (Fields::new(), Fields::new());
+    let old = old.as_object().unwrap_or(&none);
+    let new = new.as_object().unwrap_or(&none);
+    let mut before = Fields::new();
+    let mut after = Fields::new();
+
     let added = new.keys().filter(|field| !old.contains_key(*field));
     for field in old.keys().chain(added).filter(|field| level.keeps(field)) {
-        let (old, new, below) = (old.get(field), new.get(field), level.below(field));
+        let old = old.get(field);
+        let new = new.get(field);
+        let below = level.below(field);
         let are_objects = old.is_some_and(Value::is_object) && new.is_some_and(Value::is_object);
         let parts = if are_objects || below == Level::Annotations {
             between_at(
@@ -97,10 +99,12 @@ fn between_at(old: &Value, new: &Value, level: Level) -> Option<(Value, Value)> 
         } else {
             (old != new).then(|| (old.cloned(), new.cloned()))
         };
+
         let Some((old, new)) = parts else { continue };
         before.extend(old.map(|old| (field.clone(), old)));
         after.extend(new.map(|new| (field.clone(), new)));
     }
+
     (!before.is_empty() || !after.is_empty()).then(|| (before.into(), after.into()))
 }
 
@@ -114,11 +118,8 @@ pub(crate) fn is_in_effect(object: &Value, before: &Value, after: &Value) -> boo
 
     before.keys().all(is_still_removed)
         && after.iter().all(|(field, new)| {
-            is_in_effect(
-                &object[field],
-                before.get(field).unwrap_or(&Value::Null),
-                new,
-            )
+            let old = before.get(field).unwrap_or(&Value::Null);
+            is_in_effect(&object[field], old, new)
         })
 }
 
@@ -133,13 +134,11 @@ pub(crate) fn revert(object: &mut Value, before: &Value, after: &Value) {
     let Some(fields) = object.as_object_mut() else {
         return;
     };
+
     fields.retain(|field, _| before.contains_key(field) || !after.contains_key(field));
     for (field, old) in before {
-        revert(
-            fields.entry(field).or_insert(Value::Null),
-            old,
-            after.get(field).unwrap_or(&Value::Null),
-        );
+        let new = after.get(field).unwrap_or(&Value::Null);
+        revert(fields.entry(field).or_insert(Value::Null), old, new);
     }
 }
 
@@ -151,9 +150,11 @@ pub fn mask(is_secret: bool, before: &mut Value, after: &mut Value) {
             annotations.shift_remove(LAST_APPLIED);
         }
     }
+
     if is_secret {
         secrets::mask(before, after);
     }
+
     for parent in ["/metadata/annotations", "/metadata"] {
         let is_empty = |object: &Value| {
             object

@@ -46,10 +46,8 @@ pub(crate) enum Volume {
 impl Volume {
     /// `uid` is the claim's old one, and empty in records of older releases.
     pub(crate) fn of(volume: &Value, claim: &Value, uid: &str, may_patch: bool) -> Self {
-        let (spec, claim) = (
-            core_v1::PersistentVolume::of(volume).spec(),
-            typed::metadata(claim),
-        );
+        let spec = core_v1::PersistentVolume::of(volume).spec();
+        let claim = typed::metadata(claim);
         let holder = spec.claim_ref();
         let has_name = (holder.namespace(), holder.name()) == (claim.namespace(), claim.name());
 
@@ -70,8 +68,10 @@ impl Volume {
 
 /// The ServiceAccount of a Secret that holds its token.
 pub(crate) fn account_of(secret: &Value) -> Option<&str> {
-    let name = typed::metadata(secret).annotations().get(ACCOUNT_NAME);
-    name.filter(|_| secret["type"] == TOKEN_TYPE)
+    if secret["type"] != TOKEN_TYPE {
+        return None;
+    }
+    typed::metadata(secret).annotations().get(ACCOUNT_NAME)
 }
 
 pub(crate) fn claims_of(service: &Value) -> Vec<Claim> {
@@ -102,12 +102,13 @@ pub(crate) fn prepare_creation(
     caveats.extend(match resource {
         "persistentvolumeclaims" => vec![prepare_claim(object, around.volume)],
         "services" => prepare_service(object, &around.taken),
-        "secrets" => Vec::from_iter(prepare_token(object, around.account.as_deref())),
+        "secrets" => prepare_token(object, around.account.as_deref()).into_iter().collect(),
         "persistentvolumes" => {
             forget(object, &["/spec/claimRef/uid", "/spec/claimRef/resourceVersion"]);
             fixed("If the volume's data was deleted, it does not come back.")
         }
         "pods" => {
+            // Without a manager, it was the scheduler that chose the node.
             if owners(object, &["spec", "nodeName"]).is_empty() {
                 forget(object, &["/spec/nodeName"]);
             }
@@ -115,6 +116,7 @@ pub(crate) fn prepare_creation(
             fixed("The pod starts anew, without its address, its logs and the files of its containers.")
         }
         "jobs.batch" => {
+            // The generated selector and labels contain the old uid.
             if object["spec"]["manualSelector"] != true {
                 forget(object, &["/spec/selector"]);
                 for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
@@ -172,19 +174,19 @@ pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &
     let is_assigned = |key: &str| {
         is_binding_annotation(key) || key.ends_with("controller-uid") || key == ACCOUNT_UID
     };
-    for place in [
+    for pointer in [
         "/metadata/annotations",
         "/metadata/labels",
         "/spec/template/metadata/labels",
     ] {
-        retain(object, place, |key| !is_assigned(key));
+        retain(object, pointer, |key| !is_assigned(key));
         let own = present
-            .pointer(place)
+            .pointer(pointer)
             .and_then(Value::as_object)
             .into_iter()
             .flatten();
         for (key, value) in own.filter(|(key, _)| is_assigned(key)) {
-            let map = place
+            let map = pointer
                 .split('/')
                 .skip(1)
                 .fold(&mut *object, |parent, field| &mut parent[field]);
@@ -195,7 +197,8 @@ pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &
 
 /// With an owner that is gone, the garbage collector would delete the object again.
 fn relink_owners(object: &mut Value, uids: &[Option<String>]) -> Vec<String> {
-    let (mut kept, mut caveats) = (Vec::new(), Vec::new());
+    let mut kept = Vec::new();
+    let mut caveats = Vec::new();
     for (owner, uid) in items(object, "/metadata/ownerReferences").iter().zip(uids) {
         match uid {
             Some(uid) => {
@@ -240,12 +243,11 @@ fn keep_own_finalizers(object: &mut Value) {
             })
     };
 
-    let own = Vec::from_iter(
-        items(object, "/metadata/finalizers")
-            .iter()
-            .filter(is_own)
-            .cloned(),
-    );
+    let own: Vec<_> = items(object, "/metadata/finalizers")
+        .iter()
+        .filter(is_own)
+        .cloned()
+        .collect();
     set_meta(object, "finalizers", (!own.is_empty()).then(|| own.into()));
 }
 

@@ -50,12 +50,12 @@ const ORDER: [&[&str]; 9] = [
 ];
 
 /// The changes of each object, oldest first.
-pub(crate) type Stories = BTreeMap<Subject, Vec<Change>>;
+pub(crate) type Histories = BTreeMap<Subject, Vec<Change>>;
 
 /// What to take back of one object.
 #[derive(Debug)]
 pub(crate) struct Selected<'a> {
-    pub story: &'a [Change],
+    pub history: &'a [Change],
     /// `Err` says why the object is left as it is.
     pub versions: Result<Vec<i64>, &'static str>,
 }
@@ -76,9 +76,9 @@ pub(crate) fn may_matter(record: &RecordKey) -> bool {
 /// The objects in the order of their restoration. `Err` if it is too early.
 pub(crate) fn select<'a>(
     mistake: &Mistake,
-    stories: &'a Stories,
+    histories: &'a Histories,
 ) -> Result<Vec<Selected<'a>>, String> {
-    let deletions = consequences(mistake, stories);
+    let deletions = consequences(mistake, histories);
     let is_pending =
         |deletion: &&Deletion<'_>| deletion.end.is_none() && is_container(&deletion.start.subject);
     if let Some(Deletion { start, .. }) = deletions.values().find(is_pending) {
@@ -89,19 +89,19 @@ pub(crate) fn select<'a>(
     }
 
     let mut selected = Vec::new();
-    for story in stories.values() {
+    for history in histories.values() {
         let is_meant =
             |change: &&Change| is_by(mistake, change) || deletions.contains_key(&change.version);
-        let own = Vec::from_iter(standing(story).into_iter().filter(is_meant));
+        let own: Vec<_> = standing(history).into_iter().filter(is_meant).collect();
         let deletion = own.iter().find_map(|change| deletions.get(&change.version));
         if let Some(versions) = verdict(mistake, &own, deletion) {
-            selected.push(Selected { story, versions });
+            selected.push(Selected { history, versions });
         }
     }
 
     let depths = depths(&deletions);
     selected.sort_by_cached_key(|one| {
-        let subject = &one.story[0].subject;
+        let subject = &one.history[0].subject;
         (
             depths.get(subject).copied().unwrap_or(0),
             rank(&subject.resource),
@@ -125,7 +125,8 @@ fn verdict(
     own: &[&Change],
     deletion: Option<&Deletion<'_>>,
 ) -> Option<Result<Vec<i64>, &'static str>> {
-    let (first, last) = (own.first()?, deletion.and_then(|deletion| deletion.end));
+    let first = own.first()?;
+    let last = deletion.and_then(|deletion| deletion.end);
     let name = &first.subject.name;
     let is_named = matches!(mistake, Mistake::Deletion(subject) if *subject == first.subject);
 
@@ -146,8 +147,10 @@ fn verdict(
 
 /// `end` is the record of its deletion.
 fn comes_back_by_itself(end: &Change) -> bool {
-    let (object, Subject { resource, name, .. }) = (&end.write.before, &end.subject);
-    let (metadata, account) = (typed::metadata(object), core_v1::ServiceAccount::of(object));
+    let object = &end.write.before;
+    let Subject { resource, name, .. } = &end.subject;
+    let metadata = typed::metadata(object);
+    let account = core_v1::ServiceAccount::of(object);
 
     match (resource.as_str(), name.as_str()) {
         ("configmaps", "kube-root-ca.crt") => true,
@@ -167,24 +170,24 @@ fn comes_back_by_itself(end: &Change) -> bool {
 
 /// The deletions of the mistake, by the version of their start. Those that have been undone count
 /// too, so that an interrupted undo finds the rest.
-fn consequences<'a>(mistake: &Mistake, stories: &'a Stories) -> BTreeMap<i64, Deletion<'a>> {
+fn consequences<'a>(mistake: &Mistake, histories: &'a Histories) -> BTreeMap<i64, Deletion<'a>> {
     let is_root = |deletion: &Deletion<'_>| match mistake {
         Mistake::User { .. } => is_by(mistake, deletion.start),
         Mistake::Deletion(subject) => *subject == deletion.start.subject,
     };
-    let (mut causes, mut rest): (Vec<_>, Vec<_>) = stories
+    let (mut causes, mut rest): (Vec<_>, Vec<_>) = histories
         .values()
-        .flat_map(|story| deletions(story))
+        .flat_map(|history| deletions(history))
         .partition(is_root);
 
+    // Breadth first: the effects of one round are the causes of the next.
     let mut found = BTreeMap::new();
     while !causes.is_empty() {
-        let uids = BTreeSet::from_iter(causes.iter().filter_map(Deletion::uid));
-        let containers = Vec::from_iter(
-            causes
-                .iter()
-                .filter(|cause| is_container(&cause.start.subject)),
-        );
+        let uids: BTreeSet<_> = causes.iter().filter_map(Deletion::uid).collect();
+        let containers: Vec<_> = causes
+            .iter()
+            .filter(|cause| is_container(&cause.start.subject))
+            .collect();
         let effects;
         (effects, rest) = rest.into_iter().partition(|other: &Deletion<'_>| {
             containers.iter().any(|container| container.contains(other))
@@ -198,8 +201,8 @@ fn consequences<'a>(mistake: &Mistake, stories: &'a Stories) -> BTreeMap<i64, De
     found
 }
 
-fn deletions(story: &[Change]) -> impl Iterator<Item = Deletion<'_>> {
-    story.iter().enumerate().filter_map(|(at, start)| {
+fn deletions(history: &[Change]) -> impl Iterator<Item = Deletion<'_>> {
+    history.iter().enumerate().filter_map(|(at, start)| {
         let is_start = match start.write.verb {
             Verb::Deleting => true,
             // Otherwise it began before these changes, and is not ours to take back.
@@ -209,11 +212,11 @@ fn deletions(story: &[Change]) -> impl Iterator<Item = Deletion<'_>> {
             Verb::Created | Verb::Updated => false,
         };
         let end = || {
-            story[at..]
+            history[at..]
                 .iter()
                 .find(|change| change.write.verb == Verb::Deleted)
         };
-        (is_start && deletion_start(story, at) == at).then(|| Deletion { start, end: end() })
+        (is_start && deletion_start(history, at) == at).then(|| Deletion { start, end: end() })
     })
 }
 
@@ -230,21 +233,25 @@ impl<'a> Deletion<'a> {
     }
 
     fn contains(&self, other: &Self) -> bool {
-        let (own, inner) = (&self.start.subject, &other.start.subject);
-        let place = if own.resource == NAMESPACES {
+        let own = &self.start.subject;
+        let inner = &other.start.subject;
+        let container = if own.resource == NAMESPACES {
             &inner.namespace
         } else {
             &inner.resource
         };
         let end = self.end.map_or(i64::MAX, |end| end.version);
-        *place == own.name && (self.start.version..end).contains(&other.start.version)
+        *container == own.name && (self.start.version..end).contains(&other.start.version)
     }
 }
 
 /// How many restored owners are above each object, which needs their new uids. Claims do not wait:
 /// their StatefulSet would make empty ones meanwhile.
 fn depths<'a>(deletions: &BTreeMap<i64, Deletion<'a>>) -> BTreeMap<&'a Subject, usize> {
-    let by_uid = BTreeMap::from_iter(deletions.values().filter_map(|one| Some((one.uid()?, one))));
+    let by_uid: BTreeMap<_, _> = deletions
+        .values()
+        .filter_map(|one| Some((one.uid()?, one)))
+        .collect();
     let depth = |deletion: &Deletion<'a>| {
         let above = |below: &&Deletion<'a>| below.owners().find_map(|uid| by_uid.get(uid).copied());
         // Owner references can form a cycle.
@@ -292,7 +299,7 @@ mod tests {
     /// Versions count from 1. A deleted object's uid is its name; `extra` is its owner, or the
     /// version that a write has undone.
     fn selected(mistake: &Mistake, steps: &[(&str, Verb, &str, Value)]) -> Vec<String> {
-        let mut stories = Stories::new();
+        let mut histories = Histories::new();
         for (version, (user, verb, path, extra)) in (1..).zip(steps) {
             let subject = subject(path);
             let provenance = Provenance {
@@ -318,11 +325,12 @@ mod tests {
                 subject: subject.clone(),
                 write,
             };
-            stories.entry(subject).or_default().push(change);
+            histories.entry(subject).or_default().push(change);
         }
 
-        let shown = |one: Selected<'_>| format!("{} {:?}", one.story[0].subject.name, one.versions);
-        select(mistake, &stories)
+        let shown =
+            |one: Selected<'_>| format!("{} {:?}", one.history[0].subject.name, one.versions);
+        select(mistake, &histories)
             .unwrap()
             .into_iter()
             .map(shown)

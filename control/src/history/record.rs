@@ -1,7 +1,7 @@
 //! The keys of the history's records, and which of them are kept.
 //!
-//! A key is
-//! `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that queries and retention need only keys. `AUTHOR` is `auto` or `user`.
+//! A key is `/kontiki/history/1/POOL/MICROSECONDS/SIZE/AUTHOR/RESOURCE/NAMESPACE/NAME`, so that
+//! queries and retention need only keys. `AUTHOR` is `auto` or `user`.
 //!
 //! The value is a `Write` as JSON, encrypted if its object is. Its version is the key's creation
 //! revision, which stays when a new encryption key rewrites it.
@@ -78,23 +78,15 @@ pub(crate) struct RecordKey {
 
 impl RecordKey {
     pub(crate) fn encode(&self) -> String {
-        let Self {
-            pool,
-            unix_us,
-            size,
-            is_automatic,
-            subject:
-                Subject {
-                    resource,
-                    namespace,
-                    name,
-                },
-        } = self;
-        let author = if *is_automatic { "auto" } else { "user" };
-        format!(
-            "{}/{size}/{author}/{resource}/{namespace}/{name}",
-            pool.start(*unix_us)
-        )
+        let Subject {
+            resource,
+            namespace,
+            name,
+        } = &self.subject;
+        let start = self.pool.start(self.unix_us);
+        let size = self.size;
+        let author = if self.is_automatic { "auto" } else { "user" };
+        format!("{start}/{size}/{author}/{resource}/{namespace}/{name}")
     }
 
     pub(crate) fn decode(key: &[u8]) -> Option<Self> {
@@ -103,6 +95,7 @@ impl RecordKey {
         let is_automatic = parts.next()? == "auto";
         let [resource, namespace, name] =
             [parts.next()?, parts.next()?, parts.next()?].map(str::to_owned);
+
         Some(Self {
             pool,
             unix_us,

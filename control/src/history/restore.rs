@@ -15,24 +15,22 @@ const NEVER_DELETES: &str = "it did not exist at that point; undo never deletes"
 
 /// The object that a change found, given the one that it left.
 fn preceding(left: Option<Value>, change: &Change) -> Result<Option<Value>, String> {
-    let Change {
-        version,
-        write:
-            Write {
-                verb,
-                before,
-                after,
-                api_version,
-                omitted,
-                ..
-            },
+    let version = change.version;
+    let Write {
+        verb,
+        before,
+        after,
+        api_version,
+        omitted,
         ..
-    } = change;
+    } = &change.write;
+
     if let Some(why) = omitted {
         return Err(format!(
             "the content of version {version} is not known: {why}"
         ));
     }
+
     match (verb, left) {
         (Verb::Created, _) => Ok(None),
         (Verb::Deleted, _) => Ok(Some(before.clone())),
@@ -108,6 +106,7 @@ pub(crate) fn version_at<'a>(
                     return earlier(present, &changes[at..=at]);
                 }
                 Some((at, change)) if change.write.verb != Verb::Created => at,
+                // It was created again, so go back to before the deletion that precedes this.
                 Some((at @ 1.., _)) => at - 1,
                 _ => {
                     return Err(
@@ -118,6 +117,7 @@ pub(crate) fn version_at<'a>(
             }
         }
     };
+
     earlier(present, &changes[deletion_start(changes, first_undone)..])
 }
 
@@ -166,6 +166,7 @@ pub(crate) fn without<'a>(
                 change.version
             ));
         }
+
         past.object = preceding(Some(past.object), change)?.ok_or(NEVER_DELETES)?;
         past.undone.insert(0, change);
     }
@@ -194,6 +195,7 @@ pub(crate) fn deletion_start(changes: &[Change], at: usize) -> usize {
     {
         return at;
     }
+
     let previous = changes[..at]
         .iter()
         .rposition(|change| change.write.verb != Verb::Updated);
@@ -204,7 +206,8 @@ pub(crate) fn deletion_start(changes: &[Change], at: usize) -> usize {
 
 /// The changes that are no undo, and that no undo has taken back.
 pub(crate) fn standing(changes: &[Change]) -> Vec<&Change> {
-    let (mut undone, mut standing) = (BTreeSet::<i64>::new(), Vec::new());
+    let mut undone = BTreeSet::<i64>::new();
+    let mut standing = Vec::new();
     for change in changes.iter().rev() {
         let undoes = &change.write.provenance.undoes;
         if !undone.contains(&change.version) {
@@ -224,6 +227,7 @@ pub(crate) fn update_of(live: &Value, mut past: Value) -> Value {
         "resourceVersion",
         live["metadata"].get("resourceVersion").cloned(),
     );
+
     for key in DERIVED_ANNOTATIONS {
         if let Some(value) = live["metadata"]["annotations"].get(key) {
             past["metadata"]["annotations"][key] = value.clone();

@@ -58,7 +58,6 @@ pub enum JoinError {
 
 impl JoinError {
     /// Whether a retry may succeed.
-    #[must_use]
     pub fn is_temporary(&self) -> bool {
         matches!(
             self,
@@ -111,17 +110,12 @@ pub async fn join_server(
     (member_name, peer_urls): (&str, &[String]),
     settings: &Flags,
 ) -> Result<ServerGrant, JoinError> {
-    let (member_name, peer_urls) = (member_name.to_owned(), peer_urls.to_vec());
-    join(
-        url,
-        token,
-        Machine::Server {
-            member_name,
-            peer_urls,
-            settings: settings.clone(),
-        },
-    )
-    .await
+    let machine = Machine::Server {
+        member_name: member_name.to_owned(),
+        peer_urls: peer_urls.to_vec(),
+        settings: settings.clone(),
+    };
+    join(url, token, machine).await
 }
 
 async fn join<T: DeserializeOwned>(
@@ -129,21 +123,13 @@ async fn join<T: DeserializeOwned>(
     token: &JoinToken,
     machine: Machine,
 ) -> Result<T, JoinError> {
-    let tls = pinned::tls(token.authority);
+    let tls = Arc::new(pinned::tls(token.authority));
     let request = JoinRequest {
         token: Secret(token.bootstrap()),
         format_max: kontiki_data_dir::format::NEWEST,
         machine,
     };
-    send(
-        url,
-        Arc::new(tls),
-        None,
-        Method::POST,
-        "join",
-        Some(&request),
-    )
-    .await
+    send(url, tls, None, Method::POST, "join", Some(&request)).await
 }
 
 /// The client of a joined node agent.
@@ -165,13 +151,8 @@ impl Agent<'_> {
     /// As [`Agent::renew`].
     pub async fn renew_at(&self, address: Option<IpAddr>) -> Result<Joined, JoinError> {
         let (key_pem, request) = request()?;
-        let grant: AgentGrant = self
-            .send(
-                Method::POST,
-                "renew",
-                Some(&RenewRequest { request, address }),
-            )
-            .await?;
+        let request = RenewRequest { request, address };
+        let grant: AgentGrant = self.send(Method::POST, "renew", Some(&request)).await?;
         Ok(joined(grant, key_pem, &self.0.servers))
     }
 
@@ -206,18 +187,11 @@ impl Agent<'_> {
         body: Option<&impl Serialize>,
     ) -> Result<T, JoinError> {
         let tls = Arc::new(own_tls(self.0)?);
+        let cluster = self.0.cluster.as_ref();
+
         let mut last = JoinError::Url(String::new());
         for url in &self.0.servers {
-            match send(
-                url,
-                tls.clone(),
-                self.0.cluster.as_ref(),
-                method.clone(),
-                what,
-                body,
-            )
-            .await
-            {
+            match send(url, tls.clone(), cluster, method.clone(), what, body).await {
                 Err(error) if error.is_temporary() => last = error,
                 other => return other,
             }
@@ -236,6 +210,7 @@ fn joined(grant: AgentGrant, key_pem: String, known: &[String]) -> Joined {
     if servers.is_empty() {
         servers = known.to_vec();
     }
+
     Joined {
         identity: Identity {
             cert_pem: certificate,
@@ -270,21 +245,24 @@ async fn send<T: DeserializeOwned>(
     let body = body
         .map(|body| serde_json::to_vec(body).expect("messages serialize to JSON"))
         .unwrap_or_default();
-    let request = cluster
-        .into_iter()
-        .fold(Request::builder(), |request, cluster| {
-            request.header(identity::HEADER, cluster.to_string())
-        })
+
+    let mut request = Request::builder();
+    if let Some(cluster) = cluster {
+        request = request.header(identity::HEADER, cluster.to_string());
+    }
+    let request = request
         .method(method)
         .uri(format!("https://{host}:{port}{PATH_PREFIX}{what}"))
         .header(CONTENT_TYPE, "application/json")
         .body(Full::new(Bytes::from(body)))
         .map_err(|error| answer(error.to_string()))?;
+
     let answered = tokio::time::timeout(JOIN_TIMEOUT, exchange(url, tls, request)).await;
     let (status, body) = answered.unwrap_or_else(|_| Err(unreachable(url, "timed out")))?;
     if status == StatusCode::OK {
         return serde_json::from_slice(&body).map_err(|error| answer(error.to_string()));
     }
+
     let said = serde_json::from_slice::<Value>(&body).ok();
     let message = said.and_then(|status| status["message"].as_str().map(str::to_owned));
     Err(match message {

@@ -53,6 +53,7 @@ pub(crate) fn step(members: &[Member], name: &str, peer_urls: &[String]) -> Resu
             }),
         };
     }
+
     if let Some(member) = members.iter().find(|member| member.name == name) {
         return Err(Refusal::Name {
             name: name.to_owned(),
@@ -88,7 +89,6 @@ impl Unstarted {
 
 /// Value of `--initial-cluster` for the member with these URLs. Members that have no name yet
 /// appear by id.
-#[must_use]
 pub(crate) fn initial_cluster(members: &[Member], name: &str, peer_urls: &[String]) -> String {
     let entries = members.iter().flat_map(|member| {
         let name = match member.name.as_str() {

@@ -106,7 +106,8 @@ impl<'a> DryRun<'a> {
         namespace: &str,
     ) -> kube::Result<Located> {
         let resource = self.resource(&given).await?;
-        let (mut live, mut failure) = (None, None);
+        let mut live = None;
+        let mut failure = None;
 
         if let Some(resource) = &resource {
             let own = typed::metadata(&given).namespace();
@@ -128,6 +129,7 @@ impl<'a> DryRun<'a> {
                 }
             }
         }
+
         Ok(Located {
             given,
             resource,
@@ -137,7 +139,8 @@ impl<'a> DryRun<'a> {
     }
 
     async fn resource(&mut self, object: &Value) -> kube::Result<Option<Resource>> {
-        let (api_version, kind) = (text(object, "/apiVersion"), text(object, "/kind"));
+        let api_version = text(object, "/apiVersion");
+        let kind = text(object, "/kind");
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         let path = match group {
             "" => format!("/api/{}", encoded(version)),
@@ -235,6 +238,7 @@ impl<'a> DryRun<'a> {
         if is_recreated {
             request.verb = Verb::Create;
         }
+
         if let Some(list) = patch::ambiguous_list(&request.body) {
             self.notes.push(format!(
                 "{}: items of {list} share a merge key, which patches mishandle, so the \
@@ -302,37 +306,43 @@ impl<'a> DryRun<'a> {
             (Applier::ServerSide { .. }, Ok(first), Some(live)) => {
                 match self.reapplied(resource, &first, request).await {
                     Some(second) => {
-                        let [live, new] = &[live, &second].map(essence);
-                        let body = patch::three_way(
-                            Versions {
-                                last: live,
-                                new,
-                                live,
-                            },
-                            None,
-                        );
-                        let merge = Request {
-                            verb: Verb::MergePatch,
-                            body,
-                            manager: request.manager.clone(),
-                        };
-                        match self.write(resource, given, &merge, "Ignore").await {
-                            // kubectl only warns, and its first apply stands.
-                            Err(kube::Error::Api(status)) if is_verdict(status.code) => {
-                                self.notes.push(format!(
-                                    "{}: the fields that have left the manifest stay, because \
-                                     their removal is refused",
-                                    title_of(given)
-                                ));
-                                Ok(first)
-                            }
-                            second => second,
-                        }
+                        let versions = [live, &first, &second];
+                        self.prune(resource, given, request, versions).await
                     }
                     None => Ok(first),
                 }
             }
             (_, written, _) => written,
+        }
+    }
+
+    /// Has the server judge the result of kubectl's `second` apply, sent as a merge patch.
+    async fn prune(
+        &mut self,
+        resource: &Resource,
+        given: &Value,
+        request: &Request,
+        [live, first, second]: [&Value; 3],
+    ) -> kube::Result<Value> {
+        let [live, new] = &[live, second].map(essence);
+        let last = live;
+        let merge = Request {
+            verb: Verb::MergePatch,
+            body: patch::three_way(Versions { last, new, live }, None),
+            manager: request.manager.clone(),
+        };
+
+        match self.write(resource, given, &merge, "Ignore").await {
+            // kubectl only warns, and its first apply stands.
+            Err(kube::Error::Api(status)) if is_verdict(status.code) => {
+                self.notes.push(format!(
+                    "{}: the fields that have left the manifest stay, because their removal is \
+                     refused",
+                    title_of(given)
+                ));
+                Ok(first.clone())
+            }
+            second => second,
         }
     }
 
@@ -383,6 +393,7 @@ impl<'a> DryRun<'a> {
             encoded(&name)
         );
         let definition: Value = get(self.client, &path).await.ok()?;
+
         let mut definitions = KnownDefinitions::default();
         definitions.insert(&name, 0, &definition.to_string().into());
         definitions
@@ -443,11 +454,8 @@ fn collection(resource: &Resource, object: &Value) -> String {
 }
 
 fn path(resource: &Resource, object: &Value) -> String {
-    format!(
-        "{}/{}",
-        collection(resource, object),
-        encoded(typed::metadata(object).name())
-    )
+    let name = encoded(typed::metadata(object).name());
+    format!("{}/{name}", collection(resource, object))
 }
 
 /// `options` continue the query.

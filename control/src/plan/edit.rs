@@ -54,15 +54,9 @@ impl Edit {
         };
 
         request.body["metadata"]["resourceVersion"] = resource_version.into();
-        dry_run::write(
-            client,
-            resource,
-            &self.edited,
-            &request,
-            "&fieldValidation=Strict",
-        )
-        .await
-        .map(drop)
+        let options = "&fieldValidation=Strict";
+        dry_run::write(client, resource, &self.edited, &request, options).await?;
+        Ok(())
     }
 
     fn applier(&self) -> Applier {

@@ -56,6 +56,7 @@ impl Release {
         let Some(name) = &self.name else {
             return Ok(self);
         };
+
         let mut records = records(client, name).await?;
         let label = |record: &Value, key| {
             let labels = typed::metadata(record).labels();
@@ -78,15 +79,12 @@ impl Release {
         if let Some(last) = open(last) {
             self.is_server_side = last["apply_method"] == "ssa";
         }
+
         self.manifest = open(deployed.unwrap_or(last)).and_then(|release| {
             let documents =
                 yaml::documents::<Value>(text(&release, "/manifest").as_bytes()).ok()?;
-            Some(
-                documents
-                    .into_iter()
-                    .flat_map(|(_, document)| flattened(document))
-                    .collect(),
-            )
+            let objects = documents.into_iter().flat_map(|(_, it)| flattened(it));
+            Some(objects.collect())
         });
         Ok(self)
     }
@@ -118,7 +116,8 @@ impl Release {
                 .rsplit_once('/')
                 .map(|(group, _)| group)
         };
-        let (old, new) = (typed::metadata(last), typed::metadata(given));
+        let old = typed::metadata(last);
+        let new = typed::metadata(given);
         let namespace = match (old.namespace(), &self.name) {
             ("", Some(release)) => &release.namespace,
             (own, _) => own,
@@ -162,7 +161,7 @@ pub(super) fn is_hook(object: &Value) -> bool {
 
 /// Whether Helm deletes what an earlier run of the hook has left.
 pub(super) fn is_recreated(hook: &Value) -> bool {
-    let policies = Vec::from_iter(listed(hook, HOOK_DELETE_POLICY));
+    let policies: Vec<_> = listed(hook, HOOK_DELETE_POLICY).collect();
     policies.is_empty()
         || policies
             .iter()
@@ -193,9 +192,9 @@ async fn records(client: &Client, release: &ReleaseName) -> kube::Result<Vec<Val
         };
 
         if !records.is_empty() {
-            records
-                .iter_mut()
-                .for_each(|record| record["kind"] = kind.into());
+            for record in &mut records {
+                record["kind"] = kind.into();
+            }
             return Ok(records);
         }
     }

@@ -113,15 +113,8 @@ impl Applier {
             (Self::ClientSide, Some(live)) => {
                 add_last_applied(&mut new);
                 let last = &read_last_applied(live).unwrap_or_default();
-                patch_request(
-                    resource,
-                    CLIENT_SIDE_MANAGER,
-                    Versions {
-                        last,
-                        new: &new,
-                        live,
-                    },
-                )
+                let new = &new;
+                patch_request(resource, CLIENT_SIDE_MANAGER, Versions { last, new, live })
             }
             (Self::Editor(_), None) => request(Verb::Create, EDITOR_MANAGER, new),
             (Self::Editor(last), Some(_)) => patch_request(
@@ -196,6 +189,7 @@ impl Request {
 fn add_last_applied(object: &mut Value) {
     let annotations = typed::metadata(object).annotations().json();
     let mut annotations = annotations.as_object().cloned().unwrap_or_default();
+    // Set first, so that the recorded copy has `annotations` even if they are empty.
     set_meta(object, "annotations", Some(annotations.clone().into()));
 
     annotations.insert(LAST_APPLIED.to_owned(), encode_last_applied(object).into());

@@ -125,13 +125,12 @@ impl View for Consulted {
 
 impl Sandbox {
     pub(super) fn new(now: Timestamp) -> Self {
-        let (cluster, view, changes, consulted, ledgers) = Default::default();
         Self {
-            cluster,
-            view,
-            changes,
-            consulted,
-            ledgers,
+            cluster: Cluster::default(),
+            view: ClusterView::default(),
+            changes: Vec::new(),
+            consulted: Consulted::default(),
+            ledgers: BTreeMap::new(),
             writes: 0,
             now,
         }
@@ -159,29 +158,28 @@ impl Sandbox {
         body: Value,
     ) -> Result<Value, String> {
         let kind = built_in(resource).ok_or("not a built-in kind")?;
-        let (ctx, namespace) = (
-            clock::context(&administrator()),
-            kind.namespaced.then_some(namespace),
-        );
+        let ctx = clock::context(&administrator());
+        let namespace = kind.namespaced.then_some(namespace);
         let mut object =
             verbs::prepare_create(kind, namespace, body, &ctx).map_err(|error| error.message)?;
+
         // Plugins for other kinds need what only a server has, such as its roles.
         let is_admitted = [Resource::POD, Resource::PERSISTENT_VOLUME_CLAIM].contains(resource);
-        let (plugins, request) = (
-            if is_admitted { PLUGINS } else { &[] },
-            Request::of(kind, &object),
-        );
+        let plugins = if is_admitted { PLUGINS } else { &[] };
+        let request = Request::of(kind, &object);
         for plugin in plugins {
             plugin
                 .mutate(&request.attributes(None), &mut object, &self.consulted)
                 .map_err(|error| error.message)?;
         }
+
         let object = verbs::finish_create(kind, object, &ctx).map_err(|error| error.message)?;
         for plugin in plugins {
             plugin
                 .validate(&request.attributes(None), &object, &self.consulted)
                 .map_err(|error| error.message)?;
         }
+
         self.check_quota(kind, None, &object)?;
         self.put(resource, object.clone());
         Ok(object)
@@ -194,7 +192,8 @@ impl Sandbox {
         object: &Value,
     ) -> Result<(), String> {
         let request = Request::of(kind, object);
-        let (write, none) = (request.attributes(old), Ledger::default());
+        let write = request.attributes(old);
+        let none = Ledger::default();
         let quotas = resource_quota::quotas(&write, &self.consulted);
         let ledger = self
             .ledgers
@@ -214,26 +213,20 @@ impl Sandbox {
             .ledgers
             .entry((kind.resource.clone(), namespace.to_owned()))
             .or_default();
-        objects.iter().for_each(|object| {
-            ledger.set(
-                typed::metadata(object).name().into(),
-                Some(Usage::of(kind, object)),
-            )
-        });
+        for object in objects {
+            let name = typed::metadata(object).name();
+            ledger.set(name.into(), Some(Usage::of(kind, object)));
+        }
     }
 
     /// Stores an object as it is.
     pub(super) fn put(&mut self, resource: &Resource, mut object: Value) {
         self.writes += 1;
-        set_meta(
-            &mut object,
-            "resourceVersion",
-            Some((FIRST_VERSION + self.writes).to_string().into()),
-        );
-        let key = Key::new(
-            typed::metadata(&object).namespace(),
-            typed::metadata(&object).name(),
-        );
+        let version = (FIRST_VERSION + self.writes).to_string();
+        set_meta(&mut object, "resourceVersion", Some(version.into()));
+        let metadata = typed::metadata(&object);
+        let key = Key::new(metadata.namespace(), metadata.name());
+
         if self
             .ledgers
             .contains_key(&(resource.plural.to_string(), key.namespace.clone()))
@@ -243,6 +236,7 @@ impl Sandbox {
         if let Ok(untyped) = serde_json::from_str(&object.to_string()) {
             self.feed(resource, untyped);
         }
+
         if *resource == Resource::NAMESPACE {
             // Its controller would create it.
             let accounts = self
@@ -255,6 +249,7 @@ impl Sandbox {
                 .entry(Key::new(&key.name, "default"))
                 .or_insert_with(|| account.into());
         }
+
         if *resource == Resource::RESOURCE_QUOTA
             || CONSULTED.contains(&(&resource.group, &resource.plural))
         {
@@ -275,6 +270,7 @@ impl Sandbox {
                 } else)* { None }
             };
         }
+
         let Some(watched) = with_kinds!(watched) else {
             return;
         };

@@ -38,7 +38,7 @@ pub(super) struct Simulation<'a> {
     unschedulable: BTreeMap<Key, String>,
     /// Whether a pod has gone since the last retry of what is stuck.
     has_room: bool,
-    born: BTreeSet<Key>,
+    created: BTreeSet<Key>,
     workloads: BTreeMap<String, Workload>,
     steps: usize,
 }
@@ -46,31 +46,32 @@ pub(super) struct Simulation<'a> {
 impl<'a> Simulation<'a> {
     pub(super) fn new(sandbox: &'a mut Sandbox) -> Self {
         let controllers = kontiki_controllers::of_workloads(&ControllersConfig::default());
-        let (queue, refused, pending, unschedulable, born, workloads) = Default::default();
         Self {
             sandbox,
             controllers,
-            queue,
-            refused,
-            pending,
-            unschedulable,
+            queue: BTreeSet::new(),
+            refused: BTreeMap::new(),
+            pending: BTreeSet::new(),
+            unschedulable: BTreeMap::new(),
             has_room: false,
-            born,
-            workloads,
+            created: BTreeSet::new(),
+            workloads: BTreeMap::new(),
             steps: 0,
         }
     }
 
     /// Deletes a live object, and what it owns, as the garbage collector would.
     pub(super) fn delete(&mut self, resource: &Resource, live: &Value) {
-        let (metadata, cluster) = (typed::metadata(live), &self.sandbox.cluster);
-        let (namespace, uid) = (metadata.namespace(), metadata.uid());
+        let metadata = typed::metadata(live);
+        let cluster = &self.sandbox.cluster;
+        let namespace = metadata.namespace();
+        let uid = metadata.uid();
 
         let sets = cluster.replica_sets.in_namespace(namespace);
-        let sets = Vec::from_iter(
-            sets.filter(|set| set.controller().is_some_and(|owner| owner.uid == uid))
-                .cloned(),
-        );
+        let sets: Vec<_> = sets
+            .filter(|set| set.controller().is_some_and(|owner| owner.uid == uid))
+            .cloned()
+            .collect();
         let is_doomed = |other: &str| other == uid || sets.iter().any(|set| set.uid() == other);
         let pods = cluster.pods.in_namespace(namespace).filter(|pod| {
             pod.uid() == uid || pod.controller().is_some_and(|owner| is_doomed(&owner.uid))
@@ -80,9 +81,9 @@ impl<'a> Simulation<'a> {
         let revisions = cluster.revisions.in_namespace(namespace);
         let revisions =
             revisions.filter(|one| one.controller().is_some_and(|owner| owner.uid == uid));
-        let revisions = Vec::from_iter(revisions.cloned());
+        let revisions: Vec<_> = revisions.cloned().collect();
 
-        for pod in Vec::from_iter(pods.cloned()) {
+        for pod in pods.cloned().collect::<Vec<_>>() {
             self.remove(&pod);
             self.workload(&pod).deleted.push(placement(&pod));
         }
@@ -91,29 +92,26 @@ impl<'a> Simulation<'a> {
             self.sandbox.remove(&target, revision.uid());
         }
         for set in &sets {
-            self.sandbox.remove(
-                &object::target(&Resource::REPLICA_SET, set.as_ref()),
-                set.uid(),
-            );
+            let target = object::target(&Resource::REPLICA_SET, set.as_ref());
+            self.sandbox.remove(&target, set.uid());
         }
-        self.sandbox.remove(
-            &Target::new(resource.clone(), namespace, metadata.name()),
-            uid,
-        );
+        let target = Target::new(resource.clone(), namespace, metadata.name());
+        self.sandbox.remove(&target, uid);
     }
 
     pub(super) fn run(mut self, plan: &mut Plan) {
         while self.step() {
-            if self.steps > limits::PLAN_STEPS_MAX || self.born.len() > limits::PLAN_PODS_MAX {
+            if self.steps > limits::PLAN_STEPS_MAX || self.created.len() > limits::PLAN_PODS_MAX {
                 plan.notes.push(format!(
                     "the forecast ends after {} new pods; more would follow",
-                    self.born.len()
+                    self.created.len()
                 ));
                 break;
             }
         }
+
         let mut unschedulable: BTreeMap<(String, String), usize> = BTreeMap::new();
-        for key in std::mem::take(&mut self.born) {
+        for key in std::mem::take(&mut self.created) {
             let Some(pod) = self.sandbox.cluster.pods.get(&key).cloned() else {
                 continue;
             };
@@ -122,13 +120,12 @@ impl<'a> Simulation<'a> {
                 None => self.workload(&pod).created.push(placement(&pod)),
             }
         }
-        plan.problems
-            .extend(unschedulable.into_iter().map(|((owner, why), count)| {
-                format!(
-                    "{owner}: {count} {} would not fit: {why}",
-                    if count == 1 { "pod" } else { "pods" }
-                )
-            }));
+
+        for ((owner, why), count) in unschedulable {
+            let pods = if count == 1 { "pod" } else { "pods" };
+            plan.problems
+                .push(format!("{owner}: {count} {pods} would not fit: {why}"));
+        }
         plan.problems.extend(self.refused.into_values());
         plan.workloads = self.workloads.into_values().collect();
     }
@@ -157,9 +154,10 @@ impl<'a> Simulation<'a> {
                 new: Some(pod),
             }) = &changed
             {
-                self.born.insert(pod.key());
+                self.created.insert(pod.key());
                 self.pending.insert(pod.key());
             }
+
             for (index, controller) in self.controllers.iter().enumerate() {
                 let mut keys = Vec::new();
                 controller.affected(&self.sandbox.cluster, &changed, &mut keys);
@@ -176,6 +174,7 @@ impl<'a> Simulation<'a> {
             &Attempt::default(),
             self.sandbox.now,
         );
+
         self.refused.remove(&work);
         for action in plan.actions() {
             // After a refusal, the real controller writes only its status too.
@@ -200,28 +199,7 @@ impl<'a> Simulation<'a> {
                 resource,
                 namespace,
                 object,
-            } => {
-                let name = object["metadata"]["name"].as_str().unwrap_or_default();
-                if self
-                    .sandbox
-                    .get(&Target::new(resource.clone(), namespace, name))
-                    .is_none()
-                {
-                    self.sandbox
-                        .create(resource, namespace, object.clone())
-                        .map_err(|why| {
-                            let owner = &object["metadata"]["ownerReferences"][0];
-                            let [kind, name] = ["kind", "name"]
-                                .map(|field| owner[field].as_str().unwrap_or_default());
-                            let owner = if kind.is_empty() {
-                                namespace.clone()
-                            } else {
-                                self.top(kind, namespace, name)
-                            };
-                            format!("{owner}: a {} would be refused: {why}", resource.kind)
-                        })?;
-                }
-            }
+            } => self.create(resource, namespace, object)?,
             Action::Patch { target, patch, .. } => self.patch(target, patch),
             Action::Delete { target, .. } if target.resource == Resource::POD => {
                 if let Some(pod) = self.sandbox.cluster.pods.get(&target.key).cloned()
@@ -237,10 +215,30 @@ impl<'a> Simulation<'a> {
         Ok(())
     }
 
+    /// The error names the workload that is refused the object.
+    fn create(&mut self, resource: &Resource, namespace: &str, new: &Value) -> Result<(), String> {
+        let metadata = typed::metadata(new);
+        let target = Target::new(resource.clone(), namespace, metadata.name());
+        if self.sandbox.get(&target).is_some() {
+            return Ok(());
+        }
+        let Err(why) = self.sandbox.create(resource, namespace, new.clone()) else {
+            return Ok(());
+        };
+
+        let owner = match metadata.owner_references().iter().next() {
+            Some(owner) => self.top_owner(owner.kind(), namespace, owner.name()),
+            None => namespace.to_owned(),
+        };
+        let kind = &resource.kind;
+        Err(format!("{owner}: a {kind} would be refused: {why}"))
+    }
+
     fn patch(&mut self, target: &Target, patch: &Value) {
         let Some(old) = self.sandbox.get(target) else {
             return;
         };
+
         let mut new = old.clone();
         json_patch::merge(&mut new, patch);
         if new["spec"] != old["spec"] {
@@ -258,16 +256,17 @@ impl<'a> Simulation<'a> {
             .remove(&object::target(&Resource::POD, pod), pod.uid());
         self.unschedulable.remove(&pod.key());
         self.has_room = true;
-        !self.born.remove(&pod.key())
+        !self.created.remove(&pod.key())
     }
 
     fn schedule_pending(&mut self) {
         let keys = std::mem::take(&mut self.pending);
-        let mut waiting = Vec::from_iter(
-            keys.iter()
-                .filter_map(|key| self.sandbox.cluster.pods.get(key).cloned()),
-        );
+        let mut waiting: Vec<_> = keys
+            .iter()
+            .filter_map(|key| self.sandbox.cluster.pods.get(key).cloned())
+            .collect();
         waiting.sort_by_key(|pod| Reverse(pod.spec.as_ref().and_then(|spec| spec.priority)));
+
         for pod in waiting {
             self.steps += 1;
             let is_gated = pod
@@ -293,10 +292,12 @@ impl<'a> Simulation<'a> {
             Decision::Bind { node } => return Ok(node),
             Decision::Unschedulable { message } => message,
         };
+
         let Preemption::Victims { node, victims } = preempt(&self.sandbox.view, pod, &mut |_| 0)
         else {
             return Err(message);
         };
+
         let preemptor = self.owner(pod);
         for victim in victims {
             if self.remove(&victim) {
@@ -319,6 +320,7 @@ impl<'a> Simulation<'a> {
                 self.patch(&target, &patch);
             }
         }
+
         // Ready for so long that `minReadySeconds` has passed.
         let ready = json!({"type": "Ready", "status": "True", "lastTransitionTime": "1900-01-01T00:00:00Z"});
         let patch = json!({"spec": {"nodeName": node}, "status": {"phase": "Running", "conditions": [ready]}});
@@ -339,20 +341,16 @@ impl<'a> Simulation<'a> {
         let (kind, name) = pod
             .controller()
             .map_or(("Pod", pod.name()), |owner| (&owner.kind, &owner.name));
-        self.top(kind, pod.namespace(), name)
+        self.top_owner(kind, pod.namespace(), name)
     }
 
     /// The title of an owner, or of its Deployment.
-    fn top(&self, kind: &str, namespace: &str, name: &str) -> String {
-        let set = self
-            .sandbox
-            .cluster
-            .replica_sets
-            .get(&Key::new(namespace, name))
-            .filter(|_| kind == "ReplicaSet");
+    fn top_owner(&self, kind: &str, namespace: &str, name: &str) -> String {
+        let sets = &self.sandbox.cluster.replica_sets;
+        let set = sets.get(&Key::new(namespace, name));
         match set.and_then(|set| set.controller()) {
-            Some(owner) => title(&owner.kind, namespace, &owner.name),
-            None => title(kind, namespace, name),
+            Some(owner) if kind == "ReplicaSet" => title(&owner.kind, namespace, &owner.name),
+            _ => title(kind, namespace, name),
         }
     }
 }

@@ -35,7 +35,8 @@ pub(super) async fn submit_all(
     options: &Options,
     plan: &mut Plan,
 ) -> kube::Result<Vec<Answer>> {
-    let (mut dry_run, mut input) = (DryRun::new(client, &objects), Vec::<Located>::new());
+    let mut dry_run = DryRun::new(client, &objects);
+    let mut input = Vec::<Located>::new();
     for object in objects {
         let located = dry_run.locate(object, &options.namespace).await?;
         if let Some(earlier) = input
@@ -51,19 +52,25 @@ pub(super) async fn submit_all(
         input.push(located);
     }
 
-    let pairs = Vec::from_iter(input.iter().map(|one| (&one.given, one.live.as_ref())));
+    let pairs: Vec<_> = input
+        .iter()
+        .map(|one| (&one.given, one.live.as_ref()))
+        .collect();
     let choices = choose(&pairs, options);
     let releases = releases(client, &input, &choices.each, options).await?;
-    releases
-        .values()
-        .for_each(|release| check_release(release, plan));
-
-    let mut deleted = Vec::new();
-    for release in releases.values().filter(|_| choices.is_whole_release) {
-        deleted.extend(deletions(&mut dry_run, release, &input, options, plan).await?);
+    for release in releases.values() {
+        check_release(release, plan);
     }
 
-    let mut work = Vec::from_iter(input.into_iter().zip(choices.each).enumerate());
+    let mut deleted = Vec::new();
+    if choices.is_whole_release {
+        for release in releases.values() {
+            deleted.extend(deletions(&mut dry_run, release, &input, options, plan).await?);
+        }
+    }
+
+    let mut work: Vec<_> = input.into_iter().zip(choices.each).enumerate().collect();
+    // Definitions go first. The positions restore the input's order afterwards.
     work.sort_by_key(|(_, (located, _))| !is_definition(&located.given));
     let mut answers = BTreeMap::new();
     for (position, (located, choice)) in work {
@@ -77,9 +84,10 @@ pub(super) async fn submit_all(
         }
     }
 
-    let answers = Vec::from_iter(answers.into_values().chain(deleted));
+    let answers: Vec<_> = answers.into_values().chain(deleted).collect();
     dry_run.notes.into_iter().for_each(|note| plan.note(note));
     note_admission(&answers, plan);
+
     let has_flags = options.force_conflicts || options.field_manager.is_some();
     if has_flags
         && answers
@@ -88,6 +96,7 @@ pub(super) async fn submit_all(
     {
         plan.note("--force-conflicts and --field-manager need --tool server-side here".to_owned());
     }
+
     if answers.iter().any(|answer| {
         matches!(
             (&answer.applier, &answer.result),
@@ -99,9 +108,10 @@ pub(super) async fn submit_all(
                 .to_owned(),
         );
     }
-    answers
-        .iter()
-        .for_each(|answer| note_allocation(answer, plan));
+
+    for answer in &answers {
+        note_allocation(answer, plan);
+    }
     Ok(answers)
 }
 
@@ -143,13 +153,12 @@ async fn releases(
             .iter()
             .zip(choices)
             .filter(|(_, other)| *other == choice);
-        let operations = Vec::from_iter(
-            members
-                .filter_map(|(located, _)| located.live.as_ref())
-                .flat_map(|live| typed::metadata(live).managed_fields())
-                .filter(|entry| entry.manager() == helm::MANAGER)
-                .map(|entry| entry.operation()),
-        );
+        let operations: Vec<_> = members
+            .filter_map(|(located, _)| located.live.as_ref())
+            .flat_map(|live| typed::metadata(live).managed_fields())
+            .filter(|entry| entry.manager() == helm::MANAGER)
+            .map(|entry| entry.operation())
+            .collect();
         let suggested = Release {
             name: name.clone(),
             exists: !operations.is_empty(),
@@ -230,7 +239,8 @@ async fn submit(
     options: &Options,
     plan: &mut Plan,
 ) -> kube::Result<Option<Answer>> {
-    let (metadata, title) = (typed::metadata(&located.given), title_of(&located.given));
+    let metadata = typed::metadata(&located.given);
+    let title = title_of(&located.given);
     let is_elsewhere = !["", &options.namespace].contains(&metadata.namespace());
 
     let refusal = match (applier, &located.live) {
@@ -238,6 +248,7 @@ async fn submit(
             if !release.runs(&located.given) {
                 return Ok(None);
             }
+
             plan.note(format!(
                 "Helm runs the hook {title}; what it does is not foreseen"
             ));
@@ -277,10 +288,14 @@ async fn submit(
 }
 
 fn note_admission(answers: &[Answer], plan: &mut Plan) {
+    if answers.len() <= 1 {
+        return;
+    }
+
     let admitting = answers.iter().filter(|answer| {
         ADMITTING.iter().any(|kind| answer.given["kind"] == *kind) && answer.changes()
     });
-    for answer in admitting.filter(|_| answers.len() > 1) {
+    for answer in admitting {
         plan.note(format!(
             "the server has judged the other objects without the change of {}",
             title_of(&answer.given)
@@ -289,11 +304,10 @@ fn note_admission(answers: &[Answer], plan: &mut Plan) {
 }
 
 fn note_allocation(answer: &Answer, plan: &mut Plan) {
-    let (Some(live), Ok(result), true) = (
-        &answer.live,
-        &answer.result,
-        answer.given["kind"] == "Service",
-    ) else {
+    if answer.given["kind"] != "Service" {
+        return;
+    }
+    let (Some(live), Ok(result)) = (&answer.live, &answer.result) else {
         return;
     };
 

@@ -45,7 +45,10 @@ pub(super) struct Choices {
 
 /// `objects` are those of the input, each with its live version.
 pub(super) fn choose(objects: &[(&Value, Option<&Value>)], options: &Options) -> Choices {
-    let traces = Vec::from_iter(objects.iter().map(|(_, live)| live.and_then(trace)));
+    let traces: Vec<_> = objects
+        .iter()
+        .map(|(_, live)| live.and_then(trace))
+        .collect();
     let known = || traces.iter().flatten();
     let is_helm = |choice: &Choice| matches!(choice, Choice::Helm(_));
 
@@ -64,7 +67,7 @@ pub(super) fn choose(objects: &[(&Value, Option<&Value>)], options: &Options) ->
         namespace: options.namespace.clone(),
         name: name.clone(),
     });
-    let seen = BTreeSet::from_iter(known().filter_map(release_of));
+    let seen: BTreeSet<_> = known().filter_map(release_of).collect();
     let release = || seen.first().copied().cloned();
 
     let each = objects.iter().zip(&traces).map(|((_, live), own)| {
@@ -130,7 +133,8 @@ pub(super) fn trace(live: &Value) -> Option<Choice> {
         let own = entries().filter(|entry| names.contains(&entry.manager()));
         own.filter_map(|entry| entry.json()["time"].as_str()).max()
     };
-    let (by_helm, release) = (last_write(&[helm::MANAGER]), ReleaseName::of(live));
+    let by_helm = last_write(&[helm::MANAGER]);
+    let release = ReleaseName::of(live);
     let by_kubectl = last_write(&[KUBECTL, "kubectl-client-side-apply"]);
     if (release.is_some() || by_helm.is_some()) && by_helm >= by_kubectl {
         return Some(Choice::Helm(release));

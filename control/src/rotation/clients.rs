@@ -56,13 +56,20 @@ pub(super) async fn move_to_authority(
         .iter()
         .map(|stored| (&stored.key[NODE_AUTHORITIES.len()..], &stored.value[..]))
         .collect();
-    let (nodes, current) = (api.cache(core_kind("nodes")), pki.authority_id());
+
+    let nodes = api.cache(core_kind("nodes"));
+    let current = pki.authority_id();
     nodes.wait_for_latest().await?;
-    let mut behind = Vec::from_iter(nodes.all().iter().map(|node| node.name.to_string()));
+    let mut behind: Vec<_> = nodes
+        .all()
+        .iter()
+        .map(|node| node.name.to_string())
+        .collect();
     behind.retain(|name| issuers.get(name.as_bytes()).copied() != Some(current.as_bytes()));
     if !behind.is_empty() && !record.is_forced {
         return Ok(Some(listed("node", &behind)));
     }
+
     for secret in secrets(api, join_token::SECRET_TYPE).await? {
         if typed::metadata(&secret).namespace() == join_token::NAMESPACE
             && is_older(&secret, record)
@@ -94,6 +101,7 @@ pub(super) async fn move_to_token_key(
         }
         Ok(new)
     };
+
     let mut immutable = Vec::new();
     for secret in secrets(api, TOKEN_SECRET)
         .await?
@@ -101,11 +109,8 @@ pub(super) async fn move_to_token_key(
         .filter(|secret| reissued(secret).is_some())
     {
         if secret["immutable"] == true {
-            immutable.push(format!(
-                "{}/{}",
-                typed::metadata(&secret).namespace(),
-                typed::metadata(&secret).name()
-            ));
+            let metadata = typed::metadata(&secret);
+            immutable.push(format!("{}/{}", metadata.namespace(), metadata.name()));
         } else {
             unless_gone(
                 api.modify(key_of(&secret), Target::Main, &options(), &edit)
@@ -113,6 +118,7 @@ pub(super) async fn move_to_token_key(
             )?;
         }
     }
+
     let waits = !immutable.is_empty() && !record.is_forced;
     Ok(waits.then(|| {
         format!(
@@ -126,6 +132,7 @@ pub(super) async fn move_to_token_key(
 pub(super) async fn tokens_renewed_s(api: &Api, record: &Record) -> Result<Option<u64>, ApiError> {
     let pods = api.cache(core_kind("pods"));
     pods.wait_for_latest().await?;
+
     let older = pods
         .all()
         .into_iter()
@@ -144,6 +151,7 @@ fn renewal_s(pod: &Value) -> Option<u64> {
     {
         return None;
     }
+
     let sources = items(pod, "/spec/volumes")
         .iter()
         .flat_map(|volume| items(volume, "/projected/sources"));
@@ -153,6 +161,7 @@ fn renewal_s(pod: &Value) -> Option<u64> {
             .as_u64()
             .unwrap_or(kontiki_auth::limits::TOKEN_EXPIRATION_S_DEFAULT)
     };
+    // Agents renew a token after four fifths of its lifetime.
     tokens
         .map(|token| (lifetime_s(token) / 5 * 4).min(limits::TOKEN_AGE_S_MAX))
         .max()

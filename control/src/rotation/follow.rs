@@ -79,6 +79,7 @@ impl Follower {
             recipient: None,
             idle_until_s: 0,
         };
+
         loop {
             match State::read(&follower.storage).await {
                 Ok(state) => return follower.follow_encryption(&state).map(|()| follower),
@@ -106,11 +107,16 @@ impl Follower {
             self.folder.clone(),
             self.store_authority.clone(),
         );
-        let (mut watch, mut last_error) = (None, String::new());
+        let mut watch = None;
+        let mut last_error = String::new();
+
         loop {
+            // Watch before the pass, so that no change during it is missed. Without one, `wait`
+            // polls.
             if watch.is_none() {
                 watch = self.storage.changes(PREFIX, 0).await.ok();
             }
+
             let leads = *leadership.borrow() && self.member.is_some();
             let pass = tokio::time::timeout(
                 limits::ROTATION_PASS_TIMEOUT,
@@ -121,6 +127,7 @@ impl Follower {
                     "the store does not answer".to_owned(),
                 ))
             };
+
             match pass.await.unwrap_or_else(timed_out) {
                 Ok(()) => last_error.clear(),
                 Err(error @ (RotationError::Store(_) | RotationError::Pki(PkiError::Store(_)))) => {
@@ -132,6 +139,7 @@ impl Follower {
                     last_error = error.to_string();
                 }
             }
+
             self.wait(&mut watch).await;
         }
     }
@@ -160,40 +168,31 @@ impl Follower {
         self.receive(&state)?;
         self.follow_encryption(&state)?;
         self.pki.reload(self.storage.kv(), &self.folder).await?;
+
         let mut is_settled = true;
         if let Some(member) = self.member.clone() {
             self.send(&state).await?;
             let report = self.report(&state, member.as_ref()).await?;
-            if state
-                .reports
-                .get(&member.id())
-                .unwrap_or(&Report::default())
-                != &report
-            {
+            let published = state.reports.get(&member.id());
+            if *published.unwrap_or(&Report::default()) != report {
                 report.publish(&self.storage, member.id()).await?;
             }
+
             // This server may become the leader, which has to act on these.
             let is_leaders_turn = state.record.is_some() || self.lacking(&state).is_some();
             is_settled = !is_leaders_turn && !self.awaits_format();
             if let (None, Some(primary)) = (&state.key_names, &self.keyring.primary) {
                 // A new cluster, or one that was restored from a time without encryption.
-                let (primary, used) = (Some(primary.clone()), vec![primary.clone()]);
-                state
-                    .commit(
-                        &self.storage,
-                        None,
-                        vec![
-                            KeyNames {
-                                primary,
-                                used,
-                                retired: Vec::new(),
-                            }
-                            .entry(),
-                        ],
-                    )
-                    .await?;
+                let names = KeyNames {
+                    primary: Some(primary.clone()),
+                    used: vec![primary.clone()],
+                    retired: Vec::new(),
+                };
+                let values = vec![names.entry()];
+                state.commit(&self.storage, None, values).await?;
             }
         }
+
         if let Some(leader) = leader {
             leader.advance(&state).await?;
         }
@@ -215,6 +214,7 @@ impl Follower {
 
     fn follow_encryption(&mut self, state: &State) -> Result<(), PkiError> {
         self.keyring = Keyring::read(&self.folder)?;
+        // Without the new primary key, the keyring stays as it is.
         if let Some(names) = &state.key_names
             && self.lacking(state).is_none()
         {
@@ -224,6 +224,7 @@ impl Follower {
                 .retain(|key| !names.retired.contains(&key.name));
         }
         self.keyring.write(&self.folder)?;
+
         let mut keys = self.keys();
         keys.fence = Some((KEY_NAMES, state.key_names_revision));
         keys.lacking = self.lacking(state).cloned();
@@ -251,8 +252,12 @@ impl Follower {
         member: &dyn LocalMember,
     ) -> Result<Report, RotationError> {
         let used = state.key_names.iter().flat_map(|names| &names.used);
-        let mut lacks = Vec::from_iter(used.filter(|name| !self.keyring.has(name)).cloned());
+        let mut lacks: Vec<_> = used
+            .filter(|name| !self.keyring.has(name))
+            .cloned()
+            .collect();
         let mut report = Report::default();
+
         if let Some(record) = &state.record {
             let was_done = state
                 .reports
@@ -267,6 +272,7 @@ impl Follower {
             }
             report.unmanaged = self.unmanaged();
         }
+
         if !lacks.is_empty() {
             report.recipient = self
                 .recipient
@@ -287,6 +293,7 @@ impl Follower {
         match (record.target, &record.new, &self.store_authority) {
             (Target::EncryptionKey, Some(_), _) => {
                 if record.phase == Phase::Retire && !was_done {
+                    // Compacted values under the old key are still on the disk.
                     member.defragment().await;
                 }
                 return Ok(!self.awaits_format());
@@ -327,23 +334,18 @@ impl Follower {
 
     /// The text of a key that is not kept in the store.
     fn export(&self, name: &str) -> Option<String> {
-        let keys = Vec::from_iter(
-            self.keyring
-                .keys
-                .iter()
-                .filter(|key| key.name == name)
-                .cloned(),
-        );
+        let keys: Vec<_> = self
+            .keyring
+            .keys
+            .iter()
+            .filter(|key| key.name == name)
+            .cloned()
+            .collect();
         if keys.is_empty() {
             return self.store_authority.as_ref()?.export(name);
         }
-        Some(
-            Keyring {
-                primary: None,
-                keys,
-            }
-            .text(),
-        )
+        let primary = None;
+        Some(Keyring { primary, keys }.text())
     }
 
     async fn send(&self, state: &State) -> Result<(), RotationError> {
@@ -360,6 +362,7 @@ impl Follower {
             if parcel.is_empty() {
                 continue;
             }
+
             let text = serde_json::to_vec(&parcel).expect("strings serialize to JSON");
             if let Some(sealed) = sealed::seal(&report.recipient, text) {
                 let key = format!("{PARCELS}{}", report.recipient);
@@ -377,9 +380,12 @@ impl Follower {
             .as_ref()
             .and_then(|recipient| state.parcels.get(&recipient.address()));
         let opened = sealed.and_then(|sealed| self.recipient.take()?.open(sealed));
+        // The key pair is spent either way. If the parcel is useless, the next report asks again
+        // with a new one.
         let parcel: Parcel = opened
             .and_then(|text| serde_json::from_slice(&text).ok())
             .unwrap_or_default();
+
         for (name, text) in parcel {
             if let Ok(received) = Keyring::parse(&text) {
                 let mut keyring = Keyring::read(&self.folder)?;

@@ -56,6 +56,8 @@ impl Leader {
                 "no server has the encryption key, so new Secrets get another"
             );
             let used = [&names.used[..], std::slice::from_ref(&new)].concat();
+
+            // A rotation of this key that is under way starts over.
             let again = state
                 .record
                 .as_ref()
@@ -72,6 +74,7 @@ impl Leader {
                 .commit(&storage, again.as_ref(), vec![names.entry()])
                 .await;
         }
+
         if state.record.is_none()
             && state
                 .token_key_end_s
@@ -81,6 +84,7 @@ impl Leader {
                 .commit(&storage, None, self.retire_token_keys().await?)
                 .await;
         }
+
         let Some(record) = state
             .record
             .as_ref()
@@ -94,6 +98,7 @@ impl Leader {
                 .commit(&storage, Some(&record.at(Phase::Create)), Vec::new())
                 .await;
         }
+
         let (waiting, outcome) = match self.obstacle(state, record).await {
             Ok(None) => match self.move_on(state, record, names).await {
                 Ok(()) => return Ok(()),
@@ -102,16 +107,13 @@ impl Leader {
             Ok(Some(waiting)) => (waiting, Ok(())),
             Err(error) => (format!("this error to pass: {error}"), Err(error)),
         };
+
         if waiting != record.waiting && !matches!(outcome, Err(RotationError::Store(_))) {
-            state
-                .set_record(
-                    &storage,
-                    Some(&Record {
-                        waiting,
-                        ..record.clone()
-                    }),
-                )
-                .await?;
+            let record = Record {
+                waiting,
+                ..record.clone()
+            };
+            state.set_record(&storage, Some(&record)).await?;
         }
         outcome
     }
@@ -126,12 +128,13 @@ impl Leader {
         if !laggards.is_empty() {
             return Ok(Some(listed("server", &laggards)));
         }
+
         if record.target == Target::Ca {
             clients::publish_authority(&self.api, &self.pki).await?;
         }
         match (record.phase, record.target) {
             (Phase::Migrate, Target::EncryptionKey) => {
-                self.rewrite.go_on(&self.api, &record.step).await
+                self.rewrite.next_page(&self.api, &record.step).await
             }
             (Phase::Migrate, Target::Ca) => {
                 clients::move_to_authority(&self.api, &self.pki, record).await
@@ -163,15 +166,13 @@ impl Leader {
                 return Ok(());
             }
         };
+
         let values = match record.target {
             Target::EncryptionKey => self.encryption_values(&mut next, names)?,
             Target::TokenKey if next.phase == Phase::Retire => {
-                match clients::tokens_renewed_s(&self.api, record)
-                    .await?
-                    .filter(|_| !record.is_forced)
-                {
-                    Some(end_s) => vec![token_key_end(Some(end_s))],
-                    None => self.retire_token_keys().await?,
+                match clients::tokens_renewed_s(&self.api, record).await? {
+                    Some(end_s) if !record.is_forced => vec![token_key_end(Some(end_s))],
+                    _ => self.retire_token_keys().await?,
                 }
             }
             Target::Ca | Target::TokenKey => self.cluster_values(&next).await?,
@@ -180,22 +181,20 @@ impl Leader {
                     let unmanaged = || {
                         RotationError::Invalid("the leader does not have the store's CA".to_owned())
                     };
-                    next.new = Some(
-                        self.store_authority
-                            .as_ref()
-                            .ok_or_else(unmanaged)?
-                            .create_next()?,
-                    );
+                    let authority = self.store_authority.as_ref().ok_or_else(unmanaged)?;
+                    next.new = Some(authority.create_next()?);
                 }
                 Vec::new()
             }
         };
+
         state.commit(storage, Some(&next), values).await
     }
 
     /// The key is on this server's disk before the store names it.
     fn create_encryption_key(&self) -> Result<String, RotationError> {
-        let (mut keyring, key) = (Keyring::read(&self.folder)?, Key::generate());
+        let mut keyring = Keyring::read(&self.folder)?;
+        let key = Key::generate();
         let name = key.name.clone();
         keyring.add([key]);
         keyring.write(&self.folder)?;
@@ -251,7 +250,8 @@ impl Leader {
 /// Such as `nodes a, b and 7 more`.
 pub(super) fn listed(noun: &str, names: &[impl AsRef<str>]) -> String {
     let (shown, rest) = names.split_at(names.len().min(limits::ROTATION_NAMED_MAX));
-    let shown = Vec::from_iter(shown.iter().map(AsRef::as_ref)).join(", ");
+    let shown: Vec<&str> = shown.iter().map(AsRef::as_ref).collect();
+    let shown = shown.join(", ");
     match (names.len(), rest.len()) {
         (1, _) => format!("{noun} {shown}"),
         (_, 0) => format!("{noun}s {shown}"),

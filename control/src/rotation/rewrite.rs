@@ -27,7 +27,7 @@ pub(super) struct Rewrite {
 
 impl Rewrite {
     /// Rewrites a page. Returns what is left, if anything is.
-    pub(super) async fn go_on(
+    pub(super) async fn next_page(
         &mut self,
         api: &Api,
         step: &str,
@@ -39,6 +39,7 @@ impl Rewrite {
                 needed: BTreeSet::new(),
             };
         }
+
         let storage = api.storage();
         let prefix = if self.next.starts_with(SECRETS) {
             SECRETS
@@ -52,16 +53,19 @@ impl Rewrite {
             .items
             .last()
             .map(|stored| format!("{}\0", String::from_utf8_lossy(&stored.key)));
-        let rewrites = Vec::from_iter(
-            page.items
-                .into_iter()
-                .map(|stored| rewrite(storage, stored)),
-        );
+
+        let rewrites: Vec<_> = page
+            .items
+            .into_iter()
+            .map(|stored| rewrite(storage, stored))
+            .collect();
         let rewrites = futures::stream::iter(rewrites).buffer_unordered(limits::REWRITES_AT_ONCE);
         let needed: Vec<Option<String>> = rewrites.try_collect().await?;
-        // The past is no reason to keep a key.
-        self.needed
-            .extend(needed.into_iter().flatten().filter(|_| prefix == SECRETS));
+        // A key that only the history needs may be retired.
+        if prefix == SECRETS {
+            self.needed.extend(needed.into_iter().flatten());
+        }
+
         self.next = next.unwrap_or_else(|| self.next.clone());
         if page.remaining > 0 {
             return Ok(Some(format!("{} more", page.remaining)));
@@ -70,6 +74,7 @@ impl Rewrite {
             HISTORY.clone_into(&mut self.next);
             return Ok(Some("their history".to_owned()));
         }
+
         // The store's revisions still have the old values.
         match storage.compact(storage.revision().await?).await {
             Ok(()) | Err(StoreFailure::Compacted) => Ok(None),
@@ -84,28 +89,23 @@ impl Rewrite {
 
 /// Returns the name of the Secret's key if it cannot be decrypted.
 async fn rewrite(storage: &Storage, stored: Stored) -> Result<Option<String>, RotationError> {
-    let (kind, encryption) = (core_kind("secrets"), storage.encryption());
+    let kind = core_kind("secrets");
+    let encryption = storage.encryption();
     if !encryption.is_stale(kind, &stored) {
         return Ok(None);
     }
     let Some(plain) = encryption.try_open(kind, &stored) else {
         return Ok(key_name(&stored.value));
     };
+
     let (value, fence) = encryption.seal(kind, &stored.key, plain).await?;
     let failed = |why: &str| {
         RotationError::Invalid(format!("{}: {why}", String::from_utf8_lossy(&stored.key)))
     };
-    match storage
-        .update(
-            stored.key.clone(),
-            value,
-            stored.mod_revision,
-            fence.as_slice(),
-            0,
-        )
-        .await
-    {
-        // Whoever came first has used the current key.
+    let key = stored.key.clone();
+    let written = storage.update(key, value, stored.mod_revision, fence.as_slice(), 0);
+    match written.await {
+        // A concurrent write has used the current key.
         Ok(Written::Done(_) | Written::Conflict(_)) => Ok(None),
         Ok(Written::PreconditionFailed) => Err(failed("the encryption key has changed")),
         Err(StoreFailure::TooLarge(_)) => Err(failed("too large to be encrypted")),

@@ -50,8 +50,8 @@ impl Recipient {
 
 /// `None` if `address` is not a public key.
 pub(super) fn seal(address: &str, mut secret: Vec<u8>) -> Option<Vec<u8>> {
-    let (recipient, Recipient { private, public }) =
-        (URL_SAFE_NO_PAD.decode(address).ok()?, Recipient::generate());
+    let recipient = URL_SAFE_NO_PAD.decode(address).ok()?;
+    let Recipient { private, public } = Recipient::generate();
     let key = agree(private, &recipient, &[&public, &recipient])?;
     key.seal_in_place_append_tag(only_nonce(), Aad::empty(), &mut secret)
         .ok()?;

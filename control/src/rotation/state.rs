@@ -67,14 +67,14 @@ impl State {
         for stored in storage.range(PREFIX, PREFIX, 0, 0).await?.items {
             let key = String::from_utf8_lossy(&stored.key);
             if key == RECORD {
-                (state.record, state.record_revision) =
-                    (Some(parse(&stored)?), stored.mod_revision);
+                state.record = Some(parse(&stored)?);
+                state.record_revision = stored.mod_revision;
             } else if key == KEY_NAMES {
-                (state.key_names, state.key_names_revision) =
-                    (Some(parse(&stored)?), stored.mod_revision);
+                state.key_names = Some(parse(&stored)?);
+                state.key_names_revision = stored.mod_revision;
             } else if key == TOKEN_KEY_END {
-                (state.token_key_end_s, state.token_key_end_revision) =
-                    (parse(&stored)?, stored.mod_revision);
+                state.token_key_end_s = parse(&stored)?;
+                state.token_key_end_revision = stored.mod_revision;
             } else if let Some(id) = key
                 .strip_prefix(REPORTS)
                 .and_then(|id| u64::from_str_radix(id, 16).ok())
@@ -86,6 +86,7 @@ impl State {
                     .insert(recipient.to_owned(), stored.value.clone());
             }
         }
+
         if state.record.is_some()
             || state
                 .reports
@@ -101,7 +102,6 @@ impl State {
     }
 
     /// Whether Secrets are encrypted with a key that Kontiki manages.
-    #[must_use]
     pub fn encrypts(&self) -> bool {
         self.key_names
             .as_ref()
@@ -109,7 +109,6 @@ impl State {
     }
 
     /// The names of the members that have not completed the current phase.
-    #[must_use]
     pub fn laggards(&self) -> Vec<&str> {
         let step = self.record.as_ref().map(|record| &record.step);
         let is_behind = |id: &u64| self.reports.get(id).map(|report| &report.step) != step;
@@ -198,6 +197,7 @@ async fn members(storage: &Storage) -> Result<BTreeMap<u64, String>, StoreFailur
         .cluster()
         .member_list(pb::MemberListRequest { linearizable: true })
         .await?;
+
     // A member has no name until it has started.
     let name = |member: pb::Member| {
         if member.name.is_empty() {

@@ -101,12 +101,15 @@ impl Keys {
     }
 
     fn obstacle(&self, kind: &Kind) -> Option<String> {
-        if let Some(name) = self.lacking.as_ref().filter(|_| self.is_managed(kind)) {
+        if self.is_managed(kind)
+            && let Some(name) = &self.lacking
+        {
             return Some(format!(
                 "Secrets cannot be written until this server has the key {name:?} in {}",
                 self.file
             ));
         }
+
         (self.awaits_format && self.writer(kind).is_some()).then(|| {
             format!(
                 "{} cannot be encrypted while a server is down or runs an older release",
@@ -116,17 +119,18 @@ impl Keys {
     }
 
     fn seal(&self, kind: &Kind, path: &[u8], plain: Bytes) -> Sealed {
-        let fence = self.fence.filter(|_| self.is_managed(kind));
-        let fence = fence.map(|(key, mod_revision)| Precondition::At {
-            key: key.into(),
-            mod_revision,
-        });
-        (
-            self.writer(kind)
-                .map(|key| key.encrypt(path, &plain).into())
-                .unwrap_or(plain),
-            fence,
-        )
+        let fence = match self.fence {
+            Some((key, mod_revision)) if self.is_managed(kind) => Some(Precondition::At {
+                key: key.into(),
+                mod_revision,
+            }),
+            _ => None,
+        };
+
+        match self.writer(kind) {
+            Some(key) => (key.encrypt(path, &plain).into(), fence),
+            None => (plain, fence),
+        }
     }
 
     fn open(&self, kind: &Kind, stored: &Stored) -> Result<Bytes, String> {
@@ -144,17 +148,17 @@ impl Keys {
                 _ => Ok(stored.value.clone()),
             };
         }
+
         // The managed keys always read, so that a cluster can move on to a configuration of the
         // operator's.
         let keys = given.into_iter().flatten().chain(&self.managed).flatten();
         let mut named = keys.filter(|key| key.is_named_by(&stored.value)).peekable();
-        let (name, file) = (
-            key_name(&stored.value).unwrap_or_default(),
-            self.file_for(kind),
-        );
+        let name = key_name(&stored.value).unwrap_or_default();
+        let file = self.file_for(kind);
         if named.peek().is_none() {
             return Err(missing(&name, file));
         }
+
         let plain = named.find_map(|key| key.decrypt(&stored.key, &stored.value));
         plain
             .map(Bytes::from)
@@ -162,10 +166,10 @@ impl Keys {
     }
 
     fn file_for(&self, kind: &Kind) -> &str {
-        self.given
-            .as_ref()
-            .filter(|_| !self.is_managed(kind))
-            .map_or(&self.file, |given| &given.file)
+        match &self.given {
+            Some(given) if !self.is_managed(kind) => &given.file,
+            _ => &self.file,
+        }
     }
 }
 
@@ -205,6 +209,7 @@ impl Encryption {
                 async { drop(changes.wait_for(|keys| keys.obstacle(kind).is_none()).await) };
             let _ = tokio::time::timeout(limits::STORE_ATTEMPT_TIMEOUT, cleared).await;
         }
+
         let keys = self.keys.borrow().clone();
         match keys.obstacle(kind) {
             Some(why) => Err(ApiError::unavailable(why, 1)),

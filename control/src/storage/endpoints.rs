@@ -129,12 +129,14 @@ impl Endpoints {
         call: impl Fn(Endpoint) -> Call<T>,
     ) -> Result<(T, usize), StoreFailure> {
         let deadline = Instant::now() + limits::STORE_DEADLINE;
+        // Giving up on an attempt early helps only if there is another endpoint to try.
         let timeout = if self.len() == 1 {
             limits::STORE_DEADLINE
         } else {
             limits::STORE_ATTEMPT_TIMEOUT
         };
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(200));
+
         for attempts in 1.. {
             let (index, endpoint) = self.current();
             let failure = match tokio::time::timeout(timeout, call(endpoint.clone())).await {
@@ -142,6 +144,7 @@ impl Endpoints {
                 Ok(Err(status)) => StoreFailure::from(status),
                 Err(_) => StoreFailure::Unavailable("the store did not answer in time".into()),
             };
+
             let pause = backoff.next_delay();
             if !matches!(failure, StoreFailure::Unavailable(_))
                 || Instant::now() + pause >= deadline
@@ -153,17 +156,29 @@ impl Endpoints {
         }
         unreachable!("the loop ends by returning")
     }
-}
 
-pub(super) fn range_call(
-    mut endpoint: Endpoint,
-    request: pb::RangeRequest,
-) -> Call<pb::RangeResponse> {
-    Box::pin(async move { endpoint.kv.range(request).await })
-}
+    pub(super) async fn range(
+        &self,
+        request: &pb::RangeRequest,
+    ) -> Result<pb::RangeResponse, StoreFailure> {
+        let called = self.call(|mut endpoint| {
+            let request = request.clone();
+            Box::pin(async move { endpoint.kv.range(request).await })
+        });
+        Ok(called.await?.0)
+    }
 
-pub(super) fn txn_call(mut endpoint: Endpoint, request: pb::TxnRequest) -> Call<pb::TxnResponse> {
-    Box::pin(async move { endpoint.kv.txn(request).await })
+    /// Also returns the number of attempts. Any but the last may have taken effect too.
+    pub(super) async fn txn(
+        &self,
+        request: &pb::TxnRequest,
+    ) -> Result<(pb::TxnResponse, usize), StoreFailure> {
+        let called = self.call(|mut endpoint| {
+            let request = request.clone();
+            Box::pin(async move { endpoint.kv.txn(request).await })
+        });
+        called.await
+    }
 }
 
 pub(super) fn keep_alive_call(
@@ -199,7 +214,9 @@ fn channel(endpoint: &str, tls: Option<&Tls>) -> Result<Transport, StoreFailure>
     let unusable = |error: tonic::transport::Error| {
         StoreFailure::Internal(format!("store endpoint {endpoint}: {error}"))
     };
-    let tls = tls.filter(|_| url.starts_with("https://"));
+
+    let is_https = url.starts_with("https://");
+    let tls = if is_https { tls } else { None };
     // With our connector, tonic must not add TLS of its own.
     let for_tonic = match tls {
         Some(Tls::Ours(_)) => url.replacen("https", "http", 1),

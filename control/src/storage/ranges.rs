@@ -3,7 +3,6 @@
 use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 
-use super::endpoints::range_call;
 use super::{Storage, StoreFailure, prefix_end};
 use crate::limits;
 
@@ -15,21 +14,17 @@ impl Storage {
         prefix: &str,
         start: &str,
     ) -> Result<Vec<(Bytes, i64)>, StoreFailure> {
-        let (key, range_end) = (start.to_owned().into(), prefix_end(prefix.as_bytes()));
         let mut request = pb::RangeRequest {
-            key,
-            range_end,
+            key: start.to_owned().into(),
+            range_end: prefix_end(prefix.as_bytes()),
             limit: limits::STORE_KEYS_PAGE,
             keys_only: true,
             ..Default::default()
         };
+
         let mut keys = Vec::new();
         loop {
-            let (page, _) = self
-                .inner
-                .endpoints
-                .call(|e| range_call(e, request.clone()))
-                .await?;
+            let page = self.inner.endpoints.range(&request).await?;
             keys.extend(page.kvs.into_iter().map(|kv| (kv.key, kv.create_revision)));
             match keys.last() {
                 Some((last, _)) if page.more => request.key = successor(last),

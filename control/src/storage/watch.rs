@@ -69,6 +69,7 @@ impl StoreWatch {
         };
         // Servers may withhold their headers until they have the first request.
         requests.try_send(create).expect("a new channel has room");
+
         let mut request =
             tonic::Request::new(tokio_stream::wrappers::ReceiverStream::new(outgoing));
         // Ends the watch when its member loses the leader. Otherwise it would go silent.
@@ -76,6 +77,7 @@ impl StoreWatch {
             "hasleader",
             tonic::metadata::MetadataValue::from_static("true"),
         );
+
         let opening = tokio::time::timeout(limits::STORE_ATTEMPT_TIMEOUT, client.watch(request));
         let opened = opening
             .await
@@ -105,17 +107,20 @@ impl StoreWatch {
             Ok(None) => return Err(WatchError::Ended("the stream was closed".into())),
             Err(status) => return Err(WatchError::Ended(status.message().to_owned())),
         };
+
         if response.canceled {
             if response.compact_revision > 0 {
                 return Err(WatchError::Compacted(response.compact_revision));
             }
             return Err(WatchError::Ended(response.cancel_reason));
         }
+
         let revision = response.header.as_ref().map_or(0, |h| h.revision);
         self.position = StorePosition {
             cluster_id: response.header.as_ref().map_or(0, |h| h.cluster_id),
             revision,
         };
+
         if response.created {
             // The header's revision may be ahead of events that are still being replayed.
             return Ok(WatchBatch {
@@ -134,6 +139,7 @@ impl StoreWatch {
                 is_created: false,
             });
         }
+
         // A replayed batch reaches up to its last event, not to the header's revision.
         let last = response
             .events

@@ -70,15 +70,14 @@ impl Admission {
         pod_security: pod_security::Settings,
         plugins: Plugins,
     ) -> Self {
-        let (roles, default_roles, phases) = Default::default();
         Self {
             caches,
             converter,
             pod_security,
             plugins,
-            roles,
-            default_roles,
-            phases,
+            roles: OnceLock::new(),
+            default_roles: Arc::default(),
+            phases: OnceLock::new(),
         }
     }
 
@@ -97,6 +96,7 @@ impl Admission {
         if write.operation != Operation::Delete {
             self.mutate_by_plugins(write, object).await?;
         }
+
         if options.is_admitted {
             Ok(())
         } else {
@@ -121,6 +121,7 @@ impl Admission {
                 None => write.kind.strategy.warnings(object),
             });
         }
+
         self.run_plugins(&mut |plugin| plugin.validate(write, object, self))
             .await?;
         let phase = &self.wait_for_view().await?.validating;
@@ -150,6 +151,7 @@ impl Admission {
         self.run_mutating(&phases.mutating, &write, request).await?;
         self.run_validating(&phases.validating, &write, request)
             .await?;
+
         Ok(WriteOptions {
             is_admitted: true,
             ..options
@@ -175,6 +177,7 @@ impl Admission {
             if run(*plugin).is_ok() {
                 continue;
             }
+
             for (group, resource) in plugin.reads() {
                 self.caches
                     .cache(catalog::kind(group, resource))
@@ -195,6 +198,7 @@ impl Admission {
                 .old
                 .map_or(Ok(()), |old| write.kind.strategy.check_delete(old));
         }
+
         let Some(namespace) = write.namespace else {
             return Ok(());
         };
@@ -211,6 +215,7 @@ impl Admission {
             }
             Some(_) => Ok(()),
         };
+
         if check().is_ok() {
             return Ok(());
         }
@@ -227,6 +232,7 @@ impl Admission {
         if let Some(phases) = self.phases.get() {
             return Ok(phases);
         }
+
         let cache = |resource: &str| {
             self.caches
                 .cache(catalog::kind("admissionregistration.k8s.io", resource))
@@ -235,18 +241,15 @@ impl Admission {
             mutating: Phase::new("mutating", cache),
             validating: Phase::new("validating", cache),
         };
+
+        // Start all caches before waiting for any, so that they fill in parallel.
         let read = PLUGINS.iter().flat_map(|plugin| plugin.reads());
-        let mut caches = Vec::from_iter(
-            read.map(|(group, resource)| self.caches.cache(catalog::kind(group, resource))),
-        );
-        caches.extend(
-            phases
-                .mutating
-                .caches()
-                .into_iter()
-                .chain(phases.validating.caches())
-                .cloned(),
-        );
+        let mut caches: Vec<_> = read
+            .map(|(group, resource)| self.caches.cache(catalog::kind(group, resource)))
+            .collect();
+        caches.extend(phases.mutating.caches().map(Arc::clone));
+        caches.extend(phases.validating.caches().map(Arc::clone));
+
         for cache in caches {
             cache.wait_ready().await?;
         }
@@ -260,6 +263,7 @@ impl Admission {
                 .service_account
                 .as_ref()
                 .map(|(namespace, name)| user::service_account(namespace, name));
+
             let resource = ResourceRequest {
                 verb: &question.verb,
                 group: &question.group,
@@ -276,6 +280,7 @@ impl Admission {
                     path,
                 },
             };
+
             match authorize(
                 account.as_ref().unwrap_or(user),
                 &request,
@@ -297,14 +302,11 @@ impl Admission {
 
     /// The watch cache from which admission reads a resource.
     pub(super) fn viewed(&self, group: &str, resource: &str) -> Option<Arc<WatchCache>> {
-        Some(
-            self.caches.cache(
-                self.caches
-                    .catalog()
-                    .with_resource(resource)
-                    .find(|kind| kind.group == group)?,
-            ),
-        )
+        let catalog = self.caches.catalog();
+        let kind = catalog
+            .with_resource(resource)
+            .find(|kind| kind.group == group)?;
+        Some(self.caches.cache(kind))
     }
 }
 

@@ -26,8 +26,8 @@ pub(crate) struct Caches {
     pub(super) known_definitions: Mutex<KnownDefinitions>,
     /// By storage prefix, one for each API version: a resource is cached as it is served.
     open: RwLock<HashMap<String, Vec<OpenCache>>>,
-    /// Feed the watch caches.
     hides_metrics: AtomicBool,
+    /// Feed the watch caches.
     tasks: Tasks,
 }
 
@@ -94,7 +94,6 @@ impl Caches {
     }
 
     /// The kinds that are served now.
-    #[must_use]
     pub(crate) fn catalog(&self) -> Arc<Catalog> {
         self.catalog.read().clone()
     }
@@ -106,6 +105,7 @@ impl Caches {
         }
         let catalog = Arc::new(catalog);
         *self.catalog.write() = catalog.clone();
+
         let is_served = |open: &OpenCache| {
             let kind = open.cache.kind();
             catalog
@@ -126,7 +126,6 @@ impl Caches {
     }
 
     /// The number of stored objects of each resource that has a watch cache.
-    #[must_use]
     pub(crate) fn object_counts(&self) -> BTreeMap<String, usize> {
         let caches = self.open.read();
         let count = |open: &OpenCache| {
@@ -164,7 +163,6 @@ impl Caches {
     }
 
     /// The first watch cache that has not been filled yet, unless because of a failing webhook.
-    #[must_use]
     pub(crate) fn not_ready(&self) -> Option<String> {
         let caches = self.open.read();
         caches
@@ -179,8 +177,10 @@ impl Caches {
         if let Some(cache) = self.open_cache(kind) {
             return cache;
         }
+
         let mut caches = self.open.write();
         let versions = caches.entry(kind.storage_prefix.clone()).or_default();
+        // Look again under the write lock: another request may have started it.
         if let Some(at) = versions.iter().position(|open| open.is_of(kind)) {
             let catalog = self.catalog();
             let now = catalog.find(&kind.group, &kind.version, &kind.resource);
@@ -191,6 +191,7 @@ impl Caches {
             // A request that began before the kind changed has opened a cache of the old one.
             versions.remove(at).stop.cancel();
         }
+
         let cache = Arc::new(WatchCache::new(
             kind.clone(),
             self.storage.clone(),

@@ -104,20 +104,26 @@ impl Api {
         let is_limited = resource_quota::applies(write, self.admission())
             && !resource_quota::keeps_scopes(write, object);
         if !strategy.allocates(object) {
-            return write.namespace.filter(|_| is_limited).map(of);
+            return if is_limited {
+                write.namespace.map(of)
+            } else {
+                None
+            };
         }
 
         // An update that claims nothing new takes nothing from anybody: it commits only while the
         // old object holds all that.
-        if let Some(old) = write.old.filter(|_| !is_limited) {
-            let (mut allocated, mut held, none) =
-                (object.clone(), strategy.claims(old), &Claims::default());
+        if !is_limited && let Some(old) = write.old {
+            let mut allocated = object.clone();
+            let mut held = strategy.claims(old);
             held.sort_unstable();
+            let none = &Claims::default();
             let nothing = Taken {
                 stored: none,
                 pending: none,
                 own: None,
             };
+
             if strategy
                 .allocate_around(&mut allocated, nothing, &self.inner.ranges, ctx)
                 .is_ok()
@@ -135,7 +141,8 @@ impl Api {
     }
 
     async fn store(&self, commit: &Commit<'_>, object: &Value) -> Result<Outcome, ApiError> {
-        let (deadline, mut is_retry) = (Instant::now() + limits::STORE_DEADLINE, false);
+        let deadline = Instant::now() + limits::STORE_DEADLINE;
+        let mut is_retry = false;
         while Instant::now() < deadline {
             if let Some(outcome) = self.attempt(commit, object, None, is_retry).await? {
                 return Ok(outcome);
@@ -160,11 +167,13 @@ impl Api {
             .viewed(&kind.group, &kind.resource)
             .ok_or_else(ApiError::unknown_resource)?;
         let others = ownership::reads(commit.write, requested);
-        let (mut turn, mut is_retry) = (fence.enter().await, false);
+        let mut turn = fence.enter().await;
+        let mut is_retry = false;
 
         // Only a leader refuses: what a round has reserved may be counted twice, or never be
         // stored.
-        if let Some(round) = turn.round(&cache).filter(|_| others.is_empty())
+        if others.is_empty()
+            && let Some(round) = turn.round(&cache)
             && let Ok(object) = self.decide(commit, requested, &cache, &mut round.reserved)
         {
             let held = Precondition::HoldFence {
@@ -175,8 +184,10 @@ impl Api {
             if let Some(outcome) = self.attempt(commit, &object, Some(held), false).await? {
                 return Ok((object, outcome));
             }
+            // Before leading: a leader waits for all followers of the last round.
             drop(in_flight);
-            (turn, is_retry) = (fence.enter().await, true);
+            turn = fence.enter().await;
+            is_retry = true;
         }
 
         let deadline = Instant::now() + limits::STORE_DEADLINE;
@@ -220,7 +231,8 @@ impl Api {
         let Commit {
             key, write, ctx, ..
         } = *commit;
-        let (strategy, namespace) = (&key.kind.strategy, key.namespace.unwrap_or_default());
+        let strategy = &key.kind.strategy;
+        let namespace = key.namespace.unwrap_or_default();
 
         let quotas = resource_quota::quotas(write, self.admission());
         let usage = if quotas.is_empty() {
@@ -268,7 +280,7 @@ impl Api {
             expected,
             ..
         } = *commit;
-        let mut preconditions = Vec::from_iter(fence);
+        let mut preconditions: Vec<_> = fence.into_iter().collect();
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
         }
@@ -279,25 +291,19 @@ impl Api {
 
         let (bytes, with_these_keys) = self.seal(key, self.encode(key.kind, object).await?).await?;
         preconditions.extend(with_these_keys);
-        let new = Some((object, bytes));
-        Ok(
-            match self
-                .inner
-                .journal
-                .transact(Transaction {
-                    key,
-                    options,
-                    old: write.old,
-                    new,
-                    expected,
-                    preconditions,
-                })
-                .await?
-            {
-                Written::Done(revision) => Some(Outcome::Stored(revision)),
-                Written::Conflict(_) => Some(Outcome::Conflict),
-                Written::PreconditionFailed => None,
-            },
-        )
+        let transaction = Transaction {
+            key,
+            options,
+            old: write.old,
+            new: Some((object, bytes)),
+            expected,
+            preconditions,
+        };
+
+        Ok(match self.inner.journal.transact(transaction).await? {
+            Written::Done(revision) => Some(Outcome::Stored(revision)),
+            Written::Conflict(_) => Some(Outcome::Conflict),
+            Written::PreconditionFailed => None,
+        })
     }
 }

@@ -18,7 +18,6 @@ use super::caches::Caches;
 use crate::apiserver::watch_cache::WatchCache;
 
 /// The kind CustomResourceDefinition.
-#[must_use]
 pub(crate) fn definition_kind() -> &'static Arc<Kind> {
     kind("apiextensions.k8s.io", "customresourcedefinitions")
 }
@@ -43,6 +42,7 @@ impl Caches {
         if let Some(kind) = catalog.find(group, version, resource) {
             return Ok(kind.clone());
         }
+
         // Groups of custom resources have a domain.
         if group.contains('.') {
             self.catch_up().await?;
@@ -64,6 +64,7 @@ impl Caches {
     pub(crate) fn register(&self) {
         let mut known = self.known_definitions.lock();
         let definitions = self.definitions().all();
+
         let mut has_changed = false;
         for entry in &definitions {
             if known
@@ -79,6 +80,7 @@ impl Caches {
                 }
             }
         }
+
         let names: BTreeSet<&str> = definitions.iter().map(|entry| &*entry.name).collect();
         has_changed |= known.retain(|name| names.contains(name));
         self.serve(&known, has_changed);
@@ -89,6 +91,7 @@ impl Caches {
         let Ok(revision) = typed::metadata(definition).resource_version().parse() else {
             return;
         };
+
         let mut known = self.known_definitions.lock();
         let name = typed::metadata(definition).name();
         if known.revision(name).is_some_and(|seen| seen < revision) {

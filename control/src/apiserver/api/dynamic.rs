@@ -29,7 +29,7 @@ enum Outcome {
 }
 
 /// A write in the API version that a hook asks for.
-struct Seen<'a> {
+struct VersionedWrite<'a> {
     /// `None` for the version of the write.
     kind: Option<Arc<Kind>>,
     object: Cow<'a, Value>,
@@ -58,9 +58,11 @@ impl Admission {
                 reinvoked.push(hook);
             }
         }
+
         let Some(outdated) = outdated else {
             return Ok(());
         };
+
         let before = object.clone();
         self.mutate_by_plugins(write, object).await?;
         let mut is_changed = *object != before;
@@ -80,13 +82,10 @@ impl Admission {
         object: &Value,
     ) -> Result<(), ApiError> {
         let hooks = self.hooks(phase, write);
-        try_join_all(
-            hooks
-                .iter()
-                .map(|hook| self.validate_by(hook, write, object)),
-        )
-        .await
-        .map(drop)
+        let calls = hooks
+            .iter()
+            .map(|hook| self.validate_by(hook, write, object));
+        try_join_all(calls).await.map(drop)
     }
 
     async fn mutate_by(
@@ -95,10 +94,12 @@ impl Admission {
         write: &Attributes<'_>,
         object: &mut Value,
     ) -> Result<Outcome, ApiError> {
-        let Some(seen) = self.see(hook, write, object).await? else {
+        let Some(seen) = self.versioned(hook, write, object).await? else {
             return Ok(Outcome::Skipped);
         };
-        let (review, is_delete) = (seen.review(write), write.operation == Operation::Delete);
+        let review = seen.review(write);
+        let is_delete = write.operation == Operation::Delete;
+
         let new = match &hook.binding {
             Some(_) if is_delete => return Ok(Outcome::Skipped),
             Some(binding) => self
@@ -110,10 +111,12 @@ impl Admission {
                 _ => return Ok(Outcome::Unchanged),
             },
         };
+
         if new == *seen.object {
             return Ok(Outcome::Unchanged);
         }
         check_identity(write.operation, &seen.object, &new)?;
+
         *object = match seen.kind {
             Some(kind) => self.convert(&kind, write.kind, &new).await?.into_owned(),
             None => new,
@@ -131,7 +134,7 @@ impl Admission {
         write: &Attributes<'_>,
         object: &Value,
     ) -> Result<(), ApiError> {
-        let Some(seen) = self.see(hook, write, object).await? else {
+        let Some(seen) = self.versioned(hook, write, object).await? else {
             return Ok(());
         };
         let review = seen.review(write);
@@ -168,24 +171,26 @@ impl Admission {
     }
 
     /// A write as the hook sees it. `None` if the hook does not apply.
-    async fn see<'a>(
+    async fn versioned<'a>(
         &self,
         hook: &Hook,
         write: &Attributes<'a>,
         object: &'a Value,
-    ) -> Result<Option<Seen<'a>>, ApiError> {
+    ) -> Result<Option<VersionedWrite<'a>>, ApiError> {
         let mut parts = std::iter::once(&hook.own).chain(&hook.binding);
         if !parts.all(|part| part.constraints.selects(write, object, self)) {
             return Ok(None);
         }
+
         // A cache that has only just started would report the parameters as missing.
         if let Some((group, resource, _)) = param_resource(&hook.own.object, self)
             && let Some(params) = self.viewed(group, &resource)
         {
             params.wait_ready().await?;
         }
+
         let Some(kind) = &hook.kind else {
-            return Ok(Some(Seen {
+            return Ok(Some(VersionedWrite {
                 kind: None,
                 object: Cow::Borrowed(object),
                 old: write.old.map(Cow::Borrowed),
@@ -195,7 +200,7 @@ impl Admission {
             Some(old) => Some(self.convert(write.kind, kind, old).await?),
             None => None,
         };
-        Ok(Some(Seen {
+        Ok(Some(VersionedWrite {
             kind: Some(kind.clone()),
             object: self.convert(write.kind, kind, object).await?,
             old,
@@ -240,7 +245,7 @@ impl Hook {
     }
 }
 
-impl Seen<'_> {
+impl VersionedWrite<'_> {
     fn review<'a>(&'a self, write: &Attributes<'a>) -> Review<'a> {
         Review {
             write: Attributes {

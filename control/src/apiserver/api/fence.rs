@@ -136,10 +136,9 @@ impl<'a> Turn<'a> {
 
     /// Lets the next write decide. The round lasts until the result is dropped.
     pub(super) async fn follow(mut self) -> RwLockReadGuard<'a, ()> {
-        self.queue
-            .round
-            .iter_mut()
-            .for_each(|round| round.has_followers = true);
+        if let Some(round) = &mut self.queue.round {
+            round.has_followers = true;
+        }
         self.fence.in_flight.read().await
     }
 
@@ -147,7 +146,9 @@ impl<'a> Turn<'a> {
     /// catch up.
     pub(super) async fn lead(&mut self, cache: &Arc<WatchCache>) -> Round {
         let last = self.queue.round.take();
+        // Followers hold read locks, so this waits for their transactions.
         drop(self.fence.in_flight.write().await);
+
         if let Some(last) = last.filter(|last| last.has_followers) {
             self.queue.shared_rounds += 1;
             // Rounds touch the fence so often that a leader on another server might never find it
@@ -158,6 +159,7 @@ impl<'a> Turn<'a> {
                 tokio::time::sleep(pause).await;
             }
         }
+
         Round {
             token: clock::new_uid().into(),
             reserved: Reserved::default(),
@@ -171,6 +173,7 @@ impl<'a> Turn<'a> {
 
     /// The leader has committed, so others may follow.
     pub(super) fn open(&mut self, round: Round) {
+        // Only if another write was waiting behind the leader.
         if round.tickets_end > self.ticket + 1 {
             self.queue.round = Some(Round {
                 took: round.begun.elapsed(),

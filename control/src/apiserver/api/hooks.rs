@@ -75,16 +75,16 @@ impl Phase {
                 })
             };
             cache.indexed(|all: &Configured| {
-                Vec::from_iter(
-                    all.0
-                        .get(policy)
-                        .into_iter()
-                        .flat_map(BTreeMap::values)
-                        .flatten()
-                        .filter_map(covers),
-                )
+                all.0
+                    .get(policy)
+                    .into_iter()
+                    .flat_map(BTreeMap::values)
+                    .flatten()
+                    .filter_map(covers)
+                    .collect::<Vec<_>>()
             })
         };
+
         let mut hooks = Vec::new();
         for Hook { own, kind, .. } in find(&self.policies, "") {
             let bindings = find(&self.bindings, typed::metadata(&own.object).name()).into_iter();
@@ -107,6 +107,7 @@ impl Index for Configured {
                 !named.is_empty()
             });
         }
+
         if let Some(new) = new {
             let object = parse(new);
             let named = self

@@ -46,43 +46,26 @@ impl Api {
         undecryptable: Undecryptable,
     ) -> Result<List, ApiError> {
         let cache = self.cache(kind);
-        match (&options.continue_token, options.at) {
-            (Some(token), _) if token.revision > 0 => {
-                return self
-                    .list_at(
-                        kind,
-                        namespace,
-                        options,
-                        &token.start,
-                        token.revision,
-                        undecryptable,
-                    )
-                    .await;
-            }
-            (None, At::Exact(revision)) => {
-                return self
-                    .list_at(kind, namespace, options, "", revision, undecryptable)
-                    .await;
-            }
+        let token = options.continue_token.as_ref();
+        let start = token.map_or("", |token| token.start.as_str());
+        let from_store =
+            |revision| self.list_at(kind, namespace, options, start, revision, undecryptable);
+
+        match (token, options.at) {
+            (Some(token), _) if token.revision > 0 => return from_store(token.revision).await,
+            (None, At::Exact(revision)) => return from_store(revision).await,
             (Some(_), _) | (None, At::Latest) => {
                 cache.wait_ready().await?;
-                if let Err(error) = cache.wait_for_latest().await {
-                    if error.code != 504 {
-                        return Err(error);
-                    }
+                match cache.wait_for_latest().await {
                     // The cache lags and does not catch up, so fall back to the store.
-                    let start = options
-                        .continue_token
-                        .as_ref()
-                        .map_or("", |token| token.start.as_str());
-                    return self
-                        .list_at(kind, namespace, options, start, 0, undecryptable)
-                        .await;
+                    Err(error) if error.code == 504 => return from_store(0).await,
+                    waited => waited?,
                 }
             }
             (None, At::NotOlderThan(revision)) => cache.wait_for(revision).await?,
             (None, At::Any) => cache.wait_ready().await?,
         }
+
         let filter = Filter {
             namespace,
             labels: &options.labels,
@@ -91,16 +74,15 @@ impl Api {
         cache.check_decryptable(|key| {
             undecryptable == Undecryptable::Fail && filter.may_accept(key)
         })?;
-        let start = options
-            .continue_token
-            .as_ref()
-            .map_or("", |token| token.start.as_str());
+
         let limit = usize::try_from(options.limit).unwrap_or(0);
         let snapshot = cache.snapshot(&filter, start, limit);
+
         let (continue_token, remaining) = match snapshot.truncated {
             Some((last, rest)) => {
                 let token = Continue {
                     revision: snapshot.revision,
+                    // The smallest key after the last one.
                     start: format!("{last}\0"),
                 };
                 (Some(token.encode()), filter.is_empty().then_some(rest))
@@ -133,6 +115,7 @@ impl Api {
         if from < scope {
             from.clone_from(&scope);
         }
+
         let filter = Filter {
             namespace,
             labels: &options.labels,
@@ -145,6 +128,7 @@ impl Api {
             continue_token: None,
             remaining: None,
         };
+
         loop {
             let page_size = if limit > 0 {
                 options.limit
@@ -168,9 +152,11 @@ impl Api {
                 }
                 other => other?,
             };
+            // Later pages are read at the revision of the first.
             if list.revision == 0 {
                 list.revision = page.revision;
             }
+
             let mut rest = page.remaining;
             let entries = self.inner.converter.entries(kind, &page.items).await?;
             let mut stored = page.items.into_iter().zip(entries);
@@ -180,6 +166,8 @@ impl Api {
                     && undecryptable == Undecryptable::Fail
                     && filter.may_accept(&key[prefix.len()..])
                 {
+                    // Only for its error: a missing key fails the list, a malformed object does
+                    // not.
                     self.inner.converter.decrypt(kind, &stored)?;
                 }
                 from = format!("{key}\0");
@@ -189,6 +177,7 @@ impl Api {
                     break;
                 }
             }
+
             rest += i64::try_from(stored.len()).expect("a page fits");
             if rest == 0 {
                 return Ok(list);
@@ -222,6 +211,7 @@ impl Api {
             At::NotOlderThan(revision) | At::Exact(revision) => cache.wait_for(revision).await?,
             At::Any => {}
         }
+
         // Its initial events are a list.
         if options.after.is_none() && undecryptable == Undecryptable::Fail {
             let filter = Filter {
@@ -231,7 +221,9 @@ impl Api {
             };
             cache.check_decryptable(|key| filter.may_accept(key))?;
         }
-        let (labels, fields) = (options.labels.clone(), options.fields.clone());
+
+        let labels = options.labels.clone();
+        let fields = options.fields.clone();
         let namespace = namespace.map(str::to_owned);
         match options.after {
             None => {
@@ -240,7 +232,7 @@ impl Api {
                 Ok(WatchStart { watcher, initial })
             }
             Some(revision) => {
-                // Upstream waits in silence here, which after a restore leaves its clients blind.
+                // Upstream waits here without an error, so after a restore its clients miss events.
                 cache.check_reached(revision).await?;
                 let watcher = Watcher::after(cache.clone(), namespace, labels, fields, revision)?;
                 Ok(WatchStart {

@@ -45,6 +45,7 @@ impl Journal {
                 break;
             }
         };
+
         let work = async {
             loop {
                 newest.is_awaited.notified().await;

@@ -50,28 +50,27 @@ impl Journal {
                 }));
             }
         }
+
         listed.sort_unstable_by_key(|listed| listed.version);
         Ok(listed)
     }
 
     /// Those that have been trimmed meanwhile are missing.
     pub(crate) async fn read_records(&self, listed: &[Listed]) -> Result<Vec<Change>, ApiError> {
-        let reads = Vec::from_iter(
-            listed
-                .iter()
-                .map(|listed| self.storage.get(listed.key.clone())),
-        );
+        let reads: Vec<_> = listed
+            .iter()
+            .map(|listed| self.storage.get(listed.key.clone()))
+            .collect();
         let values: Vec<_> = futures::stream::iter(reads)
             .buffered(limits::RECORDS_READS_AT_ONCE)
             .try_collect()
             .await?;
+
         let catalog = self.caches.catalog();
-        let change = |(
-            Listed {
+        let change = |(listed, (stored, _)): (&Listed, (Option<Stored>, i64))| {
+            let Listed {
                 version, record, ..
-            },
-            (stored, _),
-        ): (&Listed, (Option<Stored>, i64))| {
+            } = listed;
             let time = Timestamp::from_microsecond(record.unix_us.try_into().ok()?).ok()?;
             let write = self.open_record(&catalog, &record.subject, &stored?);
             Some(Change {
@@ -90,6 +89,7 @@ impl Journal {
             Some(kind) => self.storage.encryption().try_open(kind, stored),
             None => Some(stored.value.clone()),
         };
+
         plain
             .and_then(|plain| serde_json::from_slice(&plain).ok())
             .unwrap_or_else(|| Write {
@@ -114,22 +114,20 @@ impl Api {
         newest: &Write,
     ) -> Result<Option<(Arc<Kind>, Option<Value>)>, ApiError> {
         let catalog = self.catalog();
-        let served = Vec::from_iter(versions(&catalog, &subject.resource));
+        let served: Vec<_> = versions(&catalog, &subject.resource).collect();
         let same = served
             .iter()
             .find(|kind| kind.api_version() == newest.api_version);
         let Some(kind) = same.or(served.first()).map(|kind| Arc::clone(kind)) else {
             return Ok(None);
         };
-        let namespace = kind.namespaced.then_some(&*subject.namespace);
-        match self
-            .read(ObjectKey {
-                kind: &kind,
-                namespace,
-                name: &subject.name,
-            })
-            .await
-        {
+
+        let key = ObjectKey {
+            kind: &kind,
+            namespace: kind.namespaced.then_some(&*subject.namespace),
+            name: &subject.name,
+        };
+        match self.read(key).await {
             Ok((object, _)) => Ok(Some((kind, Some(object)))),
             Err(error) if error.code == 404 => Ok(Some((kind, None))),
             Err(error) => Err(error),
@@ -137,24 +135,26 @@ impl Api {
     }
 
     /// The revision at which each namespace was created.
-    pub(crate) async fn namespace_births(&self) -> Result<HashMap<String, i64>, ApiError> {
+    pub(crate) async fn namespace_creations(&self) -> Result<HashMap<String, i64>, ApiError> {
         let keys = self.inner.storage.keys(NAMESPACES, NAMESPACES).await?;
-        let birth = |(key, revision): (Bytes, i64)| {
+        let created = |(key, revision): (Bytes, i64)| {
             (
                 String::from_utf8_lossy(&key[NAMESPACES.len()..]).into(),
                 revision,
             )
         };
-        Ok(keys.into_iter().map(birth).collect())
+        Ok(keys.into_iter().map(created).collect())
     }
 
     /// Gives the resource its full name, and drops the namespace of a cluster-scoped one. `None` if
     /// it is not served.
     pub(crate) fn resolve(&self, subject: &mut Subject) -> Option<Arc<Kind>> {
-        let (catalog, given) = (self.catalog(), subject.resource.to_lowercase());
+        let catalog = self.catalog();
+        let given = subject.resource.to_lowercase();
         let (name, group) = given
             .split_once('.')
             .map_or((&*given, None), |(name, group)| (name, Some(group)));
+
         let is_meant = |kind: &&Arc<Kind>| {
             let mut names = [&kind.resource, &kind.singular]
                 .into_iter()
@@ -165,6 +165,7 @@ impl Api {
                 && is_named
                 && group.is_none_or(|group| group == kind.group)
         };
+
         let Some(kind) = catalog.kinds().iter().find(is_meant) else {
             subject.resource = given;
             return None;

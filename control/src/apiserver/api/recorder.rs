@@ -69,10 +69,8 @@ impl Journal {
         &self,
         mut transaction: Transaction<'_>,
     ) -> Result<Written, ApiError> {
-        let (record, own) = (
-            self.record(&transaction).await,
-            transaction.preconditions.len(),
-        );
+        let record = self.record(&transaction).await;
+        let own = transaction.preconditions.len();
         transaction.preconditions.extend(record);
 
         let Transaction {
@@ -83,12 +81,10 @@ impl Journal {
             ..
         } = transaction;
         let value = new.map(|(_, bytes)| bytes);
-        let ttl_s = key
-            .kind
-            .strategy
-            .storage_ttl_s()
-            .filter(|_| value.is_some())
-            .unwrap_or(0);
+        let ttl_s = match value {
+            Some(_) => key.kind.strategy.storage_ttl_s().unwrap_or(0),
+            None => 0,
+        };
         let write = |conditions| {
             self.storage.write(
                 key.storage_key().into(),
@@ -110,7 +106,8 @@ impl Journal {
 
     /// What stores the record, if the write gets one.
     async fn record(&self, transaction: &Transaction<'_>) -> Vec<Precondition> {
-        let (recorder, key) = (&self.recorder, transaction.key);
+        let recorder = &self.recorder;
+        let key = transaction.key;
         if recorder.budget == 0 {
             return Vec::new();
         }
@@ -121,15 +118,14 @@ impl Journal {
         };
 
         let encode = |write: &Write| serde_json::to_vec(write).expect("JSON values serialize");
-        let (mut plain, stored_size) = (
-            encode(&write),
-            transaction.new.as_ref().map_or(0, |(_, bytes)| bytes.len()),
-        );
+        let mut plain = encode(&write);
+        let stored_size = transaction.new.as_ref().map_or(0, |(_, bytes)| bytes.len());
         if plain.len() + stored_size > limits::RECORDS_TRANSACTION_SIZE_MAX
             || plain.len() > recorder.budget / 4
         {
-            (write.before, write.after, write.omitted) =
-                (Value::Null, Value::Null, Some("too large to keep".into()));
+            write.before = Value::Null;
+            write.after = Value::Null;
+            write.omitted = Some("too large to keep".into());
             write.provenance.managers.clear();
             plain = encode(&write);
         }
@@ -139,7 +135,8 @@ impl Journal {
             namespace: key.namespace.unwrap_or_default().to_owned(),
             name: key.name.to_owned(),
         };
-        let (pool, size) = (Pool::of(key.kind, object), plain.len());
+        let pool = Pool::of(key.kind, object);
+        let size = plain.len();
         let path = RecordKey {
             pool,
             unix_us,
@@ -188,6 +185,7 @@ impl Journal {
                 if is_time {
                     deadline.set(tokio::time::sleep(limits::RECORDS_TRIM_INTERVAL));
                 }
+
                 for pool in Pool::ALL
                     .into_iter()
                     .filter(|pool| is_time || recorder.is_due(*pool))
@@ -203,14 +201,11 @@ impl Journal {
     }
 
     async fn trim(&self, pool: Pool) -> Result<(), StoreFailure> {
-        let (storage, recorder) = (&self.storage, &self.recorder);
-        let keys = Vec::from_iter(
-            storage
-                .keys(pool.prefix(), pool.prefix())
-                .await?
-                .into_iter()
-                .map(|(key, _)| key),
-        );
+        let Self {
+            storage, recorder, ..
+        } = self;
+        let keys = storage.keys(pool.prefix(), pool.prefix()).await?;
+        let keys: Vec<_> = keys.into_iter().map(|(key, _)| key).collect();
         match last_expired(&keys, recorder.oldest_kept_us(), recorder.budget) {
             Some(last) => storage.delete_through(pool.prefix(), last).await,
             None => Ok(()),
@@ -248,35 +243,26 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
         (None, _) => (Value::Null, Value::Null),
     };
 
-    let (user, api_version, kind) = (
-        options.user.name.clone(),
-        key.kind.api_version(),
-        key.kind.kind.clone(),
-    );
     let admission_us = options
         .received_us
         .map_or(0, |received_us| unix_us.saturating_sub(received_us));
-    Some((
-        Write {
-            verb,
-            user,
-            api_version,
-            kind,
-            admission_us,
-            before,
-            after,
-            omitted: None,
-            provenance: provenance(transaction),
-        },
-        new.or(old)?,
-    ))
+    let write = Write {
+        verb,
+        user: options.user.name.clone(),
+        api_version: key.kind.api_version(),
+        kind: key.kind.kind.clone(),
+        admission_us,
+        before,
+        after,
+        omitted: None,
+        provenance: provenance(transaction),
+    };
+    Some((write, new.or(old)?))
 }
 
 fn provenance(transaction: &Transaction<'_>) -> Provenance {
-    let (kind, new) = (
-        transaction.key.kind,
-        transaction.new.as_ref().map(|(object, _)| *object),
-    );
+    let kind = transaction.key.kind;
+    let new = transaction.new.as_ref().map(|(object, _)| *object);
     let restoration = transaction.options.restoration.as_ref();
     let mut provenance = Provenance {
         undoes: restoration
@@ -284,7 +270,7 @@ fn provenance(transaction: &Transaction<'_>) -> Provenance {
             .unwrap_or_default(),
         ..Provenance::default()
     };
-    // Most writes are of such objects, and no tool applies them.
+    // Most writes update objects that a controller owns, and no tool applies those.
     let Some(old) = transaction
         .old
         .filter(|old| new.is_none() || Pool::of(kind, old) != Pool::Owned)
@@ -300,6 +286,7 @@ fn provenance(transaction: &Transaction<'_>) -> Provenance {
     {
         provenance.managers = managers(old).cloned().collect();
     }
+
     if new.is_none() {
         typed::metadata(old).uid().clone_into(&mut provenance.uid);
         provenance.is_finished = is_finished(&kind.group, &kind.resource, old);

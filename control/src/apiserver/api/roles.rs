@@ -35,7 +35,6 @@ impl Default for Defaults {
 
 impl Admission {
     /// Always as recent as the watch caches.
-    #[must_use]
     pub(crate) fn policy(&self) -> &dyn Roles {
         &**self.stored_roles()
     }
@@ -60,7 +59,6 @@ impl Admission {
         *self.default_roles.0.write() = None;
     }
 
-    #[must_use]
     pub(crate) fn has_default_roles(&self) -> bool {
         self.default_roles.0.read().is_none()
     }

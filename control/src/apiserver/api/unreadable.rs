@@ -33,6 +33,7 @@ impl Api {
         let is_readable = object
             .as_ref()
             .is_some_and(|object| check_served(key.kind, &stored, object).is_ok());
+
         let object = object.filter(|object| object["metadata"]["name"] == key.name).unwrap_or_else(|| {
             let mut metadata = json!({"name": key.name, "resourceVersion": stored.mod_revision.to_string()});
             if let Some(namespace) = key.namespace {
@@ -44,7 +45,6 @@ impl Api {
     }
 
     /// What a list has to say about the objects that it leaves out.
-    #[must_use]
     pub(crate) fn unreadable_warning(
         &self,
         kind: &Arc<Kind>,
@@ -53,7 +53,8 @@ impl Api {
         let mut keys = self.cache(kind).unreadable(namespace);
         let count = keys.len();
         keys.truncate(limits::UNREADABLE_NAMED_MAX);
-        let (resource, keys) = (&kind.resource, keys.join(", "));
+        let resource = &kind.resource;
+        let keys = keys.join(", ");
         (count > 0).then(|| {
             format!(
                 "{count} of the stored {resource} cannot be read; repair or delete by name: {keys}"
@@ -62,7 +63,6 @@ impl Api {
     }
 
     /// One reason for each watch cache that has objects without a key.
-    #[must_use]
     pub(crate) fn undecryptable(&self) -> Vec<String> {
         let caches = self.inner.caches.all();
         let failures = caches

@@ -46,6 +46,7 @@ impl Admission {
             tracing::warn!(webhook = name, why, "ignoring a webhook that failed");
             Ok(None)
         };
+
         if write.dry_run && !matches!(text(webhook, "/sideEffects"), "None" | "NoneOnDryRun") {
             let why = format!("admission webhook {name:?} does not support dry run");
             return Err(ApiError::bad_request(why));
@@ -53,6 +54,7 @@ impl Admission {
         let Some(webhooks) = self.converter.webhooks() else {
             return failed("the server is starting".to_owned());
         };
+
         let uid = clock::new_uid();
         let body = review.body(review::api_version(webhook), &uid);
         let timeout = Duration::from_secs(
@@ -67,6 +69,7 @@ impl Admission {
             Ok(response) => response,
             Err(why) => return failed(format!("failed to call webhook: {why}")),
         };
+
         let Answer {
             denial,
             patch,
@@ -76,10 +79,11 @@ impl Admission {
             Ok(answer) => answer,
             Err(why) => return failed(format!("received invalid webhook response: {why}")),
         };
+
         write.warnings.extend(warnings);
-        audit
-            .into_iter()
-            .for_each(|(key, value)| write.audit.set(format!("{name}/{key}"), value));
+        for (key, value) in audit {
+            write.audit.set(format!("{name}/{key}"), value);
+        }
         denial.map_or(Ok(patch), Err)
     }
 
@@ -101,6 +105,7 @@ impl Admission {
         if conditions.is_empty() {
             return Ok(true);
         }
+
         let authorizer = self.authorizer(review.write.user);
         match Scope::new(programs, review, self, &authorizer)
             .matches(conditions, &mut Budget::default())

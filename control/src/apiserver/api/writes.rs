@@ -51,7 +51,6 @@ pub(crate) struct WriteOptions {
 
 impl WriteOptions {
     /// A write of the API server itself, unless another manager is set.
-    #[must_use]
     pub(crate) fn of(user: User) -> Self {
         Self {
             user,
@@ -61,7 +60,6 @@ impl WriteOptions {
     }
 
     /// The writer as managedFields names it.
-    #[must_use]
     pub(crate) fn writer<'a>(
         &'a self,
         kind: &Kind,
@@ -182,6 +180,7 @@ impl Api {
         options: &WriteOptions,
     ) -> Result<Value, ApiError> {
         let ctx = clock::context(&options.user);
+        // Checked while the body is at hand, but reported after the errors of admission.
         let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         options.track(kind, None, &mut object, &ctx.now);
@@ -189,42 +188,29 @@ impl Api {
         let name = typed::metadata(&object).name().to_owned();
         let key = ObjectKey {
             kind,
-            namespace: namespace.filter(|_| kind.namespaced),
+            namespace: if kind.namespaced { namespace } else { None },
             name: &name,
         };
-        self.inner
-            .admission
-            .mutate(
-                options,
-                &options.attributes(Operation::Create, key, None),
-                &mut object,
-            )
-            .await?;
+        let admission = self.admission();
+        let write = options.attributes(Operation::Create, key, None);
+        admission.mutate(options, &write, &mut object).await?;
 
         // Admission may have chosen another name.
         let name = typed::metadata(&object).name().to_owned();
         let key = ObjectKey { name: &name, ..key };
         let write = options.attributes(Operation::Create, key, None);
         let object = verbs::finish_create(kind, object, &ctx)?;
-        self.inner
-            .admission
-            .validate(options, &write, &object)
-            .await?;
+        admission.validate(options, &write, &object).await?;
         unversioned?;
 
-        match self
-            .commit(
-                Commit {
-                    key,
-                    options,
-                    write: &write,
-                    ctx: &ctx,
-                    expected: 0,
-                },
-                object,
-            )
-            .await?
-        {
+        let commit = Commit {
+            key,
+            options,
+            write: &write,
+            ctx: &ctx,
+            expected: 0,
+        };
+        match self.commit(commit, object).await? {
             Committed::Stored(object, revision) => Ok(self.written(key, object, revision)),
             Committed::DryRun(object) => self.create_dry(key, object).await,
             Committed::Conflict => {
@@ -311,16 +297,14 @@ impl Api {
         base: &mut Base,
         (edit, ctx): (Edit<'_>, &Context),
     ) -> Result<Option<Update>, ApiError> {
-        let (kind, old) = (key.kind, &base.object);
+        let kind = key.kind;
+        let old = &base.object;
         let mut new =
             verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
 
         let write = options.attributes(Operation::Update, key, Some(old));
         options.track(kind, Some(old), &mut new, &ctx.now);
-        self.inner
-            .admission
-            .mutate(options, &write, &mut new)
-            .await?;
+        self.admission().mutate(options, &write, &mut new).await?;
 
         let mut update = verbs::finish_update(kind, old, new, target)?;
         if let Update::Unchanged = update {
@@ -338,15 +322,11 @@ impl Api {
         }
 
         // Also without a change, because the response shows the object.
-        let checked = if let Update::Write(new) | Update::Remove(new) = &update {
-            new
-        } else {
-            old
+        let checked = match &update {
+            Update::Write(new) | Update::Remove(new) => new,
+            Update::Unchanged => old,
         };
-        self.inner
-            .admission
-            .validate(options, &write, checked)
-            .await?;
+        self.admission().validate(options, &write, checked).await?;
         Ok(Some(update))
     }
 
@@ -360,19 +340,15 @@ impl Api {
         ctx: &Context,
     ) -> Result<Option<Value>, ApiError> {
         let write = options.attributes(Operation::Update, key, Some(&base.object));
-        match self
-            .commit(
-                Commit {
-                    key,
-                    options,
-                    write: &write,
-                    ctx,
-                    expected: base.revision,
-                },
-                new,
-            )
-            .await
-        {
+        let commit = Commit {
+            key,
+            options,
+            write: &write,
+            ctx,
+            expected: base.revision,
+        };
+
+        match self.commit(commit, new).await {
             Ok(Committed::Stored(new, revision)) => Ok(Some(self.written(key, new, revision))),
             Ok(Committed::DryRun(new)) => self.unwritten(key, base, Ok(new)).await,
             Ok(Committed::Conflict) => Ok(None),
@@ -417,18 +393,16 @@ impl Api {
         if key.kind.group.is_empty() && key.kind.resource == "nodes" {
             preconditions.push(records::end_epoch(&self.inner.storage, key.name).await?);
         }
-        let (old, expected) = (Some(&base.object), base.revision);
-        self.inner
-            .journal
-            .transact(Transaction {
-                key,
-                options,
-                old,
-                new: None,
-                expected,
-                preconditions,
-            })
-            .await
+
+        let transaction = Transaction {
+            key,
+            options,
+            old: Some(&base.object),
+            new: None,
+            expected: base.revision,
+            preconditions,
+        };
+        self.inner.journal.transact(transaction).await
     }
 
     /// Stores an object that is marked for deletion. It needs no quota, and takes no addresses.
@@ -442,22 +416,16 @@ impl Api {
         let (bytes, fence) = self
             .seal(key, self.inner.converter.encode(key.kind, new).await?)
             .await?;
-        let (old, new, preconditions) = (
-            Some(&base.object),
-            Some((new, bytes)),
-            Vec::from_iter(fence),
-        );
-        self.inner
-            .journal
-            .transact(Transaction {
-                key,
-                options,
-                old,
-                new,
-                expected: base.revision,
-                preconditions,
-            })
-            .await
+
+        let transaction = Transaction {
+            key,
+            options,
+            old: Some(&base.object),
+            new: Some((new, bytes)),
+            expected: base.revision,
+            preconditions: fence.into_iter().collect(),
+        };
+        self.inner.journal.transact(transaction).await
     }
 
     /// Encodes an object for the store, and checks its size.
@@ -504,6 +472,7 @@ impl Api {
             let planned = self
                 .plan_deletion(key, deletion, options, &base.object)
                 .await;
+            // No controller sees an unreadable object, so nobody would finish a graceful deletion.
             let planned = planned.map(|plan| {
                 if is_readable {
                     plan
@@ -554,6 +523,7 @@ impl Api {
             ..options.attributes(Operation::Delete, key, Some(old))
         };
 
+        // Mutating webhooks may refuse a deletion. Their changes are discarded.
         self.inner
             .admission
             .mutate(options, &write, &mut old.clone())

@@ -31,7 +31,6 @@ pub struct Event {
 
 impl Event {
     /// The line of the log, with only those objects that the level allows.
-    #[must_use]
     pub fn line(&self, recording: &Recording, stage: Stage, now: Timestamp) -> Vec<u8> {
         let shown = |level: Level, object: &Value| {
             let mut object = if recording.level >= level {
@@ -44,6 +43,7 @@ impl Event {
             }
             object
         };
+
         let mut reference = self.object_reference.clone();
         // The path of a create has no name.
         if reference.is_object()
@@ -52,6 +52,7 @@ impl Event {
         {
             reference["name"] = typed::metadata(&self.request).name().into();
         }
+
         let event = without_empty(json!({
             "kind": "Event",
             "apiVersion": "audit.k8s.io/v1",
@@ -77,7 +78,6 @@ impl Event {
 }
 
 /// The `objectRef` of an event.
-#[must_use]
 pub fn object_reference(request: &ResourceRequest<'_>) -> Value {
     let ResourceRequest {
         group,

@@ -82,6 +82,7 @@ impl Policy {
             rules,
             ..
         } = &policy;
+
         if api_version != "audit.k8s.io/v1" || kind != "Policy" {
             return Err(format!(
                 "{api_version} {kind} is not a Policy of audit.k8s.io/v1"
@@ -90,6 +91,7 @@ impl Policy {
         if rules.is_empty() {
             return Err("rules: must not be empty".to_owned());
         }
+
         for (index, rule) in rules.iter().enumerate() {
             rule.check()
                 .map_err(|invalid| invalid.within_item("rules", index))?;
@@ -98,7 +100,6 @@ impl Policy {
     }
 
     /// `None` if the request is not recorded.
-    #[must_use]
     pub fn recording(&self, user: &User, request: &Attributes<'_>) -> Option<Recording> {
         let rule = self.rules.iter().find(|rule| rule.matches(user, request))?;
         Some(Recording {
@@ -163,6 +164,7 @@ impl Rule {
                 !self.is_for_resources() && any(&self.non_resource_urls, covers)
             }
         };
+
         is_target
             && any(&self.verbs, |verb| verb == request.verb())
             && any(&self.users, |name| *name == user.name)
@@ -181,6 +183,7 @@ impl GroupResources {
                 ["*", request.resource].contains(&resource) && subresource == request.subresource
             }
         };
+
         (self.group == request.group || self.group == "*")
             && any(&self.resources, covers)
             && any(&self.resource_names, |name| name == request.name)

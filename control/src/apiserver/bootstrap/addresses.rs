@@ -43,18 +43,17 @@ impl Registration {
     pub(super) async fn keep(&self) {
         let renewing = async {
             loop {
-                let renewed = self.renew().await;
-                let renewed = renewed.inspect_err(
-                    |error| tracing::debug!(%error, "cannot update the servers' addresses"),
-                );
-                tokio::time::sleep(if renewed.is_ok() {
-                    RENEW_INTERVAL
-                } else {
-                    RETRY_INTERVAL
-                })
-                .await;
+                let pause = match self.renew().await {
+                    Ok(()) => RENEW_INTERVAL,
+                    Err(error) => {
+                        tracing::debug!(%error, "cannot update the servers' addresses");
+                        RETRY_INTERVAL
+                    }
+                };
+                tokio::time::sleep(pause).await;
             }
         };
+
         let both = futures::future::join(renewing, self.remove_dead_servers());
         self.withdrawn.run_until_cancelled(both).await;
         std::future::pending().await
@@ -62,21 +61,20 @@ impl Registration {
 
     async fn renew(&self) -> Result<(), ApiError> {
         let storage = self.api.storage();
-        for place in [self.address.to_string()]
-            .into_iter()
-            .chain(self.named.clone())
-        {
-            let own = format!("{SERVERS}{place}");
-            // An idle cluster writes nothing to its disks.
+        for address in std::iter::once(self.address.to_string()).chain(self.named.clone()) {
+            let own = format!("{SERVERS}{address}");
+            // Renewing the lease needs no write, so an idle cluster leaves its disks alone.
             if storage.keep_alive(own.clone()).await? {
                 continue;
             }
+
             let (present, _) = storage.get(own.clone()).await?;
             let expected = present.map_or(0, |stored| stored.mod_revision);
             storage
-                .update(own, place, expected, &[], limits::SERVER_ADDRESS_TTL_S)
+                .update(own, address, expected, &[], limits::SERVER_ADDRESS_TTL_S)
                 .await?;
         }
+
         self.publish().await
     }
 
@@ -96,13 +94,16 @@ impl Registration {
             if !others.remove(&self.address) || others.is_empty() {
                 return Ok(false);
             }
+
             let own = format!("{SERVERS}{}", self.address);
             if let (Some(stored), _) = self.api.storage().get(own.clone()).await? {
                 self.api.storage().delete(own, stored.mod_revision).await?;
             }
             publish(&self.api, &others).await.map(|()| true)
         };
+
         if let Ok(Ok(true)) = tokio::time::timeout(limits::WITHDRAW_TIMEOUT, withdrawing).await {
+            // Keep serving until the nodes have seen the new endpoints.
             tokio::time::sleep(limits::WITHDRAW_DELAY).await;
         }
     }
@@ -118,22 +119,13 @@ async fn registered(api: &Api) -> Result<BTreeSet<SocketAddr>, ApiError> {
 }
 
 async fn publish(api: &Api, servers: &BTreeSet<SocketAddr>) -> Result<(), ApiError> {
-    write(
-        api,
-        core_kind("endpoints"),
-        &endpoints(servers),
-        &["subsets"],
-    )
-    .await?;
+    let endpoints = endpoints(servers);
+    write(api, core_kind("endpoints"), &endpoints, &["subsets"]).await?;
+
     let slices = slices(servers);
     for slice in &slices {
-        write(
-            api,
-            kind("discovery.k8s.io", "endpointslices"),
-            slice,
-            &["endpoints", "ports"],
-        )
-        .await?;
+        let kind = kind("discovery.k8s.io", "endpointslices");
+        write(api, kind, slice, &["endpoints", "ports"]).await?;
     }
     delete_other_slices(api, &slices).await
 }
@@ -152,11 +144,12 @@ async fn write(
     };
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
-        fields
-            .iter()
-            .for_each(|field| new[*field] = object[*field].clone());
+        for field in fields {
+            new[*field] = object[*field].clone();
+        }
         Ok(new)
     };
+
     match api
         .modify(key, Target::Main, &WriteOptions::of(system()), edit)
         .await
@@ -173,12 +166,9 @@ async fn delete_other_slices(api: &Api, wanted: &[Value]) -> Result<(), ApiError
     let kind = kind("discovery.k8s.io", "endpointslices");
     let cache = api.cache(kind);
     cache.wait_ready().await?;
-    let is_ours =
-        |namespace: &str, label: Option<&str>| namespace == "default" && label == Some(US);
-    let slices = cache
-        .all()
-        .into_iter()
-        .filter(|slice| is_ours(&slice.namespace, slice.label(MANAGED_BY)));
+
+    let slices = cache.within(Some("default"), None).into_iter();
+    let slices = slices.filter(|slice| slice.label(MANAGED_BY) == Some(US));
     for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != &*slice.name))
     {
         let key = ObjectKey {
@@ -211,6 +201,7 @@ fn endpoints(servers: &BTreeSet<SocketAddr>) -> Value {
             .collect();
         json!({"addresses": addresses, "ports": [{"name": "https", "port": port, "protocol": "TCP"}]})
     };
+
     let ports: BTreeSet<u16> = servers.iter().map(SocketAddr::port).collect();
     let labels = json!({"endpointslice.kubernetes.io/skip-mirror": "true"});
     let subsets: Vec<Value> = ports.into_iter().map(subset).collect();
@@ -227,6 +218,7 @@ fn slices(servers: &BTreeSet<SocketAddr>) -> Vec<Value> {
         )
     };
     let groups: BTreeSet<(&str, u16)> = servers.iter().map(group).collect();
+
     let slice = |(index, (family, port)): (usize, (&str, u16))| {
         let name = match index {
             0 => "kubernetes".to_owned(),
@@ -246,6 +238,7 @@ fn slices(servers: &BTreeSet<SocketAddr>) -> Vec<Value> {
             "ports": [{"name": "https", "port": port, "protocol": "TCP"}],
         })
     };
+
     groups.into_iter().enumerate().map(slice).collect()
 }
 

@@ -15,12 +15,12 @@ const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";
 
 /// `None` for requests that never wait: health probes, measurements, and administrators, who need
 /// access during an overload.
-#[must_use]
 pub(crate) fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
     let is_in = |group: &str| user::is_in(user, group);
     if is_in(MASTERS) || is_probe(request) || is_measurement(user, request) {
         return None;
     }
+
     let is_controller =
         is_in(SYSTEM_ACCOUNTS) || [CONTROLLER_MANAGER, SCHEDULER].contains(&user.name.as_str());
     let level = if is_in(NODES) {
@@ -42,12 +42,14 @@ pub(crate) fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
     } else {
         Level::GlobalDefault
     };
+
     // All nodes renew their leases in one namespace.
     let namespace = if level == Level::NodeHigh {
         ""
     } else {
         written_namespace(request)
     };
+
     Some(Flow {
         level,
         user: user.name.clone(),

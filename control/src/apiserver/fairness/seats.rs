@@ -69,15 +69,14 @@ impl Seats {
             user,
             namespace,
         } = &ticket.flow;
+
         let requests = state.users.get(user);
-        if state.has_seat(
-            *level,
-            requests.map_or(0, |requests| requests.running.len()),
-            namespace,
-        ) {
+        let running = requests.map_or(0, |requests| requests.running.len());
+        if state.has_seat(*level, running, namespace) {
             state.seat(&ticket, now);
             return Outcome::Run(ticket);
         }
+
         let queues = requests.map(|requests| &requests.waiting);
         let waiting = queues
             .and_then(|queues| queues.get(namespace))
@@ -87,6 +86,7 @@ impl Seats {
             .flat_map(BTreeMap::values)
             .map(VecDeque::len)
             .sum();
+
         if waiting >= limits::WAITING_PER_USER_MAX
             || in_total >= limits::WAITING_PER_USER_TOTAL_MAX
             || state.waiting >= limits::WAITING_PER_LEVEL_MAX
@@ -95,6 +95,7 @@ impl Seats {
                 retry_after_s: state.clears_in_s(*level, waiting),
             };
         }
+
         let requests = state.users.entry(user.clone()).or_default();
         requests
             .waiting
@@ -112,6 +113,7 @@ impl Seats {
         let Some(state) = self.levels.get_mut(level) else {
             return Vec::new();
         };
+
         match state
             .users
             .get_mut(user)
@@ -120,6 +122,7 @@ impl Seats {
             Some(started) => state.unseat(ticket, now.saturating_sub(started)),
             None => state.dequeue(ticket),
         }
+
         if state
             .users
             .get(user)
@@ -127,12 +130,12 @@ impl Seats {
         {
             state.users.remove(user);
         }
+
         std::iter::from_fn(|| state.seat_next(*level, now)).collect()
     }
 }
 
 impl Ticket {
-    #[must_use]
     pub(crate) fn number(&self) -> u64 {
         self.number
     }
@@ -179,6 +182,7 @@ impl LevelState {
         let Some(queue) = requests.waiting.get_mut(&flow.namespace) else {
             return;
         };
+
         queue.retain(|waiting| waiting != number);
         if queue.is_empty() {
             requests.waiting.remove(&flow.namespace);
@@ -198,6 +202,7 @@ impl LevelState {
         let (_, number, user, namespace) = heads
             .filter(|(running, _, _, namespace)| self.has_seat(level, *running, namespace))
             .min()?;
+
         let ticket = Ticket {
             flow: Flow {
                 level,

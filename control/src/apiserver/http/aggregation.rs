@@ -117,6 +117,7 @@ impl Aggregator {
             Route::OpenApi(path) => path.strip_prefix("apis/")?.split_once('/')?,
             _ => return None,
         };
+
         self.api_services
             .read()
             .get(&format!("{version}.{group}"))
@@ -137,6 +138,7 @@ impl Aggregator {
         if let Some(Err(why)) = &service.checked {
             return Err(unavailable(why.clone()));
         }
+
         let path = call.uri.path_and_query().map_or("/", |path| path.as_str());
         let mut request = Request::builder()
             .method(&call.method)
@@ -144,15 +146,13 @@ impl Aggregator {
             .body(body)
             .map_err(ApiError::internal)?;
         *request.headers_mut() = call.headers;
+        // The other server must not be able to reuse the client's token.
         request.headers_mut().remove(AUTHORIZATION);
         name_user(request.headers_mut(), &call.user)?;
+
         let destination = service.destination().map_err(unavailable)?;
-        Ok(self
-            .backends
-            .send_out(&destination, request)
-            .await
-            .map_err(unavailable)?
-            .map(Body::new))
+        let response = self.backends.send_out(&destination, request).await;
+        Ok(response.map_err(unavailable)?.map(Body::new))
     }
 }
 

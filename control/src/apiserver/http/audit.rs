@@ -67,6 +67,7 @@ impl Trail {
         request: &Attributes<'_>,
     ) -> Option<Arc<Self>> {
         let recording = log.policy.recording(user, request)?;
+
         let header = |name: &str| {
             parts
                 .headers
@@ -77,6 +78,7 @@ impl Trail {
         let forwarded = header("x-forwarded-for")
             .split(',')
             .filter_map(|ip| ip.trim().parse::<IpAddr>().ok());
+
         let event = Event {
             id: exchange.id.clone(),
             received: Timestamp::now(),
@@ -98,6 +100,7 @@ impl Trail {
             },
             ..Event::default()
         };
+
         let is_long_running = seats::is_long_running(request);
         let trail = Self {
             sink: log.sink.clone(),
@@ -110,6 +113,7 @@ impl Trail {
                 ..State::default()
             }),
         };
+
         trail.write(Stage::RequestReceived);
         Some(Arc::new(trail))
     }
@@ -148,9 +152,11 @@ impl Trail {
             fields.retain(|field, _| field != "kind" && field != "apiVersion");
         }
         self.state.lock().event.status = status;
+
         if self.is_long_running {
             self.write(Stage::ResponseStarted);
         }
+
         let (parts, mut body) = response.into_parts();
         if self.has_objects && self.recording.level == Level::RequestResponse {
             body = self.capture(&parts.headers, body, |state| &mut state.response);
@@ -169,6 +175,7 @@ impl Trail {
                 .get(CONTENT_TYPE)
                 .map(|value| (CONTENT_TYPE, value.clone())),
         );
+
         let trail = self.clone();
         Body::new(body.inspect_frame(move |frame| {
             if let Some(data) = frame.data_ref() {
@@ -198,11 +205,14 @@ impl Drop for Trail {
         if request.is_truncated || response.is_truncated {
             self.annotations.set("audit.k8s.io/truncated", "true");
         }
+
         if *has_panicked {
             // Decoding the body may be what panicked.
             return self.write(Stage::Panic);
         }
-        (event.request, event.response) = (request.object(), response.object());
+
+        event.request = request.object();
+        event.response = response.object();
         self.write(Stage::ResponseComplete);
     }
 }

@@ -76,6 +76,7 @@ pub(super) async fn read(call: &Call, body: Body) -> Result<Bytes, ApiError> {
     if bytes.len() <= limits::LARGE_BODY_SIZE {
         return Ok(bytes);
     }
+
     let room = call
         .large_bodies
         .room(&call.user.name, &call.namespace, bytes.len())
@@ -155,6 +156,7 @@ pub(crate) fn object(
         Encoding::Json => blocking(raw.len(), || strict::check(gvk, raw))?,
         Encoding::Yaml => blocking(YAML_EXPANDS, || strict::check_yaml(gvk, raw))?,
     };
+
     if kind.strategy.custom().is_some() {
         require_type(kind, &decoded.value, raw)?;
     }
@@ -215,6 +217,7 @@ fn fit(
             .strict_errors
             .extend(unknown.map_err(|why| strict::decoding_error(&gvk, &why))?);
     }
+
     let warnings = validation.enforce(&gvk, decoded.strict_errors)?;
     Ok((decoded.value, warnings))
 }

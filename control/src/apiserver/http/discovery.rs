@@ -33,39 +33,35 @@ struct Version<'a> {
 pub(super) fn groups<'a>(catalog: &'a Catalog, services: &'a ApiServices) -> Vec<Group<'a>> {
     let mut all: BTreeMap<&str, BTreeMap<&str, Version<'_>>> = BTreeMap::new();
     for kind in catalog.kinds() {
-        let (name, priority) = (
-            kind.version.as_str(),
-            Priority::of_local(&kind.group, &kind.version),
-        );
-        all.entry(&kind.group).or_default().insert(
+        let name = kind.version.as_str();
+        let version = Version {
             name,
-            Version {
-                name,
-                priority,
-                remote: None,
-            },
-        );
+            priority: Priority::of_local(&kind.group, name),
+            remote: None,
+        };
+        all.entry(&kind.group).or_default().insert(name, version);
     }
+
     for service in services.values().map(Arc::as_ref) {
-        let (group, name) = (service.group(), service.version());
+        let group = service.group();
+        let name = service.version();
         let remote = service.is_remote().then_some(service);
+        // A local APIService only sets the priority of a version that is served anyway.
         if remote.is_some()
             || all
                 .get(group)
                 .is_some_and(|versions| versions.contains_key(name))
         {
-            let priority = Priority::of_spec(&service.spec);
-            all.entry(group).or_default().insert(
+            let version = Version {
                 name,
-                Version {
-                    name,
-                    priority,
-                    remote,
-                },
-            );
+                priority: Priority::of_spec(&service.spec),
+                remote,
+            };
+            all.entry(group).or_default().insert(name, version);
         }
     }
     all.remove("");
+
     let mut groups = Vec::new();
     for (name, versions) in all {
         let mut versions: Vec<Version<'_>> = versions.into_values().collect();
@@ -77,15 +73,8 @@ pub(super) fn groups<'a>(catalog: &'a Catalog, services: &'a ApiServices) -> Vec
         });
         groups.push(Group { name, versions });
     }
-    groups.sort_by_key(|group| {
-        Reverse(
-            group
-                .versions
-                .iter()
-                .map(|version| version.priority.group)
-                .max(),
-        )
-    });
+
+    groups.sort_by_key(|group| Reverse(group.versions.iter().map(|it| it.priority.group).max()));
     groups
 }
 
@@ -163,6 +152,7 @@ pub(super) fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Op
     if resources.is_empty() {
         return None;
     }
+
     let mut list = json!({"kind": "APIResourceList"});
     if !group.is_empty() {
         list["apiVersion"] = "v1".into();
@@ -218,6 +208,7 @@ fn legacy_subresource(kind: &Kind, sub: &Subresource) -> Value {
     );
     resource.insert("singularName".into(), "".into());
     resource.insert("namespaced".into(), kind.namespaced.into());
+
     if (&sub.group, &sub.version) != (&kind.group, &kind.version) {
         resource.insert("group".into(), sub.group.as_str().into());
         resource.insert("version".into(), sub.version.as_str().into());
@@ -243,6 +234,7 @@ pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &
         };
         json!({"version": version.name, "resources": resources, "freshness": freshness})
     };
+
     let item = |group: &Group<'_>| {
         let metadata = if group.name.is_empty() {
             json!({})
@@ -256,6 +248,7 @@ pub(super) fn aggregated(catalog: &Catalog, groups: &[Group<'_>], api_version: &
             .collect();
         json!({"metadata": metadata, "versions": versions})
     };
+
     json!({
         "kind": "APIGroupDiscoveryList", "apiVersion": format!("apidiscovery.k8s.io/{api_version}"), "metadata": {},
         "items": groups.iter().map(item).collect::<Value>(),
@@ -279,6 +272,7 @@ fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Va
                 response_kind(group, version, name)
             }
         };
+
         let mut resource = json!({
             "resource": &kind.resource,
             "responseKind": kind_of(&kind.group, &kind.version, &kind.kind),
@@ -287,6 +281,7 @@ fn aggregated_resources(catalog: &Catalog, group: &str, version: &str) -> Vec<Va
             "verbs": kind.verbs,
         });
         names(&mut resource, kind);
+
         if !kind.subresources.is_empty() {
             let subresources: Vec<Value> = kind
                 .subresources
@@ -322,12 +317,11 @@ fn remote_resources(list: &Value, group: &str, version: &str) -> Vec<Value> {
             .collect()
     };
     let kind_of = |resource: &Value| {
-        let (group, version) = (
-            first_set(text(resource, "/group"), group),
-            first_set(text(resource, "/version"), version),
-        );
+        let group = first_set(text(resource, "/group"), group);
+        let version = first_set(text(resource, "/version"), version);
         response_kind(group, version, text(resource, "/kind"))
     };
+
     let convert = |resource: &Value| {
         let prefix = format!("{}/", text(resource, "/name"));
         let subresources = all.iter().filter_map(|sub| {
@@ -345,6 +339,7 @@ fn remote_resources(list: &Value, group: &str, version: &str) -> Vec<Value> {
             "subresources": subresources.collect::<Value>(),
         })
     };
+
     all.iter()
         .filter(|resource| !text(resource, "/name").contains('/'))
         .map(convert)

@@ -47,17 +47,17 @@ pub(crate) struct Exchange {
 impl HttpServer {
     /// Handles a request. A panic becomes a 500 and an Event.
     pub(crate) async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
-        let (method, uri) = (request.method().clone(), request.uri().clone());
+        let method = request.method().clone();
+        let uri = request.uri().clone();
         let needs_protobuf = protobuf::is_required(request.headers());
         let accepts_gzip = gzip::is_accepted(request.headers());
 
-        let (audit, warnings, trail) = Default::default();
         let mut exchange = Exchange {
             id: audit_id(request.headers()),
             peer,
-            audit,
-            warnings,
-            trail,
+            audit: AuditAnnotations::default(),
+            warnings: Warnings::default(),
+            trail: OnceLock::new(),
         };
         let result = match contained_async(self.dispatch(request, &exchange).boxed()).await {
             Some(result) => result,
@@ -104,6 +104,8 @@ impl HttpServer {
         if let Some(trail) = exchange.trail.get() {
             trail.panicked();
         }
+
+        // Only an authorized request may cause an Event to be written.
         let is_authorized = exchange
             .audit
             .all()
@@ -112,6 +114,7 @@ impl HttpServer {
         if is_authorized && let Route::Resource(path) = route(uri.path()) {
             self.report_panic(&path).await;
         }
+
         ApiError::internal("the request handler panicked")
     }
 
@@ -119,11 +122,13 @@ impl HttpServer {
         // Before authentication: another cluster's revocation would make a node stop its pods.
         self.inner.identity.check(request.headers())?;
 
-        let ((mut parts, mut body), received_us) = (request.into_parts(), clock::unix_us());
+        let received_us = clock::unix_us();
+        let (mut parts, mut body) = request.into_parts();
         let query = axum::extract::Query::<Vec<(String, String)>>::try_from_uri(&parts.uri)
             .map_err(|error| ApiError::bad_request(format!("invalid query: {error}")))?
             .0;
-        let (uri, method) = (parts.uri.clone(), parts.method.as_str().to_lowercase());
+        let uri = parts.uri.clone();
+        let method = parts.method.as_str().to_lowercase();
         let found = route(uri.path());
         // Ignore an invalid selector here. Parsing the options rejects it later.
         let fields = FieldSelector::parse(query.param("fieldSelector").unwrap_or_default()).ok();
@@ -138,16 +143,19 @@ impl HttpServer {
                 path: uri.path(),
             },
         };
+
         let (user, credentials) = self.identify(&mut parts, &attributes, exchange).await?;
         if let Some(trail) = exchange.trail.get() {
             body = trail.request(&parts.headers, body);
         }
+
         if let Some(what) = uri.path().strip_prefix(messages::PATH_PREFIX) {
             // Anybody may ask to join, and could make us keep large headers while the body stalls.
             drop(parts.headers);
             // Read the body before taking a seat. Otherwise clients that never finish their
             // requests could block joins.
             let body = body::receive(body, limits::LARGE_BODY_SIZE).await?;
+
             if let (
                 "history" | "history/next" | "undo" | "undo/mistake" | "undo/step" | "status",
                 &Method::GET | &Method::POST,
@@ -158,6 +166,7 @@ impl HttpServer {
                     .boxed()
                     .await;
             }
+
             let _seat = self.inner.seats.take(&user, &attributes).await?;
             let response = self
                 .inner
@@ -169,50 +178,37 @@ impl HttpServer {
             }
             return Ok(response);
         }
+
+        let requests = &self.inner.requests;
         let running = match &found {
             Route::Resource(path) => {
                 let labels =
                     Labels::of_resource(path, attributes.verb(), query.param("dryRun").is_some());
-                self.inner
-                    .requests
-                    .start(labels, seats::is_long_running(&attributes), &|| {
-                        self.is_served(path)
-                    })
+                let is_long_running = seats::is_long_running(&attributes);
+                requests.start(labels, is_long_running, &|| self.is_served(path))
             }
-            _ => self.inner.requests.start(
-                Labels::of_document(&parts.method, &found),
-                false,
-                &|| true,
-            ),
+            _ => requests.start(Labels::of_document(&parts.method, &found), false, &|| true),
         };
-        let Parts {
-            method,
-            uri,
-            headers,
-            mut extensions,
-            ..
-        } = parts;
-        let (warnings, audit) = (exchange.warnings.clone(), exchange.audit.clone());
-        let namespace = if let Attributes::Resource(request) = &attributes {
-            request.namespace
-        } else {
-            ""
+
+        let namespace = match &attributes {
+            Attributes::Resource(request) => request.namespace,
+            Attributes::Path { .. } => "",
         };
-        let (namespace, large_bodies) = (namespace.to_owned(), self.inner.large_bodies.clone());
         let call = Call {
-            method,
-            uri,
-            headers,
+            method: parts.method,
+            uri: parts.uri,
+            headers: parts.headers,
             query,
             user,
-            namespace,
-            large_bodies,
+            namespace: namespace.to_owned(),
+            large_bodies: self.inner.large_bodies.clone(),
             credentials,
-            warnings,
-            audit,
+            warnings: exchange.warnings.clone(),
+            audit: exchange.audit.clone(),
             received_us,
-            restoration: extensions.remove(),
+            restoration: parts.extensions.remove(),
         };
+
         let session = Session::of(&self.inner.gate, &call, &attributes, &exchange.peer).await?;
         let answer = self.run_in_time(call, &found, &attributes, body).await;
         running.answered(match session {
@@ -323,17 +319,13 @@ impl HttpServer {
         request: &Attributes<'_>,
         body: Body,
     ) -> HandlerResult {
+        // The seat comes first: a denial reads the store, and may call a webhook.
         let seat = self.inner.seats.take(&call.user, request).await?;
         let authorized = self.inner.gate.authorize(&call.user, request).await;
-        call.audit.set(
-            DECISION,
-            if authorized.is_ok() {
-                "allow"
-            } else {
-                "forbid"
-            },
-        );
+        let decision = authorized.as_ref().map_or("forbid", |()| "allow");
+        call.audit.set(DECISION, decision);
         authorized?;
+
         let response = match (self.inner.aggregator.aggregated(found), found) {
             (Some(service), _) => self.inner.aggregator.forward(&service, call, body).await?,
             (None, Route::Resource(path)) => {
@@ -344,6 +336,8 @@ impl HttpServer {
             }
             (None, _) => return self.inner.documents.document(&call, found).await,
         };
+
+        // A watch or a stream would hold its seat for hours.
         Ok(if seats::is_long_running(request) {
             response
         } else {
@@ -381,6 +375,7 @@ fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
             "invalid timeout specified in the request URL - time: {why}"
         ))
     })?;
+
     let wanted = if nanos > 0 {
         Duration::from_nanos(nanos.unsigned_abs())
     } else {
@@ -394,13 +389,15 @@ fn resource_request<'a>(
     verb: &'a str,
     fields: Option<&'a FieldSelector>,
 ) -> ResourceRequest<'a> {
-    let fields = fields.filter(|_| matches!(verb, "list" | "watch" | "deletecollection"));
+    let is_collection = matches!(verb, "list" | "watch" | "deletecollection");
+    let fields = if is_collection { fields } else { None };
     let selected = fields.and_then(|fields| fields.pinned("metadata.name"));
     // A Namespace counts as part of itself, so a role in it can grant access to it.
-    let own = path
-        .name
-        .as_deref()
-        .filter(|_| path.group.is_empty() && path.resource == "namespaces");
+    let own = match (path.group.as_str(), path.resource.as_str()) {
+        ("", "namespaces") => path.name.as_deref(),
+        _ => None,
+    };
+
     ResourceRequest {
         verb,
         group: &path.group,

@@ -65,10 +65,8 @@ impl Documents {
             }
             Route::Version => plain(version()),
             Route::Root => {
-                let mut paths = discovery::paths(&discovery::groups(
-                    &catalog,
-                    &self.aggregator.api_services(),
-                ));
+                let services = self.aggregator.api_services();
+                let mut paths = discovery::paths(&discovery::groups(&catalog, &services));
                 paths.extend(FIXED_PATHS.map(str::to_owned));
                 paths.sort_unstable();
                 plain(json!({"paths": paths}))
@@ -86,10 +84,8 @@ impl Documents {
                 }
             }
             Route::Group(name) => {
-                let group = discovery::group(
-                    &discovery::groups(&catalog, &self.aggregator.api_services()),
-                    name,
-                );
+                let services = self.aggregator.api_services();
+                let group = discovery::group(&discovery::groups(&catalog, &services), name);
                 group.map_or_else(|| Ok(page_not_found()), plain)
             }
             Route::Resources { group, version } => plain(
@@ -123,6 +119,7 @@ impl Documents {
     fn openapi_index(&self) -> Value {
         let mut index = self.open_api().index();
         let paths = index["paths"].as_object_mut().expect("the index has paths");
+
         for service in self
             .aggregator
             .api_services()
@@ -170,6 +167,7 @@ impl Documents {
             .await
             .map_err(ApiError::internal)?;
         let document = document.ok_or_else(ApiError::unknown_resource)?;
+
         let header = |name| {
             call.headers
                 .get(name)
@@ -183,6 +181,7 @@ impl Documents {
             (false, true) => (StatusCode::OK, document.gzip.clone()),
             (false, false) => (StatusCode::OK, document.plain()),
         };
+
         let mut response = respond::bytes(code, HeaderValue::from_static(content_type), body);
         let headers = response.headers_mut();
         if zipped && !known {
@@ -192,6 +191,7 @@ impl Documents {
         if let Ok(etag) = HeaderValue::from_str(&document.etag) {
             headers.insert(ETAG, etag);
         }
+
         if call.query.param("hash").is_some() {
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
         }

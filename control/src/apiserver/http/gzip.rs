@@ -40,11 +40,13 @@ pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
     {
         return response;
     }
+
     let (mut parts, mut original) = response.into_parts();
     let plain = match (&mut original).collect().await {
         Ok(collected) => collected.to_bytes(),
         Err(error) => return respond::failure(&ApiError::internal(error)),
     };
+
     let compressed = body::blocking(plain.len(), || {
         let mut encoder = GzEncoder::new(Vec::new(), Compression::fast());
         encoder
@@ -52,12 +54,10 @@ pub(super) async fn compress(response: Response<Body>) -> Response<Body> {
             .and_then(|()| encoder.finish())
             .expect("writing to memory succeeds")
     });
-    parts
-        .headers
-        .insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
-    parts
-        .headers
-        .append(VARY, HeaderValue::from_static("Accept-Encoding"));
+
+    let headers = &mut parts.headers;
+    headers.insert(CONTENT_ENCODING, HeaderValue::from_static("gzip"));
+    headers.append(VARY, HeaderValue::from_static("Accept-Encoding"));
     // The original body holds the request's seat.
     seats::holding(Response::from_parts(parts, compressed.into()), original)
 }

@@ -49,11 +49,14 @@ impl History {
             .param("limit")
             .map_or(Ok(limits::RECORDS_CHANGES_MAX), str::parse);
         let limit = limit.map_err(|why| ApiError::bad_request(format!("limit: {why}")))?;
+
         let api = &self.api;
         let kind = api.resolve(&mut subject);
         let is_served = subject.resource.is_empty() || kind.is_some();
-        let is_placed = !subject.namespace.is_empty() || kind.is_none_or(|kind| !kind.namespaced);
-        let is_single = !subject.resource.is_empty() && !subject.name.is_empty() && is_placed;
+        let has_scope = !subject.namespace.is_empty() || kind.is_none_or(|kind| !kind.namespaced);
+        let is_single = !subject.resource.is_empty() && !subject.name.is_empty() && has_scope;
+
+        // Read before the records, so that a client that waits from this revision misses none.
         let revision = api.storage().revision().await?;
         let mut listed = if is_single {
             self.records_of(user, &subject, since).await?
@@ -65,10 +68,13 @@ impl History {
         if listed.is_empty() && !is_served {
             return Err(unknown_kind(&subject));
         }
+
         let has_all = query.param("automatic") != Some("false");
         listed.retain(|listed| has_all || !listed.record.is_automatic);
         let shown = newest(&listed, limit);
         let mut changes = api.journal().read_records(shown).await?;
+
+        // The record of a creation has no content. It can be derived only from all later changes.
         if is_single
             && has_all
             && let Some(last) = changes.last()
@@ -81,6 +87,7 @@ impl History {
                 .and_then(|(_, object)| object);
             restore::fill_creations(present.as_ref().map(essence), &mut changes);
         }
+
         for change in &mut changes {
             change.write.provenance = Default::default();
             mask(
@@ -89,16 +96,14 @@ impl History {
                 &mut change.write.after,
             );
         }
-        let (is_truncated, is_off) = (shown.len() < listed.len(), !api.journal().keeps_history());
-        Ok(respond::json(
-            StatusCode::OK,
-            &json!(Changes {
-                changes,
-                is_truncated,
-                revision,
-                is_off
-            }),
-        ))
+
+        let answer = Changes {
+            changes,
+            is_truncated: shown.len() < listed.len(),
+            revision,
+            is_off: !api.journal().keeps_history(),
+        };
+        Ok(respond::json(StatusCode::OK, &json!(answer)))
     }
 
     /// Answers once anything has changed after a revision, or after a while. It does not tell what.
@@ -107,6 +112,7 @@ impl History {
             .param("after")
             .and_then(|revision| revision.parse().ok());
         let after = after.ok_or_else(|| ApiError::bad_request("after: not a revision"))?;
+
         let next = tokio::time::timeout(
             limits::RECORDS_WAIT_MAX,
             self.api.journal().next_record(after),
@@ -133,6 +139,7 @@ impl History {
         } else {
             namespace
         };
+
         self.gate
             .authorize(user, &access("get", resource, scope, name))
             .await?;
@@ -141,6 +148,7 @@ impl History {
             .decide(user, &access("get", resource, "", name))
             .await?
             == Decision::Allowed;
+
         // The scope of a kind whose definition is gone is not known.
         let is_it = |other: &Subject| {
             (&other.resource, &other.name) == (resource, name)
@@ -151,9 +159,10 @@ impl History {
             .journal()
             .list_records(start_us(since), is_it)
             .await?;
+
         if !is_everywhere {
-            let birth = self.api.namespace_births().await?.get(scope).copied();
-            listed.retain(|listed| birth.is_some_and(|birth| listed.version >= birth));
+            let created = self.api.namespace_creations().await?.get(scope).copied();
+            listed.retain(|listed| created.is_some_and(|created| listed.version >= created));
         }
         Ok(listed)
     }
@@ -180,18 +189,22 @@ impl History {
             .iter()
             .all(|(wanted, found)| wanted.is_empty() || wanted == found)
         };
+
         let listed = self.api.journal().list_records(since_us, matches).await?;
-        let births = self.api.namespace_births().await?;
-        let (mut decisions, mut visible, mut hidden) = (HashMap::new(), Vec::new(), Vec::new());
+        let creations = self.api.namespace_creations().await?;
+        let mut decisions = HashMap::new();
+        let mut visible = Vec::new();
+        let mut hidden = Vec::new();
+
         for listed in listed {
             let Subject {
                 resource,
                 namespace,
                 ..
             } = &listed.record.subject;
-            let is_current = births
+            let is_current = creations
                 .get(namespace)
-                .is_some_and(|birth| listed.version >= *birth);
+                .is_some_and(|created| listed.version >= *created);
             if self.may_list(user, resource, "", &mut decisions).await?
                 || (is_current
                     && self
@@ -215,17 +228,14 @@ impl History {
         namespace: &str,
         decisions: &mut HashMap<(String, String), bool>,
     ) -> Result<bool, ApiError> {
-        Ok(
-            match decisions.entry((resource.to_owned(), namespace.to_owned())) {
-                Entry::Occupied(known) => *known.get(),
-                Entry::Vacant(new) => *new.insert(
-                    self.gate
-                        .decide(user, &access("list", resource, namespace, ""))
-                        .await?
-                        == Decision::Allowed,
-                ),
-            },
-        )
+        match decisions.entry((resource.to_owned(), namespace.to_owned())) {
+            Entry::Occupied(known) => Ok(*known.get()),
+            Entry::Vacant(new) => {
+                let request = access("list", resource, namespace, "");
+                let decision = self.gate.decide(user, &request).await?;
+                Ok(*new.insert(decision == Decision::Allowed))
+            }
+        }
     }
 }
 
@@ -265,6 +275,7 @@ pub(super) fn newest(listed: &[Listed], limit: usize) -> &[Listed] {
         size = size.saturating_add(listed.record.size);
         size <= limits::RECORDS_ANSWER_SIZE_MAX
     };
+
     let count = listed
         .iter()
         .rev()

@@ -79,6 +79,7 @@ impl Joins {
                 if matches!(machine, Machine::Server { .. }) {
                     self.check_format(&token.0, format_max).await?;
                 }
+
                 match machine {
                     Machine::Agent { node_name, request } => {
                         self.join_agent(&token.0, &node_name, &request).await
@@ -124,6 +125,7 @@ impl Joins {
 
     async fn join_agent(&self, bootstrap: &str, node_name: &str, request: &str) -> HandlerResult {
         self.admit(bootstrap, Role::Agent, node_name).await?;
+
         if node_name.len() > JOINING_NODE_NAME_MAX || names::dns1123_subdomain(node_name).is_some()
         {
             let why = format!(
@@ -139,6 +141,7 @@ impl Joins {
             );
             return Err(ApiError::new(409, "AlreadyExists", why));
         }
+
         let answer = self.grant(node_name, &[], request).await?;
         tracing::info!(node = node_name, "admitted a node agent");
         Ok(answer)
@@ -151,6 +154,7 @@ impl Joins {
         settings: &Flags,
     ) -> HandlerResult {
         self.admit(bootstrap, Role::Server, member_name).await?;
+
         let keys = self.config.server_keys.as_deref();
         let keys = keys
             .map(ServerKeys::read)
@@ -162,6 +166,7 @@ impl Joins {
                 "this API server runs without a store member, so no server can join here: use one of `kontiki server`";
             ApiError::new(501, "NotImplemented", why)
         })?;
+
         if member_name.is_empty() || peer_urls.is_empty() {
             return Err(ApiError::bad_request(
                 "a joining server needs a name and peer URLs",
@@ -171,6 +176,7 @@ impl Joins {
         if let Some(conflict) = conflict_of_joiner(self.api.storage(), settings).await? {
             return Err(ApiError::new(409, "Conflict", conflict.to_string()));
         }
+
         let initial_cluster = self.add_member(member_name, peer_urls).await?;
         tracing::info!(
             member = member_name,
@@ -211,6 +217,8 @@ impl Joins {
         if format_max >= FORMAT || !self.api.storage().encryption().has_keys() {
             return Ok(());
         }
+
+        // Only the holder of a valid token learns why.
         self.admit(bootstrap, Role::Server, "").await?;
         let why = format!(
             "this cluster encrypts Secrets, which needs data format {FORMAT}: upgrade Kontiki on the joining server"
@@ -255,6 +263,7 @@ impl Joins {
                 PkiError::NodeName(_) => ApiError::new(422, "Invalid", error.to_string()),
                 error => ApiError::internal(error),
             })?;
+
         let authority = pki.ca_pem().to_owned();
         Ok(json(&AgentGrant {
             certificate,
@@ -264,18 +273,13 @@ impl Joins {
     }
 
     async fn is_ready(&self, node_name: &str) -> Result<bool, ApiError> {
-        match self
-            .api
-            .get(
-                ObjectKey {
-                    kind: core_kind("nodes"),
-                    namespace: None,
-                    name: node_name,
-                },
-                false,
-            )
-            .await
-        {
+        let key = ObjectKey {
+            kind: core_kind("nodes"),
+            namespace: None,
+            name: node_name,
+        };
+
+        match self.api.get(key, false).await {
             Ok(node) => {
                 let conditions = node["status"]["conditions"].as_array();
                 Ok(conditions
@@ -308,10 +312,10 @@ impl Joins {
             .await
             .map_err(store_failure)?;
         let mut all = members(listed.into_inner().members);
+
         let refuse =
             |refusal: members::Refusal| ApiError::new(409, "AlreadyExists", refusal.to_string());
-        let step = members::step(&all, name, peer_urls);
-        if step == Ok(Step::Add) {
+        if members::step(&all, name, peer_urls).map_err(refuse)? == Step::Add {
             let request = pb::MemberAddRequest {
                 peer_ur_ls: peer_urls.to_vec(),
                 is_learner: false,
@@ -324,7 +328,6 @@ impl Joins {
                 }
             }
         }
-        step.map_err(refuse)?;
         Ok(members::initial_cluster(&all, name, peer_urls))
     }
 
@@ -341,20 +344,17 @@ impl Joins {
                 silent.push(member.clone());
             }
         }
+
         let abandoned = self
             .config
             .unstarted
             .lock()
             .abandoned(&silent, Instant::now());
         for id in abandoned {
-            if self
-                .api
-                .storage()
-                .cluster()
-                .member_remove(pb::MemberRemoveRequest { id })
-                .await
-                .is_ok()
-            {
+            let mut cluster = self.api.storage().cluster();
+            let removed = cluster.member_remove(pb::MemberRemoveRequest { id }).await;
+            // After a failure, the next attempt to join tries again.
+            if removed.is_ok() {
                 tracing::warn!(
                     member = format!("{id:x}"),
                     "removed a server that never finished joining"
@@ -372,6 +372,7 @@ async fn listens(peer_url: &str) -> bool {
     else {
         return false;
     };
+
     let connecting = tokio::net::TcpStream::connect(authority.as_str());
     matches!(
         tokio::time::timeout(UNSTARTED_MEMBER_TIMEOUT, connecting).await,

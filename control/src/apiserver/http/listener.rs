@@ -54,7 +54,8 @@ impl HttpServer {
                 running: connections.clone(),
                 shutdown: shutdown.clone(),
             };
-            let (server, acceptor) = (self.clone(), TlsAcceptor::from(tls.get()));
+            let server = self.clone();
+            let acceptor = TlsAcceptor::from(tls.get());
             connections.spawn(connection(
                 server, acceptor, stream, address, place, upgrades,
             ));
@@ -95,6 +96,7 @@ async fn connection(
         Ok(Err(error)) => return tracing::debug!(%error, "TLS handshake failed"),
         Err(_) => return tracing::debug!("TLS handshake timed out"),
     };
+
     let certificates = stream
         .get_ref()
         .1
@@ -110,8 +112,11 @@ async fn connection(
         certificates: Arc::new(certificates),
         leaf,
     };
+
     let service = {
-        let (server, peer, place) = (server.clone(), peer.clone(), place.clone());
+        let server = server.clone();
+        let peer = peer.clone();
+        let place = place.clone();
         hyper::service::service_fn(move |request| {
             let response = handle(
                 server.clone(),
@@ -123,6 +128,7 @@ async fn connection(
             async move { Ok::<_, Infallible>(response.await) }
         })
     };
+
     let stream = account.below_http(stream);
     let connection = Connection::new(&builder(), stream, account.above_http(service));
     let shut_down = Connection::graceful_shutdown;
@@ -150,15 +156,14 @@ async fn handle(
     let is_http2 = request.version() == Version::HTTP_2;
     let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
     let client = hyper::upgrade::on(&mut request);
-    let mut response = match is_probe || place.may_work() {
-        true => {
-            server
-                .clone()
-                .handle(request.map(Body::new), peer.clone())
-                .await
-        }
-        false => overloaded(is_http2),
+
+    let mut response = if is_probe || place.may_work() {
+        let request = request.map(Body::new);
+        server.clone().handle(request, peer.clone()).await
+    } else {
+        overloaded(is_http2)
     };
+
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // Also an anonymous user has been authorized, and what follows has limits of its own.
         place.account().trust();
@@ -190,6 +195,7 @@ async fn handle(
             drop(counted);
         });
     }
+
     match count(response, counted).await {
         Ok(response) => response,
         Err(NoMemory) => count(overloaded(is_http2), place.request())
@@ -214,6 +220,7 @@ async fn count(
     request: kontiki_connections::RequestGuard,
 ) -> Result<Response<ResponseBody<Body>>, NoMemory> {
     let (parts, body) = response.into_parts();
+    // `poll_fn` only provides the task's context, which `ResponseBody::new` needs.
     let mut body = Some((body, request));
     let counted = poll_fn(|context| {
         let (body, request) = body.take().expect("polled once");

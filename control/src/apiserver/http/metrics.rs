@@ -88,16 +88,12 @@ impl<'a> Labels<'a> {
             (None, Some(_)) => "namespace",
             (None, None) => "cluster",
         };
-        let (group, version, resource) = (
-            path.group.as_str(),
-            path.version.as_str(),
-            path.resource.as_str(),
-        );
+
         Self {
             verb,
-            group,
-            version,
-            resource,
+            group: &path.group,
+            version: &path.version,
+            resource: &path.resource,
             subresource,
             scope,
             is_dry_run,
@@ -124,6 +120,7 @@ impl<'a> Labels<'a> {
             Route::OpenApiIndex | Route::OpenApi(_) => "/openapi/v3",
             Route::Resource(_) | Route::Unknown => "",
         };
+
         Self {
             verb,
             subresource,
@@ -184,6 +181,7 @@ impl RequestMetrics {
             "GET" | "LIST" | "WATCH" => RequestKind::ReadOnly,
             _ => RequestKind::Mutating,
         };
+
         let running = Running {
             metrics: self.clone(),
             series: self.find(labels, is_served),
@@ -200,6 +198,7 @@ impl RequestMetrics {
         if let Some(series) = self.series.read().get(&hash) {
             return Some(series.clone());
         }
+
         if !is_served() {
             // Clients can invent any number of resources, so all share the series of their verb.
             let unknown = Labels {
@@ -212,19 +211,20 @@ impl RequestMetrics {
                 self.find(unknown, &|| true)
             };
         }
+
         let mut series = self.series.write();
         if series.len() >= limits::REQUEST_SERIES_MAX {
             return None;
         }
+
         let new = || {
-            let (long_running, counts) = (AtomicI64::new(0), Mutex::default());
             let is_long = matches!(labels.verb, "WATCH" | "CONNECT") || labels.subresource == "log";
             Arc::new(Series {
                 labels: labels.pairs(),
                 is_dry_run: labels.is_dry_run,
                 is_long,
-                long_running,
-                counts,
+                long_running: AtomicI64::new(0),
+                counts: Mutex::default(),
             })
         };
         Some(series.entry(hash).or_insert_with(new).clone())
@@ -233,6 +233,7 @@ impl RequestMetrics {
     pub(super) fn write(&self, page: &mut Page) {
         let mut all: Vec<Arc<Series>> = self.series.read().values().cloned().collect();
         all.sort_by(|a, b| (&a.labels, a.is_dry_run).cmp(&(&b.labels, b.is_dry_run)));
+
         page.family(
             "apiserver_current_inflight_requests",
             "Requests that are being handled, by request kind.",
@@ -243,6 +244,7 @@ impl RequestMetrics {
                 count.load(Ordering::Relaxed) as f64,
             );
         }
+
         page.family(
             "apiserver_longrunning_requests",
             "Active watches and other long-running requests.",
@@ -253,6 +255,7 @@ impl RequestMetrics {
                 page.add(&series.labels_after(&[]), count as f64);
             }
         }
+
         page.family(
             "apiserver_request_total",
             "Requests by verb, resource and response code.",
@@ -265,6 +268,7 @@ impl RequestMetrics {
                 );
             }
         }
+
         page.family_of_kind(
             "apiserver_request_duration_seconds",
             Kind::Histogram,
@@ -272,6 +276,7 @@ impl RequestMetrics {
         );
         all.iter()
             .for_each(|series| series.write_histogram(page, &[series.dry_run()], 0));
+
         let help = "Duration of requests in seconds, without long-running ones and dry runs.";
         page.family_of_kind(
             "apiserver_request_sli_duration_seconds",
@@ -284,6 +289,7 @@ impl RequestMetrics {
         {
             series.write_histogram(page, &[], SLI_BUCKETS_SKIPPED);
         }
+
         page.family(
             "apiserver_request_terminations_total",
             "Requests that were refused for overload, or timed out.",
@@ -293,13 +299,9 @@ impl RequestMetrics {
             .iter()
             .filter(|series| !series.is_dry_run && series.labels[4].1 != "eviction")
         {
-            for (code, count) in series
-                .counts
-                .lock()
-                .codes
-                .iter()
-                .filter(|(code, _)| matches!(code, 429 | 504))
-            {
+            let counts = series.counts.lock();
+            let codes = counts.codes.iter();
+            for (code, count) in codes.filter(|(code, _)| matches!(code, 429 | 504)) {
                 page.add(
                     &series.labels_after(&[("code", &code.to_string())]),
                     *count as f64,
@@ -311,15 +313,8 @@ impl RequestMetrics {
 
 impl Series {
     fn labels_after<'a>(&'a self, first: &[(&'a str, &'a str)]) -> Vec<(&'a str, &'a str)> {
-        first
-            .iter()
-            .copied()
-            .chain(
-                self.labels
-                    .iter()
-                    .map(|(name, value)| (*name, value.as_str())),
-            )
-            .collect()
+        let own = self.labels.iter().map(|(name, value)| (*name, &**value));
+        first.iter().copied().chain(own).collect()
     }
 
     fn dry_run(&self) -> (&'static str, &'static str) {
@@ -332,6 +327,7 @@ impl Series {
         if counts.codes.is_empty() {
             return;
         }
+
         let cumulative = counts.buckets.iter().scan(0, |total, count| {
             *total += count;
             Some(*total)

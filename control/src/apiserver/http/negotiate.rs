@@ -46,12 +46,14 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
                 .map(str::trim)
                 .find_map(|p| p.strip_prefix(name)?.strip_prefix('='))
         };
+
         let yaml = media == "application/yaml";
         // `protobuf` converts the response if the client does not accept JSON.
         let is_json = matches!(media, "" | "*/*" | "application/*" | "application/json");
         if !yaml && !is_json && !protobuf::is_required(headers) {
             continue;
         }
+
         let version = match parameter("v") {
             None | Some("v1") => "v1",
             Some("v1beta1") => "v1beta1",
@@ -62,7 +64,7 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
             None => return Ok(Format::Json),
             Some("Table") => return Ok(Format::Table(version, include)),
             Some("PartialObjectMetadata" | "PartialObjectMetadataList") => {
-                // Those who prefer protobuf expect items without, as it has them.
+                // In protobuf, items carry no kind, so clients that prefer it expect none.
                 return Ok(Format::Partial(
                     version,
                     !accept.starts_with(protobuf::PROTOBUF),
@@ -71,6 +73,7 @@ pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<F
             Some(_) => {}
         }
     }
+
     let why = "only the following media types are accepted: application/json, application/yaml";
     Err(ApiError::new(406, "NotAcceptable", why))
 }
@@ -99,7 +102,6 @@ pub(crate) fn refuse_table(headers: &HeaderMap) -> Result<(), ApiError> {
 }
 
 /// The requested version of aggregated discovery, unless plain JSON is preferred.
-#[must_use]
 pub(crate) fn aggregated(headers: &HeaderMap) -> Option<&'static str> {
     let accept = headers.get(ACCEPT)?.to_str().ok()?;
     for clause in accept.split(',') {
@@ -143,13 +145,13 @@ pub(crate) fn openapi_v2(headers: &HeaderMap) -> Result<openapi::Encoding, ApiEr
             _ => {}
         }
     }
+
     let why = "only the following media types are accepted: application/json, \
                application/com.github.proto-openapi.spec.v2.v1.0+protobuf";
     Err(ApiError::new(406, "NotAcceptable", why))
 }
 
 /// The media type of the request body, without parameters.
-#[must_use]
 pub(crate) fn media_type(headers: &HeaderMap) -> &str {
     let value = headers
         .get(CONTENT_TYPE)

@@ -21,10 +21,9 @@ impl HttpServer {
         else {
             return;
         };
-        let (namespace, options) = (
-            path.namespace.as_deref(),
-            WriteOptions::of(User::new(APISERVER, Vec::new())),
-        );
+
+        let namespace = path.namespace.as_deref();
+        let options = WriteOptions::of(User::new(APISERVER, Vec::new()));
         let write = async {
             let key = ObjectKey {
                 kind: &kind,
@@ -45,6 +44,7 @@ impl HttpServer {
             )
             .await
         };
+
         // The client gets its 500 whatever becomes of the Event.
         let _ = tokio::time::timeout(
             limits::PANIC_EVENT_TIMEOUT,

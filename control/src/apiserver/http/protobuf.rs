@@ -43,6 +43,7 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
     if !is_json {
         return response;
     }
+
     let (mut parts, body) = response.into_parts();
     parts.headers.remove(CONTENT_LENGTH);
     if parts.extensions.get::<IsWatch>().is_some() {
@@ -53,6 +54,7 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
         let events = body.into_data_stream().map_ok(|chunk| events(&chunk));
         return Response::from_parts(parts, Body::from_stream(events));
     }
+
     let Ok(collected) = body.collect().await else {
         return respond::failure(&ApiError::internal("no response"));
     };

@@ -19,7 +19,6 @@ use crate::limits;
 pub(crate) const JSON: HeaderValue = HeaderValue::from_static("application/json");
 
 /// A response with a raw body.
-#[must_use]
 pub(crate) fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) -> Response<Body> {
     let mut response = Response::new(Body::from(body));
     *response.status_mut() = code;
@@ -31,13 +30,11 @@ pub(crate) fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) ->
 }
 
 /// A JSON response.
-#[must_use]
 pub(crate) fn json(code: StatusCode, value: &Value) -> Response<Body> {
     bytes(code, JSON, encoded(value))
 }
 
 /// A plain text response.
-#[must_use]
 pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     bytes(
         code,
@@ -46,7 +43,6 @@ pub(crate) fn text(code: StatusCode, body: impl Into<Bytes>) -> Response<Body> {
     )
 }
 
-#[must_use]
 pub(crate) fn encoded(value: &Value) -> Bytes {
     let mut json = Vec::with_capacity(limits::ENCODING_BUFFER_SIZE);
     serde_json::to_writer(&mut json, value).expect("JSON values serialize");
@@ -54,18 +50,18 @@ pub(crate) fn encoded(value: &Value) -> Bytes {
 }
 
 /// An error response.
-#[must_use]
 pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
     let mut response = json(code, &error.to_status());
+
     let after = error
         .details
         .as_ref()
         .and_then(|d| d["retryAfterSeconds"].as_u64());
     // Clients repeat such requests by themselves. An eviction that its budget refuses has details,
     // and must fail at once.
-    let is_passing = error.code == 503 || (error.code == 429 && error.details.is_none());
-    let after = after.or(is_passing.then_some(1));
+    let is_transient = error.code == 503 || (error.code == 429 && error.details.is_none());
+    let after = after.or(is_transient.then_some(1));
     if let Some(seconds) = after {
         response
             .headers_mut()
@@ -75,7 +71,6 @@ pub(crate) fn failure(error: &ApiError) -> Response<Body> {
 }
 
 /// The Status for a deleted object.
-#[must_use]
 pub(crate) fn deleted(kind: &Kind, object: &Value) -> Value {
     let mut details = json!({"name": object["metadata"]["name"]});
     if !kind.group.is_empty() {
@@ -87,13 +82,11 @@ pub(crate) fn deleted(kind: &Kind, object: &Value) -> Value {
 }
 
 /// A success Status without details.
-#[must_use]
 pub(crate) fn success(code: u16) -> Value {
     json!({"kind": "Status", "apiVersion": "v1", "metadata": {}, "status": "Success", "code": code})
 }
 
 /// An object in the requested format.
-#[must_use]
 pub(crate) fn object(
     code: StatusCode,
     kind: &Kind,
@@ -126,7 +119,6 @@ fn yaml(code: StatusCode, value: &Value) -> Response<Body> {
 }
 
 /// A list in the requested format.
-#[must_use]
 pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
     let mut metadata = json!({"resourceVersion": list.revision.to_string()});
     if let Some(continue_token) = &list.continue_token {
@@ -135,6 +127,7 @@ pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
             metadata["remainingItemCount"] = remaining.into();
         }
     }
+
     let objects = || -> Vec<Value> { list.items.iter().map(|entry| entry.object()).collect() };
     let size = list.items.iter().map(|entry| entry.json.len()).sum();
     body::blocking(size, || match format {
@@ -168,6 +161,7 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
         kind.api_version()
     );
     out.extend_from_slice(head.as_bytes());
+
     let typed_start = format!(
         "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",",
         &kind.kind,
@@ -189,6 +183,7 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
             out.extend_from_slice(&encoded(&object));
         }
     }
+
     out.extend_from_slice(b"]}\n");
     out.into()
 }
@@ -208,6 +203,7 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
     } else {
         total
     };
+
     let mut left = limits::WARNINGS_SIZE_MAX;
     for warning in warnings {
         let warning = truncated(warning, each_max);

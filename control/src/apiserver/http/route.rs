@@ -47,7 +47,6 @@ pub(crate) enum Route {
 }
 
 /// Parses a path.
-#[must_use]
 pub(crate) fn route(path: &str) -> Route {
     let decoded: Option<Vec<String>> = path
         .split('/')
@@ -57,6 +56,7 @@ pub(crate) fn route(path: &str) -> Route {
     let Some(segments) = decoded else {
         return Route::Unknown;
     };
+
     let parts: Vec<&str> = segments.iter().map(String::as_str).collect();
     match parts.as_slice() {
         [] => Route::Root,
@@ -90,6 +90,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
         ["watch", rest @ ..] => (true, rest),
         rest => (false, rest),
     };
+
     let owned = |s: &&str| Some((*s).to_owned());
     let (namespace, rest) = match rest {
         // `namespaces/x` and its subresources refer to the Namespace object.
@@ -105,6 +106,7 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
         [resource, name, "proxy", ..] => (*resource, owned(name), Some("proxy".to_owned())),
         _ => return Route::Unknown,
     };
+
     Route::Resource(ResourcePath {
         group: group.to_owned(),
         version: version.to_owned(),
@@ -117,7 +119,6 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
 }
 
 /// The API verb of a request, for authorization and audit.
-#[must_use]
 pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
     let collection = path.name.is_none();
     Some(match *method {
@@ -137,7 +138,7 @@ pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<
     })
 }
 
-/// `None` if a segment is not UTF-8, or contains an encoded slash or NUL.
+/// `None` if a segment is not UTF-8, is `.` or `..`, or contains an encoded slash or NUL.
 fn percent_decoded(segment: &str) -> Option<String> {
     let mut out = Vec::with_capacity(segment.len());
     let mut bytes = segment.bytes();
@@ -146,6 +147,7 @@ fn percent_decoded(segment: &str) -> Option<String> {
             out.push(byte);
             continue;
         }
+
         let hex = [bytes.next()?, bytes.next()?];
         let code = u8::from_str_radix(std::str::from_utf8(&hex).ok()?, 16).ok()?;
         if code == b'/' || code == 0 {

@@ -75,6 +75,7 @@ impl SeatQueue {
         let Some(flow) = classify(user, request) else {
             return Ok(None);
         };
+
         let (seat, called) = {
             let mut state = self.state.lock();
             let seat = |ticket| Seat {
@@ -93,6 +94,7 @@ impl SeatQueue {
                 }
             }
         };
+
         match tokio::time::timeout(limits::SEAT_WAIT, called).await {
             Ok(_) => Ok(Some(seat)),
             Err(_) => Err(ApiError::too_many_requests(1)),

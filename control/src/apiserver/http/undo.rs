@@ -77,7 +77,7 @@ impl<'a> Undoing<'a> {
             let prepared = self
                 .read_and_prepare(&subject, is_served, goal, is_unseen)
                 .await?;
-            // Each write takes its own.
+            // Each write takes a seat of its own, and could wait for this one.
             drop(seat);
 
             match self.write(&prepared, is_dry).await? {
@@ -165,6 +165,7 @@ async fn without_values(refusal: Response<Body>, versions: &[Value]) -> Response
     if versions.is_empty() {
         return refusal;
     }
+
     let code = refusal.status();
     let body = axum::body::to_bytes(refusal.into_body(), limits::RECORDS_ANSWER_SIZE_MAX).await;
     let status: Value = serde_json::from_slice(&body.unwrap_or_default()).unwrap_or_default();

@@ -69,6 +69,7 @@ pub(super) fn adopt_token(headers: &mut HeaderMap) -> Result<(), ApiError> {
     if !is_requested(headers) {
         return Ok(());
     }
+
     let (tokens, others): (Vec<&str>, Vec<&str>) =
         protocols(headers).partition(|name| name.starts_with(TOKEN_PROTOCOL));
     let token = match tokens[..] {
@@ -187,14 +188,11 @@ impl Handshake {
         let has_version = request
             .get(SEC_WEBSOCKET_VERSION)
             .is_some_and(|version| version == VERSION);
-        let key = request
-            .get(SEC_WEBSOCKET_KEY)
-            .filter(|_| has_version)
-            .ok_or_else(|| {
-                ApiError::bad_request(format!(
-                    "a WebSocket needs Sec-WebSocket-Key, and Sec-WebSocket-Version {VERSION}"
-                ))
-            })?;
+        let (true, Some(key)) = (has_version, request.get(SEC_WEBSOCKET_KEY)) else {
+            return Err(ApiError::bad_request(format!(
+                "a WebSocket needs Sec-WebSocket-Key, and Sec-WebSocket-Version {VERSION}"
+            )));
+        };
 
         let accept = derive_accept_key(key.as_bytes());
         let fields = [

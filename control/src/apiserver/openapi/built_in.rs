@@ -29,22 +29,14 @@ struct Index<'a> {
 }
 
 /// `None` for a kind that is not built in.
-pub(super) fn schema_name(
-    Gvk {
-        group,
-        version,
-        kind,
-    }: &Gvk,
-) -> Option<&'static str> {
-    INDEX
-        .kinds
-        .get(format!("{group}/{version}/{kind}").as_str())
-        .copied()
+pub(super) fn schema_name(gvk: &Gvk) -> Option<&'static str> {
+    let key = format!("{}/{}/{}", gvk.group, gvk.version, gvk.kind);
+    INDEX.kinds.get(key.as_str()).copied()
 }
 
 /// The schemas with these names, and all that they refer to.
 pub(super) fn schemas<'a>(names: impl Iterator<Item = &'a str>) -> Map<String, Value> {
-    let mut pending = Vec::from_iter(names.map(str::to_owned));
+    let mut pending: Vec<_> = names.map(str::to_owned).collect();
     let mut schemas = BTreeMap::new();
 
     while let Some(name) = pending.pop() {

@@ -44,6 +44,7 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
     }
     add("", "v1", "DeleteOptions");
     add("", "v1", "Status");
+
     let custom: Vec<_> = kinds
         .iter()
         .filter_map(|kind| Some((kind.gvk(), custom::schema(kind)?)))
@@ -55,10 +56,12 @@ pub(super) fn of(kinds: &[&Kind]) -> Components {
         decorate_fields(name, schema);
         wrap_references(schema);
     }
+
     for (gvk, (name, schema)) in custom {
         schemas.insert(name.clone(), schema);
         names.insert(gvk, name);
     }
+
     for (gvk, name) in &names {
         if let Some(schema) = schemas.get_mut(name) {
             let Gvk {
@@ -126,6 +129,7 @@ fn decorate_fields(definition: &str, schema: &mut Value) {
     if message.is_atomic {
         schema["x-kubernetes-map-type"] = "atomic".into();
     }
+
     let Some(properties) = schema.get_mut("properties").and_then(Value::as_object_mut) else {
         return;
     };
@@ -175,6 +179,7 @@ fn describe_patch(property: &mut Map<String, Value>, patch: Patch) {
             property.insert("x-kubernetes-patch-merge-key".into(), key.into());
         }
     }
+
     if patch.is_retain_keys {
         strategies.push("retainKeys");
     }

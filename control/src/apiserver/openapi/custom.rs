@@ -43,6 +43,7 @@ fn add_embedded(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else {
         return;
     };
+
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
         properties.values_mut().for_each(add_embedded);
     }
@@ -51,6 +52,7 @@ fn add_embedded(schema: &mut Value) {
             add_embedded(inner);
         }
     }
+
     if map.get("x-kubernetes-embedded-resource") == Some(&Value::Bool(true)) {
         add_type_and_metadata(map);
     }
@@ -73,6 +75,7 @@ fn simplify(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else {
         return;
     };
+
     // `allOf` with a description is how v3 refers to another schema.
     let is_reference = map
         .get("allOf")
@@ -82,6 +85,7 @@ fn simplify(schema: &mut Value) {
             map.shift_remove(alternatives);
         }
     }
+
     let is_set = |map: &Map<String, Value>, field: &str| map.get(field) == Some(&Value::Bool(true));
     let is_nullable = is_set(map, "nullable");
     if is_nullable || is_set(map, "x-kubernetes-preserve-unknown-fields") {
@@ -100,6 +104,7 @@ fn simplify(schema: &mut Value) {
             map.shift_remove("type");
         }
     }
+
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
         properties.values_mut().for_each(simplify);
     }

@@ -210,11 +210,8 @@ fn message(out: &mut Vec<u8>, tag: u32, fields: impl FnOnce(&mut Vec<u8>)) {
 }
 
 fn text(out: &mut Vec<u8>, tag: u32, value: &Value) {
-    bytes(
-        out,
-        tag,
-        value.as_str().expect("this keyword is a string").as_bytes(),
-    );
+    let text = value.as_str().expect("this keyword is a string");
+    bytes(out, tag, text.as_bytes());
 }
 
 fn texts(out: &mut Vec<u8>, tag: u32, value: &Value) {
@@ -222,6 +219,7 @@ fn texts(out: &mut Vec<u8>, tag: u32, value: &Value) {
 }
 
 fn flag(out: &mut Vec<u8>, tag: u32, value: &Value) {
+    // The low three bits are the wire type: 0 a varint, 1 eight bytes, 2 length-delimited.
     varint(out, u64::from(tag << 3));
     varint(out, value.as_bool().expect("this keyword is a flag").into());
 }
@@ -233,12 +231,8 @@ fn integer(out: &mut Vec<u8>, tag: u32, value: &Value) {
 
 fn double(out: &mut Vec<u8>, tag: u32, value: &Value) {
     varint(out, u64::from((tag << 3) | 1));
-    out.extend_from_slice(
-        &value
-            .as_f64()
-            .expect("this keyword is a number")
-            .to_le_bytes(),
-    );
+    let number = value.as_f64().expect("this keyword is a number");
+    out.extend_from_slice(&number.to_le_bytes());
 }
 
 fn bytes(out: &mut Vec<u8>, tag: u32, bytes: &[u8]) {

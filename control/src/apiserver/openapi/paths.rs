@@ -36,6 +36,8 @@ pub(super) fn add(
         is_custom,
     };
     let plural = &kind.resource;
+
+    // Each candidate is an API verb, its HTTP method and its `x-kubernetes-action`.
     let operations = |candidates: &[(&str, &str, &str)], parameters: &Value| {
         let served = candidates
             .iter()
@@ -46,6 +48,7 @@ pub(super) fn add(
         add_parameters(&mut operations, parameters.clone());
         Value::Object(operations)
     };
+
     let collection = if kind.namespaced {
         if kind.is_stored() {
             let everywhere = json!({"get": operation("list", &body)});
@@ -57,44 +60,36 @@ pub(super) fn add(
     };
     let item = format!("{collection}/{{name}}");
     let parameters = path_parameters(kind.namespaced, false);
-    paths.insert(
-        collection,
-        operations(
-            &[
-                ("list", "get", "list"),
-                ("create", "post", "post"),
-                ("deletecollection", "delete", "deletecollection"),
-            ],
-            &parameters,
-        ),
-    );
+    let verbs = [
+        ("list", "get", "list"),
+        ("create", "post", "post"),
+        ("deletecollection", "delete", "deletecollection"),
+    ];
+    paths.insert(collection, operations(&verbs, &parameters));
     if !kind.verbs.iter().any(|verb| verb == "get") {
         return;
     }
+
     let parameters = path_parameters(kind.namespaced, true);
-    paths.insert(
-        item.clone(),
-        operations(
-            &[
-                ("get", "get", "get"),
-                ("update", "put", "put"),
-                ("patch", "patch", "patch"),
-                ("delete", "delete", "delete"),
-            ],
-            &parameters,
-        ),
-    );
+    let verbs = [
+        ("get", "get", "get"),
+        ("update", "put", "put"),
+        ("patch", "patch", "patch"),
+        ("delete", "delete", "delete"),
+    ];
+    paths.insert(item.clone(), operations(&verbs, &parameters));
+
     for subresource in &kind.subresources {
         let schema =
             components.reference(&subresource.group, &subresource.version, &subresource.kind);
-        let (group, version) = (&subresource.group, &subresource.version);
         let body = Body {
-            group,
-            version,
+            group: &subresource.group,
+            version: &subresource.version,
             kind: &subresource.kind,
             schema,
             is_custom,
         };
+
         let mut operations = Map::new();
         for verb in &subresource.verbs {
             let (method, action) = match verb.as_str() {
@@ -138,6 +133,7 @@ fn operation(action: &str, body: &Body<'_>) -> Value {
     if let Value::Object(operation) = &mut operation {
         add_parameters(operation, query_parameters(action));
     }
+
     if let "post" | "put" = action {
         operation["requestBody"] =
             json!({"content": {"application/json": {"schema": schema}}, "required": true});
@@ -166,28 +162,22 @@ fn operation(action: &str, body: &Body<'_>) -> Value {
 }
 
 fn query_parameters(action: &str) -> Value {
+    let dry_run = (
+        "dryRun",
+        "When present, indicates that modifications should not be persisted.",
+    );
+    let manager = (
+        "fieldManager",
+        "The name of the actor that makes these changes.",
+    );
+    let validation = ("fieldValidation", FIELD_VALIDATION);
+
     let names: &[(&str, &str)] = match action {
-        "post" | "put" => &[
-            (
-                "dryRun",
-                "When present, indicates that modifications should not be persisted.",
-            ),
-            (
-                "fieldManager",
-                "The name of the actor that makes these changes.",
-            ),
-            ("fieldValidation", FIELD_VALIDATION),
-        ],
+        "post" | "put" => &[dry_run, manager, validation],
         "patch" => &[
-            (
-                "dryRun",
-                "When present, indicates that modifications should not be persisted.",
-            ),
-            (
-                "fieldManager",
-                "The name of the actor that makes these changes.",
-            ),
-            ("fieldValidation", FIELD_VALIDATION),
+            dry_run,
+            manager,
+            validation,
             (
                 "force",
                 "Force re-acquires conflicting fields of other managers in a server-side apply.",
@@ -218,10 +208,7 @@ fn query_parameters(action: &str) -> Value {
             ("watch", "Streams changes instead of returning a list."),
         ],
         "delete" | "deletecollection" => &[
-            (
-                "dryRun",
-                "When present, indicates that modifications should not be persisted.",
-            ),
+            dry_run,
             (
                 "gracePeriodSeconds",
                 "The seconds before the object is removed.",
@@ -233,6 +220,7 @@ fn query_parameters(action: &str) -> Value {
         ],
         _ => &[],
     };
+
     names
         .iter()
         .map(|(name, description)| {
@@ -254,6 +242,7 @@ fn path_parameters(is_namespaced: bool, is_named: bool) -> Value {
         json!({"name": name, "in": "path", "required": true, "description": description,
             "schema": {"type": "string", "uniqueItems": true}})
     };
+
     let mut parameters = Vec::new();
     if is_named {
         parameters.push(parameter("name", "name of the object"));

@@ -17,6 +17,7 @@ pub(super) fn convert(paths: &mut Map<String, Value>, schemas: &mut Map<String, 
             schema["type"] = "string".into();
         }
     }
+
     for item in paths.values_mut().filter_map(Value::as_object_mut) {
         convert_parameters(item);
         for operation in item.values_mut().filter_map(Value::as_object_mut) {
@@ -29,14 +30,13 @@ fn convert_schema(schema: &mut Value) {
     let Some(map) = schema.as_object_mut() else {
         return;
     };
-    if let Some(Value::Array(mut all)) = map.shift_remove("allOf") {
+
+    if let Some(Value::Array(all)) = map.shift_remove("allOf") {
         // The wrapper only existed to allow a description.
-        let one = all
-            .pop()
-            .filter(|_| all.is_empty())
-            .expect("allOf wraps a single reference");
-        map.insert("$ref".into(), one["$ref"].clone());
+        assert_eq!(all.len(), 1, "allOf wraps a single reference");
+        map.insert("$ref".into(), all[0]["$ref"].clone());
     }
+
     // kube-apiserver publishes defaults only in v3.
     map.shift_remove("default");
     // v2 has no alternatives. Like kube-apiserver, allow anything instead.
@@ -48,6 +48,7 @@ fn convert_schema(schema: &mut Value) {
     if let Some(Value::String(reference)) = map.get_mut("$ref") {
         *reference = reference.replace("#/components/schemas/", "#/definitions/");
     }
+
     if let Some(Value::Object(properties)) = map.get_mut("properties") {
         properties.values_mut().for_each(convert_schema);
     }
@@ -69,6 +70,7 @@ fn convert_operation(operation: &mut Map<String, Value>) {
         let (_, schema) = take_content(response);
         response["schema"] = schema;
     }
+
     convert_parameters(operation);
     if let Some(mut body) = operation.shift_remove("requestBody") {
         let (types, schema) = take_content(&mut body);
@@ -90,19 +92,14 @@ fn take_content(of: &mut Value) -> (Vec<String>, Value) {
     let Some(Value::Object(content)) = content else {
         panic!("bodies and responses have content")
     };
+
     let mut schema = content
         .values()
         .next()
         .map(|typed| typed["schema"].clone())
         .expect("content has a type");
     convert_schema(&mut schema);
-    (
-        content
-            .into_iter()
-            .map(|(media_type, _)| media_type)
-            .collect(),
-        schema,
-    )
+    (content.keys().cloned().collect(), schema)
 }
 
 /// Inlines the schemas of parameters. Empty lists are removed, because protobuf cannot represent

@@ -31,27 +31,20 @@ pub async fn register(storage: &Storage, certificate: &Certificate) -> Result<()
         expires_s,
         mark,
     } = certificate.clone();
-    let epoch = if let Some(Mark::Epoch(epoch)) = mark {
-        Some(epoch)
-    } else {
-        None
+    let epoch = match mark {
+        Some(Mark::Epoch(epoch)) => Some(epoch),
+        _ => None,
     };
+
     let key = format!("{ISSUED}{id}");
-    storage
-        .create(
-            key,
-            encode(&Issued {
-                id,
-                user,
-                groups,
-                expires_s,
-                epoch,
-            }),
-            &[],
-            0,
-        )
-        .await
-        .map(drop)
+    let value = encode(&Issued {
+        id,
+        user,
+        groups,
+        expires_s,
+        epoch,
+    });
+    storage.create(key, value, &[], 0).await.map(drop)
 }
 
 /// The certificates of all registered kubeconfigs, including revoked ones.
@@ -99,15 +92,8 @@ pub async fn revoke(storage: &Storage, certificate: &Certificate) -> Result<(), 
         epoch: 0,
         expires_s: certificate.expires_s,
     };
-    storage
-        .create(
-            key(&Target::Certificate(certificate.id.clone())),
-            encode(&record),
-            &[],
-            0,
-        )
-        .await
-        .map(drop)
+    let key = key(&Target::Certificate(certificate.id.clone()));
+    storage.create(key, encode(&record), &[], 0).await.map(drop)
 }
 
 /// Revokes the `admin.kubeconfig`s that a removed member's server has written. The store never
@@ -150,6 +136,7 @@ pub(crate) async fn end_epoch(
     let (previous, mod_revision) = stored.map_or((0, 0), |stored| {
         (decode(&stored.value).epoch, stored.mod_revision)
     });
+
     // Nobody knows the lifetimes of the node's certificates, but none outlives the CA.
     let expires_s = clock::unix_s() + kontiki_auth::limits::CA_LIFETIME.as_secs();
     let value = encode(&Record {
@@ -171,6 +158,7 @@ pub(crate) async fn covering(
     let node = certificate
         .node_name()
         .map(|name| Target::Node(name.to_owned()));
+
     let mut revoked = Revoked::default();
     for target in node
         .into_iter()
@@ -190,10 +178,8 @@ pub async fn collect(storage: &Storage, now_s: u64) -> Result<usize, StoreFailur
     for prefix in [ISSUED, REVOKED] {
         for stored in all(storage, prefix).await?.0 {
             if expiry(&stored.value).is_some_and(|expires_s| expires_s < limit_s) {
-                count += usize::from(matches!(
-                    storage.delete(stored.key, stored.mod_revision).await?,
-                    Written::Done(_)
-                ));
+                let written = storage.delete(stored.key, stored.mod_revision).await?;
+                count += usize::from(matches!(written, Written::Done(_)));
             }
         }
     }
@@ -206,8 +192,11 @@ fn expiry(value: &[u8]) -> Option<u64> {
 
 async fn all(storage: &Storage, prefix: &str) -> Result<(Vec<Stored>, i64), StoreFailure> {
     let first = storage.range(prefix, prefix, limits::STORE_PAGE, 0).await?;
-    let (mut all, mut remaining) = (first.items, first.remaining);
-    while let Some(last) = all.last().filter(|_| remaining > 0) {
+    let mut all = first.items;
+    let mut remaining = first.remaining;
+    while remaining > 0
+        && let Some(last) = all.last()
+    {
         let start = format!("{}\0", String::from_utf8_lossy(&last.key));
         let page = storage
             .range(prefix, &start, limits::STORE_PAGE, first.revision)

@@ -32,7 +32,6 @@ pub(crate) struct Entry {
 impl Entry {
     /// `object` is `stored` as parsed, or `null`. One that clients could not decode is logged and
     /// skipped.
-    #[must_use]
     pub(crate) fn from_stored(kind: &Kind, stored: &Stored, object: Value) -> Option<Self> {
         let revision = stored.mod_revision;
         let read = || {
@@ -42,6 +41,7 @@ impl Entry {
             let object = complete(kind, object, revision);
             check_served(kind, stored, &object).map(|()| Self::new(kind, &object, revision))
         };
+
         let entry = contained(read).unwrap_or_else(|| Err("reading it has panicked".to_owned()));
         let key = || String::from_utf8_lossy(&stored.key);
         entry
@@ -53,7 +53,6 @@ impl Entry {
 
     /// Like [`Self::from_stored`], several times faster. `None` unless `plain` can be served as it
     /// is stored.
-    #[must_use]
     pub(crate) fn from_text(kind: &Kind, stored: &Stored, plain: &[u8]) -> Option<Self> {
         let (TypeRef::Message(message), false) = (kind.type_ref(), kind.strategy.is_converted())
         else {
@@ -62,6 +61,7 @@ impl Entry {
         let Outline { head, version_at } =
             outline(message, plain, &kind.strategy.selected_paths())?;
         check_identity(kind, stored, &head).ok()?;
+
         let version = format!(r#","resourceVersion":"{}""#, stored.mod_revision);
         let json = [
             &plain[..version_at],
@@ -73,7 +73,6 @@ impl Entry {
     }
 
     /// `object` already has `revision` as its `resourceVersion`.
-    #[must_use]
     pub(crate) fn new(kind: &Kind, object: &Value, revision: i64) -> Self {
         // A copy, because the buffer is up to twice as large as its content.
         let json =
@@ -90,6 +89,7 @@ impl Entry {
             .filter_map(|(k, v)| Some((k.clone(), v.as_str()?.to_owned())))
             .collect();
         labels.sort_unstable();
+
         Self {
             namespace: typed::metadata(object).namespace().into(),
             name: typed::metadata(object).name().into(),
@@ -100,7 +100,6 @@ impl Entry {
         }
     }
 
-    #[must_use]
     pub(crate) fn label(&self, key: &str) -> Option<&str> {
         let at = self
             .labels
@@ -109,7 +108,6 @@ impl Entry {
         Some(&self.labels[at].1)
     }
 
-    #[must_use]
     pub(crate) fn field(&self, field: &str) -> Option<&str> {
         match field {
             "metadata.name" => Some(&self.name),
@@ -123,26 +121,24 @@ impl Entry {
     }
 
     /// The decoded object.
-    #[must_use]
     pub(crate) fn object(&self) -> Value {
         serde_json::from_slice(&self.json).expect("encoded by the cache")
     }
 
     /// The object with another `resourceVersion`. A DELETED event shows the last state at the
     /// revision of the deletion.
-    #[must_use]
     pub(crate) fn json_at(&self, revision: i64) -> Bytes {
         if revision == self.revision {
             return self.json.clone();
         }
+
         let version = serde_json::from_str::<Versioned<'_>>(metadata_of(&self.json))
             .expect("encoded by the cache")
             .version;
+        // `version` borrows from `self.json`, so their addresses give its offset.
         let start = version.get().as_ptr().addr() - self.json.as_ptr().addr();
-        let (before, after) = (
-            &self.json[..start],
-            &self.json[start + version.get().len()..],
-        );
+        let before = &self.json[..start];
+        let after = &self.json[start + version.get().len()..];
         [before, format!("\"{revision}\"").as_bytes(), after]
             .concat()
             .into()
@@ -150,7 +146,6 @@ impl Entry {
 }
 
 /// The value of `metadata` in the JSON of an [`Entry`].
-#[must_use]
 pub(crate) fn metadata_of(json: &[u8]) -> &str {
     serde_json::from_slice::<WithMetadata<'_>>(json)
         .expect("encoded by the cache")
@@ -179,10 +174,8 @@ pub(crate) fn check_served(kind: &Kind, stored: &Stored, object: &Value) -> Resu
 }
 
 fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), String> {
-    let (namespace, name) = (
-        typed::metadata(object).namespace(),
-        typed::metadata(object).name(),
-    );
+    let namespace = typed::metadata(object).namespace();
+    let name = typed::metadata(object).name();
     let key = if kind.namespaced {
         format!("/{namespace}/{name}")
     } else {
@@ -191,6 +184,7 @@ fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), St
     if name.is_empty() || !stored.key.ends_with(key.as_bytes()) {
         return Err("its name does not match its key".to_owned());
     }
+
     let is = |field: &str, wanted: &str| object[field] == wanted;
     // A definition may rename its kind.
     if kind.strategy.custom().is_none()
@@ -203,9 +197,9 @@ fn check_identity(kind: &Kind, stored: &Stored, object: &Value) -> Result<(), St
 
 /// Brings a stored object into the form in which the kind is served, and adds its
 /// `resourceVersion`.
-#[must_use]
 pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
     kind.strategy.convert_from_storage(&mut object);
+
     // Only objects that something else has stored lack them. kubectl cannot decode an answer
     // without.
     if let Value::Object(fields) = &mut object {
@@ -216,6 +210,7 @@ pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
             .entry("apiVersion")
             .or_insert_with(|| kind.api_version().into());
     }
+
     set_meta(
         &mut object,
         "resourceVersion",
@@ -229,12 +224,12 @@ pub(crate) fn complete(kind: &Kind, mut object: Value, revision: i64) -> Value {
 
 /// Encodes an object for the store, without `resourceVersion`, which follows from the key's
 /// revision.
-#[must_use]
 pub(crate) fn encode(kind: &Kind, object: &Value) -> Bytes {
     let mut object = Cow::Borrowed(object);
     if kind.strategy.is_converted() {
         kind.strategy.convert_to_storage(object.to_mut());
     }
+
     let mut json = Vec::with_capacity(limits::ENCODING_BUFFER_SIZE);
     let members = object
         .as_object()
@@ -261,11 +256,10 @@ impl Serialize for Member<'_> {
     fn serialize<S: Serializer>(&self, serializer: S) -> Result<S::Ok, S::Error> {
         match self {
             Self::Metadata(metadata) => {
-                let mut members = Vec::from_iter(
-                    metadata
-                        .iter()
-                        .filter(|(name, _)| *name != "resourceVersion"),
-                );
+                let mut members: Vec<_> = metadata
+                    .iter()
+                    .filter(|(name, _)| *name != "resourceVersion")
+                    .collect();
                 members.sort_unstable_by_key(|(name, _)| *name);
                 serializer.collect_map(members)
             }

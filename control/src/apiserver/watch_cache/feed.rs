@@ -44,6 +44,7 @@ impl WatchCache {
         let mut backoff = Backoff::new(Duration::from_millis(5), Duration::from_millis(500));
         let mut next = Next::Relist;
         let mut keys = self.storage.encryption().subscribe();
+
         while !shutdown.is_cancelled() {
             let begun = Instant::now();
             let outcome = tokio::select! {
@@ -61,6 +62,7 @@ impl WatchCache {
                     next
                 }
             };
+
             // Back off only while watches keep failing at once.
             if begun.elapsed() > Duration::from_secs(1) {
                 backoff.reset();
@@ -108,9 +110,11 @@ impl WatchCache {
     /// Lists all objects at one revision.
     async fn load(&self, cluster_id: u64) -> Result<(), StoreFailure> {
         let prefix = self.prefix();
-        let (mut items, mut unreadable) = (BTreeMap::new(), BTreeMap::new());
+        let mut items = BTreeMap::new();
+        let mut unreadable = BTreeMap::new();
         let mut start = prefix.clone();
         let mut revision = 0;
+
         loop {
             let page = self
                 .storage
@@ -119,6 +123,7 @@ impl WatchCache {
             if revision == 0 {
                 revision = page.revision;
             }
+
             let entries = self.converter.entries(&self.kind, &page.items).await?;
             for (stored, entry) in page.items.iter().zip(entries) {
                 let key = String::from_utf8_lossy(&stored.key).into_owned();
@@ -133,6 +138,7 @@ impl WatchCache {
                 break;
             }
         }
+
         self.replace(items, unreadable, revision, (Instant::now(), cluster_id));
         Ok(())
     }
@@ -169,6 +175,7 @@ impl WatchCache {
             self.storage.leave_current_endpoint();
             return Ok(Next::Relist);
         };
+
         // The list already contains events up to this revision.
         let listed = self.revision();
         let mut pending = Vec::new();
@@ -176,6 +183,7 @@ impl WatchCache {
         // therefore only proves that they have been sent; a second one, requested after it, arrives
         // behind them.
         let mut progress_requests = 0_u32;
+
         loop {
             let batch = tokio::select! {
                 () = self.progress_wanted.notified(), if progress_requests == 0 => {
@@ -203,21 +211,23 @@ impl WatchCache {
                     return Ok(Next::Resume);
                 }
             };
+
             if batch.is_created && self.is_restored(watch.position).await? {
                 return Ok(Next::Relist);
             }
+
+            let events = batch.events.into_iter();
             pending.extend(
-                batch
-                    .events
-                    .into_iter()
-                    .filter(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision > listed)),
+                events.filter(|e| e.kv.as_ref().is_some_and(|kv| kv.mod_revision > listed)),
             );
+            // A revision may span several responses, and is applied as a whole.
             let Some(complete_to) = batch.complete_to else {
                 continue;
             };
             if batch.is_progress && confirm(&watch, &mut progress_requests) {
                 continue;
             }
+
             let mut updates = Vec::new();
             for event in std::mem::take(&mut pending) {
                 updates.extend(self.update(&prefix, event).await?);

@@ -47,20 +47,20 @@ impl WatchCache {
         if let Some(index) = self.state.read().indexes.get() {
             return read(index);
         }
+
         let mut state = self.state.write();
+        // Another reader may have built it between the two locks.
         if state.indexes.get::<I>().is_none() {
             let mut index = I::default();
-            state
-                .items
-                .values()
-                .for_each(|entry| index.change(&self.kind, None, Some(entry)));
+            for entry in state.items.values() {
+                index.change(&self.kind, None, Some(entry));
+            }
             state.indexes.0.push(Box::new(index));
         }
         read(state.indexes.get().expect("just built"))
     }
 
     /// The objects that hold any of the claims, in key order.
-    #[must_use]
     pub(crate) fn holders(&self, claims: &[Claim]) -> Vec<Value> {
         let mut keys: Vec<Arc<str>> = self.indexed(|index: &Claims| {
             claims
@@ -79,7 +79,6 @@ impl WatchCache {
 
     /// The objects of a namespace or of the cluster, in key order. With a `node`, only those that
     /// are bound to it.
-    #[must_use]
     pub(crate) fn within(&self, namespace: Option<&str>, node: Option<&str>) -> Vec<Arc<Entry>> {
         let state = self.state.read();
         let Some(items) = node.map_or(Some(&state.items), |node| state.by_node.get(node)) else {
@@ -88,6 +87,7 @@ impl WatchCache {
         if items.is_empty() {
             return Vec::new();
         }
+
         let scope = namespace
             .map(|namespace| format!("{namespace}/"))
             .unwrap_or_default();
@@ -111,11 +111,8 @@ impl Index for Claims {
         } else {
             name.to_string()
         };
-        self.set(
-            &key,
-            new.map(|entry| kind.strategy.claims(&parse(entry)))
-                .unwrap_or_default(),
-        );
+        let claims = new.map(|entry| kind.strategy.claims(&parse(entry)));
+        self.set(&key, claims.unwrap_or_default());
     }
 }
 

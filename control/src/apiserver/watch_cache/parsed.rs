@@ -27,7 +27,6 @@ struct Kept {
 
 impl WatchCache {
     /// The object of one of this cache's entries.
-    #[must_use]
     pub(crate) fn parsed(&self, entry: &Arc<Entry>) -> Arc<Value> {
         let find = |parsed: &Parsed| {
             parsed
@@ -51,6 +50,7 @@ impl Kept {
         if size > limits::PARSED_JSON_SIZE_MAX {
             return;
         }
+
         if self.json_size + size > limits::PARSED_JSON_SIZE_MAX {
             *self = Self::default();
         }

@@ -92,13 +92,14 @@ impl Subscribers {
     /// Tells of the change of the object `key` at this position of the window.
     pub(super) fn announce(&self, key: &str, change: &Change, position: u64) {
         let states = [&change.previous, &change.current].into_iter().flatten();
-        let places = states.flat_map(|entry| {
+        let topics = states.flat_map(|entry| {
             [
                 (Topic::Node, entry.field(NODE_NAME).unwrap_or_default()),
                 (Topic::Namespace, &*entry.namespace),
             ]
         });
-        for (topic, value) in places.chain([(Topic::Object, key), (Topic::All, "")]) {
+
+        for (topic, value) in topics.chain([(Topic::Object, key), (Topic::All, "")]) {
             let cursors = self.0[topic as usize]
                 .get(value)
                 .into_iter()

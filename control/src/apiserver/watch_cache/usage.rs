@@ -33,21 +33,20 @@ struct Account {
 
 impl WatchCache {
     /// Counts at least all changes up to the [revision](Self::revision) before the call.
-    #[must_use]
     pub(crate) fn usage(&self, namespace: &str) -> Totals {
         let account = self
             .indexed(|all: &Accounts| all.0.lock().entry(namespace.into()).or_default().clone());
         let mut locked = account.ledger.lock();
+
         // If this panics, the next caller starts over, instead of missing changes.
-        let (mut ledger, mut changed) = (locked.take(), HashMap::new());
+        let mut ledger = locked.take();
+        let mut changed = HashMap::new();
         if ledger.is_none() {
-            changed.extend(
-                self.within(Some(namespace), None)
-                    .into_iter()
-                    .map(|entry| (entry.name.clone(), Some(entry))),
-            );
+            let all = self.within(Some(namespace), None).into_iter();
+            changed.extend(all.map(|entry| (entry.name.clone(), Some(entry))));
         }
         changed.extend(std::mem::take(&mut *account.changed.lock()));
+
         let current = ledger.get_or_insert_default();
         for (name, entry) in changed {
             let object = |entry: &Entry| {
@@ -62,7 +61,9 @@ impl WatchCache {
                 entry.map(|entry| Usage::of(&self.kind, &object(&entry))),
             );
         }
-        let (totals, object_count) = (current.totals().clone(), current.object_count());
+
+        let totals = current.totals().clone();
+        let object_count = current.object_count();
         account.object_count.store(object_count, Ordering::Relaxed);
         *locked = ledger;
         if object_count == 0 {
@@ -74,12 +75,14 @@ impl WatchCache {
 
 impl Index for Accounts {
     fn change(&mut self, _kind: &Kind, old: Option<&Arc<Entry>>, new: Option<&Arc<Entry>>) {
-        let (accounts, Some(entry)) = (self.0.get_mut(), new.or(old)) else {
+        let accounts = self.0.get_mut();
+        let Some(entry) = new.or(old) else {
             return;
         };
         let Some(account) = accounts.get(&entry.namespace) else {
             return;
         };
+
         let mut changed = account.changed.lock();
         changed.insert(entry.name.clone(), new.cloned());
         let is_outdated =

@@ -20,7 +20,6 @@ pub(crate) enum WatchEvent {
 }
 
 impl WatchEvent {
-    #[must_use]
     pub(crate) fn entry(&self) -> &Arc<Entry> {
         let (Self::Added(entry) | Self::Modified(entry) | Self::Deleted(entry, _)) = self;
         entry
@@ -44,7 +43,6 @@ pub(crate) struct Watcher {
 
 impl Watcher {
     /// Starts at the current state, which it returns.
-    #[must_use]
     pub(crate) fn from_now(
         cache: Arc<WatchCache>,
         namespace: Option<String>,
@@ -59,10 +57,8 @@ impl Watcher {
             fields: &fields,
         };
         let items = cache.select(&state, &filter, "", 0).items;
-        (
-            Self::subscribe(&cache, &state, &filter, cache.revision(), None),
-            items,
-        )
+        let watcher = Self::subscribe(&cache, &state, &filter, cache.revision(), None);
+        (watcher, items)
     }
 
     /// Starts after `revision`.
@@ -80,6 +76,7 @@ impl Watcher {
         if revision < state.complete_after {
             return Err(too_old(revision, state.complete_after));
         }
+
         let skip = state
             .window
             .partition_point(|(_, change)| change.revision <= revision);
@@ -99,11 +96,10 @@ impl Watcher {
         start: i64,
         unread: Option<u64>,
     ) -> Self {
-        let (topic, cursor) = (
-            Topic::of(filter, cache.kind.namespaced),
-            Arc::new(Cursor::new(unread)),
-        );
+        let topic = Topic::of(filter, cache.kind.namespaced);
+        let cursor = Arc::new(Cursor::new(unread));
         cache.subscribers.lock().add(&topic, &cursor);
+
         Self {
             cache: cache.clone(),
             namespace: filter.namespace.map(str::to_owned),
@@ -118,7 +114,6 @@ impl Watcher {
     }
 
     /// The revision up to which all changes have been delivered, as used in bookmarks.
-    #[must_use]
     pub(crate) fn revision(&self) -> i64 {
         let state = self.cache.state.read();
         let is_current = state.epoch == self.epoch && self.cursor.unread().is_none();
@@ -155,6 +150,7 @@ impl Watcher {
         if state.epoch != self.epoch || position < state.first_position {
             return Err(too_old(self.revision, state.complete_after));
         }
+
         let skip =
             usize::try_from(position - state.first_position).expect("the window fits in memory");
         let filter = Filter {
@@ -162,6 +158,7 @@ impl Watcher {
             labels: &self.labels,
             fields: &self.fields,
         };
+
         let mut events = Vec::new();
         for (_, change) in state.window.range(skip..).take(CHANGES_PER_TURN) {
             position += 1;
@@ -172,6 +169,7 @@ impl Watcher {
                 events.extend(event(change, &filter));
             }
         }
+
         self.cursor.set_unread((position < end).then_some(position));
         Ok(events)
     }

@@ -46,25 +46,22 @@ impl Inventory {
         given: Option<&Configuration>,
     ) -> Result<Self, InventoryError> {
         let mut keys = Keyring::read(folder)?.keys;
-        keys.extend(
-            given
-                .iter()
-                .flat_map(|given| &given.rules)
-                .flat_map(|rule| &rule.providers)
-                .flatten()
-                .cloned(),
-        );
+        let rules = given.iter().flat_map(|given| &given.rules);
+        keys.extend(rules.flat_map(|rule| &rule.providers).flatten().cloned());
 
-        let (mut inventory, mut start) = (Self::default(), REGISTRY.to_owned());
+        let mut inventory = Self::default();
+        let mut start = REGISTRY.to_owned();
         loop {
             let page = storage.range(REGISTRY, &start, STORE_PAGE, 0).await?;
-            page.items
-                .iter()
-                .for_each(|stored| inventory.add(stored, &keys));
+            for stored in &page.items {
+                inventory.add(stored, &keys);
+            }
 
-            match page.items.last().filter(|_| page.remaining > 0) {
-                Some(last) => start = format!("{}\0", String::from_utf8_lossy(&last.key)),
-                None => return Ok(inventory),
+            match page.items.last() {
+                Some(last) if page.remaining > 0 => {
+                    start = format!("{}\0", String::from_utf8_lossy(&last.key))
+                }
+                _ => return Ok(inventory),
             }
         }
     }
@@ -74,10 +71,8 @@ impl Inventory {
             .iter()
             .find_map(|key| key.decrypt(&stored.key, &stored.value));
         if decrypted.is_none() && stored.value.starts_with(ENCRYPTED.as_bytes()) {
-            *self
-                .undecryptable
-                .entry(key_name(&stored.value).unwrap_or_default())
-                .or_default() += 1;
+            let name = key_name(&stored.value).unwrap_or_default();
+            *self.undecryptable.entry(name).or_default() += 1;
             return;
         }
 
@@ -87,6 +82,7 @@ impl Inventory {
         {
             return self.malformed.push(path.into_owned());
         }
+
         self.decrypted += usize::from(decrypted.is_some());
         *self
             .objects

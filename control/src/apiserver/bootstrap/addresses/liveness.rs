@@ -46,7 +46,7 @@ impl Registration {
             .collect();
         let addresses: Vec<SocketAddr> = servers.keys().copied().collect();
 
-        // A server that is not listed itself judges nobody.
+        // A server whose own entry has expired may be the one that is cut off.
         let Some(own) = servers.remove(&self.address) else {
             return Ok(());
         };

@@ -44,6 +44,7 @@ impl Aggregator {
     async fn follow_api_services(self: &Arc<Self>) {
         let cache = self.api.cache(api_service_kind());
         while cache.wait_ready().await.is_err() {}
+
         let mut checks = BTreeMap::new();
         loop {
             let (mut watcher, entries) = Watcher::from_now(
@@ -52,13 +53,16 @@ impl Aggregator {
                 LabelSelector::default(),
                 FieldSelector::default(),
             );
+
             for (name, service) in self.register(&entries) {
+                // Dropping the handle aborts the check of the old spec.
                 checks.remove(&name);
                 if service.is_remote() {
                     let task = tokio::spawn(self.clone().keep_checking(name.clone(), service));
                     checks.insert(name, AbortOnDropHandle::new(task));
                 }
             }
+
             checks.retain(|name, _| self.api_services.read().contains_key(name));
             changed(&mut watcher).await;
         }
@@ -70,6 +74,7 @@ impl Aggregator {
             .iter()
             .map(|entry| (entry.name.to_string(), entry.object()["spec"].take()));
         let specs: BTreeMap<String, Value> = specs.collect();
+
         let mut known = self.api_services.write();
         known.retain(|name, service| specs.get(name) == Some(&service.spec));
         let new = specs
@@ -86,6 +91,7 @@ impl Aggregator {
                 )
             })
             .collect();
+
         known.extend(new.clone());
         new
     }
@@ -96,10 +102,12 @@ impl Aggregator {
             limits::AVAILABILITY_INTERVAL,
         );
         loop {
+            // Watch before checking, so that no change during the check is missed.
             let mut endpoints = self.watch_endpoints(&service.spec["service"]);
             let checked = contained_async(self.fetch_published(&service)).await;
             let checked = checked.unwrap_or_else(|| Err("the check has panicked".to_owned()));
             let failure = checked.as_ref().err().cloned();
+
             // Before the status, so that a client who sees `Available` also finds the resources.
             if let Some(known) = self.api_services.write().get_mut(&name)
                 && known.spec == service.spec
@@ -111,11 +119,13 @@ impl Aggregator {
                     checked: Some(checked),
                 });
             }
+
             if let Some(Err(error)) =
                 contained_async(self.report_availability(&name, failure.as_deref())).await
             {
                 tracing::debug!(%error, name, "cannot update the status of an APIService");
             }
+
             let pause = if failure.is_some() {
                 backoff.next_delay()
             } else {
@@ -151,6 +161,7 @@ impl Aggregator {
     async fn fetch_published(&self, service: &ApiService) -> Result<Published, String> {
         let path = format!("apis/{}/{}", service.group(), service.version());
         let resources = self.fetch(service, &format!("/{path}")).await?;
+
         // A server without OpenAPI is available all the same.
         let index = self.fetch(service, "/openapi/v3").await.unwrap_or_default();
         // Only the hash is taken over, so that the server cannot send our clients elsewhere.
@@ -181,6 +192,7 @@ impl Aggregator {
             if response.status() != StatusCode::OK {
                 return Err(format!("bad status from {path}: {}", response.status()));
             }
+
             let limited = Limited::new(response.into_body(), limits::REQUEST_BODY_SIZE_MAX);
             let bytes = limited
                 .collect()
@@ -189,6 +201,7 @@ impl Aggregator {
                 .to_bytes();
             serde_json::from_slice(&bytes).map_err(|error| error.to_string())
         };
+
         let fetched = tokio::time::timeout(limits::AGGREGATED_DISCOVERY_TIMEOUT, fetching).await;
         fetched.unwrap_or_else(|_| Err("timed out".to_owned()))
     }
@@ -202,6 +215,7 @@ impl Aggregator {
                 format!("failing or missing response: {why}"),
             ),
         };
+
         let key = ObjectKey {
             kind: api_service_kind(),
             namespace: None,
@@ -213,6 +227,7 @@ impl Aggregator {
         {
             return Ok(());
         }
+
         let options = WriteOptions {
             subresource: "status".to_owned(),
             ..WriteOptions::of(User::new(APISERVER, Vec::new()))

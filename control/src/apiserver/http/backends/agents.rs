@@ -41,12 +41,14 @@ impl Backends {
         let address = self.find_agent(node_name).await?;
         let host = HeaderValue::from_str(&address.to_string()).map_err(ApiError::internal)?;
         request.headers_mut().insert(HOST, host);
+
         // Each request needs a connection to an agent, while a client can send any number on one
         // connection.
         let permit = AGENTS
             .clone()
             .try_acquire_owned()
             .map_err(|_| ApiError::too_many_requests(1))?;
+
         let what = format!(
             "{} \"https://{address}{}\"",
             request.method(),
@@ -89,6 +91,7 @@ impl Backends {
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = GuardedIo::new(stream, permit);
+
         // The certificate is for the node's name, not its address.
         let name = agent_server_name(node_name);
         let tls = kontiki_tls::connect(self.agent_tls.get(), &name, stream).await;
@@ -113,6 +116,7 @@ pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
     let status = &node["status"];
     let port =
         u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
+
     let addresses = status["addresses"].as_array()?;
     let ip = addresses
         .iter()

@@ -66,7 +66,7 @@ impl Destination {
     pub(crate) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
         let mut destination = Self::new(config)?;
         destination.trust.is_verified = is_verified;
-        destination.trust.names_us = true;
+        destination.trust.sends_certificate = true;
         Ok(destination)
     }
 
@@ -82,7 +82,8 @@ impl Destination {
             return Self::of_url(&parse(text(config, "/url"))?, bundle);
         }
 
-        let (namespace, name) = (text(service, "/namespace"), text(service, "/name"));
+        let namespace = text(service, "/namespace");
+        let name = text(service, "/name");
         let port = service["port"].as_u64().and_then(|it| it.try_into().ok());
         let port = port.unwrap_or(HTTPS_PORT);
         Ok(Self {
@@ -140,7 +141,7 @@ fn trust(authority: Vec<u8>) -> Trust {
     Trust {
         authority,
         is_verified: true,
-        names_us: false,
+        sends_certificate: false,
     }
 }
 
@@ -185,6 +186,7 @@ impl Backends {
             let sent = clients.pooled.send(request.clone().map(Body::from)).await;
             if sent.is_ok() {
                 clients.has_answered.store(true, Ordering::Relaxed);
+                // Disarms the guard. It holds only references, so nothing leaks.
                 std::mem::forget(unanswered);
             }
             sent
@@ -239,7 +241,7 @@ impl Backends {
             Ok(Connector::dialing(Arc::new(dial), own.into()))
         };
 
-        let identity = remote.trust.names_us.then(|| self.agent_tls.get());
+        let identity = remote.trust.sends_certificate.then(|| self.agent_tls.get());
         self.pool.clients(remote, identity, Instant::now(), connect)
     }
 
@@ -288,7 +290,7 @@ impl Backends {
             let response = self.send_out(&destination, request).await?;
 
             let location = response.headers().get(LOCATION);
-            let Some(location) = location.filter(|_| response.status().is_redirection()) else {
+            let (true, Some(location)) = (response.status().is_redirection(), location) else {
                 return json_of(response, size_max).await;
             };
             let next = location.to_str().ok().and_then(|to| url::join(&url, to));
@@ -361,8 +363,8 @@ impl Dial for ToBackend {
     }
 }
 
-/// Dropped if a request fails or times out. The server's other idle ones would cost a
-/// request each.
+/// Closes a server's idle connections if a request fails or times out. Each of them would otherwise
+/// fail another request.
 struct Unanswered<'a> {
     pool: &'a Pool,
     remote: &'a Remote,

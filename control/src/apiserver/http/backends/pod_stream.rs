@@ -130,10 +130,8 @@ impl Channels {
             return Ok(None);
         };
 
-        match (
-            std::mem::replace(&mut self.is_open[usize::from(is_data)], true),
-            is_data,
-        ) {
+        let was_open = std::mem::replace(&mut self.is_open[usize::from(is_data)], true);
+        match (was_open, is_data) {
             (false, _) => Ok(None),
             (true, true) => Ok(Some(message.slice(1..))),
             (true, false) => Err(io::Error::other(String::from_utf8_lossy(&message[1..]))),

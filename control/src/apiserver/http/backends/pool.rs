@@ -27,7 +27,7 @@ pub(crate) struct Trust {
     /// Whether the server's certificate is verified.
     pub is_verified: bool,
     /// Whether this server proves itself by a certificate.
-    pub names_us: bool,
+    pub sends_certificate: bool,
 }
 
 /// The other end of a connection.
@@ -130,7 +130,7 @@ mod tests {
                 trust: Trust {
                     authority: authority.into(),
                     is_verified: true,
-                    names_us: false,
+                    sends_certificate: false,
                 },
                 authority: "hook.example".to_owned(),
                 backend: None,

@@ -51,19 +51,13 @@ impl Backends {
                 Server::Host(_) => None,
             });
         let (name, port) = random(&pods.collect::<Vec<_>>(), key.name)?;
-        Ok((
-            self.api
-                .get(
-                    ObjectKey {
-                        kind: core_kind("pods"),
-                        name: &name,
-                        ..key
-                    },
-                    false,
-                )
-                .await?,
-            port,
-        ))
+
+        let pod = ObjectKey {
+            kind: core_kind("pods"),
+            name: &name,
+            ..key
+        };
+        Ok((self.api.get(pod, false).await?, port))
     }
 
     /// The external name or a random ready endpoint of a Service, and its port.
@@ -74,11 +68,9 @@ impl Backends {
     ) -> Result<(Server, u16), ApiError> {
         // The cache may be stale, so only the store can refuse.
         let cache = self.api.cache(key.kind);
-        if let Some(entry) = cache.get(&format!(
-            "{}/{}",
-            key.namespace.unwrap_or_default(),
-            key.name
-        )) && let Ok(found) = self.server_of(&cache.parsed(&entry), port).await
+        let cache_key = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
+        if let Some(entry) = cache.get(&cache_key)
+            && let Ok(found) = self.server_of(&cache.parsed(&entry), port).await
         {
             return Ok(found);
         }
@@ -92,6 +84,7 @@ impl Backends {
                 port,
             ));
         }
+
         random(
             &self.endpoints(service, &port.to_string()).await?,
             typed::metadata(service).name(),
@@ -99,10 +92,9 @@ impl Backends {
     }
 
     async fn endpoints(&self, service: &Value, port: &str) -> Result<Vec<(Server, u16)>, ApiError> {
-        let (namespace, name) = (
-            typed::metadata(service).namespace(),
-            typed::metadata(service).name(),
-        );
+        let namespace = typed::metadata(service).namespace();
+        let name = typed::metadata(service).name();
+        // EndpointSlices know a Service's port only by its name.
         let port_name = match port.parse::<i64>() {
             Err(_) => port,
             Ok(number) => {
@@ -117,6 +109,7 @@ impl Backends {
                 text(found.ok_or_else(why)?, "/name")
             }
         };
+
         let cache = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
         cache.wait_ready().await?;
         let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={name}"))?;
@@ -125,6 +118,7 @@ impl Backends {
             labels: &labels,
             fields: &FieldSelector::default(),
         };
+
         let slices = cache.snapshot(&filter, "", 0).items;
         Ok(slices
             .iter()
@@ -140,6 +134,7 @@ fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
     let Some(port) = port.and_then(|port| u16::try_from(integer(port, "/port")?).ok()) else {
         return Vec::new();
     };
+
     let server = |endpoint: &Value| {
         let target = &endpoint["targetRef"];
         if target["kind"] == "Pod"
@@ -153,6 +148,8 @@ fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
             .ok()
             .map(|address: IpAddr| Server::Host(address.to_string()))
     };
+
+    // An endpoint without the condition counts as ready.
     let ready = items(slice, "/endpoints")
         .iter()
         .filter(|endpoint| endpoint["conditions"]["ready"] != false);

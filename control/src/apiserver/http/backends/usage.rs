@@ -31,10 +31,12 @@ impl Backends {
     ) -> HandlerResult {
         let format = response_format(call)?;
         let options = ListOptions::parse(kind, &call.query)?;
-        let (namespace, name) = (path.namespace.as_deref(), path.name.as_deref());
+        let namespace = path.namespace.as_deref();
+        let name = path.name.as_deref();
         if kind.namespaced && name.is_some() && namespace.is_none() {
             return Err(ApiError::unknown_resource());
         }
+
         let cache = self.api.cache(core_kind(&kind.resource));
         cache.wait_ready().await?;
         let filter = Filter {
@@ -47,6 +49,7 @@ impl Backends {
             .filter(|entry| name.is_none_or(|name| &*entry.name == name))
             .map(|entry| entry.object())
             .collect();
+
         let found = self.measure(kind, &wanted).await;
         let Some(name) = name else {
             let items = found
@@ -61,6 +64,7 @@ impl Backends {
             };
             return Ok(respond::list(kind, &list, format));
         };
+
         let object = found
             .first()
             .ok_or_else(|| metrics::not_found(kind, namespace, name))?;
@@ -77,6 +81,7 @@ impl Backends {
             };
             name.as_str().unwrap_or_default().to_owned()
         };
+
         let nodes: HashSet<String> = objects
             .iter()
             .map(node_of)
@@ -87,6 +92,7 @@ impl Backends {
             .buffer_unordered(limits::AGENTS_ASKED_AT_ONCE_MAX)
             .collect()
             .await;
+
         let mut summaries = HashMap::new();
         for (answer, name) in answers {
             match answer {
@@ -96,6 +102,7 @@ impl Backends {
                 }
             }
         }
+
         let metrics = if is_node {
             metrics::of_node
         } else {
@@ -119,10 +126,12 @@ impl Backends {
                     response.status()
                 )));
             }
+
             let body = Limited::new(response.into_body(), limits::USAGE_SUMMARY_SIZE_MAX).collect();
             serde_json::from_slice(&body.await.map_err(ApiError::internal)?.to_bytes())
                 .map_err(ApiError::internal)
         };
+
         let answer = tokio::time::timeout(limits::USAGE_TIMEOUT, asked).await;
         answer.unwrap_or_else(|_| Err(ApiError::internal("timed out")))
     }

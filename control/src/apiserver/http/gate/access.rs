@@ -46,6 +46,7 @@ impl Gate {
         path: &str,
         peer: &Peer,
     ) -> Result<(User, Credentials), ApiError> {
+        // A malformed token is reported only to a client without a certificate.
         let adopted = websocket::adopt_token(headers);
         let headers = &*headers;
 
@@ -76,6 +77,7 @@ impl Gate {
             Ok(credentials) => credentials,
             Err(refused) => return self.authenticate_by_webhook(token).await.ok_or(refused),
         };
+
         if credentials.name == user::ANONYMOUS && !self.admits_anonymous(path) {
             return Err(ApiError::unauthorized());
         }
@@ -134,14 +136,14 @@ impl Gate {
 
     /// The webhook comes last, so its failure affects no other credentials.
     async fn authenticate_by_webhook(&self, token: &str) -> Option<(User, Credentials)> {
-        let Self {
-            token_webhook,
-            authenticator,
-            ..
-        } = self;
-        let webhook = token_webhook.as_ref()?;
-        // It could use a valid token that this cluster has issued for another audience.
-        if token.is_empty() || authenticator.read_token(token, clock::unix_s()).is_ok() {
+        let webhook = self.token_webhook.as_ref()?;
+        // Never send it a valid token of this cluster for another audience: it could use that.
+        if token.is_empty()
+            || self
+                .authenticator
+                .read_token(token, clock::unix_s())
+                .is_ok()
+        {
             return None;
         }
         let user = webhook.ask(token, &[ISSUER]).await.ok()??.user;
@@ -174,6 +176,7 @@ impl Gate {
         if let Some(user) = self.cached_user(credentials) {
             return Ok(Some(user));
         }
+
         for required in credentials.token.iter().flat_map(|claims| claims.objects()) {
             self.api
                 .cache(core_kind(required.resource))
@@ -215,8 +218,10 @@ impl Gate {
     ) -> Result<Decision, ApiError> {
         let mut decision = Decision::Denied(String::new());
         let is_node = user::node_name(user).is_some();
+
         for authorizer in self.authorizers.iter() {
             match authorizer {
+                // For a node, `decide_built_in` consults the roles too.
                 Authorizer::Node if is_node => {
                     decision = self.decide_built_in(user, request).await?
                 }
@@ -260,6 +265,7 @@ impl Gate {
             },
             None => authorize(user, request, policy, &NoPods),
         };
+
         match decide() {
             Decision::Allowed => Ok(Decision::Allowed),
             // A role, a binding or a pod may be missing in the caches.
@@ -267,12 +273,12 @@ impl Gate {
                 self.api.caches().wait_for_policy().await?;
                 if user::node_name(user).is_some() {
                     self.wait_for_storage(request).await?;
-                }
-                if user::node_name(user).is_some() && secret_of(request).is_some() {
-                    self.wait_for_ingresses().await?;
-                }
-                if user::node_name(user).is_some() && lists_peers(request) {
-                    self.network_policies().wait_for_latest().await?;
+                    if secret_of(request).is_some() {
+                        self.wait_for_ingresses().await?;
+                    }
+                    if lists_peers(request) {
+                        self.network_policies().wait_for_latest().await?;
+                    }
                 }
                 Ok(decide())
             }

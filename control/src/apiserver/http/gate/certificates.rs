@@ -61,6 +61,7 @@ impl Gate {
         };
         let now_s = clock::unix_s();
         self.revocations.check(certificate, now_s)?;
+
         let left_s = (certificate.expires_s - now_s) as f64;
         LIFETIME.observe([], left_s);
         if certificate.node_name().is_some() {
@@ -92,6 +93,7 @@ impl Gate {
         else {
             return std::future::pending().await;
         };
+
         tokio::select! {
             () = self.revocations.ended(leaf) => {}
             () = self.pki.distrusted(certificates) => {}
@@ -104,6 +106,7 @@ impl Gate {
         if !user::is_in(caller, user::AUTHENTICATED) {
             return Err(ApiError::unauthorized());
         }
+
         let review: Value = serde_json::from_slice(body).unwrap_or_default();
         let der = review["certificate"]
             .as_str()

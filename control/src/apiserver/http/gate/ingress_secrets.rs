@@ -37,6 +37,7 @@ impl Gate {
         let Some((namespace, secret)) = secret_of(request) else {
             return false;
         };
+
         let ingresses = self.api.cache(kind(GROUP, "ingresses"));
         // Every node asks for every such Secret. Ingresses that do not mention its name are not
         // parsed.
@@ -51,6 +52,7 @@ impl Gate {
         if named.peek().is_none() {
             return false;
         }
+
         let classes: Vec<Value> = self
             .api
             .cache(kind(GROUP, "ingressclasses"))
@@ -63,6 +65,7 @@ impl Gate {
             controller: text(class, "/spec/controller"),
             is_default: class["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true",
         }));
+
         named.any(|ingress| {
             let annotation = ingress["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
             classes.include(ingress["spec"]["ingressClassName"].as_str(), annotation)

@@ -57,6 +57,7 @@ impl Gate {
         if providers.is_empty() {
             return Ok(None);
         }
+
         let issuer = jwks::claimed_issuer(token);
         let Some(known) = providers
             .iter()
@@ -64,6 +65,7 @@ impl Gate {
         else {
             return Ok(None);
         };
+
         let claims = match known.verify(token) {
             Some(claims) => claims,
             None => {
@@ -71,6 +73,7 @@ impl Gate {
                 known.verify(token).ok_or_else(ApiError::unauthorized)?
             }
         };
+
         let user = known
             .provider
             .user(&claims, clock::unix_s())
@@ -88,12 +91,15 @@ impl Gate {
         if is_recent || known.verify(token).is_some() {
             return;
         }
+
         let fetched = tokio::time::timeout(
             limits::PROVIDER_TIMEOUT,
             self.fetch_keys(&known.provider.issuer),
         )
         .await;
+        // Also after a failure, so that invalid tokens cannot flood the provider with requests.
         *requested = Some(Instant::now());
+
         match fetched.unwrap_or_else(|_| Err("no answer in time".to_owned())) {
             Ok(keys) => {
                 if keys.verify(token).is_none() {
@@ -126,6 +132,7 @@ impl Gate {
                 .await;
             answer.map_err(|error| format!("{url}: {error}"))
         };
+
         let well_known = || {
             format!(
                 "{}/.well-known/openid-configuration",
@@ -139,6 +146,7 @@ impl Gate {
                 configuration["issuer"]
             ));
         }
+
         let keys = configuration["jwks_uri"]
             .as_str()
             .ok_or("the provider names no jwks_uri")?;

@@ -29,6 +29,7 @@ impl Gate {
         negotiate::refuse_table(&call.headers)?;
         let review = body::created(call, kind, body).await?;
         let spec = &review["spec"];
+
         let (kind, status) = match (
             path.group.as_str(),
             path.resource.as_str(),
@@ -67,14 +68,17 @@ impl Gate {
             }
             _ => return Err(ApiError::unknown_resource()),
         };
+
         let api_version = kontiki_kinds::catalog::group_version(&path.group, &path.version);
         let mut answer = json!({"kind": kind, "apiVersion": api_version, "metadata": {"creationTimestamp": null}});
         if kind == "SelfSubjectRulesReview" {
             // Upstream answers with a new object.
-            (answer["metadata"], answer["spec"]) = (json!({}), json!({}));
+            answer["metadata"] = json!({});
+            answer["spec"] = json!({});
         } else if !spec.is_null() {
             answer["spec"] = spec.clone();
         }
+
         if let Some(namespace) = &path.namespace {
             answer["metadata"]["namespace"] = namespace.as_str().into();
         }
@@ -107,6 +111,7 @@ impl Gate {
                 "token is required for TokenReview in authentication",
             ));
         }
+
         let ours = || {
             let credentials = self.authenticator.read_token(token, clock::unix_s());
             credentials
@@ -120,6 +125,7 @@ impl Gate {
             Ok(None) => ours(),
             Err(error) => Err(error.message),
         };
+
         let error = match (credentials, &self.token_webhook) {
             (Ok(credentials), _) => {
                 return Ok(token_review::status(

@@ -76,11 +76,13 @@ impl Session {
             _ if credentials.token.is_some() => Token::Account(Box::new(credentials.clone())),
             _ => Token::Foreign,
         };
+
         let is_watch = request.verb() == "watch";
         // A webhook may accept a token after the time that it states.
         let expires_s = jwt::unverified_claims(text)
             .and_then(|claims| claims["exp"].as_u64())
             .filter(|end_s| is_watch && *end_s >= call.received_us / 1_000_000);
+
         Ok(Some(Arc::new(Self {
             gate: gate.clone(),
             token,
@@ -117,6 +119,7 @@ impl Session {
         if self.expires_s.is_some_and(|end_s| end_s <= clock::unix_s()) {
             return false;
         }
+
         match &self.token {
             Token::Account(credentials) => self.gate.cached_user(credentials).is_some(),
             Token::Join { id, secret } => {

@@ -18,26 +18,23 @@ use crate::apiserver::watch_cache::WatchCache;
 
 impl Gate {
     pub(crate) fn reads_own_storage(&self, node: &str, request: &Attributes<'_>) -> bool {
-        let Some((
-            &ResourceRequest {
-                resource,
-                namespace,
-                name,
-                ..
-            },
-            cache,
-        )) = self.storage_read(request)
-        else {
+        let Some((read, cache)) = self.storage_read(request) else {
             return false;
         };
+        let ResourceRequest {
+            resource,
+            namespace,
+            name,
+            ..
+        } = *read;
+
         let is_used = |volume: &Value| {
-            let (namespace, claim) = (
-                text(volume, "/spec/claimRef/namespace"),
-                text(volume, "/spec/claimRef/name"),
-            );
+            let namespace = text(volume, "/spec/claimRef/namespace");
+            let claim = text(volume, "/spec/claimRef/name");
             self.bound_pods
                 .refers_to(node, Referent::Claim, namespace, claim)
         };
+
         match resource {
             "volumeattachments" => cache
                 .get(name)
@@ -57,13 +54,10 @@ impl Gate {
     pub(crate) fn driver_audiences(&self, pod: &Value) -> Vec<String> {
         let drivers = items(pod, "/spec/volumes").iter().filter_map(|volume| {
             let name = self.driver_of(pod, volume)?;
-            Some(
-                self.api
-                    .cache(kind("storage.k8s.io", "csidrivers"))
-                    .get(&name)?
-                    .object(),
-            )
+            let drivers = self.api.cache(kind("storage.k8s.io", "csidrivers"));
+            Some(drivers.get(&name)?.object())
         });
+
         let requests = drivers.flat_map(|driver| items(&driver, "/spec/tokenRequests").to_vec());
         requests
             .map(|request| text(&request, "/audience").to_owned())
@@ -79,16 +73,14 @@ impl Gate {
             }
             None => return driver(volume),
         };
+
         let claim = self.api.cached(
             "persistentvolumeclaims",
             typed::metadata(pod).namespace(),
             &claim,
         )?;
-        driver(
-            &self
-                .api
-                .cached("persistentvolumes", "", text(&claim, "/spec/volumeName"))?["spec"],
-        )
+        let name = text(&claim, "/spec/volumeName");
+        driver(&self.api.cached("persistentvolumes", "", name)?["spec"])
     }
 
     pub(crate) async fn wait_for_storage(&self, request: &Attributes<'_>) -> Result<(), ApiError> {
@@ -113,6 +105,7 @@ impl Gate {
         else {
             return None;
         };
+
         let deciding = match (read.group, read.resource) {
             ("", "persistentvolumes" | "secrets") => core_kind("persistentvolumes"),
             ("storage.k8s.io", "volumeattachments") => kind(read.group, read.resource),

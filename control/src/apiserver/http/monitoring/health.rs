@@ -80,6 +80,7 @@ impl Monitoring {
                     .collect::<Vec<_>>()
             };
             let excluded = values("exclude");
+
             let mut results = Vec::new();
             for name in checks(endpoint) {
                 let result = if excluded.contains(&name) {
@@ -101,6 +102,7 @@ impl Monitoring {
         } else {
             (StatusCode::NOT_FOUND, "404 page not found\n".to_owned())
         };
+
         let mut response = respond::text(code, text);
         response
             .headers_mut()
@@ -114,11 +116,10 @@ impl Monitoring {
         kind: &Kind,
         name: Option<&str>,
     ) -> HandlerResult {
-        let (format, options) = (
-            response_format(call)?,
-            ListOptions::parse(kind, &call.query)?,
-        );
+        let format = response_format(call)?;
+        let options = ListOptions::parse(kind, &call.query)?;
         let health = self.check(ETCD).await;
+
         match name {
             Some(name) if !COMPONENTS.contains(&name) => {
                 Err(ApiError::not_found("", "componentstatus", name))
@@ -142,16 +143,13 @@ impl Monitoring {
                     .filter(|entry| filter.accepts(entry))
                     .map(Arc::new)
                     .collect();
-                Ok(respond::list(
-                    kind,
-                    &List {
-                        revision: 0,
-                        items,
-                        continue_token: None,
-                        remaining: None,
-                    },
-                    format,
-                ))
+                let list = List {
+                    revision: 0,
+                    items,
+                    continue_token: None,
+                    remaining: None,
+                };
+                Ok(respond::list(kind, &list, format))
             }
         }
     }
@@ -201,6 +199,7 @@ fn report(
             Some(Err(_)) => format!("[-]{name} failed: reason withheld\n"),
         });
     }
+
     let mut unknown: Vec<&str> = excluded
         .iter()
         .copied()
@@ -218,6 +217,7 @@ fn report(
             "warn: some health checks cannot be excluded: no matches for {unknown}\n"
         ));
     }
+
     if results
         .iter()
         .any(|(_, result)| matches!(result, Some(Err(_))))
@@ -227,14 +227,11 @@ fn report(
             format!("{text}{endpoint} check failed\n"),
         );
     }
-    (
-        StatusCode::OK,
-        if is_verbose {
-            format!("{text}{endpoint} check passed\n")
-        } else {
-            "ok".to_owned()
-        },
-    )
+    if is_verbose {
+        (StatusCode::OK, format!("{text}{endpoint} check passed\n"))
+    } else {
+        (StatusCode::OK, "ok".to_owned())
+    }
 }
 
 #[cfg(test)]

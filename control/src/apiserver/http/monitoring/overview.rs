@@ -30,6 +30,7 @@ impl Monitoring {
         let probe = tokio::time::timeout(limits::HEALTH_CHECK_TIMEOUT, self.probe());
         let (report, probe) =
             tokio::join!(OptionFuture::from(survey.map(|survey| survey())), probe);
+
         let report =
             report.unwrap_or_else(|| Err("this API server runs without a store member".to_owned()));
         let (report, error) =
@@ -44,7 +45,9 @@ impl Monitoring {
     async fn probe(&self) -> Option<(f64, f64)> {
         let storage = self.api.storage();
         let mut watch = storage.changes(PROBE, 0).await.ok()?;
+        // The first response confirms the watch, so it will see the write.
         watch.next().await.ok()?;
+
         let started = Instant::now();
         let elapsed_ms = || started.elapsed().as_secs_f64() * 1000.0;
         let written = async {
@@ -58,6 +61,7 @@ impl Monitoring {
             while watch.next().await.ok()?.events.is_empty() {}
             Some(elapsed_ms())
         };
+
         let (written, watched) = tokio::join!(written, watched);
         written.zip(watched)
     }

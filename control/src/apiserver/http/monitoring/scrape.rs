@@ -28,6 +28,7 @@ impl Monitoring {
     pub(crate) fn metrics(&self) -> Response<Body> {
         let mut page = Page::default();
         self.requests.write(&mut page);
+
         page.family(
             "apiserver_storage_objects",
             "Stored objects by resource, of those that are in use.",
@@ -35,6 +36,7 @@ impl Monitoring {
         for (resource, count) in &self.api.caches().object_counts() {
             page.add(&[("resource", resource)], *count as f64);
         }
+
         aggregation::write_metrics(&mut page, &self.aggregator.api_services());
         certificates::write_metrics(&mut page);
         self.write_authority(&mut page);
@@ -42,11 +44,13 @@ impl Monitoring {
         kontiki_controllers::metrics::write(&mut page);
         kontiki_scheduler::metrics::write(&mut page);
         crate::backup_metrics::write(&mut page);
+
         let read = |path: &str| std::fs::read_to_string(path).unwrap_or_default();
         let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
         standard::write(&mut page, kontiki_rules::GIT_VERSION, read, open_files);
         let sources = self.metrics_sources.lock().clone();
         sources.iter().for_each(|source| source(&mut page));
+
         let content_type = HeaderValue::from_static("text/plain; version=0.0.4; charset=utf-8");
         respond::bytes(StatusCode::OK, content_type, page.into_text().into())
     }
@@ -72,6 +76,7 @@ impl Monitoring {
             "kontiki_node_condition",
             "1 if a condition of a Node is True, 0 if it is False or Unknown.",
         );
+
         for entry in nodes {
             let node = entry.object();
             let conditions = items(&node, "/status/conditions");

@@ -33,9 +33,12 @@ impl Resources {
             is_apply: true,
             ..write_options(call, subresource)?
         };
-        let (force, format) = (flag(&call.query, "force"), response_format(call)?);
+        let force = flag(&call.query, "force");
+        let format = response_format(call)?;
+
         let raw = body::read(call, body).await?;
         let applied = configuration(call, key, &key.kind.gvk(), &raw)?;
+
         let api_version = key.kind.api_version();
         let merge = |live: Option<&Value>, ctx: &Context| {
             match live {
@@ -47,6 +50,7 @@ impl Resources {
                 apply::apply(key.kind.type_ref(), live, &applied, &writer, force)
             })
         };
+
         let (code, object) = match target {
             Target::Main => self.modify_or_create(call, key, &options, &merge).await?,
             _ => (
@@ -62,7 +66,8 @@ impl Resources {
 
 /// A configuration with a UID is only about that one object.
 fn refuse_uid(key: ObjectKey<'_>, applied: &Value) -> Result<(), ApiError> {
-    let (uid, kind) = (typed::metadata(applied).uid(), key.kind);
+    let uid = typed::metadata(applied).uid();
+    let kind = key.kind;
     if uid.is_empty() {
         return Ok(());
     }
@@ -123,10 +128,8 @@ pub(crate) fn configuration(
         _ => None,
     });
     if let Some(field) = unknown {
-        let (namespace, name) = (
-            typed::metadata(&applied).namespace(),
-            typed::metadata(&applied).name(),
-        );
+        let namespace = typed::metadata(&applied).namespace();
+        let name = typed::metadata(&applied).name();
         let what = format!("{namespace}/{name}; {api_version}, Kind={}", gvk.kind);
         let why = format!(
             "failed to create typed patch object ({what}): .{field}: field not declared in schema"

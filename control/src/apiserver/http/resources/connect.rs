@@ -48,11 +48,11 @@ impl Resources {
             .await?;
 
         let pod = self.api.get(key, false).await?;
-        let place = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
+        let pod_path = format!("{}/{}", key.namespace.unwrap_or_default(), key.name);
         let path = match subresource {
-            "portforward" => format!("/portForward/{place}"),
+            "portforward" => format!("/portForward/{pod_path}"),
             _ => format!(
-                "/{subresource}/{place}/{}",
+                "/{subresource}/{pod_path}/{}",
                 log::container(&pod, text(&options, "/container"))?
             ),
         };
@@ -78,11 +78,8 @@ impl Resources {
         }
         let request = request.body(Body::empty()).map_err(ApiError::internal)?;
         // Errors, too, reach the client as the agent words them.
-        Ok(self
-            .backends
-            .ask_agent(node_name, request)
-            .await?
-            .map(Body::new))
+        let response = self.backends.ask_agent(node_name, request).await?;
+        Ok(response.map(Body::new))
     }
 
     /// WebSocket clients send GET, which needs only `get`. Since 1.35, Kubernetes requires `create`
@@ -148,6 +145,7 @@ fn options(query: &Vec<(String, String)>) -> Value {
         port.parse::<u16>()
             .map_or_else(|_| json!(port), Value::from)
     };
+
     let mut options = json!({});
     for (name, _) in FLAGS.into_iter().filter(|(name, _)| flag(query, name)) {
         options[name] = true.into();
@@ -179,6 +177,7 @@ fn agent_query(options: &Value) -> String {
             number => format!("{name}={}", escaped(&number.to_string())),
         })
     };
+
     flags
         .chain(values("/command", "command"))
         .chain(values("/ports", "port"))

@@ -24,11 +24,13 @@ impl Resources {
                 "name in URL does not match name in Eviction object",
             ));
         }
+
         let write = self
             .admit_request(call, Operation::Create, key, "eviction", &mut eviction)
             .await?;
         let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
         options.dry_run |= write.dry_run;
+
         let cache = self
             .api
             .cache(catalog::kind("policy", "poddisruptionbudgets"));
@@ -36,12 +38,14 @@ impl Resources {
             let pod = self.api.get(key, false).await?;
             // Before a budget is spent on a pod that is not meant.
             check_preconditions(key.kind, &pod, &options)?;
+
             cache.wait_for_latest().await?;
             let budgets: Vec<Value> = cache
                 .within(key.namespace, None)
                 .iter()
                 .map(|entry| entry.object())
                 .collect();
+
             let mut attempt = options.clone();
             match eviction::decide(&pod, &budgets)? {
                 Eviction::Free => {}
@@ -55,6 +59,7 @@ impl Resources {
                         .await?
                 }
             }
+
             // A conflict with the client's own version is final.
             let may_retry = attempt.resource_version != options.resource_version;
             match self.delete_evicted(&write, key, attempt).await {
@@ -107,6 +112,7 @@ impl Resources {
                 ..write.clone()
             };
             let pod = self.api.modify(key, Target::Status, &status, edit).await?;
+            // Adding the condition has changed the version that the deletion must match.
             if let Some(version) = &mut options.resource_version {
                 typed::metadata(&pod).resource_version().clone_into(version);
             }

@@ -34,11 +34,13 @@ impl Resources {
         check_options(&call.query, key.name)?;
         let pod = self.api.get(key, false).await?;
         let container = container(&pod, call.query.param("container").unwrap_or_default())?;
+
         let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
         if node_name.is_empty() {
             // The pod is not scheduled yet, so it has no output.
             return Ok(respond::text(StatusCode::OK, ""));
         }
+
         let mut uri = format!(
             "/containerLogs/{}/{}/{container}",
             key.namespace.unwrap_or_default(),
@@ -62,6 +64,7 @@ impl Resources {
         if response.status() != StatusCode::OK {
             return Err(agent_error(response).await);
         }
+
         let mut answer = Response::new(Body::new(response.into_body()));
         answer
             .headers_mut()
@@ -93,6 +96,7 @@ fn check_options(query: &impl Query, pod: &str) -> Result<(), ApiError> {
             errors.push(FieldError::invalid(name, &value.into(), why));
         }
     }
+
     if errors.is_empty() {
         Ok(())
     } else {
@@ -110,11 +114,10 @@ pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError
             .filter_map(|c| c["name"].as_str().map(str::to_owned))
             .collect()
     };
-    let (main, init, ephemeral) = (
-        names("containers"),
-        names("initContainers"),
-        names("ephemeralContainers"),
-    );
+    let main = names("containers");
+    let init = names("initContainers");
+    let ephemeral = names("ephemeralContainers");
+
     if !requested.is_empty() {
         if main
             .iter()
@@ -128,6 +131,7 @@ pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError
             "container {requested} is not valid for pod {name}"
         )));
     }
+
     if let Some(default) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str()
         && main.iter().any(|n| n == default)
     {
@@ -152,6 +156,7 @@ async fn agent_error(response: Response<hyper::body::Incoming>) -> ApiError {
         Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
         Err(error) => error.to_string(),
     };
+
     let message = serde_json::from_str::<Value>(&body)
         .ok()
         .and_then(|status| status["message"].as_str().map(str::to_owned))

@@ -134,9 +134,11 @@ impl Resources {
         let options = write_options(&call, "")?;
         let format = response_format(&call)?;
         let validation = FieldValidation::parse(&call.query, options_kind(&call.method))?;
+
         let raw = body::read(&call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
+
         let made = self.api.create(kind, namespace, object, &options).await?;
         Ok(respond::object(StatusCode::CREATED, kind, &made, format))
     }
@@ -190,25 +192,20 @@ impl Resources {
     /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as
     /// it has reached that.
     pub(crate) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
-        let (api, format) = (&self.api, response_format(call)?);
+        let api = &self.api;
+        let format = response_format(call)?;
         let revision = oldest_revision(&call.query)?;
         match revision {
             None if matches!(format, negotiate::Format::Json) => {
-                return Ok(respond::bytes(
-                    StatusCode::OK,
-                    respond::JSON,
-                    api.get_encoded(key).await?,
-                ));
+                let json = api.get_encoded(key).await?;
+                return Ok(respond::bytes(StatusCode::OK, respond::JSON, json));
             }
             None | Some(0) => {}
             Some(revision) => api.cache(key.kind).wait_for(revision).await?,
         }
-        Ok(respond::object(
-            StatusCode::OK,
-            key.kind,
-            &api.get(key, revision.is_some()).await?,
-            format,
-        ))
+
+        let object = api.get(key, revision.is_some()).await?;
+        Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
 
     /// PUT of an object or its status.
@@ -247,12 +244,9 @@ impl Resources {
             };
             self.modify_or_create(call, key, &options, &edit).await?
         } else {
-            (
-                StatusCode::OK,
-                self.api
-                    .modify(key, target, &options, |_, _| Ok(object.clone()))
-                    .await?,
-            )
+            let edit = |_: &Value, _: &Context| Ok(object.clone());
+            let replaced = self.api.modify(key, target, &options, edit).await?;
+            (StatusCode::OK, replaced)
         };
         Ok(respond::object(code, kind, &object, format))
     }
@@ -285,6 +279,7 @@ impl Resources {
                 made => return Ok((StatusCode::CREATED, made?)),
             }
         }
+
         Err(ApiError::stale(
             &key.kind.group,
             &key.kind.resource,
@@ -312,6 +307,7 @@ impl Resources {
         let options = delete_options(call, key.kind, body).await?;
         let format = response_format(call)?;
         let write = write_options(call, "")?;
+
         Ok(match self.api.delete(key, &options, &write).await? {
             Removed::Deleted(last) if key.kind.returns_deleted => {
                 respond::object(StatusCode::OK, key.kind, &last, format)
@@ -350,6 +346,7 @@ async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOp
             "no kind {other:?} is registered for version {version:?}"
         )));
     }
+
     let mut options = DeleteOptions::from_body(&document)?;
     options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
     let orphan = call
@@ -361,6 +358,7 @@ async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOp
         .propagation
         .or(options.propagation);
     options.dry_run |= dry_run(call)?;
+
     if options.propagation.is_none()
         && let Some(warning) = kind.strategy.delete_warning()
     {
@@ -422,6 +420,7 @@ fn manager(call: &Call) -> Result<String, ApiError> {
             &[error],
         ));
     }
+
     let agent = call
         .headers
         .get(USER_AGENT)
@@ -440,6 +439,7 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
             given[name] = value.into();
         }
     }
+
     Ok(WriteOptions {
         manager: manager(call)?,
         dry_run: dry_run(call)?,

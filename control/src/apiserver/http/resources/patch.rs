@@ -33,15 +33,18 @@ impl Resources {
         if media_type(&call.headers) == apply::MEDIA_TYPE {
             return self.apply(call, key, target, body).await;
         }
+
         reject_force(call)?;
         let options = write_options(call, target.subresource())?;
         let format = response_format(call)?;
         let gvk = key.kind.gvk();
         let validation = FieldValidation::parse(&call.query, "PatchOptions")?;
+
         let raw = body::read(call, body).await?;
         check_media_type(key.kind, media_type(&call.headers))?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
         let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
+
         let decode = |new: &mut Value, old: &Value| {
             let mut strict_errors = duplicates.clone();
             strict_errors.extend(verbs::prune_patched(key.kind, new, old)?);
@@ -57,6 +60,7 @@ impl Resources {
                 Ok(new)
             })
         };
+
         let object = self.api.modify(key, target, &options, edit).await?;
         Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
@@ -66,12 +70,16 @@ fn reject_force(call: &Call) -> Result<(), ApiError> {
     if call.query.param("force").is_none() {
         return Ok(());
     }
-    let error = FieldError::forbidden("force", "may not be specified for non-apply patch");
+
+    let errors = [FieldError::forbidden(
+        "force",
+        "may not be specified for non-apply patch",
+    )];
     Err(ApiError::invalid(
         "meta.k8s.io",
         "PatchOptions",
         "",
-        &[error],
+        &errors,
     ))
 }
 
@@ -94,12 +102,8 @@ fn undecodable(patch: &[u8], error: ApiError) -> ApiError {
         return error;
     }
     let patch = Value::from(String::from_utf8_lossy(patch));
-    ApiError::invalid(
-        "",
-        "",
-        "",
-        &[FieldError::invalid("patch", &patch, &error.message)],
-    )
+    let invalid = FieldError::invalid("patch", &patch, &error.message);
+    ApiError::invalid("", "", "", &[invalid])
 }
 
 /// A patch in one of the supported formats.
@@ -122,6 +126,7 @@ impl<'a> Patch<'a> {
                 "error decoding patch: {error}"
             ))),
         };
+
         match media_type {
             JSON_PATCH => Ok(Self::Json(raw)),
             MERGE_PATCH => Ok(Self::Merge(document()?)),
@@ -143,6 +148,8 @@ impl<'a> Patch<'a> {
     }
 
     pub(crate) fn apply(&self, old: &Value, gvk: &Gvk) -> Result<Value, ApiError> {
+        // managedFields are often most of an object, and are copied only for a patch that edits
+        // them.
         let copy = |patch: &Value| {
             let mut named = patch["metadata"]
                 .as_object()
@@ -157,6 +164,7 @@ impl<'a> Patch<'a> {
                 without_managed_fields(old)
             }
         };
+
         match self {
             Self::Json(ops) => patch::json(old, ops),
             Self::Merge(document) => patch::merge_into(copy(document), document),

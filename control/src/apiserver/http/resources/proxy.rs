@@ -17,7 +17,7 @@ use hyper::body::Incoming;
 use kontiki_http_client::{Io, send_once};
 use kontiki_kinds::admission::Operation;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::core_v1;
 use kontiki_tls::unverified;
 use rustls_pki_types::ServerName;
 use serde_json::{Value, json};
@@ -66,10 +66,12 @@ impl Resources {
         if path.is_empty() && !is_upgrade && matches!(call.method, Method::GET | Method::HEAD) {
             return redirect(prefix, call.uri.query());
         }
+
         let mut options = json!({"path": path});
         self.admit_request(call, Operation::Connect, key, "proxy", &mut options)
             .await?;
         let backend = self.backend(key).await?;
+
         let path = options["path"]
             .as_str()
             .filter(|path| !path.is_empty())
@@ -81,6 +83,7 @@ impl Resources {
         let uri: PathAndQuery = uri
             .parse()
             .map_err(|error| ApiError::bad_request(format!("invalid path: {error}")))?;
+
         let host = call.host();
         let mut request = Request::builder()
             .method(&call.method)
@@ -89,6 +92,7 @@ impl Resources {
             .map_err(ApiError::internal)?;
         *request.headers_mut() =
             forwarded(&call.headers, host, &format!("{prefix}{path}"), is_upgrade);
+
         let (response, address) = self.send(backend, request).await?;
         let links = Links {
             prefix: prefix.to_owned(),
@@ -116,10 +120,8 @@ impl Resources {
                     .await
                     .map_err(unreachable)?
                     .map_err(unreachable)?;
-                Ok((
-                    exchange(stream, is_https, request).await?,
-                    address.to_string(),
-                ))
+                let response = exchange(stream, is_https, request).await?;
+                Ok((response, address.to_string()))
             }
             Backend::Pod {
                 node,
@@ -132,10 +134,8 @@ impl Resources {
                     .backends
                     .pod_stream(&node, &namespace, &name, port)
                     .await?;
-                Ok((
-                    exchange(stream, is_https, request).await?,
-                    format!("{name}:{port}"),
-                ))
+                let response = exchange(stream, is_https, request).await?;
+                Ok((response, format!("{name}:{port}")))
             }
         }
     }
@@ -149,18 +149,18 @@ impl Resources {
             name: target.name,
             ..key
         };
+
         match key.kind.resource.as_str() {
             "nodes" => {
                 let node = self.api.get(named, false).await?;
                 let agent = agents::agent_address(&node)
                     .ok_or_else(|| ApiError::bad_request("no addresses for hostname"))?;
                 match target.port {
-                    "" => Ok(Backend::Agent {
-                        node: target.name.to_owned(),
-                    }),
-                    port if port == agent.port().to_string() => Ok(Backend::Agent {
-                        node: target.name.to_owned(),
-                    }),
+                    port if port.is_empty() || port == agent.port().to_string() => {
+                        Ok(Backend::Agent {
+                            node: target.name.to_owned(),
+                        })
+                    }
                     port => {
                         let port = port.parse().map_err(|_| invalid())?;
                         let address = std::net::SocketAddr::new(agent.ip(), port);
@@ -188,28 +188,23 @@ impl Resources {
 }
 
 fn first_port(pod: &Value) -> Option<u16> {
-    let containers = pod["spec"]["containers"].as_array()?;
+    let containers = core_v1::Pod::of(pod).spec().containers();
     let port = containers
         .iter()
-        .find_map(|container| container["ports"][0]["containerPort"].as_u64())?;
-    u16::try_from(port).ok()
+        .find_map(|container| container.ports().iter().next())?;
+    u16::try_from(port.container_port()).ok()
 }
 
 fn pod_backend(pod: &Value, port: u16, is_https: bool) -> Result<Backend, ApiError> {
-    if pod["status"]["podIP"]
-        .as_str()
-        .unwrap_or_default()
-        .is_empty()
-    {
+    let pod = core_v1::Pod::of(pod);
+    if pod.status().pod_ip().is_empty() {
         return Err(ApiError::bad_request("address not allowed"));
     }
+
     Ok(Backend::Pod {
-        node: pod["spec"]["nodeName"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned(),
-        namespace: typed::metadata(pod).namespace().to_owned(),
-        name: typed::metadata(pod).name().to_owned(),
+        node: pod.spec().node_name().to_owned(),
+        namespace: pod.metadata().namespace().to_owned(),
+        name: pod.metadata().name().to_owned(),
         port,
         is_https,
     })
@@ -239,15 +234,17 @@ fn forwarded(headers: &HeaderMap, host: &str, uri: &str, is_upgrade: bool) -> He
         .filter(|name| name.as_str().starts_with("impersonate-"))
         .cloned()
         .collect();
-    impersonation
-        .iter()
-        .for_each(|name| drop(headers.remove(name)));
+    for name in impersonation {
+        headers.remove(name);
+    }
+
     for name in HOP_HEADERS
         .iter()
         .filter(|name| !is_upgrade || !matches!(**name, CONNECTION | UPGRADE))
     {
         headers.remove(name);
     }
+
     for (name, value) in [
         (HOST, host),
         (HeaderName::from_static("x-forwarded-uri"), uri),
@@ -282,16 +279,18 @@ async fn respond(response: Response<Incoming>, links: &Links) -> HandlerResult {
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         return Ok(response.map(Body::new));
     }
+
     let (mut parts, body) = response.into_parts();
-    HOP_HEADERS
-        .iter()
-        .for_each(|name| drop(parts.headers.remove(name)));
+    for name in &HOP_HEADERS {
+        parts.headers.remove(name);
+    }
     if let Some(to) = parts.headers.get(LOCATION).and_then(|to| to.to_str().ok())
         && let Ok(to) = HeaderValue::from_str(&links.rewrite(to))
     {
         parts.headers.insert(LOCATION, to);
         return Ok(Response::from_parts(parts, Body::new(body)));
     }
+
     let header = |name| {
         parts
             .headers
@@ -307,6 +306,7 @@ async fn respond(response: Response<Incoming>, links: &Links) -> HandlerResult {
     if !is_page || length > limits::PROXIED_PAGE_SIZE_MAX {
         return Ok(Response::from_parts(parts, Body::new(body)));
     }
+
     let page = Limited::new(body, limits::PROXIED_PAGE_SIZE_MAX)
         .collect()
         .await

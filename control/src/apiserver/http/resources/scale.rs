@@ -65,6 +65,7 @@ impl Resources {
             is_apply: matches!(change, Change::Apply(_)),
             ..write_options(call, "scale")?
         };
+
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             let mut object = self.api.get(key, false).await?;
             let present = scale_of(key.kind, &object)?;
@@ -79,6 +80,7 @@ impl Resources {
                     flag(&call.query, "force"),
                 )?,
             };
+
             check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
             check_path(key.kind, key.namespace, key.name, &mut wanted)?;
             let stored = typed::metadata(&object);
@@ -89,8 +91,10 @@ impl Resources {
                 version => version == stored.resource_version(),
             };
             if !is_current {
+                // A conflict with the client's own version is final.
                 break;
             }
+
             let options = self
                 .api
                 .admission()
@@ -132,12 +136,14 @@ fn merge(
     options: &WriteOptions,
     force: bool,
 ) -> Result<Value, ApiError> {
-    let (api_version, now) = (kind.api_version(), clock::context(&options.user).now);
+    let api_version = kind.api_version();
+    let now = clock::context(&options.user).now;
     let mut configuration = json!({"apiVersion": api_version, "kind": kind.kind, "metadata": {"name": typed::metadata(object).name()}});
     if !applied["spec"]["replicas"].is_null() {
         configuration["spec"] = json!({});
         kind.strategy.apply_scale(&mut configuration, applied)?;
     }
+
     let writer = options.writer(kind, &api_version, &now);
     let merged = kontiki_schema::apply::apply(
         kind.type_ref(),
@@ -151,6 +157,7 @@ fn merge(
         "managedFields",
         merged["metadata"].get("managedFields").cloned(),
     );
+
     let mut scale = scale_of(kind, object)?;
     // Replicas that their last owner gives up are gone, which for a Scale means zero.
     scale["spec"]["replicas"] = kind

@@ -34,6 +34,7 @@ impl Resources {
         if subresource != "proxy" && !served.verbs.iter().any(|served| served == verb) {
             return Err(ApiError::method_not_allowed());
         }
+
         if let Some(target) = Target::of_subresource(subresource) {
             return match verb {
                 "update" => self.replace(&call, key, target, body).await,
@@ -56,24 +57,18 @@ impl Resources {
 
     async fn finalize(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let validation = body::FieldValidation::parse(&call.query, "UpdateOptions")?;
-        let (document, warnings) = body::object(
-            &call.headers,
-            key.kind,
-            &body::read(call, body).await?,
-            validation,
-        )?;
+        let raw = body::read(call, body).await?;
+        let (document, warnings) = body::object(&call.headers, key.kind, &raw, validation)?;
+        drop(raw);
         call.warnings.extend(warnings);
+
         let edit = |old: &Value, _: &Context| Ok(namespace::finalize(&document, old));
         let object = self
             .api
             .modify(key, Target::Exact, &write_options(call, "finalize")?, edit)
             .await?;
-        Ok(respond::object(
-            StatusCode::OK,
-            key.kind,
-            &object,
-            response_format(call)?,
-        ))
+        let format = response_format(call)?;
+        Ok(respond::object(StatusCode::OK, key.kind, &object, format))
     }
 
     /// Runs policies and webhooks on the body or the options of a request to a subresource.
@@ -97,10 +92,12 @@ impl Resources {
             "apiVersion".to_owned(),
             group_version(&served.group, &served.version).into(),
         );
+
         if operation != Operation::Connect {
             fields.entry("metadata").or_insert(json!({}));
             check_path(key.kind, key.namespace, key.name, request)?;
         }
+
         let options = match operation {
             // The query is for the container or the proxied server, so `dryRun` means nothing here.
             Operation::Connect => call.write_options(subresource),
@@ -127,14 +124,17 @@ impl Resources {
             namespace,
             name,
         };
+
         if !["", key.name].contains(&typed::metadata(&binding).name()) {
             return Err(ApiError::bad_request(
                 "name in URL does not match name in Binding object",
             ));
         }
+
         let options = self
             .admit_request(call, Operation::Create, key, "binding", &mut binding)
             .await?;
+
         pod_topology_labels::copy_labels(&mut binding, "/target/name", self.api.admission());
         let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
         self.api.modify(key, Target::Exact, &options, edit).await?;
@@ -154,21 +154,21 @@ impl Resources {
                 &[error],
             ));
         }
+
         self.admit_request(call, Operation::Create, key, "token", &mut request)
             .await?;
+
         let namespace = key.namespace.unwrap_or_default();
         let reference = &request["spec"]["boundObjectRef"];
         let (account, bound) = tokio::join!(
             self.api.get(key, false),
             self.bound_object(namespace, reference)
         );
-        let (account, bound) = (account?, bound?);
-        check_uid(
-            key.kind,
-            key.name,
-            &request,
-            typed::metadata(&account).uid(),
-        )?;
+        let account = account?;
+        let bound = bound?;
+        let uid = typed::metadata(&account).uid();
+        check_uid(key.kind, key.name, &request, uid)?;
+
         let node = bound.as_ref().and_then(|pod| {
             self.api
                 .cached("nodes", "", pod["spec"]["nodeName"].as_str()?)
@@ -179,15 +179,17 @@ impl Resources {
         let subject = token_request::Subject {
             namespace,
             name: key.name,
-            uid: typed::metadata(&account).uid(),
+            uid,
             node,
         };
+
         let audiences = bound
             .as_ref()
             .map(|pod| self.gate.driver_audiences(pod))
             .unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference, bound.as_ref())?;
+
         let bound = bound.map(|object| typed::metadata(&object).uid().to_owned());
         let signing_key = &self.signing_key;
         let answer = token_request::respond(
@@ -213,17 +215,12 @@ impl Resources {
             Some("Node") => ("nodes", None),
             _ => return Ok(None),
         };
-        let name = reference["name"].as_str().unwrap_or_default();
-        self.api
-            .get(
-                ObjectKey {
-                    kind: core_kind(resource),
-                    namespace,
-                    name,
-                },
-                false,
-            )
-            .await
-            .map(Some)
+
+        let key = ObjectKey {
+            kind: core_kind(resource),
+            namespace,
+            name: reference["name"].as_str().unwrap_or_default(),
+        };
+        self.api.get(key, false).await.map(Some)
     }
 }

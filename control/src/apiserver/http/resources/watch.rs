@@ -8,7 +8,7 @@ use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use http::header::{CONTENT_TYPE, HeaderValue};
-use http::{Response, StatusCode};
+use http::Response;
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::list::WatchOptions;
 use kontiki_kinds::verbs::table;
@@ -89,6 +89,7 @@ impl Resources {
             Err(error) => return Err(error),
         };
         let mut initial = start.initial;
+        // A client resumes after the last revision that it has seen, so they must ascend.
         initial.sort_by_key(|entry| entry.revision);
 
         let is_agent = call
@@ -98,9 +99,11 @@ impl Resources {
             .then(|| self.pace.current().interval() * limits::RENEWALS_PER_BOOKMARK);
         let bookmarks = options.bookmarks.then(|| {
             let mut interval = tokio::time::interval(promised.unwrap_or(limits::BOOKMARK_INTERVAL));
+            // Otherwise the first tick would be immediate.
             interval.reset();
             interval
         });
+
         let response = WatchResponse {
             kind: kind.clone(),
             format,
@@ -115,22 +118,21 @@ impl Resources {
             columns_sent: false,
             done: false,
         };
+
         let mut response = streamed(Body::from_stream(chunks(response)));
         let age_ms =
             u64::try_from(self.api.cache(kind).window_age().as_millis()).unwrap_or(u64::MAX);
-        response
-            .headers_mut()
-            .insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
+        let headers = response.headers_mut();
+        headers.insert(kontiki_rules::HISTORY_AGE_HEADER, age_ms.into());
         if let Some(interval) = promised {
-            response
-                .headers_mut()
-                .insert(kontiki_rules::BOOKMARK_HEADER, interval.as_secs().into());
+            headers.insert(kontiki_rules::BOOKMARK_HEADER, interval.as_secs().into());
         }
         Ok(response)
     }
 }
 
 fn timeout(options: &WatchOptions) -> Duration {
+    // Random, so that clients that have started together do not reconnect together.
     let spread =
         || rand::random_range(limits::WATCH_TIMEOUT_MIN_S..limits::WATCH_TIMEOUT_MIN_S * 2);
     Duration::from_secs(options.timeout_s.filter(|s| *s > 0).unwrap_or_else(spread))
@@ -138,7 +140,6 @@ fn timeout(options: &WatchOptions) -> Duration {
 
 fn streamed(body: Body) -> Response<Body> {
     let mut response = Response::new(body);
-    *response.status_mut() = StatusCode::OK;
     response
         .headers_mut()
         .insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
@@ -159,6 +160,7 @@ impl WatchResponse {
         if self.done {
             return None;
         }
+
         let mut out = BytesMut::new();
         for entry in self.initial.by_ref() {
             let object = encode_object(
@@ -179,6 +181,7 @@ impl WatchResponse {
         if !out.is_empty() {
             return Some(out.freeze());
         }
+
         loop {
             tokio::select! {
                 () = &mut self.shutdown => return None,
@@ -236,6 +239,7 @@ impl WatchResponse {
             return false;
         }
         self.last_bookmark = revision;
+
         let mut metadata =
             json!({"resourceVersion": revision.to_string(), "creationTimestamp": null});
         if initial_end {

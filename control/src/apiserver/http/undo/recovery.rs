@@ -12,7 +12,7 @@ use super::super::history::{access, newest};
 use super::super::{HandlerResult, respond};
 use super::writes::{Goal, Prepared};
 use super::{Undoing, decode};
-use crate::history::mistake::{Selected, Stories, is_container, may_matter, select};
+use crate::history::mistake::{Histories, Selected, is_container, may_matter, select};
 use crate::history::restore::{deletion_start, standing};
 use crate::history::{Change, LeftOut, Mistake, Recovery, Step, Subject, Undo, Verb};
 use crate::limits;
@@ -29,15 +29,15 @@ impl Undoing<'_> {
     pub(in super::super) async fn recovery(&self, body: &[u8]) -> HandlerResult {
         let mut mistake: Mistake = decode(body)?;
         let seat = self.server.inner.seats.take(self.user, self.call).await?;
-        let (stories, has_hidden) = match self.range(&mut mistake).await? {
-            Some(range) => match (self.stories(range).await, &mistake) {
+        let (histories, has_hidden) = match self.range(&mut mistake).await? {
+            Some(range) => match (self.histories(range).await, &mistake) {
                 // It can still be restored by itself.
                 (Err(error), Mistake::Deletion(subject))
                     if error.code == 413 && !is_container(subject) =>
                 {
                     Default::default()
                 }
-                (stories, _) => stories?,
+                (histories, _) => histories?,
             },
             None => Default::default(),
         };
@@ -48,15 +48,15 @@ impl Undoing<'_> {
             has_hidden,
             ..Recovery::default()
         };
-        for Selected { story, versions } in
-            select(&mistake, &stories).map_err(|why| ApiError::new(409, "Conflict", why))?
+        for Selected { history, versions } in
+            select(&mistake, &histories).map_err(|why| ApiError::new(409, "Conflict", why))?
         {
-            let Change { subject, write, .. } = &story[0];
+            let Change { subject, write, .. } = &history[0];
             recovery.has_cascade |=
                 !matches!(&mistake, Mistake::Deletion(named) if named == subject);
-            let earlier = Vec::from_iter(recovery.steps.iter().map(|(_, undo)| undo));
+            let earlier: Vec<_> = recovery.steps.iter().map(|(_, undo)| undo).collect();
             let previewed = match versions {
-                Ok(versions) => self.preview(story, versions, &earlier).await?,
+                Ok(versions) => self.preview(history, versions, &earlier).await?,
                 Err(why) => Err(why.to_owned()),
             };
 
@@ -106,7 +106,7 @@ impl Undoing<'_> {
         let Some(last) = changes.iter().rposition(is_deletion) else {
             return Ok(None);
         };
-        // Who has lost a namespace often creates it again before thinking of undo.
+        // Users often create a deleted namespace again before they think of undo.
         let supersedes = |change: &&Change| {
             !change.write.is_automatic()
                 && (change.write.verb != Verb::Created || !is_container(&change.subject))
@@ -130,7 +130,7 @@ impl Undoing<'_> {
     }
 
     /// Also returns whether the caller may read only some of the records.
-    async fn stories(&self, range: Range) -> Result<(Stories, bool), ApiError> {
+    async fn histories(&self, range: Range) -> Result<(Histories, bool), ApiError> {
         let inner = &self.server.inner;
         let filter = Subject {
             namespace: range.namespace,
@@ -156,26 +156,26 @@ impl Undoing<'_> {
             return Err(ApiError::new(413, "RequestEntityTooLarge", why));
         }
 
-        let mut stories = Stories::new();
+        let mut histories = Histories::new();
         for change in inner.api.journal().read_records(&listed).await? {
-            stories
+            histories
                 .entry(change.subject.clone())
                 .or_default()
                 .push(change);
         }
-        // Of a namespace in which the caller may read nothing, not even that.
-        Ok((stories, !hidden.is_empty() && !listed.is_empty()))
+        // A caller who may read nothing there must not learn that records exist.
+        Ok((histories, !hidden.is_empty() && !listed.is_empty()))
     }
 
     /// The inner error says why the object is left out.
     async fn preview(
         &self,
-        story: &[Change],
+        history: &[Change],
         versions: Vec<i64>,
         earlier: &[&Undo],
     ) -> Result<Result<(Step, Undo), String>, ApiError> {
         let inner = &self.server.inner;
-        let Change { subject, write, .. } = story.last().expect("a story has a change");
+        let Change { subject, write, .. } = history.last().expect("a history has a change");
         let (kind, live) = inner.api.present(subject, write).await?.unzip();
         let live = live.flatten();
 
@@ -213,16 +213,9 @@ impl Undoing<'_> {
             ));
         }
 
-        let mut prepared = match self
-            .prepare(
-                story,
-                kind.as_ref(),
-                live,
-                Goal::Without(&versions),
-                earlier,
-            )
-            .await?
-        {
+        let goal = Goal::Without(&versions);
+        let prepared = self.prepare(history, kind.as_ref(), live, goal, earlier);
+        let mut prepared = match prepared.await? {
             Ok(prepared) => prepared,
             Err(why) => return Ok(Err(why)),
         };
@@ -238,14 +231,12 @@ impl Undoing<'_> {
         }
 
         let Prepared { undo, .. } = prepared;
-        Ok(Ok((
-            Step {
-                subject: subject.clone(),
-                versions,
-                basis: undo.basis,
-            },
-            undo,
-        )))
+        let step = Step {
+            subject: subject.clone(),
+            versions,
+            basis: undo.basis,
+        };
+        Ok(Ok((step, undo)))
     }
 }
 
@@ -256,8 +247,8 @@ async fn message(refusal: Response<Body>, is_secret: bool) -> String {
         .await
         .unwrap_or_default();
     let status: Value = serde_json::from_slice(&body).unwrap_or_default();
-    status["message"]
-        .as_str()
-        .filter(|_| !is_secret)
-        .map_or(reason, str::to_owned)
+    match status["message"].as_str() {
+        Some(message) if !is_secret => message.to_owned(),
+        _ => reason,
+    }
 }

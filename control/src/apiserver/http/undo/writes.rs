@@ -108,7 +108,9 @@ impl Undoing<'_> {
         };
 
         let former = with_former_managers(&past, live.as_ref());
-        let (mut restored, mut caveats, mut writes) = (former.clone(), Vec::new(), Vec::new());
+        let mut restored = former.clone();
+        let mut caveats = Vec::new();
+        let mut writes = Vec::new();
         match (past.deletion(), &present) {
             (Some(_), Some(present)) => {
                 identity::prepare_replacement(&subject.resource, &mut restored, present)
@@ -118,7 +120,8 @@ impl Undoing<'_> {
                     .surroundings(subject, &former, &deletion.provenance.uid, earlier)
                     .await?;
                 caveats = identity::prepare_creation(&subject.resource, &mut restored, &around);
-                // Marked, so that it is no change by this user for a later undo.
+
+                // Marked as a restoration, so that a later undo does not take it for the user's change.
                 let restoration = Restoration {
                     undoes: past.versions(),
                     has_managers: false,
@@ -127,6 +130,7 @@ impl Undoing<'_> {
                     restoration: Some(restoration),
                     ..write
                 }));
+
                 if is_container(subject)
                     && matches!(goal, Goal::Point(Point::At(_) | Point::Before(_)))
                 {
@@ -143,18 +147,14 @@ impl Undoing<'_> {
             })),
         }
 
-        let (mut present, mut shown) = (present.unwrap_or_default(), essence(&restored));
+        let mut present = present.unwrap_or_default();
+        let mut shown = essence(&restored);
         let has_changes = present != shown;
         let is_secret = subject.resource == "secrets";
         mask(is_secret, &mut present, &mut shown);
-        if let Some(kind) = kind.filter(|_| has_changes) {
-            writes.push(main_write(
-                kind,
-                subject,
-                &past,
-                [&former, &restored],
-                live.as_ref(),
-            ));
+        if has_changes && let Some(kind) = kind {
+            let versions = [&former, &restored];
+            writes.push(main_write(kind, subject, &past, versions, live.as_ref()));
         }
 
         let undo = Undo {
@@ -166,11 +166,12 @@ impl Undoing<'_> {
             caveats,
             basis: *version,
         };
-        let secrets = live
-            .into_iter()
-            .chain([restored])
-            .filter(|_| is_secret)
-            .collect();
+        let secrets = if is_secret {
+            live.into_iter().chain([restored]).collect()
+        } else {
+            Vec::new()
+        };
+
         Ok(Ok(Prepared {
             undo,
             writes,
@@ -186,8 +187,9 @@ impl Undoing<'_> {
         uid: &str,
         earlier: &[&Undo],
     ) -> Result<(Surroundings, Option<Write>), ApiError> {
-        let (api, mut around, mut release) =
-            (&self.server.inner.api, Surroundings::default(), None);
+        let api = &self.server.inner.api;
+        let mut around = Surroundings::default();
+        let mut release = None;
         let is_coming = |kind: &str, name: &str| {
             earlier.iter().any(|undo| {
                 let is_near = ["", &subject.namespace].contains(&undo.subject.namespace.as_str());
@@ -210,11 +212,8 @@ impl Undoing<'_> {
                 Some(kind) => uid_of(kind, owner.name()).await?,
                 None => None,
             };
-            around.owners.push(
-                found.or_else(|| {
-                    is_coming(owner.kind(), owner.name()).then(|| owner.uid().to_owned())
-                }),
-            );
+            let restored = is_coming(owner.kind(), owner.name()).then(|| owner.uid().to_owned());
+            around.owners.push(found.or(restored));
         }
 
         match (
@@ -256,12 +255,9 @@ impl Undoing<'_> {
         let Some(found) = self.find(kind, "", name).await? else {
             return Ok((Volume::Gone, None));
         };
-        let decision = self
-            .server
-            .inner
-            .gate
-            .decide(self.user, &access("patch", VOLUMES, "", name))
-            .await?;
+
+        let patch = access("patch", VOLUMES, "", name);
+        let decision = self.server.inner.gate.decide(self.user, &patch).await?;
         let volume = Volume::of(&found, claim, uid, decision == Decision::Allowed);
 
         // Without the uid, the volume is reserved for the claim of that name.
@@ -283,21 +279,12 @@ impl Undoing<'_> {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
-        let namespace = kind.namespaced.then_some(namespace);
-        match self
-            .server
-            .inner
-            .api
-            .get(
-                ObjectKey {
-                    kind,
-                    namespace,
-                    name,
-                },
-                false,
-            )
-            .await
-        {
+        let key = ObjectKey {
+            kind,
+            namespace: kind.namespaced.then_some(namespace),
+            name,
+        };
+        match self.server.inner.api.get(key, false).await {
             Err(error) if error.code == 404 => Ok(None),
             found => found.map(Some),
         }
@@ -333,11 +320,8 @@ fn main_write(
     };
 
     // The tool that managed the fields has to be able to change them again, and to remove them.
-    inherit_owners(
-        kind.type_ref(),
-        &Vec::from_iter([former].into_iter().chain(live)),
-        &mut body,
-    );
+    let sources: Vec<_> = [former].into_iter().chain(live).collect();
+    inherit_owners(kind.type_ref(), &sources, &mut body);
     let restoration = Restoration {
         undoes: past.versions(),
         has_managers: !typed::metadata(&body).managed_fields().is_empty(),
@@ -365,6 +349,7 @@ fn path(kind: &Kind, namespace: &str, name: &str) -> String {
     } else {
         segment(name)
     };
+
     format!(
         "/{root}/{}{namespace}/{}{name}",
         kind.api_version(),

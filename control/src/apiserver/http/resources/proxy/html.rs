@@ -36,6 +36,7 @@ pub(crate) fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
     while let Some(at) = rest.find('<') {
         let (text, tag) = rest.split_at(at);
         out.push_str(text);
+
         let name = &tag[1..];
         let name = &name[..name
             .find(|c: char| !c.is_ascii_alphanumeric())
@@ -50,6 +51,7 @@ pub(crate) fn rewrite(page: &str, rewrite: impl Fn(&str) -> String) -> String {
             out.push_str(&tag[..length]);
         }
         rest = &tag[length..];
+
         // The content of these is no HTML.
         if let "script" | "style" = lower.as_str() {
             let closes = |at: usize| {
@@ -96,6 +98,7 @@ fn attributes(
             out.push_str(&tag[copied..end]);
             return end;
         }
+
         // A name may start with `=`, but not contain one.
         let first = tag[at..].chars().next().map_or(1, char::len_utf8);
         let name_end = skip(at + first, &|c| {
@@ -107,6 +110,7 @@ fn attributes(
         if !tag[equals..].starts_with('=') {
             continue;
         }
+
         let start = skip(equals + 1, &|c| c.is_ascii_whitespace());
         let quote = tag[start..]
             .chars()
@@ -119,6 +123,7 @@ fn attributes(
                 skip(start, &|c| !c.is_ascii_whitespace() && c != '>'),
             ),
         };
+
         if links.contains(&name.as_str()) {
             out.push_str(&tag[copied..start]);
             out.push_str(&rewrite(&tag[start..end]));

@@ -67,6 +67,7 @@ impl Links {
             }
             _ => link,
         };
+
         let is_below = path
             .strip_prefix(&self.prefix)
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/'));
