@@ -97,6 +97,7 @@ pub fn track_update(type_: TypeRef<'_>, old: Option<&Value>, new: &mut Value, wr
     let given = metadata
         .shift_remove("managedFields")
         .filter(|list| !list.is_null());
+
     let before = old.and_then(managed_fields);
     let tracked =
         tracked(type_, old, new, given, before, writer).unwrap_or_else(|_| before.cloned());
@@ -104,7 +105,6 @@ pub fn track_update(type_: TypeRef<'_>, old: Option<&Value>, new: &mut Value, wr
 }
 
 /// A copy to edit. [`track_update`] puts `managedFields` back, which are often half of an object.
-#[must_use]
 pub fn without_managed_fields(object: &Value) -> Value {
     let Value::Object(members) = object else {
         return object.clone();
@@ -146,10 +146,15 @@ fn tracked(
     writer: &Writer<'_>,
 ) -> Result<Option<Value>, String> {
     // Clients change managers directly only through the object itself.
-    let given = given.filter(|_| writer.subresource.is_empty());
+    let given = if writer.subresource.is_empty() {
+        given
+    } else {
+        None
+    };
     if old.is_some() && managed::is_reset(given.as_ref()) {
         return Ok(None);
     }
+
     let created;
     let from = match old {
         Some(old) => old,
@@ -165,13 +170,17 @@ fn tracked(
     if difference.is_empty() && (given.is_none() || given.as_ref() == before) {
         return Ok(before.cloned());
     }
+
+    // A client that drops or garbles the list does not change it.
     let mut entries = managed::decode(given.as_ref()).unwrap_or_default();
     if entries.is_empty() {
         entries = managed::decode(before).unwrap_or_default();
     }
+    // An object without managers gets them again only at its next apply.
     if entries.is_empty() && old.is_some() {
         return Ok(None);
     }
+
     record_update(type_, &mut entries, difference, writer);
     managed::join_ancient(&mut entries);
     Ok(managed::encode(entries))
@@ -201,6 +210,7 @@ fn record_update<'a>(
         added,
     } = difference;
     let changed = modified.union(added);
+
     for entry in &mut *entries {
         let fields = reconciled(std::mem::take(&mut entry.fields), type_);
         entry.fields = fields.without(&changed).without(&removed);

@@ -107,7 +107,8 @@ fn protobuf(data: &[u8]) -> bool {
 
 /// The input as each of the four kinds of patch.
 fn patch(data: &[u8]) -> bool {
-    let (kind, mut live) = (pod_kind(), pod());
+    let kind = pod_kind();
+    let mut live = pod();
     let type_ = TypeRef::of_kind(&kind).expect("Pod is built in");
     let writer = Writer {
         manager: "a",
@@ -117,6 +118,7 @@ fn patch(data: &[u8]) -> bool {
         resets: &[],
     };
     apply::track_update(type_, None, &mut live, &writer);
+
     let writer = Writer {
         manager: "b",
         ..writer
@@ -131,6 +133,7 @@ fn patch(data: &[u8]) -> bool {
             [false, true].map(|force| apply::apply(type_, Some(&live), &patch, &writer, force)),
         );
     }
+
     let mut accepted = false;
     for mut patched in results.into_iter().flatten() {
         if strict::prune(&kind, &mut patched).is_ok() {

@@ -10,7 +10,6 @@ use serde_json::{Map, Value};
 const LINEAR_SEARCH_MAX: usize = 16;
 
 /// Like [`Map::get`].
-#[must_use]
 pub fn member<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Value> {
     if object.len() > LINEAR_SEARCH_MAX {
         return object.get(name);
@@ -22,9 +21,9 @@ pub fn member<'a>(object: &'a Map<String, Value>, name: &str) -> Option<&'a Valu
 }
 
 /// Like [`Value::pointer`].
-#[must_use]
 pub fn pointer<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
-    let (mut found, mut rest) = (value, pointer.as_bytes());
+    let mut found = value;
+    let mut rest = pointer.as_bytes();
     while let [b'/', steps @ ..] = rest {
         let length = steps
             .iter()
@@ -40,6 +39,7 @@ pub fn pointer<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
         }
         rest = &steps[length..];
     }
+
     // Escapes and indices are rare.
     if rest.is_empty() {
         Some(found)
@@ -49,7 +49,6 @@ pub fn pointer<'a>(value: &'a Value, pointer: &str) -> Option<&'a Value> {
 }
 
 /// Like `==`.
-#[must_use]
 pub fn equal(a: &Value, b: &Value) -> bool {
     match (a, b) {
         (Value::Object(a), Value::Object(b)) => all_members(a, b, equal),

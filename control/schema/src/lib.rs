@@ -41,7 +41,6 @@ pub struct Gvk {
 }
 
 impl Gvk {
-    #[must_use]
     pub fn new(group: &str, version: &str, kind: &str) -> Self {
         Self {
             group: group.to_owned(),
@@ -51,7 +50,6 @@ impl Gvk {
     }
 
     /// `api_version` and `kind` as in an object: `batch/v1`, `Job`.
-    #[must_use]
     pub fn from_api_version(api_version: &str, kind: &str) -> Self {
         let (group, version) = api_version.split_once('/').unwrap_or(("", api_version));
         Self::new(group, version, kind)

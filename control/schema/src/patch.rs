@@ -46,7 +46,6 @@ pub fn strategic_into(doc: Value, patch: &Value, gvk: &Gvk) -> Result<Value, Api
 }
 
 /// The patch of a client-side apply: strategic for a built-in kind, and otherwise a merge patch.
-#[must_use]
 pub fn three_way(versions: Versions<'_>, built_in: Option<&Gvk>) -> Value {
     let schema = built_in.and_then(|gvk| Table::get().kind(gvk));
     three_way::of_object(versions, schema, false).into()

@@ -93,6 +93,7 @@ pub fn decode(body: &[u8]) -> Result<(Gvk, Value), ApiError> {
         ApiError::bad_request("provided data does not appear to be a protobuf message, expected prefix [107 56 115 0]")
     })?;
     let unknown = Unknown::parse(body).map_err(|e| refuse(&e))?;
+
     let gvk = Gvk::from_api_version(unknown.api_version, unknown.kind);
     let Some(message) = Table::get().kind(&gvk) else {
         let Unknown {
@@ -102,6 +103,7 @@ pub fn decode(body: &[u8]) -> Result<(Gvk, Value), ApiError> {
             "no kind \"{kind}\" is registered for version \"{api_version}\""
         )));
     };
+
     let mut object = Map::new();
     object.insert("apiVersion".into(), unknown.api_version.into());
     object.insert("kind".into(), unknown.kind.into());
@@ -173,6 +175,7 @@ fn decode_fields(
             decode_field(object, field, tag, wire, at)?;
             continue;
         }
+
         let inlined = message.fields().iter().find_map(|field| {
             let inner = field.outer_tags.get(..=outer.len())?;
             (inner.starts_with(outer) && u32::from(inner[outer.len()]) == tag).then_some(inner)
@@ -282,6 +285,7 @@ fn decode_entry(
             _ => {}
         }
     }
+
     let value = value.unwrap_or_else(|| match (field.shape, field.element) {
         (Shape::MapOfLists, _) => Value::Array(Vec::new()),
         (_, Element::Message(_)) => Value::Object(Map::new()),
@@ -353,6 +357,7 @@ fn decode_schema_or(
             _ => {}
         }
     }
+
     Ok(if items.is_empty() {
         value
     } else {

@@ -41,14 +41,12 @@ impl LabelSelector {
         Self::parse(&syntax(&selector)).ok()
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
 
     /// A label that every selected object has, with its possible values. An index can use it to
     /// find the objects.
-    #[must_use]
     pub fn pinned(&self) -> Option<(&str, &BTreeSet<String>)> {
         self.all_pinned().min_by_key(|(_, values)| values.len())
     }
@@ -68,7 +66,6 @@ impl LabelSelector {
 }
 
 /// The selector in selector syntax, sorted by key: `a=b,c in (v,w),!d`.
-#[must_use]
 pub fn syntax(selector: &Value) -> String {
     let selector = meta_v1::LabelSelector::of(selector);
     let equal = selector
@@ -88,6 +85,7 @@ pub fn syntax(selector: &Value) -> String {
         };
         (key, shown)
     });
+
     let mut parts: Vec<(&str, String)> = equal.chain(listed).collect();
     parts.sort_by_key(|(key, _)| *key);
     parts
@@ -117,7 +115,8 @@ fn unparsable(text: &str, term: &str) -> ApiError {
 /// Splits at commas outside parentheses, and skips empty terms.
 fn split_terms(text: &str) -> Vec<&str> {
     let mut terms = Vec::new();
-    let (mut depth, mut start) = (0_usize, 0);
+    let mut depth = 0_usize;
+    let mut start = 0;
     for (at, c) in text.char_indices() {
         match c {
             '(' => depth += 1,
@@ -129,6 +128,7 @@ fn split_terms(text: &str) -> Vec<&str> {
             _ => {}
         }
     }
+
     terms.push(&text[start..]);
     terms
         .into_iter()
@@ -147,6 +147,7 @@ fn label_term(term: &str) -> Option<LabelTerm> {
                 test,
             })
     };
+
     if let Some(key) = term.strip_prefix('!') {
         return make(key, LabelTest::Absent);
     }
@@ -157,7 +158,8 @@ fn label_term(term: &str) -> Option<LabelTerm> {
             .map(label_value)
             .collect::<Option<_>>()?;
         let mut words = term[..open].split_whitespace();
-        let (key, operator) = (words.next()?, words.next()?);
+        let key = words.next()?;
+        let operator = words.next()?;
         if words.next().is_some() {
             return None;
         }
@@ -167,6 +169,8 @@ fn label_term(term: &str) -> Option<LabelTerm> {
             _ => None,
         };
     }
+
+    // `!=` and `==` contain `=`, so they come first.
     if let Some((key, value)) = term.split_once("!=") {
         return make(key, LabelTest::NotIn([label_value(value)?].into()));
     }
@@ -211,7 +215,6 @@ impl FieldSelector {
         Ok(Self(terms))
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }
@@ -222,7 +225,6 @@ impl FieldSelector {
     }
 
     /// The value that an equality requires for `field`, if any.
-    #[must_use]
     pub fn pinned(&self, field: &str) -> Option<&str> {
         self.0
             .iter()
@@ -241,7 +243,8 @@ impl FieldSelector {
 /// Splits at unescaped commas.
 fn split_escaped(text: &str) -> Vec<&str> {
     let mut terms = Vec::new();
-    let (mut start, mut escaped) = (0, false);
+    let mut start = 0;
+    let mut escaped = false;
     for (at, c) in text.char_indices() {
         match c {
             _ if escaped => escaped = false,

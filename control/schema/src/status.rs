@@ -11,7 +11,6 @@ use crate::limits;
 
 /// Truncates `text` after about `size_max` bytes, so that a response never echoes a megabyte of
 /// input.
-#[must_use]
 pub fn truncated(text: &str, size_max: usize) -> Cow<'_, str> {
     if text.len() <= size_max {
         return Cow::Borrowed(text);
@@ -154,7 +153,6 @@ pub struct ApiError {
 }
 
 /// `pods` or `leases.coordination.k8s.io`.
-#[must_use]
 pub fn qualified_resource(group: &str, resource: &str) -> String {
     if group.is_empty() {
         resource.to_owned()
@@ -189,7 +187,6 @@ impl ApiError {
         self
     }
 
-    #[must_use]
     pub fn not_found(group: &str, resource: &str, name: &str) -> Self {
         let what = qualified_resource(group, resource);
         Self::new(404, "NotFound", format!("{what} \"{name}\" not found"))
@@ -197,7 +194,6 @@ impl ApiError {
     }
 
     /// For paths and resources that are not served.
-    #[must_use]
     pub fn unknown_resource() -> Self {
         Self::new(
             404,
@@ -206,7 +202,6 @@ impl ApiError {
         )
     }
 
-    #[must_use]
     pub fn already_exists(group: &str, resource: &str, name: &str) -> Self {
         let what = qualified_resource(group, resource);
         Self::new(
@@ -217,7 +212,6 @@ impl ApiError {
         .named(group, resource, name)
     }
 
-    #[must_use]
     pub fn conflict(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let what = qualified_resource(group, resource);
         let message = format!("Operation cannot be fulfilled on {what} \"{name}\": {why}");
@@ -225,14 +219,12 @@ impl ApiError {
     }
 
     /// The conflict of a write with a stale `resourceVersion`.
-    #[must_use]
     pub fn stale(group: &str, resource: &str, name: &str) -> Self {
         let why = "the object has been modified; please apply your changes to the latest version and try again";
         Self::conflict(group, resource, name, why)
     }
 
     /// 422 with a cause for each field error.
-    #[must_use]
     pub fn invalid(group: &str, kind: &str, name: &str, errors: &[FieldError]) -> Self {
         let left_out = errors.len().saturating_sub(limits::FIELD_ERRORS_MAX);
         let errors = &errors[..errors.len() - left_out];
@@ -248,6 +240,7 @@ impl ApiError {
         } else {
             format!("[{}]", texts.join(", "))
         };
+
         let what = qualified_resource(group, kind);
         let mut error = Self::new(
             422,
@@ -255,6 +248,7 @@ impl ApiError {
             format!("{what} \"{}\" is invalid: {list}", truncated_value(name)),
         )
         .named(group, kind, name);
+
         let causes: Vec<Value> = errors
             .iter()
             .map(|e| json!({"reason": e.reason, "message": e.message, "field": e.field}))
@@ -269,12 +263,10 @@ impl ApiError {
         Self::new(400, "BadRequest", message)
     }
 
-    #[must_use]
     pub fn unauthorized() -> Self {
         Self::new(401, "Unauthorized", "Unauthorized")
     }
 
-    #[must_use]
     pub fn forbidden(group: &str, resource: &str, name: &str, why: &str) -> Self {
         let what = qualified_resource(group, resource);
         let quoted = if name.is_empty() {
@@ -290,7 +282,6 @@ impl ApiError {
         .named(group, resource, name)
     }
 
-    #[must_use]
     pub fn method_not_allowed() -> Self {
         Self::new(
             405,
@@ -308,7 +299,6 @@ impl ApiError {
     }
 
     /// A request that exceeded its deadline.
-    #[must_use]
     pub fn timeout() -> Self {
         Self::new(
             504,
@@ -318,7 +308,6 @@ impl ApiError {
     }
 
     /// A read at a revision that this server has not reached yet. Clients retry after a second.
-    #[must_use]
     pub fn too_large_resource_version(requested: i64, current: i64) -> Self {
         let message =
             format!("Timeout: Too large resource version: {requested}, current: {current}");
@@ -345,7 +334,6 @@ impl ApiError {
     }
 
     /// The request was throttled. Clients retry after the given seconds.
-    #[must_use]
     pub fn too_many_requests(retry_after_s: u64) -> Self {
         let message =
             "the server has received too many requests and has asked us to try again later";
@@ -355,7 +343,6 @@ impl ApiError {
     }
 
     /// The `Status` object on the wire.
-    #[must_use]
     pub fn to_status(&self) -> Value {
         let mut status = json!({
             "kind": "Status",
@@ -364,6 +351,7 @@ impl ApiError {
             "status": "Failure",
             "message": truncated(&self.message, limits::STATUS_MESSAGE_SIZE_MAX),
         });
+
         let map = status.as_object_mut().expect("a JSON object");
         if !self.reason.is_empty() {
             map.insert("reason".into(), self.reason.into());

@@ -25,7 +25,6 @@ const RESERVED_KEY: &str = "$serde_json::private::RawValue";
 
 /// Parses a stored object. Lists and objects at the deepest level that is served lose their
 /// contents. `None` if it is not a JSON object.
-#[must_use]
 pub fn parse(json: &[u8]) -> Option<Value> {
     serde_json::from_slice(&shallow(json)?)
         .ok()
@@ -37,7 +36,10 @@ fn shallow(json: &[u8]) -> Option<Cow<'_, [u8]>> {
     let mut kept = Vec::new();
     // Where the text begins that is to be kept and has not been copied yet.
     let mut rest = 0;
-    let (mut at, mut depth, mut opened, mut is_too_deep) = (0, 0_usize, 0, false);
+    let mut at = 0;
+    let mut depth = 0_usize;
+    let mut opened = 0;
+    let mut is_too_deep = false;
     while let Some(byte) = json.get(at) {
         match byte {
             b'"' => {
@@ -66,6 +68,7 @@ fn shallow(json: &[u8]) -> Option<Cow<'_, [u8]>> {
         }
         at += 1;
     }
+
     if rest == 0 {
         return Some(json.into());
     }
@@ -133,7 +136,9 @@ impl WrongType {
 
 fn check_message(message: &Message, value: &Value) -> Result<(), WrongType> {
     for (name, value) in value.as_object().ok_or_else(WrongType::default)? {
-        if let Some(field) = message.field(name).filter(|_| !value.is_null()) {
+        if !value.is_null()
+            && let Some(field) = message.field(name)
+        {
             check_field(field, value).map_err(|wrong| wrong.within(name))?;
         }
     }

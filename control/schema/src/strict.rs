@@ -59,7 +59,6 @@ impl From<Checked> for Decoded {
 }
 
 /// The messages, for warnings or an error.
-#[must_use]
 pub fn texts(errors: &[StrictError]) -> Vec<String> {
     errors.iter().map(ToString::to_string).collect()
 }
@@ -134,7 +133,6 @@ fn read_yaml(raw: &[u8], walk: &mut Walk, expect: Expect) -> Result<Option<Value
 }
 
 /// Duplicate fields in a body without a schema, such as a patch.
-#[must_use]
 pub fn duplicates(raw: &[u8]) -> Vec<String> {
     let mut walk = Walk::default();
     let mut text = serde_json::Deserializer::from_slice(raw);
@@ -192,7 +190,6 @@ pub(crate) fn read_message(
 
 /// The error for `fieldValidation=Strict`: `Pod in version "v1" cannot be handled as a Pod: strict
 /// decoding error: …`.
-#[must_use]
 pub fn strict_decoding_error(gvk: &Gvk, strict_errors: &[String]) -> ApiError {
     decoding_error(
         gvk,
@@ -214,7 +211,6 @@ fn finish(gvk: &Gvk, walk: Walk, value: Option<Value>) -> Result<Checked, ApiErr
 }
 
 /// The error for a body that cannot be read as its kind.
-#[must_use]
 pub fn decoding_error(gvk: &Gvk, why: &dyn std::fmt::Display) -> ApiError {
     let Gvk { version, kind, .. } = gvk;
     ApiError::bad_request(format!(

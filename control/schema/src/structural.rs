@@ -97,7 +97,6 @@ fn strict_errors(unknown: Vec<String>) -> Vec<String> {
 }
 
 /// Validates a custom resource, except for its own metadata. `old` is the object before an update.
-#[must_use]
 pub fn validate_object(
     object: &Value,
     schema: &Schema,
@@ -109,7 +108,6 @@ pub fn validate_object(
 
 /// [`validate_object`], with the replicas, and after the `errors` of the metadata, which can keep
 /// the rules from running.
-#[must_use]
 pub fn validate_further(
     mut errors: Vec<FieldError>,
     object: &Value,
@@ -121,9 +119,11 @@ pub fn validate_further(
     errors.extend(validate(object, schema, "", old));
     errors.extend(scale.into_iter().flat_map(|scale| scale.validate(object)));
     errors.extend(validate_embedded(object, schema));
+    // A stored object that has duplicates already must stay writable.
     if old.is_none_or(|old| validate_lists(old, schema).is_empty()) {
         errors.extend(validate_lists(object, schema));
     }
+
     // Rules rely on types, sizes and required fields.
     let blocks = |error: &FieldError| {
         !matches!(

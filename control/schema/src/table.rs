@@ -192,6 +192,7 @@ impl Table {
         if let "DeleteOptions" | "Status" = kind {
             return self.named(&format!("meta.v1.{kind}"));
         }
+
         let served = |(api_version, _): &&(&str, MessageId)| {
             api_version.split_once('/') == Some((group, version))
         };
@@ -213,6 +214,7 @@ impl Table {
                 )
             })
             .collect();
+
         let mut table = Self {
             messages: Vec::with_capacity(names.len()),
             kinds: HashMap::new(),
@@ -228,6 +230,7 @@ impl Table {
                 fields.push(parse_field(line.trim_start(), &table.names));
             }
             fields.sort_unstable_by_key(|field: &Field| field.name);
+
             let mut words = head.split(' ');
             let name = words.next().expect("a head has a name");
             let mut message = Message {
@@ -275,6 +278,7 @@ fn parse_field(line: &'static str, names: &HashMap<&'static str, MessageId>) -> 
         "{}[]" => Shape::MapOfLists,
         other => panic!("unknown shape {other} in the schema table"),
     };
+
     let mut field = Field {
         name: word(line, 0),
         tag: tags.pop().expect("every field has a tag"),
@@ -289,6 +293,7 @@ fn parse_field(line: &'static str, names: &HashMap<&'static str, MessageId>) -> 
         merge: None,
         default: None,
     };
+
     for flag in line.split(' ').skip(3) {
         match flag.split_once('=').unwrap_or((flag, "")) {
             ("pointer", _) => field.is_pointer = true,

@@ -75,7 +75,6 @@ pub enum Container {
 
 impl TypeRef<'static> {
     /// A built-in kind; `None` if the table does not have it.
-    #[must_use]
     pub fn of_kind(gvk: &Gvk) -> Option<Self> {
         Table::get().kind(gvk).map(TypeRef::Message)
     }
@@ -83,7 +82,6 @@ impl TypeRef<'static> {
 
 impl<'a> TypeRef<'a> {
     /// A custom resource with this schema.
-    #[must_use]
     pub fn of_schema(schema: &'a Schema) -> Self {
         Self::Custom(Custom {
             schema,
@@ -92,7 +90,6 @@ impl<'a> TypeRef<'a> {
         })
     }
 
-    #[must_use]
     pub fn shape(self) -> Shape<'a> {
         match self {
             Self::Message(message) => of_message(message, None),
@@ -122,11 +119,11 @@ impl<'a> TypeRef<'a> {
     }
 
     /// The type of a declared field of an object.
-    #[must_use]
     pub fn field(self, name: &str) -> Option<Self> {
         if let Self::Custom(custom) = self {
             return custom.field(name);
         }
+
         let message = self.message()?;
         match message.field(name) {
             Some(field) => Some(Self::Field(field)),
@@ -138,7 +135,6 @@ impl<'a> TypeRef<'a> {
     }
 
     /// The type of an undeclared field of an object; `None` if there must not be any.
-    #[must_use]
     pub fn other_fields(self) -> Option<Self> {
         if let Self::Custom(custom) = self {
             return custom.other_fields();
@@ -151,7 +147,6 @@ impl<'a> TypeRef<'a> {
     }
 
     /// The type of the items of a custom resource's list, however the list merges.
-    #[must_use]
     pub fn custom_item(self) -> Option<Self> {
         if let Self::Custom(custom) = self {
             custom.schema.item().map(|item| custom.part(item))
@@ -161,13 +156,13 @@ impl<'a> TypeRef<'a> {
     }
 
     /// The value that identifies a list item without this field.
-    #[must_use]
     pub fn default(self) -> Option<Cow<'a, Value>> {
         let field = match self {
             Self::Field(field) => field,
             Self::Custom(custom) => return custom.schema.default.as_deref().map(Cow::Borrowed),
             _ => return None,
         };
+
         match &field.default {
             Some(default) => Some(Cow::Borrowed(default)),
             None if field.is_required && !field.is_pointer => zero(field).map(Cow::Owned),
@@ -176,7 +171,6 @@ impl<'a> TypeRef<'a> {
     }
 
     /// An object of this type as Go creates it, before any field is set.
-    #[must_use]
     pub fn empty(self) -> Value {
         let Some(message) = self.message() else {
             return Value::Object(Map::new());
@@ -195,6 +189,7 @@ impl<'a> TypeRef<'a> {
         let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else {
             return;
         };
+
         for (name, value) in object.iter_mut() {
             let Some(field) = message.field(name) else {
                 continue;
@@ -223,6 +218,7 @@ impl<'a> TypeRef<'a> {
                 _ => {}
             }
         }
+
         for field in message.fields().iter().filter(|field| field.is_required) {
             if json::member(object, field.name).is_none() {
                 object.insert(field.name.to_owned(), Self::unset(field));
@@ -238,21 +234,28 @@ impl<'a> TypeRef<'a> {
         let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else {
             return;
         };
+
         object.retain(|name, value| {
             // Zeros in a status are harmless, and our controllers compare them. An empty
             // `managedFields` resets them, and an autoscaler's empty `policies` are an error where
             // absent ones get a default.
-            let is_exempt = matches!(name.as_str(), "status" | "managedFields" | "policies");
-            let Some(field) = message.field(name).filter(|_| !is_exempt) else {
+            if matches!(name.as_str(), "status" | "managedFields" | "policies") {
+                return true;
+            }
+            let Some(field) = message.field(name) else {
                 return true;
             };
+
             match (field.element, field.shape) {
                 (Element::Quantity, table::Shape::Map) => quantity::canonicalise_list(Some(value)),
                 (Element::Quantity, _) => {
-                    _ = quantity::canonical(value).map(|text| *value = text.into())
+                    if let Ok(text) = quantity::canonical(value) {
+                        *value = text.into();
+                    }
                 }
                 _ => {}
             }
+
             let is_empty = match (value, field.shape) {
                 (Value::Array(items), table::Shape::List) => {
                     items

@@ -3,7 +3,6 @@
 use serde_json::Value;
 
 /// Long strings are not folded, so that certificates can be copied from a kubeconfig.
-#[must_use]
 pub fn to_string(value: &Value) -> String {
     let options = serde_saphyr::ser_options! { folded_wrap_chars: usize::MAX };
     serde_saphyr::to_string_with_options(value, options).expect("JSON values serialize")

@@ -36,6 +36,7 @@ pub fn apply(
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     validate::check(type_, applied)?;
+
     let failed = |what: &str, why: &dyn std::fmt::Display| {
         ApiError::new(500, "", format!("failed to {what}: {why}"))
     };
@@ -88,18 +89,22 @@ pub fn apply(
             return Err(Conflict::error(&conflicts));
         }
     }
+
     for other in &mut entries {
         other.fields = std::mem::take(&mut other.fields)
             .without(&changed)
             .without(&removed);
     }
+
     entry.fields = entry.fields.without(unowned());
+    // An apply that changes nothing keeps its time, so that it needs no write.
     if is_same(&base, &object) {
         entry.time = last.and_then(|last| last.time);
     }
     entries.push(entry);
     entries.retain(|entry| !entry.fields.is_empty());
     let managers = managed::encode(entries);
+
     if writer.manager == KUBECTL {
         last_applied::update(&mut object, applied);
     }
@@ -119,6 +124,7 @@ fn prune(
     if last.is_empty() {
         return Ok(merged);
     }
+
     let last = with_parents(last.clone(), type_);
     let all = with_parents(field_set(type_, &merged)?, type_);
     let owned = FieldSet::union_of(others.iter().map(|other| other.fields.clone()).collect())

@@ -55,6 +55,7 @@ impl Conflict<'_> {
                 );
             }
         }
+
         let message = match causes.as_slice() {
             [one] => {
                 let text = |name: &str| one[name].as_str().unwrap_or_default().to_owned();

@@ -167,7 +167,8 @@ pub(super) fn order(a: &Value, b: &Value) -> Ordering {
                 entries.sort_unstable_by(|a, b| a.0.cmp(&b.0));
                 entries
             };
-            let (x, y) = (sorted(x), sorted(y));
+            let x = sorted(x);
+            let y = sorted(y);
             let entries = x
                 .iter()
                 .zip(&y)

@@ -13,7 +13,6 @@ use crate::types::TypeRef;
 const ANNOTATION_KEEPER: &str = "kubectl-last-applied";
 
 /// The managers that own a field of the object itself, each with whether it applies on the server.
-#[must_use]
 pub fn owners<'a>(object: &'a Value, path: &[&str]) -> Vec<(&'a str, bool)> {
     let field = FieldSet::of_paths(&[path]);
     let entries = managed::decode(managed_fields(object)).unwrap_or_default();
@@ -27,7 +26,6 @@ pub fn owners<'a>(object: &'a Value, path: &[&str]) -> Vec<(&'a str, bool)> {
 
 /// What `kubectl apply --server-side` does after its first request: `manager` takes over all fields
 /// of client-side apply. `None` if there are none, and kubectl sends no second request.
-#[must_use]
 pub fn taken_over(object: &Value, manager: &str) -> Option<Value> {
     let path = ["metadata", "annotations", ANNOTATION];
     let holders = owners(object, &path);

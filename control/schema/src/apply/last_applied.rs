@@ -36,6 +36,7 @@ pub(super) fn allow(
     ) else {
         return;
     };
+
     let Comparison {
         removed,
         modified,
@@ -49,13 +50,11 @@ pub(super) fn allow(
 }
 
 /// The manifest in an object's annotation.
-#[must_use]
 pub fn read(object: &Value) -> Option<Value> {
     serde_json::from_str(last_applied(object)?).ok()
 }
 
 /// The annotation's value for a manifest.
-#[must_use]
 pub fn encode(applied: &Value) -> String {
     let mut applied = applied.clone();
     if let Some(Value::Object(annotations)) = applied.pointer_mut("/metadata/annotations") {

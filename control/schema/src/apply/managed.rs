@@ -50,6 +50,7 @@ impl<'a> Entry<'a> {
                 ));
             }
         }
+
         let fields = entry.get("fieldsV1").filter(|fields| !fields.is_null());
         Ok(Self {
             manager: text("manager"),
@@ -94,6 +95,7 @@ pub(super) fn decode(list: Option<&Value>) -> Result<Vec<Entry<'_>>, String> {
         .enumerate()
         .map(|(at, entry)| Entry::decode(at, entry));
     let mut entries = decoded.collect::<Result<Vec<_>, _>>()?;
+
     let mut seen = HashSet::new();
     entries.reverse();
     entries.retain(|entry| seen.insert(entry.identity()));
@@ -142,6 +144,7 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
     if surplus == 0 {
         return;
     }
+
     entries.sort_unstable_by_key(|e| {
         (
             e.is_apply,
@@ -151,6 +154,7 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
             e.api_version,
         )
     });
+
     // Each remaining entry, with the fields that join it.
     let mut kept: Vec<(Entry<'_>, Vec<FieldSet<'_>>)> = Vec::new();
     let mut first_of_version = HashMap::new();
@@ -158,18 +162,18 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
         let first = *first_of_version
             .entry(next.api_version)
             .or_insert(kept.len());
-        match kept
-            .get_mut(first)
-            .filter(|_| surplus > 0 && !next.is_apply)
-        {
-            Some((first, joining)) => {
-                (first.manager, first.subresource, first.time) = (ANCIENT, "", next.time);
+        match kept.get_mut(first) {
+            Some((first, joining)) if surplus > 0 && !next.is_apply => {
+                first.manager = ANCIENT;
+                first.subresource = "";
+                first.time = next.time;
                 joining.push(next.fields);
                 surplus -= 1;
             }
-            None => kept.push((next, Vec::new())),
+            _ => kept.push((next, Vec::new())),
         }
     }
+
     for (mut entry, joining) in kept {
         entry.fields = entry.fields.union(FieldSet::union_of(joining));
         entries.push(entry);

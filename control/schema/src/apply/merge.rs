@@ -30,6 +30,7 @@ pub(super) fn merge(
             items(live).is_empty() && items(applied).is_empty()
         }
     };
+
     match shape {
         _ if is_leaf => Ok(applied.or(live).cloned()),
         Shape::Set(_) | Shape::ListMap { .. } => merge_items(shape, items(live), items(applied)),
@@ -51,6 +52,7 @@ fn merge_fields(
         }
         Ok::<(), NoIdentity>(())
     };
+
     for (name, value) in live.into_iter().flatten() {
         add(
             name,
@@ -63,6 +65,7 @@ fn merge_fields(
             add(name, None, Some(value))?;
         }
     }
+
     Ok(if merged.is_empty() {
         None
     } else {
@@ -78,7 +81,8 @@ fn merge_items(
     applied: &[Value],
 ) -> Result<Option<Value>, NoIdentity> {
     let identities = |list| identities(shape, list);
-    let (live_ids, applied_ids) = (identities(live)?, identities(applied)?);
+    let live_ids = identities(live)?;
+    let applied_ids = identities(applied)?;
     let mut live_items: BTreeMap<&Element<'_>, Option<&Value>> = BTreeMap::new();
     for (id, item) in live_ids.iter().zip(live) {
         // Duplicates do not merge with the applied item; it replaces all of them.
@@ -92,13 +96,16 @@ fn merge_items(
         .iter()
         .filter(|id| live_items.contains_key(id))
         .collect();
+
     let mut merged = Vec::with_capacity(live.len().max(applied.len()));
     let mut done: BTreeSet<&Element<'_>> = BTreeSet::new();
     let mut add = |id: &Element<'_>, live, applied| {
         merged.extend(merge(item_type(shape), live, applied).map_err(|error| error.within(id))?);
         Ok::<(), NoIdentity>(())
     };
-    let (mut l, mut a) = (0, 0);
+
+    let mut l = 0;
+    let mut a = 0;
     while l < live.len() || a < applied.len() {
         if let Some(id) = live_ids.get(l) {
             if !in_applied.contains(id) {
@@ -114,6 +121,7 @@ fn merge_items(
             }
             l += usize::from(is_next || done.contains(id));
         }
+
         if let Some(id) = applied_ids.get(a) {
             add(id, live_items.get(id).copied().flatten(), Some(&applied[a]))?;
             done.insert(id);

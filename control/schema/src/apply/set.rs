@@ -90,11 +90,10 @@ impl<'a> FieldSet<'a> {
         if self.is_empty() {
             return other;
         }
+
         let mut children = Vec::with_capacity(self.children.len().max(other.children.len()));
-        let (mut left, mut right) = (
-            self.children.into_iter().peekable(),
-            other.children.into_iter().peekable(),
-        );
+        let mut left = self.children.into_iter().peekable();
+        let mut right = other.children.into_iter().peekable();
         while let (Some(a), Some(b)) = (left.peek(), right.peek()) {
             match a.0.cmp(&b.0) {
                 Ordering::Less => children.extend(left.next()),
@@ -106,6 +105,7 @@ impl<'a> FieldSet<'a> {
                 }
             }
         }
+
         children.extend(left);
         children.extend(right);
         Self {
@@ -115,7 +115,6 @@ impl<'a> FieldSet<'a> {
     }
 
     /// Joins the sets by halves, so that no member is moved once for each of them.
-    #[must_use]
     pub(super) fn union_of(mut sets: Vec<Self>) -> Self {
         if sets.len() <= 1 {
             return sets.pop().unwrap_or_default();
@@ -146,7 +145,6 @@ impl<'a> FieldSet<'a> {
     }
 
     /// Members of both sets.
-    #[must_use]
     pub(super) fn intersection(&self, other: &FieldSet<'_>) -> Self {
         let common = |(element, child): &(Element<'a>, Self)| {
             Some((element.clone(), child.intersection(other.child(element)?)))
@@ -202,6 +200,7 @@ impl<'a> FieldSet<'a> {
                 Err(NotRead::Invalid(why)) => return Err(why),
             }
         }
+
         let mut set = Self::from_children(children);
         // Different texts may mean the same element.
         set.children.dedup_by(|a, b| a.0 == b.0);

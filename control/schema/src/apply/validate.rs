@@ -19,17 +19,16 @@ pub(super) fn check(type_: TypeRef<'_>, applied: &Value) -> Result<(), ApiError>
         [one] => one.clone(),
         more => format!("errors:\n  {}", more.join("\n  ")),
     };
+
     let text = |path: &str| {
         applied
             .pointer(path)
             .and_then(Value::as_str)
             .unwrap_or_default()
     };
-    let (namespace, name, kind) = (
-        text("/metadata/namespace"),
-        text("/metadata/name"),
-        text("/kind"),
-    );
+    let namespace = text("/metadata/namespace");
+    let name = text("/metadata/name");
+    let kind = text("/kind");
     let (group, version) = text("/apiVersion")
         .split_once('/')
         .unwrap_or(("", text("/apiVersion")));
@@ -45,6 +44,7 @@ fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>
     if value.is_null() || errors.len() >= limits::FIELD_ERRORS_MAX {
         return;
     }
+
     // Each part of the value repeats it.
     let path = truncated(path, limits::FIELD_PATH_SIZE_MAX);
     let shape = type_.shape();
@@ -53,6 +53,7 @@ fn visit(type_: TypeRef<'_>, value: &Value, path: &str, errors: &mut Vec<String>
         (shape, type_),
         (Shape::Struct | Shape::Map(_), _) | (Shape::Atomic(Container::Object), TypeRef::Custom(_))
     );
+
     match (shape, value) {
         (Shape::Atomic(Container::List), Value::Array(items)) => {
             let Some(item_type) = type_.custom_item() else {

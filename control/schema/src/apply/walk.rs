@@ -87,7 +87,8 @@ pub(super) fn compare<'a>(
     let (mut difference, is_leaf) = match shape {
         Shape::Scalar(_) | Shape::Atomic(_) => (Comparison::default(), true),
         Shape::Struct | Shape::Map(_) | Shape::Untyped => {
-            let (a, b) = (fields(old), fields(new));
+            let a = fields(old);
+            let b = fields(new);
             let is_replaced = [old, new]
                 .into_iter()
                 .flatten()
@@ -98,10 +99,12 @@ pub(super) fn compare<'a>(
             )
         }
         Shape::Set(_) | Shape::ListMap { .. } => {
-            let (a, b) = (items(old), items(new));
+            let a = items(old);
+            let b = items(new);
             (compare_items(shape, a, b)?, a.is_empty() && b.is_empty())
         }
     };
+
     match (old, new) {
         (None, _) => difference.added.is_member = true,
         (_, None) => difference.removed.is_member = true,
@@ -134,6 +137,7 @@ fn compare_fields<'a>(
         }
         Ok::<(), NoIdentity>(())
     };
+
     for (name, value) in old.into_iter().flatten() {
         let other = new.and_then(|new| member(new, name));
         if !other.is_some_and(|other| is_same(value, other)) {
@@ -164,12 +168,14 @@ fn compare_items<'a>(
     if old.len() == new.len() && old.iter().zip(new).all(|(old, new)| is_same(old, new)) {
         return Ok(Comparison::default());
     }
+
     let mut pairs: BTreeMap<Element<'a>, [Vec<&'a Value>; 2]> = BTreeMap::new();
     for (side, list) in [old, new].into_iter().enumerate() {
         for (at, item) in list.iter().enumerate() {
             pairs.entry(identity(shape, at, item)?).or_default()[side].push(item);
         }
     }
+
     let item_type = item_type(shape);
     let mut children = Children::default();
     for (element, [old, new]) in pairs {
@@ -249,6 +255,7 @@ pub(super) fn identity<'a>(
             scalar => Ok(Element::Value(Cow::Borrowed(scalar))),
         };
     };
+
     let item = match item {
         Value::Object(item) => item,
         Value::Null => {
@@ -262,6 +269,7 @@ pub(super) fn identity<'a>(
             ));
         }
     };
+
     let value = |key: &'a str| {
         let value = item
             .get(key)

@@ -13,13 +13,16 @@ pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
     let ops = leniency::decode(ops)
         .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     if ops.len() > limits::JSON_PATCH_OPERATIONS_MAX {
-        let (max, got) = (limits::JSON_PATCH_OPERATIONS_MAX, ops.len());
+        let max = limits::JSON_PATCH_OPERATIONS_MAX;
+        let got = ops.len();
         return Err(too_large(&format!(
             "The allowed maximum operations in a JSON patch is {max}, got {got}"
         )));
     }
+
     let mut patched = doc.clone();
-    let (mut copied_size, mut moved_items) = (0, 0);
+    let mut copied_size = 0;
+    let mut moved_items = 0;
     for op in ops {
         let Some(op) = &leniency::to_standard(&patched, op) else {
             continue;
@@ -44,6 +47,7 @@ fn check_growth(doc: &Value, op: &PatchOperation, copied_size: &mut usize) -> Re
         PatchOperation::Remove(_) | PatchOperation::Test(_) => None,
     };
     let Some(placed) = placed else { return Ok(()) };
+
     if let PatchOperation::Copy(_) | PatchOperation::Move(_) = op {
         *copied_size += placed.to_string().len();
         if *copied_size > limits::JSON_PATCH_COPIED_SIZE_MAX {
@@ -53,6 +57,7 @@ fn check_growth(doc: &Value, op: &PatchOperation, copied_size: &mut usize) -> Re
             )));
         }
     }
+
     let parents = op.path().as_str().matches('/').count();
     nesting::check(parents + nesting::depth(placed))
 }
@@ -66,6 +71,7 @@ fn check_effort(doc: &Value, op: &PatchOperation, moved_items: &mut usize) -> Re
             .and_then(|(list, _)| doc.pointer(list));
         list.and_then(Value::as_array).map_or(0, Vec::len)
     };
+
     *moved_items += match op {
         PatchOperation::Add(_) | PatchOperation::Remove(_) | PatchOperation::Copy(_) => {
             length(op.path().as_str())

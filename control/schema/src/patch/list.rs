@@ -72,12 +72,14 @@ pub(super) fn ordered(
     server_order: &[Value],
     by: Identity,
 ) -> Vec<Value> {
-    let (order, server_order) = (Positions::new(order, by), Positions::new(server_order, by));
+    let order = Positions::new(order, by);
+    let server_order = Positions::new(server_order, by);
     let (mut patched, mut server_only): (Vec<Value>, Vec<Value>) = merged
         .into_iter()
         .partition(|item| order.get(item).is_some());
     patched.sort_by_cached_key(|item| order.get(item));
     server_only.sort_by_cached_key(|item| server_order.get(item));
+
     let mut all = Vec::with_capacity(patched.len() + server_only.len());
     let mut server_only = server_only.into_iter().peekable();
     for item in patched {

@@ -21,6 +21,7 @@ fn merge(target: &mut Value, patch: &Map<String, Value>) {
         // In one pass, because each single removal would shift the later fields.
         target.retain(|key, _| patch.get(key) != Some(&Value::Null));
     }
+
     for (key, change) in patch {
         match change {
             Value::Null => {}

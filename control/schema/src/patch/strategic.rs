@@ -56,10 +56,12 @@ fn merge_object(
             }
         };
     }
+
     if let Some(kept) = patch.shift_remove(RETAIN_KEYS) {
         retain_keys(&mut original, &patch, &kept)?;
     }
     merge_ordered_lists(&mut original, &mut patch, schema)?;
+
     // Removed in one pass, because each single removal would shift the later fields.
     let mut removed = HashSet::new();
     for (key, change) in patch {
@@ -100,6 +102,7 @@ fn merge_field(
         },
         (Some(_), change) => cleaned(change).unwrap_or(Value::Null),
     };
+
     if merged.is_null() {
         return Ok(Some(key));
     }
@@ -167,6 +170,7 @@ fn apply_item_directives(
             Some(_) => return Err(unknown_directive(&item)),
         }
     }
+
     if is_replaced {
         items.clear();
     } else if !deleted.is_empty() {
@@ -191,6 +195,7 @@ fn merge_items(
         let (Some(_), Value::Object(change)) = (item.get(key), item) else {
             return Err(no_merge_key(item, key));
         };
+
         let position = positions.get(item);
         let repetitions = merges.entry(position.unwrap_or(items.len())).or_insert(0);
         *repetitions += 1;
@@ -200,6 +205,7 @@ fn merge_items(
                 "a patch can have at most {max} list items with the same {key}"
             )));
         }
+
         match position.map(|at| &mut items[at]) {
             Some(Value::Object(old)) => {
                 *old = merge_object(std::mem::take(old), change.clone(), schema)?
@@ -231,6 +237,7 @@ fn merge_ordered_lists(
             "a patch can set the order of at most {max} lists per object"
         )));
     }
+
     for directive in directives {
         let order = patch.shift_remove(&directive);
         let (Some(Value::Array(order)), Some(name)) =
@@ -245,6 +252,7 @@ fn merge_ordered_lists(
             Some(Strategy::MergeBy(key)) => Identity::Field(key),
             _ => Identity::Value,
         };
+
         // `null` deletes the list, so its order is irrelevant.
         let change = match patch.get(name) {
             Some(Value::Array(_)) => patch.shift_remove(name),
@@ -254,6 +262,7 @@ fn merge_ordered_lists(
         if let Some(Value::Array(change)) = &change {
             check_order(change, &order, by)?;
         }
+
         let old = match original.get(name) {
             Some(Value::Array(old)) => Some(old.clone()),
             None | Some(Value::Null) => None,
@@ -296,6 +305,7 @@ fn retain_keys(original: &mut Object, patch: &Object, kept: &Value) -> Result<()
         .iter()
         .filter_map(Value::as_str)
         .collect();
+
     let is_directive = |key: &str| {
         key.starts_with(SET_ELEMENT_ORDER) || key.starts_with(DELETE_FROM_PRIMITIVE_LIST)
     };
@@ -307,6 +317,7 @@ fn retain_keys(original: &mut Object, patch: &Object, kept: &Value) -> Result<()
             &"patch content doesn't match retainKeys list",
         ));
     }
+
     original.retain(|key, _| kept.contains(key.as_str()));
     Ok(())
 }

@@ -39,10 +39,8 @@ pub(super) fn of_object(
 ) -> Object {
     let mut patch = Object::new();
     for (name, new) in fields(versions.new) {
-        let (below, field) = (
-            versions.below(name),
-            schema.and_then(|schema| schema.field(name)),
-        );
+        let below = versions.below(name);
+        let field = schema.and_then(|schema| schema.field(name));
         let strategy = field.map(|field| field.patch.strategy).unwrap_or_default();
 
         match (new, below.live, field) {
@@ -71,11 +69,10 @@ pub(super) fn of_object(
             .map(|(name, _)| (name.clone(), Value::Null)),
     );
 
-    let kept = Vec::from_iter(
-        fields(versions.new)
-            .filter(|(_, value)| !value.is_null())
-            .map(|(name, _)| name),
-    );
+    let kept: Vec<_> = fields(versions.new)
+        .filter(|(_, value)| !value.is_null())
+        .map(|(name, _)| name)
+        .collect();
     let has_work = !patch.is_empty() || fields(versions.live).any(|field| is_dropped(&field));
     if retains_keys && has_work && !kept.is_empty() {
         patch.insert(RETAIN_KEYS.to_owned(), json!(kept));
@@ -92,24 +89,28 @@ fn of_field(versions: Versions<'_>, field: Option<&Field>) -> Object {
 }
 
 fn add_list(patch: &mut Object, versions: Versions<'_>, field: &Field) {
-    let (last, new, live) = (
-        items(versions.last),
-        items(versions.new),
-        items(versions.live),
-    );
+    let last = items(versions.last);
+    let new = items(versions.new);
+    let live = items(versions.live);
     let (changes, removed, order, is_in_order) = match field.patch.strategy {
         Strategy::MergeBy(key) => {
             let keys = |list: &[Value]| {
-                Vec::from_iter(list.iter().map(|item| json!({key: item.get(key)})))
+                list.iter()
+                    .map(|item| json!({key: item.get(key)}))
+                    .collect::<Vec<_>>()
             };
             let changes = keyed_changes(versions, field, key);
             (changes, Vec::new(), keys(new), keys(new) == keys(live))
         }
         _ => {
             let only_in = |one: &[Value], other: &[Value]| {
-                Vec::from_iter(one.iter().filter(|item| !other.contains(item)).cloned())
+                one.iter()
+                    .filter(|item| !other.contains(item))
+                    .cloned()
+                    .collect::<Vec<_>>()
             };
-            let (added, removed) = (only_in(new, live), only_in(last, new));
+            let added = only_in(new, live);
+            let removed = only_in(last, new);
             (added, removed, new.to_vec(), new == live)
         }
     };
@@ -128,11 +129,9 @@ fn add_list(patch: &mut Object, versions: Versions<'_>, field: &Field) {
 }
 
 fn keyed_changes(versions: Versions<'_>, field: &Field, key: &str) -> Vec<Value> {
-    let (last, new, live) = (
-        items(versions.last),
-        items(versions.new),
-        items(versions.live),
-    );
+    let last = items(versions.last);
+    let new = items(versions.new);
+    let live = items(versions.live);
 
     let changed = new.iter().enumerate().rev().filter_map(|(at, item)| {
         let Some(live) = partner(&new[at..], live, key) else {
@@ -156,7 +155,7 @@ fn keyed_changes(versions: Versions<'_>, field: &Field, key: &str) -> Vec<Value>
         .filter(|at| partner(&last[*at..], new, key).is_none())
         .map(|at| json!({key: last[at].get(key), PATCH: "delete"}));
 
-    let mut changes = Vec::from_iter(changed);
+    let mut changes: Vec<_> = changed.collect();
     changes
         .sort_by_cached_key(|change| new.iter().position(|item| item.get(key) == change.get(key)));
     changes.extend(deleted);
@@ -177,11 +176,11 @@ fn partner<'a>(own: &[Value], others: &'a [Value], key: &str) -> Option<&'a Valu
 
 /// The name of a list that the patch changes although its items share a key. Such patches do not
 /// mean what their manifest says, and kubectl's may differ from this one.
-#[must_use]
 pub fn ambiguous_list(patch: &Value) -> Option<&str> {
     let own = fields(patch).find_map(|(directive, order)| {
         let name = directive.strip_prefix(SET_ELEMENT_ORDER)?;
-        let (order, changes) = (items(order), items(&patch[name]));
+        let order = items(order);
+        let changes = items(&patch[name]);
         let is_deleted = |id: &Value| {
             changes.iter().any(|change| {
                 change[PATCH] == "delete" && fields(id).all(|(key, value)| change[key] == *value)

@@ -13,7 +13,6 @@ use crate::table::{Element, Field, Message, Shape, Simpler, Table};
 
 /// Encodes an object, or a list such as `PodList`, with its `k8s\0` envelope. `None` for a kind
 /// without protobuf, or if the object does not match its type.
-#[must_use]
 pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     let object = object.as_object()?;
     let table = Table::get();
@@ -31,6 +30,7 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
                 &[],
             )?;
             put_bytes(&mut raw, 1, &bytes);
+
             for object in object
                 .get("items")
                 .and_then(Value::as_array)
@@ -44,6 +44,7 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
         }
         (None, None) => return None,
     }
+
     let api_version = if gvk.group.is_empty() {
         gvk.version.clone()
     } else {
@@ -60,7 +61,6 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
 
 /// Encodes a watch event, such as `ADDED`, with an object from [`encode`]. The stream puts its
 /// length in front, as four bytes, most significant first.
-#[must_use]
 pub fn encode_event(type_: &str, object: &[u8]) -> Vec<u8> {
     let mut raw = Vec::new();
     put_bytes(&mut raw, 1, object);
@@ -214,6 +214,7 @@ fn element(out: &mut Vec<u8>, tag: u16, element_type: Element, value: &Value) ->
             }
         }
     }
+
     put_bytes(out, tag, &inner);
     Some(())
 }

@@ -30,7 +30,9 @@ pub(super) fn quantity(bytes: &[u8]) -> Result<Value, DecodeError> {
 
 /// {1: kind (0 number, 1 text), 2: number, 3: text}.
 pub(super) fn int_or_string(bytes: &[u8]) -> Result<Value, DecodeError> {
-    let (mut is_text, mut number, mut text) = (false, 0_i32, "");
+    let mut is_text = false;
+    let mut number = 0_i32;
+    let mut text = "";
     let mut fields = Reader::new(bytes);
     while let Some((tag, wire)) = fields.next()? {
         match tag {
@@ -49,7 +51,9 @@ pub(super) fn time(bytes: &[u8], digits: u8) -> Result<Option<Value>, DecodeErro
     if bytes.is_empty() {
         return Ok(None);
     }
-    let (mut seconds, mut nanos) = (0_i64, 0_i32);
+
+    let mut seconds = 0_i64;
+    let mut nanos = 0_i32;
     let mut fields = Reader::new(bytes);
     while let Some((tag, wire)) = fields.next()? {
         match tag {
@@ -58,6 +62,7 @@ pub(super) fn time(bytes: &[u8], digits: u8) -> Result<Option<Value>, DecodeErro
             _ => {}
         }
     }
+
     let nanos = if digits == 0 { 0 } else { nanos };
     let time = Timestamp::new(seconds, nanos).map_err(|_| DecodeError::Malformed("time"))?;
     Ok(Some(
@@ -74,6 +79,7 @@ pub(super) fn raw(bytes: &[u8]) -> Result<Option<Value>, DecodeError> {
             json = wire.bytes(tag)?;
         }
     }
+
     if json.is_empty() {
         return Ok(None);
     }

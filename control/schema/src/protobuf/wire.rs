@@ -60,6 +60,7 @@ impl<'a> Reader<'a> {
         if self.is_empty() {
             return Ok(None);
         }
+
         let key = self.varint()?;
         let tag = u32::try_from(key >> 3).map_err(|_| DecodeError::Malformed("field number"))?;
         let wire = match key & 7 {

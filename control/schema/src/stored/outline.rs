@@ -23,15 +23,16 @@ pub struct Outline {
 
 /// `wanted` are paths such as `spec.nodeName`. Only their first two names count. `None` if the text
 /// is unusual in any way.
-#[must_use]
 pub fn outline(message: &Message, json: &[u8], wanted: &[impl AsRef<str>]) -> Option<Outline> {
     let mut scanner = Scanner {
         text: str::from_utf8(json).ok()?,
         at: 0,
         depth: 0,
     };
-    let (mut head, mut version_at) = (Map::new(), None);
+    let mut head = Map::new();
+    let mut version_at = None;
     let mut seen = Seen::default();
+
     scanner.members(|scanner, name| {
         let start = scanner.at;
         if let "kind" | "apiVersion" = name {
@@ -40,6 +41,7 @@ pub fn outline(message: &Message, json: &[u8], wanted: &[impl AsRef<str>]) -> Op
                 .is_none()
                 .then_some(());
         }
+
         let field = seen.field(message, name)?;
         let below = wanted
             .iter()
@@ -52,7 +54,7 @@ pub fn outline(message: &Message, json: &[u8], wanted: &[impl AsRef<str>]) -> Op
                 scanner.metadata(Table::get().message(id), &mut version_at)?
             }
             (Shape::One, Element::Message(id)) if below.clone().next().is_some() => {
-                let names = Vec::from_iter(below.filter_map(|path| path.split('.').next()));
+                let names: Vec<_> = below.filter_map(|path| path.split('.').next()).collect();
                 scanner.part(Table::get().message(id), &names)?
             }
             _ => return scanner.field(field),
@@ -60,6 +62,7 @@ pub fn outline(message: &Message, json: &[u8], wanted: &[impl AsRef<str>]) -> Op
         head.insert(name.to_owned(), part);
         Some(())
     })?;
+
     (scanner.at == json.len()).then_some(Outline {
         head: head.into(),
         version_at: version_at?,
@@ -90,11 +93,13 @@ struct Scanner<'a> {
 /// Values, by their types.
 impl Scanner<'_> {
     fn metadata(&mut self, message: &Message, version_at: &mut Option<usize>) -> Option<Value> {
-        let (mut kept, mut previous) = (Map::new(), "");
+        let mut kept = Map::new();
+        let mut previous = "";
         self.members(|scanner, name| {
             let start = scanner.at;
             (previous < name && name != "resourceVersion").then_some(())?;
             previous = name;
+
             scanner.field(message.field(name)?)?;
             if name < "resourceVersion" {
                 *version_at = Some(scanner.at);
@@ -109,7 +114,8 @@ impl Scanner<'_> {
 
     /// Checks a message, and returns those of its fields that are `wanted`.
     fn part(&mut self, message: &Message, wanted: &[&str]) -> Option<Value> {
-        let (mut kept, mut seen) = (Map::new(), Seen::default());
+        let mut kept = Map::new();
+        let mut seen = Seen::default();
         self.members(|scanner, name| {
             let start = scanner.at;
             scanner.field(seen.field(message, name)?)?;
@@ -141,7 +147,8 @@ impl Scanner<'_> {
     fn element(&mut self, element: Element) -> Option<()> {
         match element {
             Element::Message(id) => {
-                let (message, mut seen) = (Table::get().message(id), Seen::default());
+                let message = Table::get().message(id);
+                let mut seen = Seen::default();
                 self.members(|scanner, name| scanner.field(seen.field(message, name)?))
             }
             Element::IntOrString if self.peek() != Some(b'"') => self.element(Element::Int32),
@@ -204,7 +211,8 @@ impl<'a> Scanner<'a> {
     /// The text between the quotes, with its escapes.
     fn string(&mut self) -> Option<&'a str> {
         self.eat("\"").then_some(())?;
-        let (start, bytes) = (self.at, self.text.as_bytes());
+        let start = self.at;
+        let bytes = self.text.as_bytes();
         loop {
             self.at += bytes[self.at..]
                 .iter()
@@ -215,6 +223,7 @@ impl<'a> Scanner<'a> {
                 _ => return None,
             }
         }
+
         self.at += 1;
         Some(&self.text[start..self.at - 1])
     }

@@ -136,15 +136,13 @@ impl Walk {
         if self.type_error.is_some() {
             return;
         }
+
         let names: Vec<&str> = self
             .path
             .iter()
-            .filter_map(|s| {
-                if let Step::Field(n) = s {
-                    Some(*n)
-                } else {
-                    None
-                }
+            .filter_map(|step| match step {
+                Step::Field(name) => Some(*name),
+                _ => None,
             })
             .collect();
         let place = match self.messages.last() {
@@ -321,6 +319,7 @@ impl<'de> Visitor<'de> for Node<'_> {
                 }
             },
         };
+
         walk.lenient_levels += usize::from(expect.is_lenient());
         let mut items = Vec::new();
         loop {
@@ -334,6 +333,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             items.push(value.unwrap_or_else(|| leaf::zero(item.element())));
         }
         walk.lenient_levels -= usize::from(expect.is_lenient());
+
         if !matches!(expect.element(), Some(Element::Bytes)) {
             return Ok(Some(Value::Array(items)));
         }
@@ -353,6 +353,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             walk.messages.pop();
             return Ok(Some(Value::Object(object)));
         }
+
         let value = match expect {
             Expect::Field(field) if field.shape == Shape::Map => Expect::Element(field),
             Expect::Field(field) if field.shape == Shape::MapOfLists => Expect::ListInMap(field),
@@ -363,6 +364,7 @@ impl<'de> Visitor<'de> for Node<'_> {
                 return Ok(None);
             }
         };
+
         let mut object = Map::new();
         while let Some(key) = map.next_key::<String>()? {
             if object.contains_key(&key) {
@@ -398,6 +400,7 @@ fn message_fields<'de, A: MapAccess<'de>>(
                 continue;
             }
         };
+
         if seen.contains(&name) {
             walk.strict_error(StrictError::Duplicate, name);
         } else {
@@ -409,6 +412,7 @@ fn message_fields<'de, A: MapAccess<'de>>(
             expect,
         })?;
         walk.path.pop();
+
         match (value, object.get_mut(&key)) {
             (Some(value), Some(earlier)) if walk.merges_duplicates => merge(earlier, value, expect),
             (Some(value), _) => drop(object.insert(key, value)),
@@ -438,6 +442,7 @@ impl Node<'_> {
         if self.expect.is_untyped() {
             return Some(value);
         }
+
         match self
             .expect
             .element()

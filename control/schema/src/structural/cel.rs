@@ -4,8 +4,7 @@
 //! An expression is compiled once, against the types of its variables, and then runs on JSON
 //! without copying it. Whoever can write a rule must not be able to stall the server: expressions
 //! have a limited size and depth, and running them costs a [`Budget`]. That is why this is not an
-//! existing interpreter: the `cel` crate cannot interrupt an expression, has no static types, and
-//! needs ANTLR's runtime to parse.
+//! existing interpreter: the `cel` crate has neither a type checker nor a cost estimate.
 
 mod syntax;
 
@@ -58,7 +57,6 @@ pub struct Compiled<'s> {
 impl<'s> Compiled<'s> {
     /// The worst-case cost of a validation rule whose `self` and `oldSelf` have the schema of
     /// `subject`.
-    #[must_use]
     pub fn estimated_cost(&self, subject: Object<'s>) -> u64 {
         cost::estimate(&self.program.root, &self.types, subject)
     }
@@ -87,6 +85,7 @@ impl Program {
             .iter()
             .map(|(name, type_)| ((*name).to_owned(), type_.clone()))
             .collect();
+
         let is_mutation = place == Place::Mutation;
         let mut check = Check {
             variables,
@@ -124,20 +123,17 @@ impl Program {
     }
 
     /// Whether the expression reads a variable.
-    #[must_use]
     pub fn reads(&self, variable: &str) -> bool {
         self.root.reads(variable)
     }
 
     /// Whether the expression contains `variable.field`.
-    #[must_use]
     pub fn selects(&self, variable: &str, field: &str) -> bool {
         self.root.selects(variable, field)
     }
 }
 
 /// Whether a result can be of a type.
-#[must_use]
 pub fn can_be(result: &Type<'_>, expected: &Type<'_>) -> bool {
     is_assignable(result, expected)
 }

@@ -28,7 +28,6 @@ enum ColumnType {
 impl Columns {
     /// The `additionalPrinterColumns` of a version, or the age if there are none. Like upstream,
     /// drops an invalid path and all columns after it.
-    #[must_use]
     pub fn new(version: &Value) -> Self {
         let age = json!({
             "name": "Age",
@@ -76,6 +75,7 @@ impl Column {
             "date" => ColumnType::Date,
             _ => ColumnType::String,
         };
+
         let definition = json!({
             "name": column["name"],
             "type": column["type"],

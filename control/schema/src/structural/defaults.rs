@@ -17,6 +17,7 @@ pub fn apply_defaults(value: &mut Value, schema: &Schema) {
                     Some(value) => replace_null(value, property),
                 }
             }
+
             for (name, value) in map {
                 if let Some(property) = schema.property(name) {
                     apply_defaults(value, property);

@@ -45,11 +45,13 @@ pub fn default_definition(definition: &mut Value) {
             fill(names, "listKind", format!("{kind}List").into());
         }
     }
+
     fill(spec, "conversion", json!({"strategy": "None"}));
     let service = spec["conversion"].pointer_mut("/webhook/clientConfig/service");
     if let Some(service) = service.and_then(Value::as_object_mut) {
         fill(service, "port", 443.into());
     }
+
     let storage = list(&definition["spec"]["versions"])
         .iter()
         .find(|version| version["storage"] == true);
@@ -84,7 +86,6 @@ fn fill(map: &mut Map<String, Value>, name: &str, default: Value) {
 
 /// Validates a definition with its defaults, on creation or on an update of `old`. The caller
 /// validates the metadata, except for the name's relation to the spec.
-#[must_use]
 pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
     let spec = &definition["spec"];
     let mut errors = Vec::new();
@@ -103,6 +104,7 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
             ));
         }
     }
+
     names::check_group(spec, &mut errors);
     names::check_scope(spec, &mut errors);
     versions::check(spec, old.map(|old| &old["spec"]), &mut errors);
@@ -112,6 +114,7 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
     if let Some(old) = old {
         check_immutable(spec, old, &mut errors);
     }
+
     names::check(
         &definition["status"]["acceptedNames"],
         "status.acceptedNames",
@@ -119,6 +122,7 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
     );
     check_stored_versions(definition, &mut errors);
     check_approval(definition, old, &mut errors);
+
     if spec["preserveUnknownFields"] == true
         && old.is_none_or(|old| old["spec"]["preserveUnknownFields"] != true)
     {
@@ -184,6 +188,7 @@ fn check_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
         ));
         return;
     }
+
     let versions = list(&definition["spec"]["versions"]);
     for version in versions.iter().filter(|version| version["storage"] == true) {
         if !list(stored).contains(&version["name"]) {
@@ -191,6 +196,7 @@ fn check_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
             errors.push(errors::invalid(field, stored, &why));
         }
     }
+
     let names: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
     for (at, name) in list(stored).iter().enumerate() {
         if !names.contains(name) {
@@ -217,6 +223,7 @@ fn check_approval(definition: &Value, old: Option<&Value>, errors: &mut Vec<Fiel
     if !is_protected || old.is_some_and(|old| self::approval(old) == approval) {
         return;
     }
+
     let field = format!("metadata.annotations[{APPROVAL}]");
     let see = "see https://github.com/kubernetes/enhancements/pull/1111";
     let must = format!("protected groups must have approval annotation {APPROVAL:?}");

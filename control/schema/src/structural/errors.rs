@@ -92,6 +92,7 @@ fn with_value(
         message.push_str(": ");
         message.push_str(detail);
     }
+
     FieldError {
         reason,
         field: field.into(),

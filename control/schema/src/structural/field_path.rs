@@ -38,6 +38,7 @@ pub(super) fn resolve<'s>(
                 .unwrap_or(rest.len());
             return Err(format!("expected [ or . but got: {}", &rest[..end]));
         };
+
         schema = step(schema, &name, &mut found)?;
         rest = after;
     }
@@ -68,6 +69,7 @@ fn quoted_name(text: &str) -> Result<(String, &str), String> {
         }
     };
     let inner = text.strip_prefix('\'').ok_or_else(unexpected)?;
+
     let mut name = String::new();
     let mut chars = inner.char_indices();
     while let Some((at, c)) = chars.next() {

@@ -72,6 +72,7 @@ pub(crate) fn is_uri(text: &str) -> bool {
     if text.is_empty() || text.bytes().any(|b| b.is_ascii_control()) {
         return false;
     }
+
     let (path, _) = text.split_once('?').unwrap_or((text, ""));
     let has_bad_escape = path.match_indices('%').any(|(at, _)| {
         !path
@@ -81,6 +82,7 @@ pub(crate) fn is_uri(text: &str) -> bool {
     if text.starts_with('/') {
         return !has_bad_escape;
     }
+
     let Some((scheme, rest)) = text.split_once(':') else {
         return false;
     };
@@ -116,6 +118,7 @@ fn is_authority(authority: &str) -> bool {
             None => (host_and_port, ""),
         },
     };
+
     let is_port = port.is_empty()
         || port
             .strip_prefix(':')
@@ -136,6 +139,7 @@ fn is_email(text: &str) -> bool {
     let Some((local, domain)) = address.rsplit_once('@') else {
         return false;
     };
+
     let is_atom = |atom: &str| {
         let is_atom_char = |c: char| {
             !c.is_ascii() || c.is_ascii_alphanumeric() || "!#$%&'*+-/=?^_`{|}~".contains(c)
@@ -157,6 +161,7 @@ fn is_hostname(text: &str) -> bool {
             && label.ends_with(is_word)
             && label.chars().all(|c| is_word(c) || c == '-')
     };
+
     match text.rsplit_once('.') {
         None => is_label(text) && text.matches('-').count() <= 1,
         Some((labels, last)) => {
@@ -176,8 +181,10 @@ pub(crate) fn parse_ipv4(text: &str) -> Option<Ipv4Addr> {
     let mut parts = text.split('.');
     for octet in &mut octets {
         let part = parts.next()?;
-        let is_number = !part.is_empty() && part.bytes().all(|b| b.is_ascii_digit());
-        *octet = part.parse().ok().filter(|_| is_number)?;
+        if !part.bytes().all(|b| b.is_ascii_digit()) {
+            return None;
+        }
+        *octet = part.parse().ok()?;
     }
     parts.next().is_none().then(|| Ipv4Addr::from(octets))
 }

@@ -170,7 +170,8 @@ impl Step {
                 let items = value.as_array()?;
                 let count = i64::try_from(items.len()).ok()?;
                 let absolute = |at: i64| if at < 0 { at + count } else { at };
-                let (from, to) = (absolute(*from), to.map_or(count, absolute));
+                let from = absolute(*from);
+                let to = to.map_or(count, absolute);
                 if from != to {
                     let items =
                         items.get(usize::try_from(from).ok()?..usize::try_from(to).ok()?)?;
@@ -250,6 +251,7 @@ impl Comparison {
             }
             _ => return None,
         };
+
         Some(match self {
             Self::Equal => order == Ordering::Equal,
             Self::NotEqual => order != Ordering::Equal,
@@ -302,6 +304,7 @@ fn brackets(text: &str) -> Option<Vec<Step>> {
             by: 1,
         }]);
     }
+
     let number = |text: &str| {
         if text.is_empty() {
             Some(None)
@@ -337,7 +340,9 @@ fn filter(text: &str) -> Option<(Option<Step>, &str)> {
         }
         None
     })?;
-    let (condition, after) = (&text[..end], text[end + 1..].strip_prefix(']')?);
+
+    let condition = &text[..end];
+    let after = text[end + 1..].strip_prefix(']')?;
     let is_operator = |c: char| "!<>=".contains(c);
     let Some(start) = condition.find(is_operator).filter(|start| *start > 0) else {
         return Some((
@@ -348,6 +353,7 @@ fn filter(text: &str) -> Option<(Option<Step>, &str)> {
             after,
         ));
     };
+
     let right = condition[start..].trim_start_matches(is_operator);
     let comparison = match &condition[start..condition.len() - right.len()] {
         "==" => Comparison::Equal,

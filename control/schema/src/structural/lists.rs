@@ -11,7 +11,6 @@ use crate::limits;
 use crate::status::FieldError;
 
 /// Checks `x-kubernetes-list-type: set` and `map` in an object.
-#[must_use]
 pub fn validate_lists(value: &Value, schema: &Schema) -> Vec<FieldError> {
     let mut errors = Vec::new();
     walk(value, schema, &Path::Root, &mut errors);
@@ -36,6 +35,7 @@ fn walk(value: &Value, schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldE
                 Some(ListType::Map) => check_map(items, schema, path, errors),
                 Some(ListType::Atomic) | None => {}
             }
+
             if let Some(schema) = schema.item() {
                 items
                     .iter()
@@ -57,6 +57,7 @@ fn check_map(items: &[Value], schema: &Schema, path: &Path<'_>, errors: &mut Vec
         errors.push(errors::invalid(&path.index(at), item, why));
         return;
     }
+
     let keys = items.iter().map(|item| {
         let key = |name: &str| Some((name.to_owned(), item.get(name)?.clone()));
         Value::Object(

@@ -15,6 +15,7 @@ impl<'v> MapList<'v> {
         if schema.list_type() != Some(ListType::Map) || schema.list_map_keys().len() == 0 {
             return Self::default();
         }
+
         let mut by_key = HashMap::with_capacity(items.len());
         for item in items {
             if let Some(key) = key(schema, item) {

@@ -31,6 +31,7 @@ pub(super) fn coerce_metadata(
     let Some(metadata) = object.get_mut("metadata") else {
         return Ok(Vec::new());
     };
+
     let message = Table::get()
         .named("meta.v1.ObjectMeta")
         .expect("the table has ObjectMeta");
@@ -40,6 +41,7 @@ pub(super) fn coerce_metadata(
         Err(why) if origin == Origin::Request => return Err(why),
         Err(_) => (well_formed_fields(metadata), Vec::new()),
     };
+
     if read.is_null() {
         read = Value::Object(Map::new());
     }
@@ -103,6 +105,7 @@ fn coerce(
             if schema.is_embedded_resource {
                 coerce_resource(map, path, origin, unknown)?;
             }
+
             for (name, value) in map {
                 if let Some(property) = schema.property(name) {
                     coerce(value, property, &path.field(name), origin, unknown)?;
@@ -144,6 +147,7 @@ fn coerce_resource(
         }
         map.shift_remove(name);
     }
+
     let before = map.get("metadata").cloned().unwrap_or_default();
     let found = coerce_metadata(map, path, origin)
         .map_err(|why| text(errors::invalid(&path.field("metadata"), &before, &why)))?;
@@ -154,7 +158,6 @@ fn coerce_resource(
 }
 
 /// Validates `apiVersion`, `kind` and `metadata` of embedded resources.
-#[must_use]
 pub fn validate_embedded(value: &Value, schema: &Schema) -> Vec<FieldError> {
     let mut errors = Vec::new();
     validate_at(
@@ -177,11 +180,13 @@ pub(super) fn validate_at(
     if errors.len() >= limits::FIELD_ERRORS_FOUND_MAX {
         return;
     }
+
     match value {
         Value::Object(map) => {
             if is_resource {
                 validate_resource(map, path, errors);
             }
+
             for (name, value) in map {
                 if let Some(property) = schema.property(name) {
                     validate_at(
@@ -237,6 +242,7 @@ fn validate_resource(map: &Map<String, Value>, path: &Path<'_>, errors: &mut Vec
             errors.push(errors::invalid(&field, &map[name], &why));
         }
     }
+
     if let Some(metadata) = map.get("metadata") {
         validate_object_meta(metadata, &path.field("metadata"), errors);
     }
@@ -256,6 +262,7 @@ fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<Fiel
         };
         errors.push(errors::invalid(&path.field(name), &text.into(), &why));
     }
+
     if let Some(namespace) = metadata["namespace"]
         .as_str()
         .filter(|namespace| !namespace.is_empty())
@@ -267,6 +274,7 @@ fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<Fiel
             &why,
         ));
     }
+
     for (name, check) in [
         (
             "labels",
@@ -282,11 +290,14 @@ fn validate_object_meta(metadata: &Value, path: &Path<'_>, errors: &mut Vec<Fiel
                 errors.push(errors::invalid(&field, &key.as_str().into(), &why));
             }
             let text = value.as_str().unwrap_or_default();
-            if let Some(why) = names::label_value(text).filter(|_| name == "labels") {
+            if name == "labels"
+                && let Some(why) = names::label_value(text)
+            {
                 errors.push(errors::invalid(&field, &text.into(), &why));
             }
         }
     }
+
     for finalizer in metadata["finalizers"]
         .as_array()
         .into_iter()

@@ -30,6 +30,7 @@ pub(super) fn check(
         || Operand::Float(number.as_f64().unwrap_or_default()),
         Operand::Integer,
     );
+
     let mut is_in_range = |operand: Operand, what: &str| {
         let is_in_range = operand.fits(type_, &limits.format);
         if !is_in_range {
@@ -47,6 +48,7 @@ pub(super) fn check(
         }
         is_in_range
     };
+
     is_in_range(number, "Checked");
     let multiple_of = limits
         .multiple_of
@@ -57,6 +59,7 @@ pub(super) fn check(
     let maximum = limits
         .maximum
         .map(|max| (max, is_in_range(Operand::Float(max), "Maximum boundary")));
+
     if let Some((factor, is_in_range)) = multiple_of {
         let (operand, factor) = comparable(number, factor, is_in_range);
         if factor.as_float() <= 0.0 {
@@ -69,6 +72,7 @@ pub(super) fn check(
             ));
         }
     }
+
     if let Some((min, is_in_range)) = minimum {
         let (operand, min) = comparable(number, min, is_in_range);
         let (is_valid, than) = match limits.is_minimum_exclusive {
@@ -83,6 +87,7 @@ pub(super) fn check(
             ));
         }
     }
+
     if let Some((max, is_in_range)) = maximum {
         let (operand, max) = comparable(number, max, is_in_range);
         let (is_valid, than) = match limits.is_maximum_exclusive {
@@ -140,7 +145,8 @@ impl Operand {
         match (self, factor) {
             (Self::Integer(number), Self::Integer(factor)) => factor > 0 && number % factor == 0,
             _ => {
-                let (number, factor) = (self.as_float(), factor.as_float());
+                let number = self.as_float();
+                let factor = factor.as_float();
                 factor > 0.0
                     && is_integral(if factor < 1.0 {
                         1.0 / factor * number

@@ -67,7 +67,8 @@ impl Differences {
 }
 
 fn answered<'a>(cases: &'a Value, section: &str) -> impl Iterator<Item = (&'a Value, Answer)> {
-    let (cases, answers) = (cases[section].as_array().unwrap(), answers(section));
+    let cases = cases[section].as_array().unwrap();
+    let answers = answers(section);
     assert!(
         !cases.is_empty() && cases.len() == answers.len(),
         "record the answers of {section} again"
@@ -92,6 +93,7 @@ fn objects_are_treated_as_in_kubernetes() {
             }
         };
         apply_defaults(&mut object, &schema);
+
         let expected: Vec<String> = answer
             .unknown
             .iter()
@@ -102,6 +104,7 @@ fn objects_are_treated_as_in_kubernetes() {
         if answer.object != Value::Null {
             differences.compare(name, "object", &object, &answer.object);
         }
+
         let old = case.get("old");
         let errors = validate_object(&object, &schema, &Rules::compile(&schema), old);
         differences.compare(name, "errors", &sorted(&errors), &answer.errors);

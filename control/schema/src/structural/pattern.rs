@@ -35,6 +35,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, PatternError> {
     if let Some(regex) = compiled().get(pattern) {
         return Ok(regex.clone());
     }
+
     let translated = translate(pattern)?;
     let regex = RegexBuilder::new(&translated)
         .size_limit(limits::PATTERN_COMPILED_SIZE_MAX)
@@ -45,6 +46,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, PatternError> {
             _ => syntax("invalid syntax", pattern),
         })?;
     let regex = Arc::new(regex);
+
     let mut compiled = compiled();
     if compiled.len() >= limits::PATTERNS_COMPILED_MAX {
         compiled.clear();
@@ -68,6 +70,7 @@ fn translate(pattern: &str) -> Result<String, PatternError> {
     while let Some(next) = translation.rest.next() {
         translation.item(next)?;
     }
+
     match translation.depth {
         0 => Ok(translation.out),
         _ => Err(syntax("missing closing )", pattern)),
@@ -145,6 +148,7 @@ impl Translation<'_> {
             }
             Last::Expression => {}
         }
+
         self.out.push_str(&operator);
         if self.take('?') {
             self.out.push('?');
@@ -161,6 +165,7 @@ impl Translation<'_> {
         if !self.take('?') {
             return Ok(());
         }
+
         let rest = self.rest.as_str();
         let flags = rest.trim_start_matches(['i', 'm', 's', 'U', '-']);
         if let Some(named) = rest.strip_prefix("P<").or_else(|| rest.strip_prefix('<')) {
@@ -175,6 +180,7 @@ impl Translation<'_> {
             self.rest = after.chars();
             return Ok(());
         }
+
         if !flags.starts_with([':', ')']) {
             let length = rest.len() - flags.len() + flags.chars().next().map_or(0, char::len_utf8);
             return Err(syntax(
@@ -182,6 +188,7 @@ impl Translation<'_> {
                 format!("(?{}", &rest[..length]),
             ));
         }
+
         self.out.push('?');
         self.out.push_str(&rest[..rest.len() - flags.len()]);
         self.rest = flags.chars();
@@ -251,6 +258,7 @@ impl Translation<'_> {
         let Some(c) = self.rest.next() else {
             return Err(syntax("trailing backslash at end of expression", ""));
         };
+
         let invalid = || syntax("invalid escape sequence", format!("\\{c}"));
         Ok(match c {
             'a' => '\x07',
@@ -302,6 +310,7 @@ impl Translation<'_> {
         if self.take('^') {
             self.out.push('^');
         }
+
         let mut is_first = true;
         loop {
             let rest = self.rest.as_str();
@@ -310,6 +319,7 @@ impl Translation<'_> {
                 return Ok(());
             }
             is_first = false;
+
             if rest.starts_with("[:")
                 && let Some(end) = rest.find(":]")
             {
@@ -324,6 +334,7 @@ impl Translation<'_> {
                 }
                 self.rest = rest.chars();
             }
+
             let low = self.class_char().ok_or_else(unclosed)??;
             self.literal(low);
             let rest = self.rest.as_str();

@@ -68,6 +68,7 @@ fn prune_value(
             if mode.is_resource && is_type_or_metadata(name) {
                 return true;
             }
+
             let path = path.field(name);
             if let Some(schema) = schema.and_then(|schema| expected(schema, name)) {
                 prune_value(value, schema, Mode::of(schema), &path, unknown);
@@ -83,6 +84,7 @@ fn prune_value(
             if mode.preserves && item.is_none() {
                 return;
             }
+
             let mode = Mode {
                 preserves: mode.preserves || Mode::of(item).preserves,
                 ..Mode::of(item)

@@ -39,20 +39,17 @@ pub(super) struct CompiledRule {
 
 impl Rules {
     /// Compiles all rules. One that does not compile fails for each object.
-    #[must_use]
     pub fn compile(schema: &Schema) -> Self {
         Self(Node::compile(schema, true))
     }
 
     /// Whether there is any rule.
-    #[must_use]
     pub fn is_some(&self) -> bool {
         self.0.is_some()
     }
 
     /// Checks an object, or the update of `old`. Rules that only fail for values which the update
     /// does not change are ignored.
-    #[must_use]
     pub fn validate(&self, object: &Json, schema: &Schema, old: Option<&Json>) -> Vec<FieldError> {
         self.validate_at(object, schema, old, &Path::Root)
     }
@@ -67,6 +64,7 @@ impl Rules {
         let Some(node) = &self.0 else {
             return Vec::new();
         };
+
         let mut evaluation = Evaluation {
             budget: Budget::default(),
             errors: Vec::new(),
@@ -74,7 +72,7 @@ impl Rules {
         };
         evaluation.node(
             node,
-            Spot {
+            Cursor {
                 value,
                 old,
                 schema,
@@ -102,6 +100,7 @@ impl Node {
             additional: schema.additional_schema().and_then(part).map(Box::new),
             item: schema.item().and_then(part).map(Box::new),
         };
+
         let is_empty = node.rules.is_empty()
             && node.properties.is_empty()
             && node.additional.is_none()
@@ -142,7 +141,8 @@ impl CompiledRule {
 
         let program = compile(&rule.rule, Type::Bool, "cel expression", "compilation");
         let message = (!rule.message_expression.is_empty()).then(|| {
-            let (what, step) = ("messageExpression", "messageExpression compilation");
+            let what = "messageExpression";
+            let step = "messageExpression compilation";
             compile(&rule.message_expression, Type::String, what, step)
         });
         let field_path = (!rule.field_path.is_empty())
@@ -189,19 +189,16 @@ impl CompiledRule {
 
 /// A value, its previous one, and the nearest value around it that has a previous one.
 #[derive(Clone, Copy, Debug)]
-struct Spot<'v> {
+struct Cursor<'v> {
     value: &'v Json,
     old: Option<&'v Json>,
     schema: &'v Schema,
     unchanged_in: Option<(&'v Json, &'v Json, &'v Schema)>,
 }
 
-impl<'v> Spot<'v> {
+impl<'v> Cursor<'v> {
     fn part(self, value: &'v Json, old: Option<&'v Json>, schema: &'v Schema) -> Self {
-        let around = self
-            .old
-            .map(|old| (self.value, old, self.schema))
-            .or(self.unchanged_in);
+        let around = self.correlated();
         Self {
             value,
             old,
@@ -210,12 +207,16 @@ impl<'v> Spot<'v> {
         }
     }
 
-    fn is_unchanged(self) -> bool {
-        let compared = self
-            .old
+    /// The nearest value that has a previous one, that previous one, and their schema.
+    fn correlated(self) -> Option<(&'v Json, &'v Json, &'v Schema)> {
+        self.old
             .map(|old| (self.value, old, self.schema))
-            .or(self.unchanged_in);
-        compared.is_some_and(|(value, old, schema)| is_unchanged(value, old, schema))
+            .or(self.unchanged_in)
+    }
+
+    fn is_unchanged(self) -> bool {
+        self.correlated()
+            .is_some_and(|(value, old, schema)| is_unchanged(value, old, schema))
     }
 }
 
@@ -227,41 +228,43 @@ struct Evaluation {
 }
 
 impl Evaluation {
-    fn node(&mut self, node: &Node, place: Spot<'_>, path: &Path<'_>) {
-        if place.value.is_null() {
+    fn node(&mut self, node: &Node, cursor: Cursor<'_>, path: &Path<'_>) {
+        if cursor.value.is_null() {
             return;
         }
+
         for rule in &node.rules {
             if self.is_over || self.errors.len() >= limits::FIELD_ERRORS_FOUND_MAX {
                 return;
             }
-            self.rule(rule, place, path);
+            self.rule(rule, cursor, path);
         }
-        match place.value {
+
+        match cursor.value {
             Json::Array(items) => {
-                let (Some(node), Some(schema)) = (&node.item, place.schema.item()) else {
+                let (Some(node), Some(schema)) = (&node.item, cursor.schema.item()) else {
                     return;
                 };
-                let old = place
+                let old = cursor
                     .old
                     .and_then(Json::as_array)
-                    .map(|items| MapList::new(place.schema, items));
+                    .map(|items| MapList::new(cursor.schema, items));
                 for (at, item) in items.iter().enumerate() {
-                    let old = old.as_ref().and_then(|old| old.get(place.schema, item));
-                    self.node(node, place.part(item, old, schema), &path.index(at));
+                    let old = old.as_ref().and_then(|old| old.get(cursor.schema, item));
+                    self.node(node, cursor.part(item, old, schema), &path.index(at));
                 }
             }
             Json::Object(map) => {
                 for (name, value) in map {
-                    let old = place.old.and_then(|old| old.get(name));
+                    let old = cursor.old.and_then(|old| old.get(name));
                     if let (Some(node), Some(schema)) =
-                        (node.property(name), place.schema.property(name))
+                        (node.property(name), cursor.schema.property(name))
                     {
-                        self.node(node, place.part(value, old, schema), &path.field(name));
+                        self.node(node, cursor.part(value, old, schema), &path.field(name));
                     } else if let (Some(node), Some(schema)) =
-                        (&node.additional, place.schema.additional_schema())
+                        (&node.additional, cursor.schema.additional_schema())
                     {
-                        self.node(node, place.part(value, old, schema), &path.key(name));
+                        self.node(node, cursor.part(value, old, schema), &path.key(name));
                     }
                 }
             }
@@ -269,12 +272,13 @@ impl Evaluation {
         }
     }
 
-    fn rule(&mut self, rule: &CompiledRule, place: Spot<'_>, path: &Path<'_>) {
+    fn rule(&mut self, rule: &CompiledRule, cursor: Cursor<'_>, path: &Path<'_>) {
         let is_optional = rule.rule.optional_old_self == Some(true);
-        if rule.reads_old_self && place.old.is_none() && !is_optional {
+        if rule.reads_old_self && cursor.old.is_none() && !is_optional {
             return;
         }
-        let type_name = place.schema.type_.name();
+
+        let type_name = cursor.schema.type_.name();
         let mut refuse = |why: String| {
             self.errors
                 .push(errors::invalid(shown_path(path), &type_name.into(), &why))
@@ -283,13 +287,14 @@ impl Evaluation {
             Ok(program) => program,
             Err(why) => return refuse(format!("rule compile error: {why}")),
         };
-        let variables = match variables(place, is_optional) {
+        let variables = match variables(cursor, is_optional) {
             Ok(variables) => variables,
             Err(error) => return refuse(format!("{error} evaluating rule: {}", rule.shown())),
         };
+
         match program.run(&variables, &mut self.budget) {
             Ok(Value::Bool(true)) => {}
-            Ok(_) => self.failure(rule, place, &variables, path),
+            Ok(_) => self.failure(rule, cursor, &variables, path),
             Err(Error::OutOfBudget) => {
                 self.is_over = true;
                 refuse(match self.budget.is_spent() {
@@ -315,13 +320,15 @@ impl Evaluation {
     fn failure(
         &mut self,
         rule: &CompiledRule,
-        place: Spot<'_>,
+        cursor: Cursor<'_>,
         variables: &[(&str, Value<'_>)],
         path: &Path<'_>,
     ) {
-        if !rule.reads_old_self && place.is_unchanged() {
+        // Ratcheting: a rule that was added later does not block updates of other fields.
+        if !rule.reads_old_self && cursor.is_unchanged() {
             return;
         }
+
         let message = rule
             .message
             .as_ref()
@@ -340,11 +347,12 @@ impl Evaluation {
                     true => format!("failed rule: {}", rule.shown()),
                     false => rule.rule.message.trim().to_owned(),
                 });
+
         let field = match &rule.field_path {
             Some(field_path) => path.field(field_path).to_string(),
             None => shown_path(path),
         };
-        let is_compound = matches!(place.schema.type_, SchemaType::Object | SchemaType::Array);
+        let is_compound = matches!(cursor.schema.type_, SchemaType::Object | SchemaType::Array);
         self.errors.push(match rule.rule.reason.as_deref() {
             Some("FieldValueForbidden") => FieldError::forbidden(field, &detail),
             Some("FieldValueRequired") => FieldError::required(field, &detail),
@@ -353,19 +361,22 @@ impl Evaluation {
                 field,
                 message: "Duplicate value".to_owned(),
             },
-            Some("FieldValueDuplicate") => errors::duplicate(field, place.value),
+            Some("FieldValueDuplicate") => errors::duplicate(field, cursor.value),
             _ if is_compound => errors::invalid_without_value(field, &detail),
-            _ => errors::invalid(field, place.value, &detail),
+            _ => errors::invalid(field, cursor.value, &detail),
         });
     }
 }
 
 /// `self` and `oldSelf`.
-fn variables(place: Spot<'_>, is_optional: bool) -> Result<Vec<(&'static str, Value<'_>)>, Error> {
-    let mut variables = vec![("self", Value::typed(place.value, place.schema)?)];
-    let old = place
+fn variables(
+    cursor: Cursor<'_>,
+    is_optional: bool,
+) -> Result<Vec<(&'static str, Value<'_>)>, Error> {
+    let mut variables = vec![("self", Value::typed(cursor.value, cursor.schema)?)];
+    let old = cursor
         .old
-        .map(|old| Value::typed(old, place.schema))
+        .map(|old| Value::typed(old, cursor.schema))
         .transpose()?;
     match old {
         old if is_optional => variables.push(("oldSelf", Value::Optional(old.map(Into::into)))),

@@ -15,7 +15,6 @@ pub struct ScalePaths {
 
 impl ScalePaths {
     /// `None` if the version has no `scale`.
-    #[must_use]
     pub fn new(version: &Value) -> Option<Self> {
         let scale = version["subresources"]["scale"].as_object()?;
         let path = |name: &str| {
@@ -40,6 +39,7 @@ impl ScalePaths {
                 self.spec_replicas
             ));
         };
+
         let metadata = &object["metadata"];
         let mut kept = Map::new();
         for name in [
@@ -55,6 +55,7 @@ impl ScalePaths {
                     .map(|value| (name.to_owned(), value.clone())),
             );
         }
+
         let current = at(object, &self.status_replicas)
             .and_then(Value::as_i64)
             .unwrap_or_default();
@@ -66,6 +67,7 @@ impl ScalePaths {
         {
             status["selector"] = selector.into();
         }
+
         Ok(json!({
             "kind": "Scale", "apiVersion": "autoscaling/v1", "metadata": kept, "spec": {"replicas": replicas},
             "status": status,
@@ -85,7 +87,6 @@ impl ScalePaths {
     }
 
     /// Checks the replicas and the selector of an object.
-    #[must_use]
     pub fn validate(&self, object: &Value) -> Vec<FieldError> {
         let mut errors = Vec::new();
         for path in [&self.spec_replicas, &self.status_replicas] {
@@ -102,6 +103,7 @@ impl ScalePaths {
             };
             errors.push(errors::invalid(path, &replicas.into(), &why));
         }
+
         if let Some(path) = &self.label_selector
             && let Err(why) = typed(object, path, "string", Value::as_str)
         {
@@ -119,10 +121,13 @@ fn typed<'v, T>(
     read: impl Fn(&'v Value) -> Option<T>,
 ) -> Result<Option<T>, String> {
     let wrong = |path: &str, value: &Value, expected: &str| {
-        let (shown, type_) = (errors::go_value(value), errors::go_type(value));
+        let shown = errors::go_value(value);
+        let type_ = errors::go_type(value);
         format!("{path} accessor error: {shown} is of the type {type_}, expected {expected}")
     };
-    let (mut value, mut walked) = (object, String::new());
+
+    let mut value = object;
+    let mut walked = String::new();
     for name in names(path) {
         walked.extend([".", name]);
         value = match value.get(name) {

@@ -111,6 +111,7 @@ impl Schema {
         let empty = Map::new();
         let props = Props(props.as_object().unwrap_or(&empty));
         props.check_supported()?;
+
         let additional = match props.get("additionalProperties") {
             None => Additional::Unspecified,
             Some(Value::Bool(allowed)) => Additional::Allowed(*allowed),
@@ -119,6 +120,7 @@ impl Schema {
         if props.get("items").is_some_and(Value::is_array) {
             return Err("OpenAPIV3Schema 'items' must be a schema, but is an array".to_owned());
         }
+
         let limits = Limits::parse(&props)?;
         let schema = Self {
             type_: Type::named(props.text("type")),
@@ -152,6 +154,7 @@ impl Schema {
             limits: (limits != Limits::default()).then(|| Box::new(limits)),
             sizes: Sizes::default(),
         };
+
         Ok(Self {
             sizes: Sizes::of(&schema),
             ..schema
@@ -159,13 +162,11 @@ impl Schema {
     }
 
     /// The schema of a property, or of any value if only `additionalProperties` has one.
-    #[must_use]
     pub fn field(&self, name: &str) -> Option<&Self> {
         self.property(name).or_else(|| self.additional_schema())
     }
 
     /// The schema of a declared property.
-    #[must_use]
     pub fn property(&self, name: &str) -> Option<&Self> {
         let at = self
             .properties
@@ -181,7 +182,6 @@ impl Schema {
             .map(|(name, schema)| (name.as_ref(), schema))
     }
 
-    #[must_use]
     pub fn additional_schema(&self) -> Option<&Self> {
         if let Additional::Schema(schema) = &self.additional {
             Some(schema)
@@ -191,12 +191,10 @@ impl Schema {
     }
 
     /// The schema of a list's items.
-    #[must_use]
     pub fn item(&self) -> Option<&Self> {
         self.item.as_deref()
     }
 
-    #[must_use]
     pub fn list_type(&self) -> Option<ListType> {
         self.list_type
     }
@@ -211,7 +209,6 @@ impl Schema {
         &self.list_map_keys
     }
 
-    #[must_use]
     pub fn map_type(&self) -> Option<MapType> {
         self.map_type
     }
@@ -231,7 +228,6 @@ impl Type {
     }
 
     /// As in a schema; empty if not specified.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Any => "",
@@ -372,6 +368,7 @@ impl<'a> Props<'a> {
             Some(Value::Object(map)) => name == "additionalItems" || !map.is_empty(),
             Some(_) => true,
         };
+
         let unsupported = [
             ("id", "id"),
             ("$schema", "schema"),

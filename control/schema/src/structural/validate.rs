@@ -17,7 +17,6 @@ use crate::status::FieldError;
 
 /// Validates `value` at the field `base`, which is empty for a whole object. `old` is its previous
 /// value.
-#[must_use]
 pub fn validate(
     value: &Value,
     schema: &Schema,
@@ -128,10 +127,12 @@ impl Validation<'_> {
         path: &Path<'_>,
         old: Option<Old<'_>>,
     ) -> Outcome {
+        // The counts of checks only rank the failing alternatives of `anyOf` and `oneOf`.
         let mut outcome = Outcome::default();
         let no_limits = Limits::default();
         let limits = schema.limits.as_deref().unwrap_or(&no_limits);
         let types = expected_types(schema);
+
         if value.is_null() {
             match schema.is_nullable || types.is_empty() {
                 true => outcome.checks += 1,
@@ -140,6 +141,7 @@ impl Validation<'_> {
             self.enumeration(value, limits, path, &mut outcome);
             return outcome;
         }
+
         if !types.is_empty() || !limits.format.is_empty() {
             match self.type_error(value, types, &limits.format, path) {
                 Some(error) => outcome.error(error),
@@ -147,8 +149,10 @@ impl Validation<'_> {
             }
             outcome.checks += 1;
         }
+
         outcome.merge(self.alternatives(value, limits, path, old));
         outcome.checks += 1;
+
         match value {
             Value::String(text) => self.text(text, limits, path, &mut outcome),
             Value::Number(number) => {
@@ -165,6 +169,7 @@ impl Validation<'_> {
             Value::Array(items) => self.items(items, schema, limits, path, old, &mut outcome),
             _ => {}
         }
+
         self.enumeration(value, limits, path, &mut outcome);
         outcome.checks += 1;
         if let Value::Object(map) = value {
@@ -192,11 +197,13 @@ impl Validation<'_> {
             Value::Number(number) if number.is_i64() => (Type::Integer, "int64"),
             Value::Number(_) => (Type::Number, "float64"),
         };
+
         let is_integral = type_ == Type::Number && value.as_f64().is_some_and(numbers::is_integral);
         let is_accepted = types.contains(&type_)
             || (is_integral && types.contains(&Type::Integer))
             || (type_ == Type::Integer && types.contains(&Type::Number));
         let is_text = matches!(type_, Type::String | Type::Array);
+
         if !format.is_empty() && !is_text && !is_accepted && format != value_format {
             return Some(self.wrong_type(path, format, value_format));
         }
@@ -247,6 +254,7 @@ impl Validation<'_> {
             }
         }
         outcome.checks += 1;
+
         if let Some(is_match) = formats::matches(&limits.format, text) {
             if !is_match {
                 outcome.error(self.wrong_type(path, &limits.format, text));
@@ -278,6 +286,7 @@ impl Validation<'_> {
                 outcome.merge(self.node(item, item_schema, &path.index(at), old));
             }
         }
+
         let count = i64::try_from(items.len()).unwrap_or(i64::MAX);
         if let Some(min) = limits.min_items
             && count < min
@@ -328,6 +337,7 @@ impl Validation<'_> {
                 max,
             ));
         }
+
         for (name, value) in map {
             let Some(field) = schema.field(name) else {
                 if schema.additional == Additional::Allowed(false) {
@@ -341,10 +351,13 @@ impl Validation<'_> {
                 }
                 continue;
             };
+
+            // `apiVersion` and `kind` are validated even if the update leaves them unchanged.
             let is_type = matches!(path, Path::Root)
                 && prune::is_type_or_metadata(name)
                 && name != "metadata";
-            let old = old.filter(|_| !is_type).and_then(|old| {
+            let old = if is_type { None } else { old };
+            let old = old.and_then(|old| {
                 Some(Old {
                     value: old.value.as_object()?.get(name)?,
                     schema: old.schema.field(name)?,
@@ -352,6 +365,7 @@ impl Validation<'_> {
             });
             outcome.merge(self.node(value, field, &path.field(name), old));
         }
+
         for name in limits
             .required
             .iter()
@@ -377,6 +391,7 @@ impl Validation<'_> {
             ..Outcome::default()
         };
         let quoted = || format!("{:?}", path.to_string());
+
         if !limits.any_of.is_empty() {
             let (valid, reported) = self.best(value, &limits.any_of, path, old, true);
             if valid == 0 {
@@ -387,6 +402,7 @@ impl Validation<'_> {
             }
             outcome.merge(reported);
         }
+
         if !limits.one_of.is_empty() {
             let (valid, reported) = self.best(value, &limits.one_of, path, old, false);
             let why = match valid {
@@ -405,6 +421,7 @@ impl Validation<'_> {
                 outcome.merge(reported);
             }
         }
+
         let mut valid = 0;
         for schema in &limits.all_of {
             let part = self.checks(value, schema, path, old);
@@ -418,6 +435,7 @@ impl Validation<'_> {
                 quoted()
             )));
         }
+
         if let Some(schema) = &limits.not
             && self.checks(value, schema, path, old).is_valid()
         {

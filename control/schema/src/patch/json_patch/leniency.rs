@@ -65,7 +65,8 @@ fn resolve(doc: &Value, path: &mut PointerBuf, grows: bool) {
         return;
     }
 
-    let (mut resolved, mut parent) = (PointerBuf::new(), Some(doc));
+    let mut resolved = PointerBuf::new();
+    let mut parent = Some(doc);
     let mut tokens = path.tokens().peekable();
     while let Some(mut token) = tokens.next() {
         if let Some(Value::Array(items)) = parent

@@ -26,7 +26,6 @@ pub enum Error {
 
 impl Error {
     /// The error of reading `key` from a map that lacks it.
-    #[must_use]
     pub fn no_such_key(key: &str) -> Self {
         Self::Failed(format!("no such key: {key}"))
     }
@@ -44,7 +43,6 @@ impl Default for Budget {
 }
 
 impl Budget {
-    #[must_use]
     pub fn new(cost_max: u64) -> Self {
         Self {
             left: cost_max,
@@ -53,7 +51,6 @@ impl Budget {
     }
 
     /// Whether no expression can run any more.
-    #[must_use]
     pub fn is_spent(&self) -> bool {
         self.left == 0
     }
@@ -66,7 +63,8 @@ impl Budget {
         let cost = cost as u64;
         match (self.left.checked_sub(cost), self.call.checked_sub(cost)) {
             (Some(left), Some(call)) => {
-                (self.left, self.call) = (left, call);
+                self.left = left;
+                self.call = call;
                 Ok(())
             }
             (left, _) => {

@@ -93,7 +93,8 @@ impl<'s> Check<'s> {
             Expr::Conditional(parts) => {
                 let [condition, then, otherwise] = parts.as_ref();
                 self.expect_bool(condition);
-                let (then, otherwise) = (self.node(then), self.node(otherwise));
+                let then = self.node(then);
+                let otherwise = self.node(otherwise);
                 if !is_assignable(&then, &otherwise) {
                     return self.report(
                         node.at,
@@ -207,6 +208,7 @@ impl<'s> Check<'s> {
             let args: Vec<Type<'s>> = args[1..].iter().map(|arg| self.node(arg)).collect();
             return self.overload(at, &function, false, &args);
         }
+
         let was_in_format = self.is_in_format;
         self.is_in_format |= function == "format";
         let types: Vec<Type<'s>> = args.iter().map(|arg| self.node(arg)).collect();
@@ -229,6 +231,7 @@ impl<'s> Check<'s> {
         else {
             return;
         };
+
         let is_valid = match function {
             "matches" => pattern::compile(text).is_ok(),
             "duration" => super::functions::parse_duration(text).is_some(),
@@ -253,6 +256,7 @@ impl<'s> Check<'s> {
                 format!("undeclared reference to '{function}' (in container '')"),
             );
         };
+
         let fits = |overload: &&Overload| {
             if is_method {
                 overload.is_method
@@ -280,6 +284,8 @@ impl<'s> Check<'s> {
                 format!("found no matching overload for '{function}' applied to '{signature}'"),
             );
         };
+
+        // A `dyn` argument may fit several overloads, whose results need not agree.
         results.fold(first, |common, next| {
             if is_same(&common, &next) {
                 common
@@ -310,6 +316,7 @@ impl<'s> Check<'s> {
                 (Type::Dyn, Type::Dyn)
             }
         };
+
         let before = self.variables.len();
         let is_map = matches!(target_type, Type::Map(_));
         match variables {
@@ -321,6 +328,7 @@ impl<'s> Check<'s> {
                 .extend([(first.clone(), key), (second.clone(), value)]),
             [] => {}
         }
+
         let result = self.macro_result(macro_, target_type, args);
         self.variables.truncate(before);
         result

@@ -158,10 +158,8 @@ impl<'a, 's> Estimator<'a, 's> {
                 let lookup = Estimate::costing(operand.cost)
                     .plus(self.node(index).cost)
                     .plus(1);
-                let (size, origin) = (
-                    operand.entries.map(|entry| entry.1),
-                    self.part(operand.origin, Shape::element),
-                );
+                let size = operand.entries.map(|entry| entry.1);
+                let origin = self.part(operand.origin, Shape::element);
                 if is_optional {
                     lookup
                 } else {
@@ -245,6 +243,7 @@ impl<'a, 's> Estimator<'a, 's> {
             .then(|| qualified(function, &args[0], is_variable))
             .flatten();
         let args = &args[usize::from(full_name.is_some())..];
+
         let argument = |node| calls::Argument {
             node,
             type_: self.type_of(node),
@@ -263,16 +262,19 @@ impl<'a, 's> Estimator<'a, 's> {
         names: &'a [String],
         args: &'a [Node],
     ) -> Estimate<'s> {
-        let (type_, range) = (self.type_of(target), self.node(target));
+        let type_ = self.type_of(target);
+        let range = self.node(target);
         let Some((last, conditions)) = args.split_last() else {
             return range;
         };
+
         let outer = self.variables.len();
         let variables = self.loop_variables(type_, range, names.len());
         let item_size = variables[0].size();
         self.variables
             .extend(names.iter().map(String::as_str).zip(variables));
-        let (condition, body) = (self.all(conditions).0, self.node(last));
+        let condition = self.all(conditions).0;
+        let body = self.node(last);
         self.variables.truncate(outer);
 
         // Each macro costs what the loop costs that it stands for.
@@ -288,6 +290,7 @@ impl<'a, 's> Estimator<'a, 's> {
                 .plus(new + 1)
                 .plus(each(step))
         };
+
         match macro_ {
             Macro::All => test(3, 1),
             Macro::Exists => test(4, 1),
@@ -333,6 +336,7 @@ impl<'a, 's> Estimator<'a, 's> {
             Type::Map(entry) => (&entry.0, &entry.1),
             _ => (&Type::Dyn, &Type::Dyn),
         };
+
         let key = variable(
             self.part(range.origin, Shape::key),
             key,

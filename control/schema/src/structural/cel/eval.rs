@@ -86,6 +86,7 @@ impl<'v> Run<'_, 'v> {
         {
             return Ok(value.clone());
         }
+
         let type_ = TYPE_NAMES.into_iter().find(|type_| *type_ == name);
         type_
             .map(Value::Type)
@@ -104,6 +105,7 @@ impl<'v> Run<'_, 'v> {
         } else {
             args
         };
+
         let args = args
             .iter()
             .map(|arg| self.node(arg))
@@ -177,6 +179,7 @@ impl<'v> Run<'_, 'v> {
                 result
             });
         }
+
         let items = entries(&target, names.len())?;
         match macro_ {
             Macro::All => self.quantified(items, names, &args[0], false),
@@ -234,7 +237,9 @@ impl<'v> Run<'_, 'v> {
             [condition, result, ..] => (Some(condition), result),
             [] => return Err(no_overload()),
         };
-        let (mut list, mut map) = (Vec::new(), BTreeMap::new());
+
+        let mut list = Vec::new();
+        let mut map = BTreeMap::new();
         for item in items {
             let item = item?;
             if let Some(condition) = condition
@@ -242,6 +247,7 @@ impl<'v> Run<'_, 'v> {
             {
                 continue;
             }
+
             let value = self.with(names, item.clone(), result)?;
             match (macro_, value) {
                 (Macro::Filter, Value::Bool(true)) => list.extend(item),
@@ -257,6 +263,7 @@ impl<'v> Run<'_, 'v> {
                 (_, value) => list.push(value),
             }
         }
+
         match macro_ {
             Macro::TransformMap | Macro::TransformMapEntry => {
                 Ok(Value::Map(Map::Owned(Rc::new(map))))
@@ -324,6 +331,7 @@ fn entries<'v>(
         Value::Map(map) => (List::Owned(map.keys().into()), Some(map.clone())),
         _ => return Err(no_overload()),
     };
+
     Ok((0..list.len()).map(move |at| {
         let item = list.get(at).ok_or_else(no_overload)??;
         Ok(match &map {

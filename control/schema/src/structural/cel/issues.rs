@@ -49,6 +49,7 @@ impl fmt::Display for CompileError {
                 .chars()
                 .count();
             let shown = self.text.split('\n').nth(line).unwrap_or_default();
+
             let separator = if index == 0 { "" } else { "\n" };
             write!(
                 f,
@@ -60,6 +61,7 @@ impl fmt::Display for CompileError {
                 write!(f, "\n | {shown}\n | {}^", ".".repeat(column))?;
             }
         }
+
         match self.issues.len().saturating_sub(limits::CEL_ISSUES_MAX) {
             0 => Ok(()),
             more => write!(f, "\n{more} more errors were truncated"),

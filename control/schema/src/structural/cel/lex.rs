@@ -28,7 +28,8 @@ pub(super) fn tokens(text: &str) -> Result<Vec<(usize, Token, String)>, Issue> {
     let mut tokens = Vec::new();
     loop {
         lexer.skip_space();
-        let (at, before) = (lexer.at, lexer.rest);
+        let at = lexer.at;
+        let before = lexer.rest;
         let token = lexer.token()?;
         let is_end = token == Token::End;
         let shown = &before[..before.len() - lexer.rest.len()];
@@ -78,6 +79,8 @@ impl<'t> Lexer<'t> {
         if first.is_ascii_digit() || is_fraction {
             return self.number();
         }
+
+        // `r` marks a raw string, and `b` bytes.
         let prefix = self
             .rest
             .bytes()
@@ -87,6 +90,7 @@ impl<'t> Lexer<'t> {
         if self.rest[prefix..].starts_with(['"', '\'']) {
             return self.text(prefix);
         }
+
         if first == '`' {
             let end = self.rest[1..]
                 .find('`')
@@ -100,6 +104,7 @@ impl<'t> Lexer<'t> {
                 .unwrap_or(self.rest.len());
             return Ok(Token::Name(self.skip(end).to_owned()));
         }
+
         match SYMBOLS
             .iter()
             .find(|symbol| self.rest.starts_with(**symbol))
@@ -124,6 +129,7 @@ impl<'t> Lexer<'t> {
             Some(_) => (16, 2, digits(2, |c| c.is_ascii_hexdigit())),
             None => (10, 0, digits(0, |c| c.is_ascii_digit())),
         };
+
         let mut float_end = end;
         if radix == 10 {
             if text[end..].starts_with('.')
@@ -139,6 +145,7 @@ impl<'t> Lexer<'t> {
                 }
             }
         }
+
         let at = self.at;
         if float_end > end {
             let number = self.skip(float_end).parse();
@@ -146,6 +153,7 @@ impl<'t> Lexer<'t> {
                 .map(Token::Double)
                 .map_err(|_| Issue::new(at, "invalid double literal".to_owned()));
         }
+
         let magnitude = u64::from_str_radix(&text[start..end], radix);
         self.skip(end);
         if self.rest.starts_with(['u', 'U']) {
@@ -164,7 +172,8 @@ impl<'t> Lexer<'t> {
     /// A string or bytes, `prefix` letters before the quote.
     fn text(&mut self, prefix: usize) -> Result<Token, Issue> {
         let letters = self.rest[..prefix].to_ascii_lowercase();
-        let (is_raw, is_bytes) = (letters.contains('r'), letters.contains('b'));
+        let is_raw = letters.contains('r');
+        let is_bytes = letters.contains('b');
         let quoted = &self.rest[prefix..];
         let one = &quoted[..1];
         let quote = if quoted.starts_with(&one.repeat(3)) {
@@ -172,6 +181,7 @@ impl<'t> Lexer<'t> {
         } else {
             one.to_owned()
         };
+
         let mut escaped = Vec::new();
         let mut rest = &quoted[quote.len()..];
         loop {
@@ -186,6 +196,7 @@ impl<'t> Lexer<'t> {
                         .map_err(|_| Issue::new(at, "invalid string literal".to_owned())),
                 };
             }
+
             let Some(c) = rest
                 .chars()
                 .next()
@@ -198,6 +209,7 @@ impl<'t> Lexer<'t> {
                 escaped.extend(c.encode_utf8(&mut [0; 4]).bytes());
                 continue;
             }
+
             let (bytes, length) = escape(rest, is_bytes).ok_or_else(|| {
                 Issue::new(
                     self.at,
@@ -229,6 +241,7 @@ fn escape(text: &str, is_bytes: bool) -> Option<(Vec<u8>, usize)> {
         '0'..='3' => (0, 3, 8),
         _ => return None,
     };
+
     let code = u32::from_str_radix(text.get(start..start + length)?, radix).ok()?;
     let bytes = if is_bytes {
         vec![u8::try_from(code).ok()?]

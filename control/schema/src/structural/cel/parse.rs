@@ -19,6 +19,7 @@ pub(super) fn parse(text: &str) -> Result<Node, Issue> {
             ),
         ));
     }
+
     let mut parser = Parser {
         tokens: tokens(text)?,
         next: 0,
@@ -126,6 +127,7 @@ impl Parser {
             condition
         };
         self.depth = depth - 1;
+
         // A chain deepens its first operand after that has been parsed, so the count above does not
         // bound the tree.
         if node.height > limits::CEL_TREE_HEIGHT_MAX {
@@ -152,6 +154,7 @@ impl Parser {
         if !self.take(operator) {
             return Ok(first);
         }
+
         let mut operands = vec![first, operand(self)?];
         while self.take(operator) {
             operands.push(operand(self)?);
@@ -178,6 +181,7 @@ impl Parser {
                 self.depth = depth;
                 return Ok(left);
             };
+
             self.deepen()?;
             let right = self.binary(level + 1)?;
             let function = if *operator == "in" {
@@ -204,6 +208,8 @@ impl Parser {
             _ => return self.member(),
         };
         self.advance();
+
+        // The sign belongs to a number's literal, or `i64::MIN` could not be written.
         let literal = match (function, self.peek()) {
             ("-_", Token::Int(number)) => Some(Literal::Int(-number)),
             ("-_", Token::IntMin) => Some(Literal::Int(i64::MIN)),
@@ -214,6 +220,7 @@ impl Parser {
             self.advance();
             return self.suffixes(Node::new(at, Expr::Literal(literal)));
         }
+
         self.deepen()?;
         let operand = self.unary()?;
         self.depth -= 1;
@@ -369,6 +376,7 @@ impl Parser {
                 )));
             }
         };
+
         self.advance();
         Ok(Node::new(at, Expr::Literal(literal)))
     }
@@ -378,6 +386,7 @@ impl Parser {
         if !self.take("(") {
             return Ok(Node::new(at, Expr::Name(name)));
         }
+
         let args = self.arguments(")")?;
         if name == "has" && args.len() == 1 {
             return match args.into_iter().next() {
@@ -442,6 +451,7 @@ fn method(target: Node, function: String, mut args: Vec<Node>, at: usize) -> Par
             },
         ));
     };
+
     let rest = args.split_off(variables);
     let variables = args.into_iter().map(|arg| match arg.expr {
         Expr::Name(name) => Ok(name),

@@ -47,11 +47,11 @@ impl<'s> Type<'s> {
     pub const AUTHORIZER: Self = Self::Kubernetes("authorizer");
 
     /// The type of a value; `None` if expressions cannot use it, because it is not specified.
-    #[must_use]
     pub fn of(schema: &'s Schema, is_resource: bool) -> Option<Self> {
         if schema.is_int_or_string {
             return Some(Self::Dyn);
         }
+
         let format = schema.limits.as_ref().map_or("", |limits| &*limits.format);
         Some(match (schema.type_, format) {
             (SchemaType::Any, _) => return None,
@@ -164,6 +164,7 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new
             .or_default()
             .push(overload);
     }
+
     let ordered = ["bool", "string", "bytes", "timestamp", "duration"].map(|type_| (type_, type_));
     let numbers = ["int", "uint", "double"];
     let mixed = numbers
@@ -181,6 +182,7 @@ static FUNCTIONS: LazyLock<HashMap<&'static str, Vec<Overload>>> = LazyLock::new
             functions.entry(name).or_default().push(overload);
         }
     }
+
     for name in super::functions::FORMATS {
         let overload = Overload {
             parameters: vec![],
@@ -212,6 +214,7 @@ fn declared(text: &'static str) -> Type<'static> {
     if let Some((key, value)) = inner("map(").and_then(|entry| entry.split_once(',')) {
         return Type::map(declared(key), declared(value));
     }
+
     match text {
         "dyn" => Type::Dyn,
         "bool" => Type::Bool,

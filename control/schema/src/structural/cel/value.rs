@@ -237,6 +237,7 @@ impl<'v> Value<'v> {
             _ => 1,
         };
         *left = left.saturating_sub(own + 1);
+
         match self {
             Self::List(List::Json(items, _)) => {
                 items.iter().for_each(|item| measure_json(item, left))
@@ -401,6 +402,7 @@ pub(super) fn unescaped(name: &str) -> Cow<'_, str> {
         "void",
         "while",
     ];
+
     if !name.contains("__") {
         return Cow::Borrowed(name);
     }
@@ -410,6 +412,7 @@ pub(super) fn unescaped(name: &str) -> Cow<'_, str> {
     if let Some(inner) = inner.filter(|inner| RESERVED.contains(inner)) {
         return Cow::Owned(inner.to_owned());
     }
+
     let mut found = String::new();
     let mut rest = name;
     while let Some((before, after)) = rest.split_once("__") {

@@ -21,6 +21,7 @@ pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
         &["None", "Webhook"],
         errors,
     );
+
     let client = &conversion["webhook"]["clientConfig"];
     let reviews = &conversion["webhook"]["conversionReviewVersions"];
     if conversion["strategy"] == "Webhook" {
@@ -28,6 +29,7 @@ pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
         check_review_versions(reviews, errors);
         return;
     }
+
     let why = "should not be set when strategy is not set to Webhook";
     if !client.is_null() {
         errors.push(FieldError::forbidden(CLIENT, why));
@@ -48,6 +50,7 @@ fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
         ));
         return;
     }
+
     match (client["url"].as_str(), client["service"].is_object()) {
         (Some(url), false) => check_url(url, &format!("{CLIENT}.url"), errors),
         (None, true) => check_service(&client["service"], &format!("{CLIENT}.service"), errors),
@@ -70,6 +73,7 @@ fn check_url(url: &str, field: &str, errors: &mut Vec<FieldError>) {
             format!("'https' is the only allowed URL scheme{form}"),
         );
     }
+
     let (rest, fragment) = rest.split_once('#').unwrap_or((rest, ""));
     let (rest, query) = rest.split_once('?').unwrap_or((rest, ""));
     let authority = if scheme.is_empty() {
@@ -98,6 +102,7 @@ fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::required(format!("{field}.{name}"), ""));
         }
     }
+
     let port = &service["port"];
     if !port.is_null()
         && !port
@@ -107,6 +112,7 @@ fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
         let why = "port is not valid: must be between 1 and 65535, inclusive";
         errors.push(errors::invalid(format!("{field}.port"), port, why));
     }
+
     let path = text(&service["path"]);
     let mut refuse =
         |why: String| errors.push(errors::invalid(format!("{field}.path"), &path.into(), &why));
@@ -116,6 +122,7 @@ fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
     if !path.starts_with('/') {
         refuse("must start with a '/'".to_owned());
     }
+
     // Like upstream, takes the first character for a slash.
     let mut segments = path.chars();
     segments.next();
@@ -141,6 +148,7 @@ fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required(field, ""));
         return;
     }
+
     let mut seen = HashSet::new();
     for (at, name) in names.iter().enumerate() {
         if !seen.insert(name) {
@@ -153,6 +161,7 @@ fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
             errors.push(errors::invalid(format!("{field}[{at}]"), name, &why));
         }
     }
+
     if !names
         .iter()
         .any(|name| matches!(text(name), "v1" | "v1beta1"))

@@ -36,6 +36,7 @@ fn check_node(
         }
         errors.extend(invalid);
     }
+
     if let Some(item) = schema.item() {
         check_node(
             item,
@@ -45,13 +46,14 @@ fn check_node(
             errors,
         );
     }
+
     let properties = path.field("properties");
     for (name, property) in schema.properties() {
         let way = match in_metadata {
+            _ if property.is_embedded_resource => None,
             Some(way) => Some([way, &[name]].concat()),
             None => (is_resource && is_type_or_metadata(name)).then(|| vec![name]),
         };
-        let way = way.filter(|_| !property.is_embedded_resource);
         let path = properties.key(name);
         check_node(
             property,

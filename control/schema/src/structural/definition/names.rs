@@ -68,6 +68,7 @@ pub(super) fn check(names: &Value, path: &str, errors: &mut Vec<FieldError>) {
             errors.push(errors::invalid(format!("{path}.{field}"), value, &why));
         }
     };
+
     for name in ["plural", "singular", "kind", "listKind"] {
         if !text(&names[name]).is_empty() {
             check(
@@ -83,6 +84,7 @@ pub(super) fn check(names: &Value, path: &str, errors: &mut Vec<FieldError>) {
             .enumerate()
             .for_each(|(at, value)| check(format!("{name}[{at}]"), value, false));
     }
+
     if !text(&names["kind"]).is_empty() && names["kind"] == names["listKind"] {
         let why = "kind and listKind may not be the same";
         errors.push(errors::invalid(

@@ -23,12 +23,13 @@ pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldErro
     walk.node(
         schema,
         path,
-        Place {
+        Context {
             is_resource: true,
             uncorrelated: None,
             occurrences: Some(1),
         },
     );
+
     let mut costs = walk.costs;
     let total = costs
         .iter()
@@ -37,6 +38,7 @@ pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldErro
     let Some(why) = over_budget(what, total, CEL_ESTIMATED_SCHEMA_COST_MAX) else {
         return;
     };
+
     costs.retain(|(_, cost)| *cost >= CEL_ESTIMATED_SCHEMA_COST_MAX / 100);
     costs.sort_by_key(|(_, cost)| Reverse(*cost));
     let blame =
@@ -51,7 +53,7 @@ pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldErro
 }
 
 #[derive(Clone, Copy)]
-struct Place<'p> {
+struct Context<'p> {
     is_resource: bool,
     /// The list around the node whose items have no previous values.
     uncorrelated: Option<&'p Path<'p>>,
@@ -67,35 +69,37 @@ struct Walk<'e> {
 }
 
 impl Walk<'_> {
-    fn node<'p>(&mut self, schema: &Schema, path: &'p Path<'p>, place: Place<'p>) {
+    fn node<'p>(&mut self, schema: &Schema, path: &'p Path<'p>, context: Context<'p>) {
         let rules = path.field("x-kubernetes-validations");
         for (at, rule) in schema.rules.iter().enumerate() {
-            let (compiled, path) = (
-                CompiledRule::new(rule, schema, place.is_resource),
-                rules.index(at),
-            );
-            let occurrences = place.occurrences.unwrap_or_else(|| occurrences_max(schema));
+            let compiled = CompiledRule::new(rule, schema, context.is_resource);
+            let path = rules.index(at);
+            let occurrences = context
+                .occurrences
+                .unwrap_or_else(|| occurrences_max(schema));
             self.charge(&path, "rule", compiled.cost.saturating_mul(occurrences));
             self.charge(&path, "messageExpression", compiled.message_cost);
-            check_rule(rule, &compiled, &path, place.uncorrelated, self.errors);
+            check_rule(rule, &compiled, &path, context.uncorrelated, self.errors);
         }
-        let occurrences = place
+
+        let occurrences = context
             .occurrences
             .zip(elements_max(schema))
             .map(|(outer, inner)| outer.saturating_mul(inner));
-        let inside = |part: &Schema| Place {
+        let inside = |part: &Schema| Context {
             is_resource: part.is_embedded_resource,
             occurrences,
-            ..place
+            ..context
         };
+
         if let Some(item) = schema.item() {
-            let uncorrelated = place
+            let uncorrelated = context
                 .uncorrelated
                 .or((schema.list_type() != Some(ListType::Map)).then_some(path));
             self.node(
                 item,
                 &path.field("items"),
-                Place {
+                Context {
                     uncorrelated,
                     ..inside(item)
                 },
@@ -162,6 +166,7 @@ fn check_rule(
             ));
         }
     }
+
     if compiled.reads_old_self {
         if let Some(list) = uncorrelated {
             let why = format!(

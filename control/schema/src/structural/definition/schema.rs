@@ -19,6 +19,7 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
     let before = errors.len();
     let root = Path::Root;
     let path = root.field(path);
+
     if has_status {
         check_root(props, &path, errors);
     }
@@ -28,6 +29,7 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
             "nullable cannot be true at the root",
         ));
     }
+
     let parsed = Schema::parse(schema);
     if parsed.is_ok() {
         let structural = structure::check(props, &path);
@@ -37,15 +39,18 @@ pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut V
             defaults::check(schema, &path, errors);
         }
     }
+
     check_node(
         props,
         &path,
-        Place {
+        Context {
             is_root: true,
-            ..Place::default()
+            ..Context::default()
         },
         errors,
     );
+
+    // Rules are compiled only against a schema without other errors.
     if errors.len() == before {
         match &parsed {
             Ok(schema) => rules::check(schema, &path, errors),
@@ -65,6 +70,7 @@ fn check_root(props: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
         errors.push(errors::invalid(&path.field("type"), &type_.into(), why));
         return;
     }
+
     let is_allowed = |(name, value): (&String, &Value)| {
         let extension = name.strip_prefix("x-kubernetes-");
         let go_name = extension.map_or_else(
@@ -101,18 +107,24 @@ fn go_extension(name: &str) -> String {
 
 /// Where in the schema a node is, as far as rules depend on it.
 #[derive(Clone, Copy, Debug, Default)]
-struct Place<'p> {
+struct Context<'p> {
     is_root: bool,
     is_inside_metadata: bool,
     /// Why it may have no default.
     no_default: Option<&'p str>,
 }
 
-fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut Vec<FieldError>) {
-    check_supported(schema, path, place, errors);
-    let inner = Place {
+fn check_node(
+    schema: Props<'_>,
+    path: &Path<'_>,
+    context: Context<'_>,
+    errors: &mut Vec<FieldError>,
+) {
+    check_supported(schema, path, context, errors);
+
+    let inner = Context {
         is_root: false,
-        ..place
+        ..context
     };
     if let Some(additional) = schema.get("additionalProperties") {
         let field = path.field("additionalProperties");
@@ -123,16 +135,16 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
             ));
         }
         let why = "inside additionalProperties applying to object metadata";
-        let no_default = if place.is_inside_metadata {
+        let no_default = if context.is_inside_metadata {
             Some(why)
         } else {
-            place.no_default
+            context.no_default
         };
         if let Some(schema) = schema.nested("additionalProperties") {
             check_node(
                 schema,
                 &field,
-                Place {
+                Context {
                     no_default,
                     ..inner
                 },
@@ -140,20 +152,22 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
             );
         }
     }
+
     let properties = path.field("properties");
     for (name, property) in schema.nested_by_name("properties") {
         let is_metadata = is_type_or_metadata(name)
-            && (place.is_root || schema.flag("x-kubernetes-embedded-resource"));
+            && (context.is_root || schema.flag("x-kubernetes-embedded-resource"));
         let why = format!("in top-level {name}");
-        let mut inner = Place {
+        let mut inner = Context {
             is_inside_metadata: inner.is_inside_metadata || is_metadata,
             ..inner
         };
-        if is_metadata && place.is_root {
+        if is_metadata && context.is_root {
             inner.no_default = Some(&why);
         }
         check_node(property, &properties.key(name), inner, errors);
     }
+
     if let Some(not) = schema.nested("not") {
         check_node(not, &path.field("not"), inner, errors);
     }
@@ -168,6 +182,7 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
     if let Some(items) = schema.nested("items") {
         check_node(items, &path.field("items"), inner, errors);
     }
+
     if schema.get("x-kubernetes-preserve-unknown-fields") == Some(&Value::Bool(false)) {
         let field = path.field("x-kubernetes-preserve-unknown-fields");
         errors.push(errors::invalid(
@@ -176,6 +191,7 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
             "must be true or undefined",
         ));
     }
+
     check_map_type(schema, path, errors);
     check_list_type(schema, path, errors);
     check_map_list(schema, path, errors);
@@ -185,7 +201,7 @@ fn check_node(schema: Props<'_>, path: &Path<'_>, place: Place<'_>, errors: &mut
 fn check_supported(
     schema: Props<'_>,
     path: &Path<'_>,
-    place: Place<'_>,
+    context: Context<'_>,
     errors: &mut Vec<FieldError>,
 ) {
     let types = ["array", "boolean", "integer", "number", "object", "string"];
@@ -197,7 +213,7 @@ fn check_supported(
             &types.map(Value::from),
         ));
     }
-    if let Some(why) = place.no_default
+    if let Some(why) = context.no_default
         && schema.get("default").is_some()
     {
         errors.push(FieldError::forbidden(
@@ -205,6 +221,7 @@ fn check_supported(
             &format!("must not be set {why}"),
         ));
     }
+
     for name in [
         "id",
         "additionalItems",
@@ -222,6 +239,7 @@ fn check_supported(
             ));
         }
     }
+
     if type_ == "null" {
         let why = "type cannot be set to null, use nullable as an alternative";
         errors.push(FieldError::forbidden(&path.field("type"), why));
@@ -230,7 +248,7 @@ fn check_supported(
         let why = "items must be a schema object and not an array";
         errors.push(FieldError::forbidden(&path.field("items"), why));
     }
-    if place.is_inside_metadata && schema.flag("x-kubernetes-embedded-resource") {
+    if context.is_inside_metadata && schema.flag("x-kubernetes-embedded-resource") {
         let field = path.field("x-kubernetes-embedded-resource");
         errors.push(FieldError::forbidden(
             &field,
@@ -286,6 +304,7 @@ fn check_list_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErr
         }
         return;
     };
+
     check_type(schema, "array", "x-kubernetes-list-type", path, errors);
     if schema.text("type") == "array"
         && list_type == "set"
@@ -308,6 +327,7 @@ fn check_list_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErr
             ));
         }
     }
+
     if !matches!(list_type, "atomic" | "set" | "map") {
         errors.push(errors::unsupported(
             &field,
@@ -342,6 +362,7 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
         let why = "must not be empty if x-kubernetes-list-type is map";
         errors.push(FieldError::required(&keys_field, why));
     }
+
     let items = path.field("items");
     let Some(item) = schema.nested("items") else {
         let why = "must have a schema if x-kubernetes-list-type is map";
@@ -357,14 +378,13 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
         ));
         return;
     }
+
     let shown = schema
         .get("x-kubernetes-list-map-keys")
         .unwrap_or(&Value::Null);
     let properties = items.field("properties");
-    let (mut seen, required) = (
-        HashSet::new(),
-        HashSet::<&Value>::from_iter(item.list("required")),
-    );
+    let mut seen = HashSet::new();
+    let required = HashSet::<&Value>::from_iter(item.list("required"));
     for key in keys {
         if !seen.insert(key) {
             errors.push(errors::invalid(
@@ -384,6 +404,7 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
             ));
             continue;
         };
+
         let field = properties.key(name);
         if matches!(property.text("type"), "array" | "object") {
             let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
@@ -417,6 +438,7 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
     let parsed = has_field_paths
         .then(|| Schema::parse(&Value::Object(schema.0.clone())).ok())
         .flatten();
+
     for (at, rule) in schema
         .list("x-kubernetes-validations")
         .iter()
@@ -454,6 +476,7 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
             let why = "messageExpression must be non-empty if specified";
             errors.push(FieldError::required(&path.field("messageExpression"), why));
         }
+
         let reasons = [
             "FieldValueDuplicate",
             "FieldValueForbidden",
@@ -470,6 +493,7 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
                 &reasons.map(Value::from),
             ));
         }
+
         let field_path = rule.text("fieldPath");
         let mut refuse = |why: &str| {
             errors.push(errors::invalid(

@@ -39,6 +39,7 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
     for (name, property) in schema.nested_by_name("properties") {
         check_node(property, Level::Field, &properties.key(name), errors);
     }
+
     let is_embedded = schema.flag("x-kubernetes-embedded-resource");
     if schema.get("additionalProperties").is_some() {
         let path = path.field("additionalProperties");
@@ -55,6 +56,7 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
             ));
         }
     }
+
     if schema.flag("x-kubernetes-int-or-string") {
         for name in [
             "x-kubernetes-preserve-unknown-fields",
@@ -66,6 +68,7 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
             }
         }
     }
+
     let all_of = schema
         .list("allOf")
         .first()
@@ -77,6 +80,7 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
     };
     check_values(schema, skips, path, errors);
     check_type(schema, level, path, errors);
+
     if level == Level::Root || is_embedded {
         for name in ["kind", "apiVersion"] {
             if let Some((_, property)) = schema
@@ -94,6 +98,7 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
             }
         }
     }
+
     check_metadata(schema, level, path, errors);
     let has_properties = schema.nested_by_name("properties").next().is_some();
     if is_embedded && !schema.flag("x-kubernetes-preserve-unknown-fields") && !has_properties {
@@ -126,6 +131,7 @@ fn check_type(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
             &format!("must not be empty {place}"),
         ));
     }
+
     if level == Level::Root && !matches!(type_, "" | "object") {
         errors.push(errors::invalid(
             &field,
@@ -143,6 +149,7 @@ fn check_metadata(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut
     else {
         return;
     };
+
     let properties = path.field("properties");
     let field = properties.key("metadata");
     let type_ = metadata.text("type");
@@ -154,6 +161,7 @@ fn check_metadata(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut
             "must be object",
         ));
     }
+
     let is_allowed = |(name, value): (&String, &Value)| match name.as_str() {
         "type" | "default" => true,
         "properties" => metadata
@@ -203,6 +211,7 @@ fn check_values(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
     if let Some(not) = schema.nested("not") {
         check_nested(not, Skips::default(), &path.field("not"), errors);
     }
+
     let pattern = schema.text("pattern");
     if !pattern.is_empty()
         && let Err(error) = pattern::compile(pattern)
@@ -231,6 +240,7 @@ fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
             ));
         }
     }
+
     let is_set = |name: &str| match schema.get(name) {
         None | Some(Value::Bool(false)) => false,
         Some(Value::String(text)) => !text.is_empty(),
@@ -303,6 +313,7 @@ fn check_completeness(
         ));
         return;
     };
+
     check_alternatives(nested, schema, path, nested_path, errors);
     if let Some(items) = nested.nested("items") {
         let nested_path = nested_path.field("items");
@@ -314,6 +325,7 @@ fn check_completeness(
             errors,
         );
     }
+
     let (properties, nested_properties) =
         (path.field("properties"), nested_path.field("properties"));
     for (name, property) in nested.nested_by_name("properties") {

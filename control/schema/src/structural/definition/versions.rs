@@ -19,6 +19,7 @@ pub(super) fn check(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldErr
     for (path, subresources, _) in parts(versions, "subresources", "subresources") {
         check_scale(&subresources["scale"], &format!("{path}.scale"), errors);
     }
+
     for (path, columns, _) in parts(
         versions,
         "additionalPrinterColumns",
@@ -50,6 +51,7 @@ fn parts<'v>(
             (!first[name].is_null()).then(|| (format!("spec.{shared_name}"), &first[name], first));
         return shared.into_iter().collect();
     }
+
     let part = |(at, version): (usize, &'v Value)| {
         (!version[name].is_null()).then(|| {
             (
@@ -80,6 +82,7 @@ fn check_names(versions: &[Value], errors: &mut Vec<FieldError>) {
             ));
         }
     }
+
     let names: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
     if names.len() < versions.len() {
         errors.push(errors::invalid_without_value(
@@ -126,6 +129,7 @@ fn check_schemas(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>
             ));
         }
     }
+
     let has_status = |version: &Value| version["subresources"]["status"].is_object();
     for (path, part, version) in parts(versions, "schema", "validation") {
         // Checking a large schema takes long, and most updates do not change it.
@@ -200,6 +204,7 @@ fn check_column(column: &Value, path: &str, errors: &mut Vec<FieldError>) {
     if text(&column["name"]).is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     }
+
     let why = format!("must be one of {}", types.join(","));
     match text(&column["type"]) {
         "" => errors.push(FieldError::required(format!("{path}.type"), &why)),
@@ -219,6 +224,7 @@ fn check_column(column: &Value, path: &str, errors: &mut Vec<FieldError>) {
             &why,
         ));
     }
+
     match text(&column["jsonPath"]) {
         "" => errors.push(FieldError::required(format!("{path}.JSONPath"), "")),
         json_path if json_path.starts_with('.') => {}
@@ -258,6 +264,7 @@ fn check_selectable_fields(
                 continue;
             }
         };
+
         if found == "metadata" || found.starts_with("metadata.") {
             errors.push(errors::invalid(
                 &field,
@@ -278,6 +285,7 @@ fn check_selectable_fields(
             false => unique.push(found),
         }
     }
+
     if unique.len() > limits::SELECTABLE_FIELDS_MAX {
         errors.push(errors::too_many(
             path,

@@ -9,7 +9,6 @@ use crate::structural::formats;
 use crate::structural::schema::Props;
 
 /// `Warning` headers for a definition. Those that `old` already caused are not repeated.
-#[must_use]
 pub fn definition_warnings(definition: &Value, old: Option<&Value>) -> Vec<String> {
     let before: HashSet<String> = old.into_iter().flat_map(warnings).collect();
     let mut warnings = warnings(definition);
@@ -40,6 +39,7 @@ fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
     if !format.is_empty() && !is_known {
         warnings.push(format!("unrecognized format {format:?}"));
     }
+
     if let Some(item) = schema.nested("items") {
         let type_ = item.text("type");
         if schema.text("x-kubernetes-list-type") == "set" && matches!(type_, "object" | "array") {
@@ -50,6 +50,7 @@ fn walk(schema: Props<'_>, warnings: &mut Vec<String>) {
         }
         walk(item, warnings);
     }
+
     schema
         .nested_by_name("properties")
         .for_each(|(_, property)| walk(property, warnings));

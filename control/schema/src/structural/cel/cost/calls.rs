@@ -53,6 +53,7 @@ fn of_operator<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estimate
         true => Some(scan(size)),
         false => args.iter().all(Argument::is_dyn).then(|| scan(size).max(1)),
     };
+
     Some(match (function, args) {
         ("_+_", [a, b]) => {
             let size = a.size().saturating_add(b.size());
@@ -100,6 +101,7 @@ fn of_text<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estimate<'s>
     let search = |pattern: &Argument<'_, 's>| {
         scan(size.saturating_add(1)).saturating_mul(scale(pattern.size(), 0.25))
     };
+
     Some(match (function, rest) {
         ("format", _) => Estimate::costing(scan(size)),
         ("startsWith" | "endsWith", [part]) => Estimate::costing(scan(part.size())),
@@ -151,6 +153,7 @@ fn of_list<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estimate<'s>
     let pairs = |other: &Argument<'_, 's>, factor| {
         scale(size.saturating_mul(other.size()), factor).saturating_add(1)
     };
+
     Some(match (function, rest) {
         ("isSorted" | "sum" | "min" | "max" | "indexOf" | "lastIndexOf" | "includes", _) => {
             Estimate::costing(match item {
@@ -207,6 +210,7 @@ fn of_kubernetes<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estima
             scan(arg.size())
         }
     };
+
     Some(match (function, args) {
         ("url", [text]) => Estimate::sized(parse(text), text.size()),
         ("ip", [cidr]) if matches!(cidr.type_, Type::Kubernetes(_)) => Estimate::costing(1),

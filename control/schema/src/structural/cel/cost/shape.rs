@@ -24,7 +24,6 @@ pub struct Sizes {
 
 impl Sizes {
     /// The schema's parts must already have theirs.
-    #[must_use]
     pub fn of(schema: &Schema) -> Self {
         let choices = schema.limits.iter().flat_map(|limits| &limits.enumeration);
         let choice_max = choices
@@ -106,6 +105,7 @@ impl<'s> Shape<'s> {
             Self::Metadata(_) => return 0,
             Self::Text(size) => return size,
         };
+
         let limits = schema.limits.as_deref();
         if let Some(item) = schema.item() {
             let declared = limits.and_then(|limits| count(limits.max_items));
@@ -126,7 +126,6 @@ impl<'s> Shape<'s> {
 }
 
 /// How often a value of this schema fits into a request.
-#[must_use]
 pub fn occurrences_max(schema: &Schema) -> u64 {
     REQUEST_SIZE_MAX / (u64::from(schema.sizes.json_min) + 1)
 }

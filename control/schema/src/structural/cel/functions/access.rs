@@ -94,6 +94,7 @@ fn access_call<'v>(
     let mut access = access.clone();
     let text = text.to_owned();
     let question = &mut access.question;
+
     match (function, rest) {
         ("serviceAccount", [Value::String(name)]) => {
             question.service_account = Some((text, name.to_string()))

@@ -21,6 +21,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             value.type_name()
         ))
     };
+
     let converted = match (function, value) {
         ("dyn", _)
         | ("bool", Value::Bool(_))

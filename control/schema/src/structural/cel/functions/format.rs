@@ -19,6 +19,7 @@ pub(super) fn format<'v>(
             rest = after;
             continue;
         }
+
         let digits = after
             .strip_prefix('.')
             .map(|after| after.bytes().take_while(u8::is_ascii_digit).count());
@@ -30,6 +31,7 @@ pub(super) fn format<'v>(
         let Some(value) = values.next() else {
             return Err(failed("there are fewer arguments than clauses"));
         };
+
         budget.charge_text(value.size() + precision.unwrap_or(6))?;
         if precision.is_some_and(|precision| precision > 1000) {
             return Err(failed("precision is too large"));
@@ -37,6 +39,7 @@ pub(super) fn format<'v>(
         out.push_str(&clause_text(verb, value, precision.unwrap_or(6))?);
         rest = &clause[verb.len_utf8()..];
     }
+
     out.push_str(rest);
     Ok(out.into())
 }

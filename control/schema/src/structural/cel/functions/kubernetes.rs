@@ -88,6 +88,7 @@ fn quantity<'v>(function: &str, a: i128, rest: &[Value<'v>]) -> Called<'v> {
         [Value::Int(other)] if matches!(function, "add" | "sub") => Some(i128::from(*other) * NANO),
         _ => None,
     };
+
     Some(Ok(match (function, other) {
         ("sign", None) => Value::Int(a.signum() as i64),
         ("isInteger", None) => Value::Bool(integer.is_some()),
@@ -115,6 +116,7 @@ fn violation(format: &str, text: &str) -> Option<String> {
     let name = format.strip_prefix("format.").unwrap_or(format);
     let known =
         |shown: &str| (formats::matches(name, text) == Some(false)).then(|| shown.to_owned());
+
     match name {
         "dns1123Label" => names::dns1123_label(text),
         "dns1123LabelPrefix" => names::dns1123_label(prefix),
@@ -141,7 +143,6 @@ pub struct Semver {
 }
 
 /// Whether the text is a version in the form of semver.org.
-#[must_use]
 pub fn is_semver(text: &str) -> bool {
     Semver::parse(text).is_ok()
 }
@@ -155,6 +156,7 @@ impl Semver {
         if parts.len() != 3 {
             return Err("No Major.Minor.Patch elements found".to_owned());
         }
+
         for ((part, number), name) in parts
             .iter()
             .zip(&mut numbers)
@@ -174,6 +176,7 @@ impl Semver {
                 .parse()
                 .map_err(|_| format!("{name} number {part:?} is too large"))?;
         }
+
         let pre_release = if pre_release.is_empty() {
             vec![]
         } else {
@@ -227,6 +230,7 @@ fn normalized(text: &str) -> String {
             }
         })
         .collect();
+
     if !text.contains(['+', '-']) {
         parts.resize(3, "0".to_owned());
     }

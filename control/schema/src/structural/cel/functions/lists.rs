@@ -137,6 +137,7 @@ fn of_list<'v>(
                     "cannot slice({from}, {to}), list is length {length}"
                 )));
             }
+
             Ok(items.drain(*from as usize..*to as usize).collect())
         }
         _ => Err(no_overload()),
@@ -208,6 +209,7 @@ pub(in crate::structural::cel) fn sort<'v, T>(
     let Some(first) = items.first().map(&key) else {
         return Ok(());
     };
+
     if items
         .iter()
         .map(&key)

@@ -73,6 +73,7 @@ fn of_ip<'v>(function: &str, ip: IpAddr) -> Option<Value<'v>> {
         IpAddr::V4(ip) => ip.octets()[..3] == [224, 0, 0],
         IpAddr::V6(ip) => ip.segments()[0] & 0xff0f == 0xff02,
     };
+
     Some(match function {
         "family" => Value::Int(if ip.is_ipv4() { 4 } else { 6 }),
         "isUnspecified" => Value::Bool(ip.is_unspecified()),
@@ -149,6 +150,7 @@ impl Url {
                 "URL parse error during conversion from string: {why}"
             )));
         }
+
         let (rest, query) = text.split_once('?').unwrap_or((text, ""));
         let (scheme, rest) = rest.split_once("://").unwrap_or(("", rest));
         let (authority, path) = match rest.find('/') {
@@ -159,6 +161,7 @@ impl Url {
         let host = authority
             .rsplit_once('@')
             .map_or(authority, |(_, host)| host);
+
         Ok(Self {
             scheme: scheme.to_lowercase(),
             host: host.to_owned(),
@@ -191,12 +194,14 @@ fn of_url<'v>(function: &str, url: &Url) -> Option<Value<'v>> {
             let mut values: Vec<(String, Vec<Value<'v>>)> = Vec::new();
             for pair in url.query.split('&').filter(|pair| !pair.is_empty()) {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
-                let (name, value) = (decoded(name), decoded(value).into());
+                let name = decoded(name);
+                let value = decoded(value).into();
                 match values.iter_mut().find(|(known, _)| *known == name) {
                     Some((_, values)) => values.push(value),
                     None => values.push((name, vec![value])),
                 }
             }
+
             Value::map(
                 values
                     .into_iter()

@@ -106,6 +106,7 @@ fn concatenate<'v>(a: &List<'v>, b: &List<'v>, budget: &mut Budget) -> Result<Va
         items.extend(b.items()?);
         return Ok(items.into_iter().collect());
     };
+
     let keys: Vec<&str> = schema.list_map_keys().collect();
     for item in b.items()? {
         budget.charge(items.len())?;
@@ -119,15 +120,18 @@ fn concatenate<'v>(a: &List<'v>, b: &List<'v>, budget: &mut Budget) -> Result<Va
 }
 
 fn arithmetic<'v>(operator: &str, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
+    let is_by_zero = matches!(
+        (a, b),
+        (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0))
+    );
+    match operator {
+        "_/_" if is_by_zero => return Some(Err(Error::failed("division by zero"))),
+        "_%_" if is_by_zero => return Some(Err(Error::failed("modulus by zero"))),
+        _ => {}
+    }
+
     Some(match (a, b) {
         (Value::Int(a), Value::Int(b)) => {
-            if *b == 0 && matches!(operator, "_/_" | "_%_") {
-                return Some(Err(Error::failed(if operator == "_/_" {
-                    "division by zero"
-                } else {
-                    "modulus by zero"
-                })));
-            }
             let result = match operator {
                 "_-_" => a.checked_sub(*b),
                 "_*_" => a.checked_mul(*b),
@@ -137,13 +141,6 @@ fn arithmetic<'v>(operator: &str, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
             checked(result.map(Value::Int), "integer overflow")
         }
         (Value::Uint(a), Value::Uint(b)) => {
-            if *b == 0 && matches!(operator, "_/_" | "_%_") {
-                return Some(Err(Error::failed(if operator == "_/_" {
-                    "division by zero"
-                } else {
-                    "modulus by zero"
-                })));
-            }
             let result = match operator {
                 "_-_" => a.checked_sub(*b),
                 "_*_" => a.checked_mul(*b),

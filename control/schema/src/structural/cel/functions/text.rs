@@ -17,12 +17,15 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
                 .and_then(|items| join(&items, separator, budget)),
         );
     }
+
     let [Value::String(text), rest @ ..] = args else {
         return None;
     };
+    // This also pays for the modules that come later and parse a string, such as `quantity`.
     if let Err(error) = budget.charge_text(text.len()) {
         return Some(Err(error));
     }
+
     let flag = |flag: bool| Some(Ok(Value::Bool(flag)));
     match (function, rest) {
         ("size", []) => Some(Ok(Value::Int(length(text)))),
@@ -122,6 +125,7 @@ fn substring<'v>(text: &str, from: i64, to: i64) -> Result<Value<'v>, Error> {
             "invalid substring range. start: {from}, end: {to}"
         )));
     }
+
     Ok(text
         .chars()
         .skip(from as usize)
@@ -141,6 +145,7 @@ fn position<'v>(
     if !(0..=length).contains(&from) {
         return Err(index_error(from));
     }
+
     let start = text
         .char_indices()
         .nth(from as usize)
@@ -166,6 +171,7 @@ fn split<'v>(text: &str, separator: &str, count: usize) -> Value<'v> {
     if !separator.is_empty() {
         return text.splitn(count, separator).map(owned).collect();
     }
+
     // Without a separator, each character is a part.
     let mut parts: Vec<Value<'v>> = Vec::new();
     for (index, (at, c)) in text.char_indices().enumerate().take(count) {

@@ -61,6 +61,7 @@ fn time_zone(name: &str) -> Option<TimeZone> {
     let Some((hours, minutes)) = offset.split_once(':') else {
         return TimeZone::get(name).ok();
     };
+
     let seconds = hours.parse::<i32>().ok()?.checked_mul(3600)?
         + minutes.parse::<i32>().ok()?.checked_mul(60)?;
     Offset::from_seconds(sign * seconds)
