@@ -177,7 +177,7 @@ mod tests {
             for (name, text) in rows {
                 let expected = missing(schema, schema.field(name).expect("compared above"));
                 let found = text
-                    .split_once("No effect yet: ")
+                    .split_once("Not supported: ")
                     .map(|(_, missing)| missing);
                 assert_eq!(found, expected, "docs/reference/pods.md, {message}.{name}");
             }
@@ -187,7 +187,7 @@ mod tests {
             .filter(|(message, ..)| !sections.contains_key(message))
         {
             if *message != "EphemeralContainer" {
-                let row = format!("| `{message}.{field}` | No effect yet: {missing} |");
+                let row = format!("| `{message}.{field}` | Not supported: {missing} |");
                 assert!(
                     DOCUMENT.contains(&row),
                     "docs/reference/pods.md lacks {row}"
