@@ -23,7 +23,8 @@ pub fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
 
     // Threads that write the same file must not rename or remove each other's copy.
     static WRITES: AtomicU64 = AtomicU64::new(0);
-    let (pid, serial) = (std::process::id(), WRITES.fetch_add(1, Ordering::Relaxed));
+    let pid = std::process::id();
+    let serial = WRITES.fetch_add(1, Ordering::Relaxed);
     let next = path.with_added_extension(format!("{pid}-{serial}.next"));
 
     // A crashed process with the same id may have left one, with other permissions.
@@ -33,6 +34,7 @@ pub fn write(path: &Path, contents: &[u8]) -> io::Result<()> {
         .create_new(true)
         .mode(FILE_MODE)
         .open(&next)?;
+
     let written = file
         .write_all(contents)
         .and_then(|()| file.sync_all())

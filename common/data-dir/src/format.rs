@@ -90,7 +90,9 @@ fn read(dir: &Path, newest: u16) -> Result<Option<u16>, FormatError> {
         }
         Err(error) => return Err(FormatError::Io { path: file, error }),
     };
+
     let text = String::from_utf8_lossy(&bytes);
+    // An editor may have added a byte order mark.
     match text.trim_start_matches('\u{feff}').trim().parse() {
         Ok(found) if found > newest => Err(FormatError::Newer {
             dir: dir.to_owned(),

@@ -52,6 +52,7 @@ impl ClusterIdentity {
                 node: node.uid.clone(),
             });
         }
+
         if self.epoch != 0 && node.succeeds(self) {
             return Err(Mismatch::EarlierEpoch {
                 server: self.epoch,
@@ -62,7 +63,6 @@ impl ClusterIdentity {
     }
 
     /// Whether this is a later epoch of the same cluster.
-    #[must_use]
     pub fn succeeds(&self, other: &Self) -> bool {
         self.uid == other.uid && self.epoch > other.epoch
     }
