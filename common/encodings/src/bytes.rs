@@ -20,6 +20,7 @@ pub fn decode(text: &str) -> Result<Vec<u8>, String> {
             .filter(|(_, byte)| !matches!(byte, b'\r' | b'\n'))
     };
     let joined: Vec<u8> = symbols().map(|(_, byte)| byte).collect();
+
     BASE64.decode(&joined).map_err(|error| {
         let symbol = match error {
             DecodeError::InvalidByte(at, _) | DecodeError::InvalidLastSymbol(at, _) => at,
@@ -33,7 +34,6 @@ pub fn decode(text: &str) -> Result<Vec<u8>, String> {
 }
 
 /// The canonical form: one line.
-#[must_use]
 pub fn encode(bytes: &[u8]) -> String {
     BASE64.encode(bytes)
 }

@@ -37,6 +37,7 @@ pub fn parse_nanos(text: &str) -> Result<i64, String> {
     if rest == "0" {
         return Ok(0);
     }
+
     let mut total = 0;
     loop {
         let (nanos, after) = term(rest, text)?;
@@ -63,6 +64,7 @@ fn term<'a>(rest: &'a str, text: &str) -> Result<(i128, &'a str), String> {
         .bytes()
         .try_fold(0, append_digit)
         .ok_or_else(|| invalid(text))?;
+
     let (unit, rest) = rest.split_at(
         rest.find(|c: char| c.is_ascii_digit() || c == '.')
             .unwrap_or(rest.len()),
@@ -73,6 +75,7 @@ fn term<'a>(rest: &'a str, text: &str) -> Result<(i128, &'a str), String> {
     let known = UNITS.iter().find(|(name, _)| *name == unit);
     let &(_, unit_ns) =
         known.ok_or_else(|| format!("unknown unit {unit:?} in duration {text:?}"))?;
+
     Ok((
         whole * i128::from(unit_ns) + fraction_nanos(fraction, unit_ns),
         rest,
@@ -82,12 +85,14 @@ fn term<'a>(rest: &'a str, text: &str) -> Result<(i128, &'a str), String> {
 /// In floating point, because exact arithmetic can differ from Go's result by a nanosecond. Surplus
 /// digits are ignored.
 fn fraction_nanos(digits: &str, unit_ns: u64) -> i128 {
-    let (mut numerator, mut denominator) = (0, 1.0);
+    let mut numerator = 0;
+    let mut denominator = 1.0;
     for digit in digits.bytes() {
         let Some(longer) = append_digit(numerator, digit) else {
             break;
         };
-        (numerator, denominator) = (longer, denominator * 10.0);
+        numerator = longer;
+        denominator *= 10.0;
     }
     (numerator as f64 * (unit_ns as f64 / denominator)) as i128
 }
@@ -108,7 +113,6 @@ fn invalid(text: &str) -> String {
 }
 
 /// `10m0s`, `1.5s`, `250ms`, `0s`.
-#[must_use]
 pub fn format(duration: Duration) -> String {
     let nanoseconds = u64::try_from(duration.as_nanos()).unwrap_or(u64::MAX);
     let fraction = |unit: u64, name: &str| format!("{}{name}", nanoseconds as f64 / unit as f64);
@@ -118,7 +122,8 @@ pub fn format(duration: Duration) -> String {
         1_000..1_000_000 => fraction(1_000, "µs"),
         1_000_000..1_000_000_000 => fraction(1_000_000, "ms"),
         _ => {
-            let (minutes, left) = (nanoseconds / 60_000_000_000, nanoseconds % 60_000_000_000);
+            let minutes = nanoseconds / 60_000_000_000;
+            let left = nanoseconds % 60_000_000_000;
             let mut text = String::new();
             // Writing to a string cannot fail.
             if minutes >= 60 {

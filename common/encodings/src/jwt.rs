@@ -30,7 +30,9 @@ pub fn verify<T: DeserializeOwned>(
     let (header, claims) = message.split_once('.')?;
     let header: Value = decode(header)?;
     let signature = URL_SAFE_NO_PAD.decode(signature).ok()?;
-    let (algorithm, key_id) = (header["alg"].as_str()?, header["kid"].as_str());
+
+    let algorithm = header["alg"].as_str()?;
+    let key_id = header["kid"].as_str();
     if !is_genuine(Proof {
         algorithm,
         key_id,
@@ -39,11 +41,11 @@ pub fn verify<T: DeserializeOwned>(
     }) {
         return None;
     }
+
     decode(claims)
 }
 
 /// What a token claims. Anyone can have written it, so it serves only to choose the keys.
-#[must_use]
 pub fn unverified_claims(token: &str) -> Option<Value> {
     decode(token.split('.').nth(1)?)
 }

@@ -38,7 +38,6 @@ impl LabelTerm {
 
     /// `value` is that of the label with this term's key.
     #[inline]
-    #[must_use]
     pub fn matches(&self, value: Option<&str>) -> bool {
         match &self.test {
             LabelTest::Exists => value.is_some(),

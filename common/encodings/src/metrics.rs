@@ -38,7 +38,6 @@ pub struct Page {
 }
 
 impl Page {
-    #[must_use]
     pub fn new(notation: Notation) -> Self {
         Self {
             notation,
@@ -65,6 +64,7 @@ impl Page {
             Kind::Gauge => "gauge",
             Kind::Histogram => "histogram",
         };
+
         self.push(&["# HELP ", name, " "]);
         self.escaped(help, false);
         self.push(&["\n# TYPE ", name, " ", kind, "\n"]);
@@ -110,13 +110,13 @@ impl Page {
         }
     }
 
-    #[must_use]
     pub fn into_text(self) -> String {
         self.text
     }
 
     fn sample(&mut self, suffix: &str, labels: &[(&str, &str)], bound: Option<f64>, value: f64) {
         self.text.extend([self.family.as_str(), suffix]);
+
         let mut separator = "{";
         for (name, value) in labels {
             self.push(&[separator, name, "=\""]);
@@ -130,6 +130,7 @@ impl Page {
             self.push(&["\""]);
             separator = ",";
         }
+
         self.push(&[if separator == "," { "} " } else { " " }]);
         self.number(value);
         if let Some(timestamp_ms) = self.timestamp_ms {
@@ -164,12 +165,14 @@ impl Page {
                 _ => "NaN",
             }]);
         }
+
         let number = if number == 0.0 { 0.0 } else { number };
         let scientific = format!("{number:e}");
         let (digits, exponent) = scientific
             .split_once('e')
             .expect("`{:e}` writes an exponent");
         let exponent: i32 = exponent.parse().expect("an exponent is an integer");
+
         let written = match (self.notation, exponent) {
             (Notation::Decimal, _) | (Notation::Go, -4..6) => write!(self.text, "{number}"),
             (Notation::Go, _) => {

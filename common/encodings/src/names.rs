@@ -5,11 +5,11 @@
 //! match exactly.
 
 /// An RFC 1123 subdomain of at most 253 characters: most object names.
-#[must_use]
 pub fn dns1123_subdomain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some(too_long(253));
     }
+
     let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '-' or '.', \
                    and must start and end with an alphanumeric character";
     let pattern = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
@@ -17,11 +17,11 @@ pub fn dns1123_subdomain(name: &str) -> Option<String> {
 }
 
 /// Like [`dns1123_subdomain`], but with capital letters: names of drivers.
-#[must_use]
 pub fn mixed_case_subdomain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some(too_long(253));
     }
+
     let message = "an RFC 1123 subdomain must consist of alphanumeric characters, '-' or '.', \
                    and must start and end with an alphanumeric character";
     let pattern = r"[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
@@ -30,7 +30,6 @@ pub fn mixed_case_subdomain(name: &str) -> Option<String> {
 }
 
 /// An identifier of the language C: names of a device's attributes.
-#[must_use]
 pub fn c_identifier(name: &str) -> Option<String> {
     let message = "a valid C identifier must start with alphabetic character or '_', followed by a string of \
                    alphanumeric characters or '_'";
@@ -47,11 +46,11 @@ pub fn c_identifier(name: &str) -> Option<String> {
 
 /// Like [`dns1123_subdomain`], but parts may start with `_`, and have it inside: search domains of
 /// pods.
-#[must_use]
 pub fn search_domain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some(too_long(253));
     }
+
     let message = "a lowercase RFC 1123 subdomain must consist of lower case alphanumeric characters, '_', '-' or '.', \
                    and must start and end with an alphanumeric character";
     let pattern = r"_?[a-z0-9]([-_a-z0-9]*[a-z0-9])?(\._?[a-z0-9]([-_a-z0-9]*[a-z0-9])?)*";
@@ -63,7 +62,6 @@ pub fn search_domain(name: &str) -> Option<String> {
 }
 
 /// An RFC 1123 label of at most 63 characters: names of namespaces, containers and volumes.
-#[must_use]
 pub fn dns1123_label(name: &str) -> Option<String> {
     if name.len() > 63 {
         return Some(too_long(63));
@@ -71,6 +69,7 @@ pub fn dns1123_label(name: &str) -> Option<String> {
     if is_dns_subdomain(name) {
         return (name.contains('.')).then(|| "must not contain dots".to_owned());
     }
+
     let message = "a lowercase RFC 1123 label must consist of lower case alphanumeric characters or '-', \
                    and must start and end with an alphanumeric character";
     Some(explain(
@@ -81,11 +80,11 @@ pub fn dns1123_label(name: &str) -> Option<String> {
 }
 
 /// An RFC 1035 label of at most 63 characters: names of Services.
-#[must_use]
 pub fn dns1035_label(name: &str) -> Option<String> {
     if name.len() > 63 {
         return Some(too_long(63));
     }
+
     let message = "a DNS-1035 label must consist of lower case alphanumeric characters or '-', \
                    start with an alphabetic character, and end with an alphanumeric character";
     let is_valid = is_dns_label(name) && name.starts_with(|c: char| c.is_ascii_lowercase());
@@ -99,11 +98,11 @@ pub fn dns1035_label(name: &str) -> Option<String> {
 }
 
 /// A wildcard such as `*.example.com`: hosts of an Ingress.
-#[must_use]
 pub fn wildcard_dns1123_subdomain(name: &str) -> Option<String> {
     if name.len() > 253 {
         return Some(too_long(253));
     }
+
     let message = "a wildcard DNS-1123 subdomain must start with '*.', followed by a valid DNS subdomain, which must consist \
                    of lower case alphanumeric characters, '-' or '.' and end with an alphanumeric character";
     let pattern = r"\*\.[a-z0-9]([-a-z0-9]*[a-z0-9])?(\.[a-z0-9]([-a-z0-9]*[a-z0-9])?)*";
@@ -112,7 +111,6 @@ pub fn wildcard_dns1123_subdomain(name: &str) -> Option<String> {
 }
 
 /// A name that is only required to fit into a URL: names of roles.
-#[must_use]
 pub fn path_segment(name: &str) -> Option<String> {
     if matches!(name, "." | "..") {
         return Some(format!("may not be '{name}'"));
@@ -124,13 +122,11 @@ pub fn path_segment(name: &str) -> Option<String> {
 }
 
 /// A label or annotation key: `[prefix/]name`. The first of [`qualified_name_errors`].
-#[must_use]
 pub fn qualified_name(key: &str) -> Option<String> {
     qualified_name_errors(key).into_iter().next()
 }
 
 /// All rules of a label or annotation key that the text breaks.
-#[must_use]
 pub fn qualified_name_errors(key: &str) -> Vec<String> {
     let (prefix_error, name) = match key.split_once('/') {
         None => (None, key),
@@ -138,6 +134,7 @@ pub fn qualified_name_errors(key: &str) -> Vec<String> {
         Some(("", name)) => (Some("must be non-empty".to_owned()), name),
         Some((prefix, name)) => (dns1123_subdomain(prefix), name),
     };
+
     let mut errors = Vec::from_iter(prefix_error.map(|message| format!("prefix part {message}")));
     if name.is_empty() {
         errors.push("name part must be non-empty".to_owned());
@@ -151,11 +148,11 @@ pub fn qualified_name_errors(key: &str) -> Vec<String> {
 }
 
 /// A label value: empty or up to 63 alphanumeric characters, with `-_.` in between.
-#[must_use]
 pub fn label_value(value: &str) -> Option<String> {
     if value.len() > 63 {
         return Some(LABEL_TOO_LONG.to_owned());
     }
+
     let message = "a valid label must be an empty string or consist of alphanumeric characters, '-', '_' or '.', \
                    and must start and end with an alphanumeric character";
     let is_valid = value.is_empty() || is_label_text(value);
@@ -169,7 +166,6 @@ pub fn label_value(value: &str) -> Option<String> {
 }
 
 /// A key of a ConfigMap or Secret, which is also a file name when mounted.
-#[must_use]
 pub fn config_key(key: &str) -> Option<String> {
     let message = "a valid config key must consist of alphanumeric characters, '-', '_' or '.'";
     if key.len() > 253 {
@@ -196,7 +192,6 @@ pub fn config_key(key: &str) -> Option<String> {
 }
 
 /// The name of an environment variable: since 1.32, any printable ASCII character but `=`.
-#[must_use]
 pub fn env_name(name: &str) -> Option<String> {
     let message = "a valid environment variable name must consist only of printable ASCII characters other than '='";
     let is_valid = !name.is_empty()
@@ -207,13 +202,11 @@ pub fn env_name(name: &str) -> Option<String> {
 }
 
 /// The name of a container port, an IANA service name. The first of [`port_name_errors`].
-#[must_use]
 pub fn port_name(name: &str) -> Option<String> {
     port_name_errors(name).into_iter().next()
 }
 
 /// All rules of a port's name that the text breaks.
-#[must_use]
 pub fn port_name_errors(name: &str) -> Vec<String> {
     let is_allowed = |b: u8| b.is_ascii_lowercase() || b.is_ascii_digit() || b == b'-';
     let rules = [

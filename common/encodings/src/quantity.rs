@@ -78,19 +78,16 @@ impl Quantity {
     }
 
     /// Whole units, rounded up; for memory and counts.
-    #[must_use]
     pub fn units(self) -> i64 {
         saturate(div_up(self.nanos, NANO))
     }
 
     /// Multiples of `divisor`, rounded up. `None` unless that is positive.
-    #[must_use]
     pub fn divided(self, divisor: Self) -> Option<i64> {
         (divisor.nanos > 0).then(|| saturate(div_up(self.nanos, divisor.nanos)))
     }
 
     /// Thousandths, rounded up; for CPU.
-    #[must_use]
     pub fn millis(self) -> i64 {
         saturate(div_up(self.nanos, MILLI))
     }
@@ -101,6 +98,7 @@ impl fmt::Display for Quantity {
         if self.nanos == 0 {
             return f.write_str("0");
         }
+
         // Upstream switches to decimal notation for amounts below 1024 and for fractions.
         let whole = self.nanos % NANO == 0;
         let binary = self.format == Format::BinarySi && whole && self.nanos.abs() >= 1024 * NANO;
@@ -113,6 +111,7 @@ impl fmt::Display for Quantity {
             }
             return write!(f, "{units}{}", BINARY[step]);
         }
+
         let mut amount = self.nanos;
         let mut step = 0;
         while amount % 1000 == 0 && step + 1 < DECIMAL.len() {
@@ -136,6 +135,7 @@ pub fn canonical(value: &Value) -> Result<String, MalformedQuantity> {
     };
     let written = Written::parse(&text)?;
     let quantity = written.quantity();
+
     if written.scale() > SCALE_MAX {
         return Ok(quantity.to_string());
     }
@@ -161,6 +161,7 @@ pub fn canonicalise_list(list: Option<&mut Value>) {
         let Ok(Quantity { nanos, format }) = Quantity::from_json(value) else {
             continue;
         };
+
         let rounded = nanos.signum() * div_up(nanos.abs(), MILLI) * MILLI;
         if rounded != nanos {
             *value = Quantity {
@@ -184,6 +185,7 @@ impl<'a> Written<'a> {
         let (number, suffix) = unsigned.split_at(end);
         let (whole, fraction) = number.split_once('.').unwrap_or((number, ""));
         let (format, exponent) = notation(suffix).ok_or(MalformedQuantity)?;
+
         let is_negative = text.starts_with('-');
         let written = Self {
             is_negative,
@@ -192,6 +194,7 @@ impl<'a> Written<'a> {
             format,
             exponent,
         };
+
         // A suffix alone is zero, but only on upstream's fast path.
         let lacks_digits = whole.is_empty() && fraction.is_empty() && !written.fits_64_bits();
         if text.is_empty() || fraction.contains('.') || lacks_digits {
@@ -217,13 +220,16 @@ impl<'a> Written<'a> {
         } else {
             1
         };
-        let (mut nanos, mut carry, mut is_inexact) = (0_i128, 0, false);
+        let mut nanos = 0_i128;
+        let mut carry = 0;
+        let mut is_inexact = false;
         let mut digits = self
             .whole
             .bytes()
             .chain(self.fraction.bytes())
             .rev()
             .map(|digit| i128::from(digit - b'0'));
+
         for power in self.scale() + 9.. {
             let next = digits.next();
             if next.is_none() && carry == 0 {
@@ -240,6 +246,7 @@ impl<'a> Written<'a> {
                 Err(_) => is_inexact |= digit != 0,
             }
         }
+
         let nanos = nanos.saturating_add(i128::from(is_inexact)).min(NANOS_MAX);
         Quantity {
             nanos: if self.is_negative { -nanos } else { nanos },
@@ -279,10 +286,9 @@ impl<'a> Written<'a> {
     fn uncapped(&self) -> String {
         let digits = [self.whole, self.fraction].concat();
         let scale = self.scale() + (digits.len() - digits.trim_end_matches('0').len()) as i64;
-        let (zeros, exponent) = (
-            "0".repeat(scale.rem_euclid(3) as usize),
-            scale - scale.rem_euclid(3),
-        );
+        let zeros = "0".repeat(scale.rem_euclid(3) as usize);
+        let exponent = scale - scale.rem_euclid(3);
+
         let named = DECIMAL
             .iter()
             .find(|(_, known)| i64::from(*known) == exponent);
@@ -292,6 +298,7 @@ impl<'a> Written<'a> {
             }
             _ => format!("e{exponent}"),
         };
+
         format!(
             "{}{}{zeros}{suffix}",
             if self.is_negative { "-" } else { "" },

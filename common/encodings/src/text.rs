@@ -18,7 +18,6 @@ pub fn decode(bytes: impl AsRef<[u8]>) -> io::Result<String> {
 
 /// [`decode`] for formats whose parsers take bytes, such as PEM. What is no such text stays as it
 /// is.
-#[must_use]
 pub fn unmarked(bytes: Vec<u8>) -> Vec<u8> {
     decode(&bytes).map_or(bytes, String::into_bytes)
 }
@@ -32,6 +31,7 @@ fn utf8(bytes: &[u8]) -> Result<String, String> {
         },
         Err(error) => error.valid_up_to(),
     };
+
     let line = bytes[..wrong].split(|byte| *byte == b'\n').count();
     Err(format!("line {line} is not text in UTF-8"))
 }

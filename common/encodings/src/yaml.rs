@@ -77,7 +77,6 @@ pub fn documents<T: DeserializeOwned>(bytes: &[u8]) -> Result<Vec<(usize, T)>, E
 }
 
 /// The first `count_max` keys that a map of a valid document repeats, in Go's words.
-#[must_use]
 pub fn duplicates(bytes: &[u8], count_max: usize) -> Vec<Error> {
     let mut found = Vec::new();
     if let Some(document) = text::decode(bytes)

@@ -27,12 +27,11 @@ impl Page {
 }
 
 fn add(page: &mut Page, kind: Kind, metric: &Metric) {
-    let labels = Vec::from_iter(
-        metric
-            .get_label()
-            .iter()
-            .map(|label| (label.name(), label.value())),
-    );
+    let labels: Vec<_> = metric
+        .get_label()
+        .iter()
+        .map(|label| (label.name(), label.value()))
+        .collect();
     match kind {
         Kind::Counter => page.add(&labels, metric.get_counter().get_value()),
         Kind::Gauge => page.add(&labels, metric.get_gauge().get_value()),

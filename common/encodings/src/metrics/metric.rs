@@ -44,6 +44,7 @@ impl Vector {
             Self::Gauges(gauges) => gauges.collect(),
             Self::Histograms(histograms) => histograms.collect(),
         };
+
         for mut family in families {
             family.mut_metric().sort_by(|one, other| {
                 let [one, other] =
@@ -56,7 +57,6 @@ impl Vector {
 }
 
 /// `COUNT` bounds, each `factor` times the previous one.
-#[must_use]
 pub const fn exponential<const COUNT: usize>(first: f64, factor: f64) -> [f64; COUNT] {
     let mut bounds = [first; COUNT];
     let mut at = 1;
@@ -68,7 +68,6 @@ pub const fn exponential<const COUNT: usize>(first: f64, factor: f64) -> [f64; C
 }
 
 impl<const N: usize> Metric<N> {
-    #[must_use]
     pub const fn counter(
         name: &'static str,
         help: &'static str,
@@ -77,12 +76,10 @@ impl<const N: usize> Metric<N> {
         Self::new(name, help, Kind::Counter, labels, &[])
     }
 
-    #[must_use]
     pub const fn gauge(name: &'static str, help: &'static str, labels: [&'static str; N]) -> Self {
         Self::new(name, help, Kind::Gauge, labels, &[])
     }
 
-    #[must_use]
     pub const fn histogram(
         name: &'static str,
         help: &'static str,

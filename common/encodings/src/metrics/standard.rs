@@ -27,10 +27,8 @@ pub fn count_request(host: &str, method: &str, code: Option<&str>, duration_s: f
 /// `/proc`.
 pub fn write(page: &mut Page, git_version: &str, read: impl Fn(&str) -> String, open_files: usize) {
     let mut numbers = git_version.trim_start_matches('v').split('.');
-    let (major, minor) = (
-        numbers.next().unwrap_or_default(),
-        numbers.next().unwrap_or_default(),
-    );
+    let major = numbers.next().unwrap_or_default();
+    let minor = numbers.next().unwrap_or_default();
     page.family(
         "kubernetes_build_info",
         "Always 1, with the version of Kubernetes that is implemented.",
@@ -43,6 +41,7 @@ pub fn write(page: &mut Page, git_version: &str, read: impl Fn(&str) -> String, 
         ],
         1.0,
     );
+
     let files = [
         "/proc/self/stat",
         "/proc/self/status",
@@ -56,6 +55,7 @@ pub fn write(page: &mut Page, git_version: &str, read: impl Fn(&str) -> String, 
     }
     page.family("process_open_fds", "Number of open file descriptors.")
         .add(&[], open_files as f64);
+
     REQUESTS.write(page);
     DURATION.write(page);
 }
@@ -68,6 +68,7 @@ fn process(
 ) -> [(&'static str, &'static str, f64); 5] {
     /// Linux counts in hundredths of a second for programs, whatever its own clock does.
     const TICKS_PER_S: f64 = 100.0;
+
     let number = |text: Option<&str>| {
         text.and_then(|text| text.parse::<f64>().ok())
             .unwrap_or(0.0)
@@ -76,6 +77,7 @@ fn process(
         let rest = text.lines().find_map(|line| line.strip_prefix(name));
         number(rest.and_then(|rest| rest.split_whitespace().next()))
     };
+
     // The command may contain spaces. The third field follows it.
     let fields: Vec<&str> = stat
         .rsplit(") ")
@@ -84,6 +86,7 @@ fn process(
         .split(' ')
         .collect();
     let ticks = |field: usize| number(fields.get(field - 3).copied()) / TICKS_PER_S;
+
     [
         (
             "process_cpu_seconds_total",

@@ -88,6 +88,7 @@ fn number(text: &str) -> Option<Meaning> {
     if text.starts_with('.') && !text.match_indices('_').all(is_between_digits) {
         return None;
     }
+
     let text = text.replace('_', "");
     // What is too large for a float is text, such as the commit `12e4567`.
     integer(&text).or_else(|| {
@@ -107,9 +108,13 @@ fn integer(text: &str) -> Option<Meaning> {
         [b'0', ..] => (8, unsigned),
         _ => (10, unsigned),
     };
-    let magnitude = u64::from_str_radix(digits, radix)
-        .ok()
-        .filter(|_| !digits.starts_with('+'))?;
+
+    // `from_str_radix` would accept a second sign.
+    if digits.starts_with('+') {
+        return None;
+    }
+    let magnitude = u64::from_str_radix(digits, radix).ok()?;
+
     let sign = if text.starts_with('-') { -1 } else { 1 };
     match i64::try_from(sign * i128::from(magnitude)) {
         Ok(signed) => Some(Meaning::Signed(signed)),

@@ -69,15 +69,19 @@ pub(super) fn parse_all(text: &str) -> Result<Vec<Rc<Node>>, Error> {
 }
 
 fn leniently<T>(text: &str, build: fn(&mut Builder<'_>) -> Result<T, Error>) -> Result<T, Error> {
-    let (mut text, mut reparsed) = (Cow::Borrowed(text), 0);
+    let mut text = Cow::Borrowed(text);
+    let mut reparsed = 0;
     loop {
         let (document, syntax_error) = {
             let mut builder = Builder::new(&text);
             (build(&mut builder), builder.syntax_error)
         };
+
         reparsed += text.len();
-        let fixable = syntax_error.filter(|_| reparsed <= REPARSED_SIZE_MAX);
-        match fixable.and_then(|error| lenient::rewritten(&text, &error)) {
+        if reparsed > REPARSED_SIZE_MAX {
+            return document;
+        }
+        match syntax_error.and_then(|error| lenient::rewritten(&text, &error)) {
             Some(rewritten) => text = Cow::Owned(rewritten),
             None => return document,
         }
@@ -146,6 +150,7 @@ impl<'text> Builder<'text> {
             line: 1,
             height: 0,
         });
+
         while let Some(node) = self.next_node(0)? {
             if node.is_null() {
                 continue;
@@ -177,7 +182,9 @@ impl<'text> Builder<'text> {
         let Some(event) = self.next_event()? else {
             return Ok(None);
         };
-        let (line, before) = (self.line, self.size);
+
+        let line = self.line;
+        let before = self.size;
         let anchor = event.anchor_id();
         let (content, height) = match event {
             Event::Alias(anchor) => return self.alias(anchor, depth).map(Some),
@@ -188,6 +195,7 @@ impl<'text> Builder<'text> {
             Event::MappingStart(..) => self.map(depth + 1)?,
             _ => return Ok(None),
         };
+
         let node = Rc::new(Node {
             content,
             line,
@@ -246,6 +254,7 @@ impl<'text> Builder<'text> {
             },
             0,
         )?;
+
         let tag = tag.map(|tag| {
             tag.suffix_in_namespace("tag:yaml.org,2002:")
                 .unwrap_or_default()
@@ -276,6 +285,7 @@ impl<'text> Builder<'text> {
             let value = self
                 .next_node(depth)?
                 .ok_or_else(|| self.error("a key has no value"))?;
+
             if is_merge {
                 merge(&mut entries, &value)?;
             } else {
@@ -287,6 +297,7 @@ impl<'text> Builder<'text> {
                 });
             }
         }
+
         if entries.iter().any(|entry| entry.is_merged) {
             entries = without_overridden(entries);
         }
@@ -304,6 +315,7 @@ impl<'text> Builder<'text> {
             values: self.size.values + more.values,
             text: self.size.text + more.text,
         };
+
         let limits = [
             (depth, DEPTH_MAX, "levels of nesting"),
             (self.size.values, VALUES_MAX, "values"),
@@ -341,6 +353,7 @@ fn merge(entries: &mut Vec<Entry>, value: &Rc<Node>) -> Result<(), Error> {
     } else {
         std::slice::from_ref(value)
     };
+
     for source in sources.iter().rev() {
         let Content::Map(merged) = &source.content else {
             return Err(Error::new(
@@ -369,6 +382,7 @@ fn without_overridden(entries: Vec<Entry>) -> Vec<Entry> {
         }
         kept.push(entry);
     }
+
     kept.reverse();
     // Own keys first: the hash of a static pod depends on the order.
     kept.sort_by_key(|entry| entry.is_merged);

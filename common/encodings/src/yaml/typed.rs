@@ -166,6 +166,7 @@ impl<'de> MapAccess<'de> for Entries<'_> {
         let Some(entry) = self.rest.find(|entry| !is_absent(entry)) else {
             return Ok(None);
         };
+
         self.value = Some(&entry.value);
         let key = seed.deserialize(StrDeserializer::<Error>::new(&entry.key));
         key.map(Some).map_err(|error| error.or_in_line(entry.line))
