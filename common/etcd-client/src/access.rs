@@ -120,6 +120,8 @@ impl Access {
         };
         let url = format!("{scheme}{endpoint}");
         let not_a_url = || format!("{endpoint:?} is not a URL");
+
+        // The connector below does the TLS handshake, so tonic must not.
         let address = Endpoint::from_shared(url.replacen("https://", "http://", 1))
             .with_context(not_a_url)?
             .tcp_nodelay(true)
@@ -147,6 +149,7 @@ impl Access {
         let Some((name, password)) = self.credentials()? else {
             return Ok(None);
         };
+
         let request = pb::AuthenticateRequest {
             name: name.clone(),
             password,
@@ -178,6 +181,7 @@ pub fn tls(
 ) -> Result<ClientTlsConfig> {
     let read =
         |file: &Path| fs::read(file).with_context(|| format!("cannot read {}", file.display()));
+
     let mut tls = ClientTlsConfig::new();
     tls = match cacert {
         Some(file) => tls.ca_certificate(Certificate::from_pem(read(file)?)),

@@ -153,6 +153,7 @@ impl Transport {
         if endpoint.starts_with("https://") {
             return access.connect(endpoint).await.map(Self::Secure);
         }
+
         let token = access.token(endpoint).await?;
         let direct = Direct::connect(
             endpoint.trim_start_matches("http://").trim_end_matches('/'),
@@ -231,6 +232,7 @@ impl Direct {
         stream.set_nodelay(true)?;
         // A machine that loses power closes no connection.
         rustix::net::sockopt::set_tcp_user_timeout(&stream, UNACKNOWLEDGED_MS_MAX)?;
+
         let mut builder = h2::client::Builder::new();
         builder
             .initial_window_size(STREAM_WINDOW_BYTES)
@@ -262,6 +264,7 @@ impl Direct {
         if let Some(token) = &self.token {
             head.headers.insert("token", token.clone());
         }
+
         let (answer, stream) = self
             .sender
             .send_request(Request::from_parts(head, ()), false)?;
@@ -273,6 +276,7 @@ impl Direct {
 /// Queues the available part of the body with the headers; a task sends the rest of a streaming
 /// request.
 fn send_body(mut body: Body, mut stream: SendStream<Bytes>) -> Result<(), Failure> {
+    // Each frame is held back until the next poll, so that the last one can end the stream.
     let mut held = None;
     loop {
         match body.frame().now_or_never() {
