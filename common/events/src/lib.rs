@@ -25,7 +25,6 @@ pub use self::writer::{Source, write_queued};
 pub type QueuedEvent = (Client, EventRecord, Instant);
 
 /// The queue shared by all recorders.
-#[must_use]
 pub fn queue() -> (mpsc::Sender<QueuedEvent>, mpsc::Receiver<QueuedEvent>) {
     mpsc::channel(limits::EVENT_QUEUE_MAX)
 }
@@ -44,7 +43,6 @@ impl fmt::Debug for EventRecorder {
 }
 
 impl EventRecorder {
-    #[must_use]
     pub fn new(client: Client, queue: &mpsc::Sender<QueuedEvent>) -> Self {
         Self {
             client,

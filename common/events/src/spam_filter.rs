@@ -22,14 +22,19 @@ pub(super) struct SpamFilter {
 
 impl SpamFilter {
     pub(super) fn admits(&mut self, record: &EventRecord, now: Timestamp) -> bool {
-        let Some(uid) = record.about.uid.as_ref().filter(|_| !record.warning) else {
+        if record.warning {
+            return true;
+        }
+        let Some(uid) = &record.about.uid else {
             return true;
         };
+
         if self.order.len() > EVENT_SERIES_MAX
             && let Some(oldest) = self.order.pop_front()
         {
             self.full_at.remove(&oldest);
         }
+
         let full_at = self
             .full_at
             .entry((record.component, uid.clone()))
@@ -37,6 +42,7 @@ impl SpamFilter {
                 self.order.push_back(source.clone());
                 now
             });
+
         let next = now.max(*full_at) + EVENT_REFILL_PERIOD;
         let has_token = next <= now + EVENT_REFILL_PERIOD * EVENT_BURST_MAX;
         if has_token {

@@ -29,7 +29,7 @@ pub enum Source {
 }
 
 /// Writes queued Events until all recorders are dropped. Those of a namespace are written in order,
-/// and a namespace whose writes hang takes only one of the places.
+/// and a namespace whose writes hang takes only one of the slots.
 pub async fn write_queued(
     source: Source,
     now: impl Fn() -> Timestamp,
@@ -56,7 +56,8 @@ pub async fn write_queued(
 
     let mut shares = Shares::<(QueuedEvent, Timestamp)>::default();
     let mut writes = FuturesUnordered::new();
-    let (mut admitted, mut unwritten) = (None, 0);
+    let mut admitted = None;
+    let mut unwritten = 0;
     loop {
         while let Some((own, (queued, at))) = admitted.take().or_else(|| shares.pop()) {
             let (client, record, due) = queued;
@@ -80,7 +81,8 @@ pub async fn write_queued(
         };
         let Some(queued) = queued else { return };
 
-        let (record, at) = (&queued.1, now());
+        let record = &queued.1;
+        let at = now();
         if spam.as_mut().is_some_and(|spam| !spam.admits(record, at)) {
             continue;
         }
@@ -120,7 +122,8 @@ async fn write(
                 return created.inspect_err(|_| series.lock().forget(&name));
             }
             Write::Repeat { name, patch } => {
-                let (path, body) = (format!("{events}/{name}"), patch.to_string().into_bytes());
+                let path = format!("{events}/{name}");
+                let body = patch.to_string().into_bytes();
                 match send(client, Method::PATCH, &path, MERGE_PATCH, body).await {
                     // The Event has expired, so the next round creates a new one.
                     Err(kube::Error::Api(status)) if status.code == StatusCode::NOT_FOUND => {
