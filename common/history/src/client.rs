@@ -74,7 +74,8 @@ where
     }
 
     pub fn send(&self, request: &Request) -> impl Future<Output = Outcome> + use<T> {
-        let (client, request) = (self.clone(), request.clone());
+        let client = self.clone();
+        let request = request.clone();
         async move {
             match client.call(&request).await {
                 Ok(response) => Outcome::Done(response),
@@ -85,7 +86,8 @@ where
 
     /// The store's revision, by a linearizable read.
     pub fn revision(&self) -> impl Future<Output = Result<Revision, Status>> + use<T> {
-        let (mut kv, range) = (KvClient::new(self.service.clone()), self.names.list(false));
+        let mut kv = KvClient::new(self.service.clone());
+        let range = self.names.list(false);
         async move {
             Ok(revision(
                 kv.range(pb::RangeRequest {
@@ -101,7 +103,8 @@ where
 
     /// What the member holds, by a serializable read. `member` only labels the result.
     pub fn replica(&self, member: usize) -> impl Future<Output = Result<Replica, Status>> + use<T> {
-        let (mut kv, names) = (KvClient::new(self.service.clone()), self.names.clone());
+        let mut kv = KvClient::new(self.service.clone());
+        let names = self.names.clone();
         async move {
             let range = kv.range(names.list(true)).await?.into_inner();
             Ok(Replica {
@@ -115,7 +118,8 @@ where
     /// Watches all keys on a new stream, starting with the revision `from`.
     pub fn watch(&self, from: Revision) -> impl Future<Output = Result<Watching, Status>> + use<T> {
         let mut watch = WatchClient::new(self.service.clone());
-        let (names, previous_values) = (self.names.clone(), self.previous_values);
+        let names = self.names.clone();
+        let previous_values = self.previous_values;
         async move {
             let pb::RangeRequest { key, range_end, .. } = names.list(false);
             let create = pb::WatchCreateRequest {
@@ -126,6 +130,7 @@ where
                 prev_kv: previous_values,
                 ..Default::default()
             };
+
             let (requests, queued) = mpsc::unbounded();
             enqueue(&requests, RequestUnion::CreateRequest(create));
             let responses = watch.watch(queued).await?.into_inner();
@@ -141,14 +146,16 @@ where
     }
 
     async fn page(self, past: Revision, limit: u16) -> Result<Response, Status> {
-        let (mut kv, names) = (KvClient::new(self.service), self.names);
+        let mut kv = KvClient::new(self.service);
+        let names = self.names;
         let mut request = pb::RangeRequest {
             revision: past,
             limit: limit.into(),
             ..names.list(self.serializable)
         };
         let mut page = kv.range(request.clone()).await?.into_inner();
-        let (current, count) = (revision(page.header), page.count);
+        let current = revision(page.header);
+        let count = page.count;
         if past == 0 {
             request.revision = current;
         }
@@ -163,6 +170,7 @@ where
             page = kv.range(request.clone()).await?.into_inner();
             found.extend(names.key_values(&page.kvs));
         }
+
         let is_counted = usize::try_from(count) == Ok(found.len());
         Ok(Response::Read {
             revision: if is_counted { current } else { NO_REVISION },

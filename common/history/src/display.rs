@@ -17,7 +17,8 @@ impl Display for Operation {
             request,
             outcome,
         } = self;
-        let (invoked, completed) = (invoked.as_secs_f64(), completed.as_secs_f64());
+        let invoked = invoked.as_secs_f64();
+        let completed = completed.as_secs_f64();
         write!(
             f,
             "{invoked:.4}-{completed:.4} s client {client} member {member}: {request} -> {outcome}"

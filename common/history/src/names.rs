@@ -34,6 +34,7 @@ impl Names {
     }
 
     pub(crate) fn list(&self, serializable: bool) -> pb::RangeRequest {
+        // `0` follows `/` in ASCII, so this is the range of the prefix.
         let [key, range_end] = ['/', '0'].map(|last| format!("{}{last}", self.0).into());
         pb::RangeRequest {
             key,

@@ -87,6 +87,7 @@ fn in_response(response: &mut Response, visit: &mut dyn FnMut(&mut Revision, Rol
         Response::Revoked { revision } => (revision, false, Default::default()),
         Response::Leased { .. } | Response::NoSuchLease | Response::Compacted => return,
     };
+
     visit(
         revision,
         if is_change {

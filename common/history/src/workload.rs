@@ -179,6 +179,7 @@ impl Workload {
             0 => self.busy_key(),
             _ => Key(self.random.random_range(self.busy_keys..self.keys)),
         };
+
         let taken = key.0 >= self.busy_keys && self.seen.contains_key(&key);
         if taken && !self.random.random_ratio(1, 50) {
             return Request::Get { key };
@@ -203,6 +204,7 @@ impl Workload {
             // It is left to expire.
             self.leases.remove(slot);
         }
+
         Request::Grant {
             lease: self.number() as LeaseId,
             ttl_s: self.random.random_range(2..=4),

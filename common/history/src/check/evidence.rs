@@ -70,6 +70,7 @@ impl<'a> Evidence<'a> {
             made,
             keys: BTreeMap::new(),
         };
+
         for (index, operation) in history.operations.iter().enumerate() {
             let Some((keys, value, _)) = operation.request.puts() else {
                 continue;
@@ -82,6 +83,7 @@ impl<'a> Evidence<'a> {
                 evidence.keys.entry(*key).or_default();
             }
         }
+
         let indexes = 0..history.operations.len();
         indexes
             .clone()
@@ -89,6 +91,7 @@ impl<'a> Evidence<'a> {
         indexes
             .clone()
             .try_for_each(|index| evidence.add_response(index))?;
+
         for replica in &history.replicas {
             evidence.add_read(
                 ALL_KEYS,
@@ -99,6 +102,7 @@ impl<'a> Evidence<'a> {
                 },
             )?;
         }
+
         for watch in &history.watches {
             for (at, delivery) in &watch.deliveries {
                 let source = Source::Watch {
@@ -118,6 +122,7 @@ impl<'a> Evidence<'a> {
                 }
             }
         }
+
         // These two must know which revisions remain gaps.
         indexes
             .clone()
@@ -144,7 +149,8 @@ impl<'a> Evidence<'a> {
     }
 
     fn add_acknowledgement(&mut self, index: usize) -> Result<(), Violation> {
-        let (operation, source) = (&self.history.operations[index], Source::Operation(index));
+        let operation = &self.history.operations[index];
+        let source = Source::Operation(index);
         match (&operation.request, &operation.outcome) {
             (request, Outcome::Done(Response::Written { revision }))
                 if request.puts().is_some() =>
@@ -176,10 +182,12 @@ impl<'a> Evidence<'a> {
     }
 
     fn add_response(&mut self, index: usize) -> Result<(), Violation> {
-        let (operation, source) = (&self.history.operations[index], Source::Operation(index));
+        let operation = &self.history.operations[index];
+        let source = Source::Operation(index);
         let Outcome::Done(response) = &operation.outcome else {
             return Ok(());
         };
+
         match (&operation.request, response) {
             (Request::Get { key }, Response::Read { revision, found }) => {
                 self.add_read(*key..=*key, *revision, found, source)
@@ -258,6 +266,7 @@ impl<'a> Evidence<'a> {
                 format!("{source} has other keys than requested, or in disorder"),
             ));
         }
+
         found
             .iter()
             .try_for_each(|kv| self.add_sighting(kv, revision, source))?;
@@ -277,6 +286,7 @@ impl<'a> Evidence<'a> {
         let revision = events[0].revision();
         let mut keys: Vec<Key> = events.iter().map(Event::key).collect();
         keys.sort_unstable();
+
         let mut puts = 0;
         for event in events {
             if let Event::Put(kv) = event {
@@ -284,6 +294,7 @@ impl<'a> Evidence<'a> {
                 puts += 1;
             }
         }
+
         let whole = match self.change(revision) {
             Some((Change::Put(index), _)) if puts > 0 => {
                 let written = self.history.operations[*index].request.puts();
@@ -297,6 +308,7 @@ impl<'a> Evidence<'a> {
                 format!("{source} did not deliver each event of r{revision} exactly once");
             return Err(self.wrong(source, writer.as_slice(), explanation));
         }
+
         if puts == 0 {
             self.add_change(revision, Change::Delete(keys), source)
         } else {
@@ -331,7 +343,9 @@ impl<'a> Evidence<'a> {
                 format!("{source} has {kv}, which nobody wrote"),
             ));
         };
-        let (operation, writer) = (&history.operations[index], Source::Operation(index));
+
+        let operation = &history.operations[index];
+        let writer = Source::Operation(index);
         if !operation
             .request
             .puts()
@@ -364,6 +378,7 @@ impl<'a> Evidence<'a> {
                 explanation,
             ));
         }
+
         self.add_change(kv.mod_revision, Change::Put(index), source)?;
         let put = self.add_presence(kv.key, kv.mod_revision, revision, source)?;
         let (first, first_source) = *put.seen_as.get_or_insert((*kv, source));
@@ -392,6 +407,7 @@ impl<'a> Evidence<'a> {
         else {
             return Ok(());
         };
+
         if *mod_revision == 0 {
             return self.add_read(*key..=*key, revision - 1, &[], source);
         }
@@ -416,6 +432,7 @@ impl<'a> Evidence<'a> {
                     explanation,
                 ));
             }
+
             self.add_presence(kv.key, kv.create_revision, kv.create_revision, source)?;
             let absent = &mut self.keys.entry(kv.key).or_default().absent;
             absent.entry(kv.create_revision - 1).or_insert(Absence {
@@ -441,6 +458,7 @@ impl<'a> Evidence<'a> {
                 format!("{source} found {key} modified at r{since}, which it was not"),
             ));
         }
+
         let unknown = Put {
             operation: None,
             seen_as: None,
@@ -484,6 +502,7 @@ impl<'a> Evidence<'a> {
                 explanation,
             ));
         };
+
         match &self.changes[slot] {
             // Two acknowledged deletions are two changes, even of one key.
             Some((known, _))
@@ -495,6 +514,7 @@ impl<'a> Evidence<'a> {
             Some(known) => return Err(self.collision(revision, known, &(change, source))),
             None => {}
         }
+
         match &change {
             Change::Put(index) => self.add_put(*index, revision, source)?,
             Change::Delete(keys) => {
@@ -534,6 +554,7 @@ impl<'a> Evidence<'a> {
             );
             return Err(self.wrong(source, &[writer, witness], explanation));
         }
+
         for key in self.history.operations[index]
             .request
             .puts()
@@ -569,6 +590,7 @@ impl<'a> Evidence<'a> {
                 explanation,
             ));
         }
+
         if slot >= self.changes.len() {
             self.changes.resize(slot + 1, None);
         }
@@ -595,6 +617,7 @@ impl<'a> Evidence<'a> {
                 format!("the deletion of {} for {source}", keys.join(","))
             }
         });
+
         // A revision is used again when the store has forgotten its first use.
         let guarantee = second.1.guarantee(Guarantee::Durability);
         violation(

@@ -54,6 +54,7 @@ pub(super) fn check_fillable(
         .chain(leases.removals())
         .collect();
     causes.sort_unstable();
+
     let mut causes = causes.into_iter();
     for (revision, change) in evidence.revisions() {
         if matches!(

@@ -58,10 +58,13 @@ impl Walk<'_> {
         let (seen_until, witness) = put.seen_until;
         let next_put = self.facts.puts.range(from + 1..).next();
         let overwritten = next_put.map_or(self.evidence.newest() + 1, |(revision, _)| *revision);
-        if let Some((_, next)) = next_put.filter(|_| overwritten <= seen_until) {
+        if let Some((_, next)) = next_put
+            && overwritten <= seen_until
+        {
             let writer = next.operation.map_or(next.seen_until.1, Source::Operation);
             return Err(self.outdated(from, put, overwritten, writer));
         }
+
         let mut end = overwritten;
         let mut removed = None;
         if let Some((&absent, &absence)) = self.facts.absent.range(from..overwritten).next() {
@@ -69,6 +72,7 @@ impl Walk<'_> {
             if deleted && absent <= seen_until {
                 return Err(self.outdated(from, put, absent, absence.source));
             }
+
             let last_gap = self.gaps.between(seen_until, absent).last().copied();
             let Some(latest) = deleted.then_some(absent).or(last_gap) else {
                 let writer = put.operation.map_or(witness, Source::Operation);
@@ -84,9 +88,11 @@ impl Walk<'_> {
                     explanation,
                 ));
             };
+
             end = absent;
             removed = Some((latest, absence));
         }
+
         let until = self
             .gaps
             .between(seen_until, end)
@@ -112,6 +118,7 @@ impl Walk<'_> {
         let explanation = format!(
             "{key} is unchanged from r{from} to r{seen_until} for {witness}, but changed at r{changed} for {writer}"
         );
+
         // A swap that wrongly succeeds has not compared, which says nothing about what is stored.
         let swapped =
             matches!(witness, Source::Operation(index) if self.evidence.made[index].is_some());
@@ -137,7 +144,8 @@ impl Walk<'_> {
             let may_exist = self.facts.puts.range(since..revision).next().is_some()
                 || !self.gaps.between(since, revision).is_empty();
             if self.is_deleted_at(revision) && !may_exist {
-                let (key, source) = (self.key, absence.source);
+                let key = self.key;
+                let source = absence.source;
                 let explanation = format!(
                     "{key} is deleted at r{revision} for {source}, but was absent since r{since}"
                 );
@@ -159,6 +167,7 @@ impl Walk<'_> {
                 }
                 _ => (kv.create_revision, 1),
             };
+
             let least = version + self.facts.puts.range(since..kv.mod_revision).count() as i64;
             let most = least + self.gaps.between(since, kv.mod_revision).len() as i64;
             let complaint = if let Some((absent, _)) =
@@ -172,6 +181,7 @@ impl Walk<'_> {
             } else {
                 continue;
             };
+
             let sources = [source, earlier.map_or(source, |(_, source)| source)];
             let explanation = format!("{source} has {kv}, but {complaint}");
             return Err(violation(

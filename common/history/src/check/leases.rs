@@ -43,6 +43,7 @@ impl Leases {
             ) {
                 continue;
             }
+
             if let (_, Outcome::Done(Response::Leased { ttl_s }))
             | (Request::Grant { ttl_s, .. }, _) = (&operation.request, &operation.outcome)
             {
@@ -51,6 +52,7 @@ impl Leases {
                     .promised
                     .max(Some((operation.invoked.saturating_add(ttl), index)));
             }
+
             match operation.request {
                 Request::Grant { .. } => lease.grant = Some(index),
                 Request::Put { .. } => lease.may_have_keys = true,
@@ -69,6 +71,7 @@ impl Leases {
                 _ => {}
             }
         }
+
         for span in spans {
             if let (Some(id), Some(put)) = (span.lease, span.operation) {
                 let lease = leases.entry(id).or_default();
@@ -88,6 +91,7 @@ impl Leases {
             let sources: Vec<Source> = operations.iter().copied().map(Source::Operation).collect();
             Err(violation(history, Guarantee::Lease, &sources, explanation))
         };
+
         for span in spans {
             let (Some(id), Some(put)) = (span.lease, span.operation) else {
                 continue;
@@ -98,6 +102,7 @@ impl Leases {
                     format!("#{put} attached a key to lease {id} before it was granted"),
                 );
             }
+
             if let Some((revision, revoke)) = self.0[&id]
                 .revoked
                 .filter(|(revision, _)| *revision <= span.until)
@@ -109,12 +114,14 @@ impl Leases {
                 return broken(&[put, revoke], explanation);
             }
         }
+
         for (index, operation) in history.operations.iter().enumerate() {
             let (Some(id), Outcome::Done(response)) =
                 (lease_of(&operation.request), &operation.outcome)
             else {
                 continue;
             };
+
             let lease = &self.0[&id];
             if *response != Response::NoSuchLease {
                 if !lease.may_be_granted(history, operation.completed) {
@@ -154,7 +161,9 @@ impl Leases {
         deadline: Duration,
     ) -> Option<(String, usize)> {
         let lease = &self.0[&id];
-        if let Some((until, promise)) = lease.promised.filter(|_| deadline < lease.earliest_end()) {
+        if let Some((until, promise)) = lease.promised
+            && deadline < lease.earliest_end()
+        {
             return Some((
                 format!(
                     "#{promise} promised lease {id} until {:.3} s",
@@ -163,12 +172,14 @@ impl Leases {
                 promise,
             ));
         }
+
         if let Some((revoked, revoke)) = lease.revoked.filter(|(revoked, _)| *revoked > revision) {
             return Some((
                 format!("lease {id} lasted until #{revoke} revoked it at r{revoked}"),
                 revoke,
             ));
         }
+
         let (until, put) = lease
             .attached_until
             .filter(|(until, _)| *until >= revision)?;

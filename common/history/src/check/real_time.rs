@@ -23,13 +23,15 @@ impl RealTime {
     pub(super) fn new(history: &History) -> Self {
         let mut sightings = Vec::new();
         for (index, operation) in history.operations.iter().enumerate() {
-            let (at, source) = (operation.completed, Source::Operation(index));
+            let at = operation.completed;
+            let source = Source::Operation(index);
             sightings.extend(operation.outcome.revision().map(|revision| Sighting {
                 at,
                 revision,
                 source,
             }));
         }
+
         for watch in &history.watches {
             for &(at, ref delivery) in &watch.deliveries {
                 let Delivery::Events(events) = delivery else {
@@ -47,6 +49,7 @@ impl RealTime {
                 }));
             }
         }
+
         sightings.sort_by_key(|sighting| sighting.at);
         sightings.dedup_by(|later, kept| later.revision <= kept.revision);
         Self(sightings)
@@ -86,6 +89,7 @@ impl RealTime {
                 );
                 return Err(violation(history, guarantee, &[source], explanation));
             }
+
             // Equal times say nothing about the order.
             if let Some(newer) = self
                 .first_sighting(after + 1)

@@ -39,6 +39,7 @@ pub(super) fn check(
         } => Some(*key..=*key),
         _ => None,
     });
+
     let mut ended = BTreeMap::<Revision, (LeaseId, Source)>::new();
     for span in spans {
         let (Some((revision, absence)), Some(put)) = (span.removed, span.operation) else {
@@ -49,19 +50,20 @@ pub(super) fn check(
             Some((Change::Delete(keys), _)) => keys.len() == 1,
             Some((Change::Put(_), _)) | None => true,
         };
-        let (key, writer, deadline) = (
-            span.key,
-            Source::Operation(put),
-            real_time.deadline(revision),
-        );
+
+        let key = span.key;
+        let writer = Source::Operation(put);
+        let deadline = real_time.deadline(revision);
         let in_time =
             |sent: &VecDeque<Duration>| sent.front().is_some_and(|sent| *sent <= deadline);
+
         // An unseen put may have attached the key to any lease.
         if !gaps.between(span.until, revision - 1).is_empty()
             && leased_puts.get(&key).is_some_and(in_time)
         {
             continue;
         }
+
         let objection = span
             .lease
             .and_then(|lease| leases.objection(lease, revision, deadline));
@@ -81,12 +83,14 @@ pub(super) fn check(
             }
             continue;
         }
+
         // The deadlines of one key ascend, so the earliest delete is the best one to spend.
         let single = deletes.get_mut(&key).filter(|sent| alone && in_time(sent));
         if let Some(sent) = single.or(range_deletes.get_mut(&key).filter(|sent| in_time(sent))) {
             sent.pop_front();
             continue;
         }
+
         let gone = format!(
             "{key} of {writer} is gone by r{revision} for {}",
             absence.source
@@ -102,6 +106,7 @@ pub(super) fn check(
                 "it has no lease and nobody deleted it".to_owned(),
             ),
         };
+
         let found = violation(
             history,
             guarantee,
@@ -125,12 +130,15 @@ fn unseen(
 ) -> BTreeMap<Key, VecDeque<Duration>> {
     let mut sent = BTreeMap::<Key, VecDeque<Duration>>::new();
     for (operation, made) in history.operations.iter().zip(&evidence.made) {
-        let keys =
-            select(&operation.request).filter(|_| operation.outcome.is_unknown() && made.is_none());
+        if !operation.outcome.is_unknown() || made.is_some() {
+            continue;
+        }
+        let keys = select(&operation.request);
         for (key, _) in keys.into_iter().flat_map(|keys| evidence.keys.range(keys)) {
             sent.entry(*key).or_default().push_back(operation.invoked);
         }
     }
+
     for times in sent.values_mut() {
         times.make_contiguous().sort_unstable();
     }

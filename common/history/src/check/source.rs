@@ -64,6 +64,7 @@ pub(super) fn violation(
             Source::Replica { .. } => {}
         }
     }
+
     operations.sort_unstable();
     operations.dedup();
     let end = || {

@@ -16,6 +16,7 @@ pub(super) fn check(history: &History) -> Result<(), Violation> {
             let compactable = compactions[..requested]
                 .last()
                 .map_or(0, |(_, revision)| *revision);
+
             position
                 .advance(watch, delivery, compactable)
                 .map_err(|complaint| {
@@ -48,6 +49,7 @@ fn compactions(history: &History) -> Vec<(Duration, Revision)> {
     });
     let mut compactions: Vec<_> = requests.collect();
     compactions.sort_unstable();
+
     let mut highest = 0;
     for (_, revision) in &mut compactions {
         highest = highest.max(*revision);
