@@ -14,7 +14,6 @@ pub fn selector(pod: &Pod) -> impl Iterator<Item = (&String, &String)> {
 }
 
 /// The required node affinity.
-#[must_use]
 pub fn required(pod: &Pod) -> Option<&NodeSelector> {
     let affinity = pod
         .spec
@@ -29,13 +28,11 @@ pub fn required(pod: &Pod) -> Option<&NodeSelector> {
 }
 
 /// Whether the pod has a node selector or required affinity at all.
-#[must_use]
 pub fn is_selective(pod: &Pod) -> bool {
     selector(pod).next().is_some() || required(pod).is_some()
 }
 
 /// Whether the node satisfies the pod's node selector and required affinity.
-#[must_use]
 pub fn accepts(pod: &Pod, node: &Node) -> bool {
     selector(pod).all(|(key, value)| {
         node.metadata
@@ -48,7 +45,6 @@ pub fn accepts(pod: &Pod, node: &Node) -> bool {
 
 /// Whether the node matches one of the selector's terms. They are alternatives, so an empty list
 /// matches no node.
-#[must_use]
 pub fn satisfies(selector: &NodeSelector, node: &Node) -> bool {
     selector
         .node_selector_terms
@@ -57,7 +53,6 @@ pub fn satisfies(selector: &NodeSelector, node: &Node) -> bool {
 }
 
 /// The total weight of the preferred terms that the node matches.
-#[must_use]
 pub fn preference(pod: &Pod, node: &Node) -> i64 {
     let affinity = pod
         .spec
@@ -67,6 +62,7 @@ pub fn preference(pod: &Pod, node: &Node) -> i64 {
         a.preferred_during_scheduling_ignored_during_execution
             .as_deref()
     });
+
     let is_match =
         |p: &&PreferredSchedulingTerm| is_empty(&p.preference) || matches(&p.preference, node);
     preferred
@@ -92,6 +88,7 @@ fn matches(term: &NodeSelectorTerm, node: &Node) -> bool {
     };
     let none = BTreeMap::new();
     let labels = node.metadata.labels.as_ref().unwrap_or(&none);
+
     !is_empty(term)
         && term
             .match_expressions
@@ -118,6 +115,7 @@ fn matches_requirement(
         (Some(value), Some(wanted)) => than(value, wanted),
         (_, None) | (None, _) => false,
     };
+
     match requirement.operator.as_str() {
         "In" => value.is_some_and(|v| wanted.contains(v)),
         "NotIn" => value.is_none_or(|v| !wanted.contains(v)),

@@ -13,7 +13,6 @@ pub struct Backoff {
 }
 
 impl Backoff {
-    #[must_use]
     pub const fn new(first: Duration, max: Duration) -> Self {
         Self {
             first,
@@ -23,7 +22,6 @@ impl Backoff {
     }
 
     /// The first delay, doubled this many times, up to the limit.
-    #[must_use]
     pub fn delay(&self, doublings: u32) -> Duration {
         self.first
             .saturating_mul(2_u32.saturating_pow(doublings))

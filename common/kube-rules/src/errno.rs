@@ -4,7 +4,6 @@ use std::io;
 
 /// Formats an OS error as Go does: `no such file or directory`, not
 /// `No such file or directory (os error 2)`.
-#[must_use]
 pub fn errno_text(error: &io::Error) -> String {
     let text = error.to_string();
     let text = text.split(" (os error").next().unwrap_or_default();

@@ -58,7 +58,6 @@ struct Written {
 
 impl EventRecord {
     /// Events about cluster-scoped objects belong to the namespace `default`.
-    #[must_use]
     pub fn namespace(&self) -> &str {
         self.about.namespace.as_deref().unwrap_or("default")
     }
@@ -83,15 +82,13 @@ impl EventRecord {
 impl Series {
     /// `host` is the reporting node, if any. Beyond `size_max` Events the oldest is forgotten. A
     /// repetition that comes more than `age_max` after the previous one is a new Event.
-    #[must_use]
     pub fn new(host: Option<String>, size_max: usize, age_max: Option<Duration>) -> Self {
-        let (known, order) = Default::default();
         Self {
             host,
             size_max,
             age_max,
-            known,
-            order,
+            known: HashMap::new(),
+            order: VecDeque::new(),
             sequence: 0,
             next_sweep: Timestamp::MIN,
         }
@@ -99,6 +96,7 @@ impl Series {
 
     pub fn next_write(&mut self, record: &EventRecord, now: Timestamp) -> Write {
         self.sweep(now);
+
         let identity = record.identity();
         if let Some(written) = self.known.get_mut(&identity)
             && self
@@ -113,12 +111,15 @@ impl Series {
                 patch,
             };
         }
+
+        // The sequence keeps apart the names of Events from the same instant.
         self.sequence += 1;
         let unique = now.as_nanosecond() + i128::from(self.sequence % 1000);
         let name = format!(
             "{}.{unique:x}",
             record.about.name.as_deref().unwrap_or_default()
         );
+
         if self
             .known
             .insert(
@@ -138,6 +139,7 @@ impl Series {
         {
             self.known.remove(&oldest);
         }
+
         Write::Create {
             event: Box::new(self.event(record, &name, now)),
             name,
@@ -151,7 +153,9 @@ impl Series {
 
     /// Frees what can no longer be repeated. Most of it is about objects that are long gone.
     fn sweep(&mut self, now: Timestamp) {
-        if let Some(age_max) = self.age_max.filter(|_| now >= self.next_sweep) {
+        if let Some(age_max) = self.age_max
+            && now >= self.next_sweep
+        {
             self.next_sweep = now + age_max / 10;
             self.retain(|written| written.last + age_max >= now);
         }

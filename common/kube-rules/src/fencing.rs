@@ -20,14 +20,12 @@ pub const ON_REQUEST: &str = "on-request";
 pub const ALL: &str = "true";
 
 /// Whether the pod must never run twice.
-#[must_use]
 pub fn is_exclusive(pod: &Pod) -> bool {
     let mut owners = pod.metadata.owner_references.iter().flatten();
     owners.any(|owner| owner.kind == "StatefulSet" && owner.controller == Some(true))
 }
 
 /// How long the pod outlives its node's Lease; `None` if it is not fenced.
-#[must_use]
 pub fn delay(pod: &Pod) -> Option<Duration> {
     let is_unfenced = pod
         .metadata
@@ -37,6 +35,7 @@ pub fn delay(pod: &Pod) -> Option<Duration> {
     if !is_exclusive(pod) || is_unfenced {
         return None;
     }
+
     let seconds = taints::toleration_s(pod, &taints::no_execute(UNREACHABLE))?;
     (seconds < DEFAULT_TOLERATION_S).then(|| Duration::from_secs(seconds.unsigned_abs()))
 }

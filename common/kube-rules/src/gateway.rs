@@ -120,7 +120,6 @@ pub struct Backend {
 
 /// Whether a pattern covers a hostname or a narrower pattern. `*` stands for one or more labels,
 /// and an empty pattern for any name.
-#[must_use]
 pub fn covers(pattern: &str, hostname: &str) -> bool {
     match pattern.strip_prefix('*') {
         Some(parent) => hostname.len() > parent.len() && hostname.ends_with(parent),

@@ -33,7 +33,6 @@ impl Pace {
     };
 
     /// Reads a header or an annotation. Its author cannot ask for more than [`Self::SLOWEST`].
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let interval_s = text.parse::<u8>().ok()?;
         Some(Self { interval_s }.clamp(Self::FASTEST, Self::SLOWEST))
@@ -57,13 +56,11 @@ impl Pace {
             .map_or(Self::FASTEST, |(interval_s, _)| Self { interval_s })
     }
 
-    #[must_use]
     pub fn interval(self) -> Duration {
         Duration::from_secs(self.interval_s.into())
     }
 
     /// How long the Lease lasts, and how long the node may be silent.
-    #[must_use]
     pub fn duration(self) -> Duration {
         self.interval() * RENEWALS_PER_DURATION
     }
@@ -91,7 +88,6 @@ pub struct Pacer {
 
 impl Pacer {
     /// What the next renewal states.
-    #[must_use]
     pub fn pace(self) -> Pace {
         self.announced
     }
@@ -102,12 +98,14 @@ impl Pacer {
         let is_new = self.stated != self.announced;
         self.stated = self.announced;
         self.announced = header.and_then(Pace::parse).unwrap_or_default();
+
         // A slower pace has to be stated first. A faster one applies at once, because the new
         // leader may be of a release that knows no other.
         let pace = self.stated.min(self.announced);
         if pace == Pace::FASTEST {
             return pace.interval();
         }
+
         // All nodes take a step within one old interval, and have to spread over the new one.
         let jitter = if is_new { random } else { random / 10.0 };
         pace.interval().mul_f64(1.0 - jitter)

@@ -89,7 +89,9 @@ pub struct OwnClasses {
 impl OwnClasses {
     /// Picks the proxy's classes from all that exist.
     pub fn new<'a>(all: impl IntoIterator<Item = Class<'a>>) -> Self {
-        let (mut names, mut has_default, mut has_other_default) = (BTreeSet::new(), false, false);
+        let mut names = BTreeSet::new();
+        let mut has_default = false;
+        let mut has_other_default = false;
         for class in all {
             let is_own = class.controller == CONTROLLER;
             has_default |= class.is_default && is_own;
@@ -98,6 +100,7 @@ impl OwnClasses {
                 names.insert(class.name.to_owned());
             }
         }
+
         // Admission has named the default class in new Ingresses. For older ones, another
         // controller may feel responsible.
         Self {
@@ -116,7 +119,6 @@ impl OwnClasses {
     }
 
     /// Whether the Ingress belongs to the proxy.
-    #[must_use]
     pub fn serve(&self, ingress: &Ingress) -> bool {
         let class_name = ingress
             .spec
@@ -127,7 +129,6 @@ impl OwnClasses {
 
     /// Whether an Ingress with this `spec.ingressClassName` and [`CLASS_ANNOTATION`] belongs to the
     /// proxy.
-    #[must_use]
     pub fn include(&self, class_name: Option<&str>, annotation: Option<&str>) -> bool {
         // The API reference gives the annotation precedence.
         match annotation.or(class_name).filter(|name| !name.is_empty()) {

@@ -8,12 +8,10 @@ pub const AGENT_RUNTIME: &str = "kontiki://";
 
 /// Whether a Node with this `containerRuntimeVersion` is a kubelet's. One that has not reported yet
 /// is not.
-#[must_use]
 pub fn is_kubelet_runtime(version: &str) -> bool {
     !version.is_empty() && !version.starts_with(AGENT_RUNTIME)
 }
 
-#[must_use]
 pub fn is_kubelet(node: &Node) -> bool {
     let info = node
         .status

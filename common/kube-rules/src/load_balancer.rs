@@ -14,7 +14,6 @@ pub const PEER_PORT: u16 = 2380;
 pub const ANNOUNCED: &str = "Announced";
 
 /// The condition's message.
-#[must_use]
 pub fn announced_by(node: &str) -> String {
     format!("node {node} answers ARP for the address")
 }

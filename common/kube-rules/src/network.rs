@@ -14,7 +14,6 @@ pub enum Family {
 impl Family {
     pub const BOTH: [Self; 2] = [Self::V4, Self::V6];
 
-    #[must_use]
     pub fn of(address: IpAddr) -> Self {
         if address.is_ipv4() {
             Self::V4
@@ -24,7 +23,6 @@ impl Family {
     }
 
     /// Its name in the API.
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::V4 => "IPv4",
@@ -32,7 +30,6 @@ impl Family {
         }
     }
 
-    #[must_use]
     pub fn bits(self) -> u8 {
         match self {
             Self::V4 => 32,
@@ -40,12 +37,10 @@ impl Family {
         }
     }
 
-    #[must_use]
     pub fn unspecified(self) -> IpAddr {
         self.address(0)
     }
 
-    #[must_use]
     pub fn mask(self, prefix_length: u8) -> IpAddr {
         self.address(
             u128::MAX
@@ -74,7 +69,6 @@ impl Network {
     pub const LOOPBACK: Self = Self::ipv4([127, 0, 0, 0], 8);
 
     /// For constants. `first` must be the first address.
-    #[must_use]
     pub const fn ipv4(first: [u8; 4], prefix_length: u8) -> Self {
         Self {
             first: IpAddr::V4(Ipv4Addr::from_bits(u32::from_be_bytes(first))),
@@ -83,7 +77,6 @@ impl Network {
     }
 
     /// The network of an address. `None` for an impossible length.
-    #[must_use]
     pub fn new(address: IpAddr, prefix_length: u8) -> Option<Self> {
         let family = Family::of(address);
         let first = family.address(number(address) & number(family.mask(prefix_length)));
@@ -93,29 +86,24 @@ impl Network {
         })
     }
 
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let (address, length) = text.trim().split_once('/')?;
         Self::new(address.parse().ok()?, length.parse().ok()?)
     }
 
-    #[must_use]
     pub fn family(self) -> Family {
         Family::of(self.first)
     }
 
-    #[must_use]
     pub fn first(self) -> IpAddr {
         self.first
     }
 
-    #[must_use]
     pub fn prefix_length(self) -> u8 {
         self.prefix_length
     }
 
     /// The number of addresses. Saturates for `::/0`.
-    #[must_use]
     pub fn size(self) -> u128 {
         1_u128
             .checked_shl((self.family().bits() - self.prefix_length).into())
@@ -123,31 +111,26 @@ impl Network {
     }
 
     /// The address at an offset. Wraps around at the end.
-    #[must_use]
     pub fn nth(self, offset: u128) -> IpAddr {
         self.family()
             .address(number(self.first) + offset % self.size())
     }
 
     /// The inverse of [`nth`](Self::nth). `None` for an address outside of the network.
-    #[must_use]
     pub fn offset(self, address: IpAddr) -> Option<u128> {
         self.contains(address)
             .then(|| number(address) - number(self.first))
     }
 
     /// The first address after the network's own. In a node's range, the node itself has it.
-    #[must_use]
     pub fn gateway(self) -> IpAddr {
         self.nth(1)
     }
 
-    #[must_use]
     pub fn contains(self, address: IpAddr) -> bool {
         Self::new(address, self.prefix_length) == Some(self)
     }
 
-    #[must_use]
     pub fn overlaps(self, other: Self) -> bool {
         self.contains(other.first) || other.contains(self.first)
     }
@@ -184,10 +167,9 @@ impl std::str::FromStr for Networks {
         let (ipv4, ipv6) = text
             .split_once(',')
             .map_or((text, None), |(ipv4, ipv6)| (ipv4, Some(ipv6)));
-        let (ipv4, ipv6) = (
-            parse(ipv4, Family::V4)?,
-            ipv6.map(|text| parse(text, Family::V6)).transpose()?,
-        );
+        let ipv4 = parse(ipv4, Family::V4)?;
+        let ipv6 = ipv6.map(|text| parse(text, Family::V6)).transpose()?;
+
         if !(8..=30).contains(&ipv4.prefix_length) {
             return Err("the IPv4 prefix length must be between 8 and 30");
         }
@@ -201,7 +183,6 @@ impl std::str::FromStr for Networks {
 }
 
 /// An address in network byte order.
-#[must_use]
 pub fn octets(address: IpAddr) -> Vec<u8> {
     match address {
         IpAddr::V4(address) => address.octets().to_vec(),

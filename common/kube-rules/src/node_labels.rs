@@ -24,7 +24,6 @@ const RESTRICTED_PREFIX: &str = "node-restriction.kubernetes.io";
 
 /// Whether an agent may set this label on its node: labels that describe the machine, and all
 /// outside Kubernetes' namespaces.
-#[must_use]
 pub fn is_agent_label(key: &str) -> bool {
     let Some((prefix, _)) = key.split_once('/') else {
         return true;
@@ -35,6 +34,7 @@ pub fn is_agent_label(key: &str) -> bool {
                 .strip_suffix(domain)
                 .is_some_and(|sub| sub.ends_with('.'))
     };
+
     let is_kubernetes = is_below("kubernetes.io") || is_below("k8s.io");
     !is_below(RESTRICTED_PREFIX)
         && (!is_kubernetes

@@ -32,7 +32,6 @@ impl Part {
         Self::ServiceProxy,
     ];
 
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Dns => "dns",
@@ -63,17 +62,14 @@ pub struct Disabled(BTreeSet<Part>);
 
 impl Disabled {
     /// Skips the parts of a newer release.
-    #[must_use]
     pub fn from_text(text: &str) -> Self {
         text.split(',').flat_map(str::parse).collect()
     }
 
-    #[must_use]
     pub fn contains(&self, part: Part) -> bool {
         self.0.contains(&part)
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.0.is_empty()
     }

@@ -16,7 +16,10 @@ pub fn peak<'a, T: Default>(
     add: fn(&mut T, &T),
     raise: fn(&mut T, &T),
 ) -> T {
-    let (mut sum, mut sidecars, mut largest_init) = (T::default(), T::default(), T::default());
+    let mut sum = T::default();
+    let mut sidecars = T::default();
+    let mut largest_init = T::default();
+
     mains.for_each(|main| add(&mut sum, &main));
     for (restart_policy, mut own) in inits {
         if restart_policy == Some("Always") {
@@ -26,6 +29,7 @@ pub fn peak<'a, T: Default>(
             raise(&mut largest_init, &own);
         }
     }
+
     add(&mut sum, &sidecars);
     raise(&mut sum, &largest_init);
     sum
@@ -54,6 +58,7 @@ impl QosClass {
         } else {
             pod.into()
         };
+
         if pairs.iter().all(is_unset) {
             Self::BestEffort
         } else if pairs
@@ -66,7 +71,6 @@ impl QosClass {
         }
     }
 
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Guaranteed => "Guaranteed",

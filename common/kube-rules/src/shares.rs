@@ -2,7 +2,7 @@
 //! up only itself.
 //!
 //! Work belongs to several shares, and starts when all of them have room. Until then it waits in
-//! the line of one that is full, where it is in nobody else's way.
+//! the queue of one that is full, where it is in nobody else's way.
 
 use std::collections::{BTreeSet, HashMap, VecDeque};
 
@@ -16,9 +16,9 @@ pub struct Share {
 #[derive(Debug)]
 pub struct Shares<T> {
     running: HashMap<Share, usize>,
-    /// No line is empty.
-    lines: HashMap<Share, VecDeque<(Vec<Share>, T)>>,
-    /// Shares whose lines may be able to move.
+    /// No queue is empty.
+    queues: HashMap<Share, VecDeque<(Vec<Share>, T)>>,
+    /// Shares whose queues may be able to move.
     freed: BTreeSet<Share>,
 }
 
@@ -26,7 +26,7 @@ impl<T> Default for Shares<T> {
     fn default() -> Self {
         Self {
             running: HashMap::new(),
-            lines: HashMap::new(),
+            queues: HashMap::new(),
             freed: BTreeSet::new(),
         }
     }
@@ -38,7 +38,7 @@ impl<T> Shares<T> {
         let Some(full) = shares.iter().find(|share| self.is_full(share)).cloned() else {
             return Some((shares, work));
         };
-        self.lines
+        self.queues
             .entry(full)
             .or_default()
             .push_back((shares, work));
@@ -51,7 +51,7 @@ impl<T> Shares<T> {
             let next = if self.is_full(&share) {
                 None
             } else {
-                self.leave_line(&share)
+                self.dequeue(&share)
             };
             let Some((shares, work)) = next else {
                 self.freed.remove(&share);
@@ -85,10 +85,9 @@ impl<T> Shares<T> {
         }
     }
 
-    /// The length of a share's line.
-    #[must_use]
+    /// The length of a share's queue.
     pub fn waiting(&self, share: &Share) -> usize {
-        self.lines.get(share).map_or(0, VecDeque::len)
+        self.queues.get(share).map_or(0, VecDeque::len)
     }
 
     fn is_full(&self, share: &Share) -> bool {
@@ -97,11 +96,11 @@ impl<T> Shares<T> {
             .is_some_and(|running| *running >= share.size)
     }
 
-    fn leave_line(&mut self, share: &Share) -> Option<(Vec<Share>, T)> {
-        let line = self.lines.get_mut(share)?;
-        let first = line.pop_front();
-        if line.is_empty() {
-            self.lines.remove(share);
+    fn dequeue(&mut self, share: &Share) -> Option<(Vec<Share>, T)> {
+        let queue = self.queues.get_mut(share)?;
+        let first = queue.pop_front();
+        if queue.is_empty() {
+            self.queues.remove(share);
         }
         first
     }
@@ -143,6 +142,6 @@ mod tests {
         assert_eq!(shares.pop(), None);
         shares.finish(of("b"));
         assert_eq!(shares.pop(), Some((of("ab"), "ab")));
-        assert!(shares.pop().is_none() && shares.lines.is_empty() && shares.running.is_empty());
+        assert!(shares.pop().is_none() && shares.queues.is_empty() && shares.running.is_empty());
     }
 }

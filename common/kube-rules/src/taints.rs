@@ -12,7 +12,6 @@ pub const OUT_OF_SERVICE: &str = "node.kubernetes.io/out-of-service";
 pub const DEFAULT_TOLERATION_S: i64 = 300;
 
 /// The taint with this key that evicts pods.
-#[must_use]
 pub fn no_execute(key: &str) -> Taint {
     Taint {
         key: key.to_owned(),
@@ -22,7 +21,6 @@ pub fn no_execute(key: &str) -> Taint {
 }
 
 /// Whether the toleration matches the taint.
-#[must_use]
 pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     let set = |field: &Option<String>| {
         field
@@ -36,6 +34,7 @@ pub fn tolerates(toleration: &Toleration, taint: &Taint) -> bool {
     if set(&toleration.key).is_some_and(|key| key != taint.key) {
         return false;
     }
+
     match toleration.operator.as_deref().unwrap_or("Equal") {
         "Exists" => true,
         "" | "Equal" => {
@@ -58,7 +57,6 @@ pub fn matching<'a>(pod: &'a Pod, taint: &'a Taint) -> impl Iterator<Item = &'a 
 }
 
 /// How long the pod stays on a node with a NoExecute taint; `None` is forever.
-#[must_use]
 pub fn toleration_s(pod: &Pod, taint: &Taint) -> Option<i64> {
     if matching(pod, taint).next().is_none() {
         return Some(0);

@@ -8,17 +8,16 @@ fn is_active(character: char) -> bool {
 }
 
 /// Whether the text is one line that only shows itself.
-#[must_use]
 pub fn is_plain(text: &str) -> bool {
     !text.contains(is_active)
 }
 
 /// Makes text [plain](is_plain) with JSON's escapes, so that JSON stays valid.
-#[must_use]
 pub fn escaped(text: &str) -> Cow<'_, str> {
     if is_plain(text) {
         return text.into();
     }
+
     let mut out = String::with_capacity(text.len());
     for character in text.chars() {
         match character {

@@ -4,7 +4,6 @@ use k8s_openapi::api::core::v1::Pod;
 
 /// Whether a container of the pod has been started, which happens only after all its volumes are
 /// there.
-#[must_use]
 pub fn has_run(pod: &Pod) -> bool {
     let lists = pod
         .status

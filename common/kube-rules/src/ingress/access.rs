@@ -52,7 +52,6 @@ pub enum Verdict {
 }
 
 impl Access {
-    #[must_use]
     pub fn of(ingress: &Ingress) -> Self {
         Settings::of(ingress).access
     }
@@ -63,6 +62,7 @@ impl Access {
                 format!("is the old name of {NGINX}/allowlist-source-range; it is still enforced");
             reader.warn("whitelist-source-range", &what);
         }
+
         Self {
             allow_lists: read_ranges(reader, ALLOW_LISTS),
             denied: read_ranges(reader, DENY_LISTS).concat(),
@@ -78,7 +78,6 @@ impl Access {
         }
     }
 
-    #[must_use]
     pub fn is_restricted(&self) -> bool {
         self.closed.is_some()
             || self.authenticates()
@@ -87,7 +86,6 @@ impl Access {
     }
 
     /// Whether the Ingress is served, and its source ranges have nothing against the client.
-    #[must_use]
     pub fn admits(&self, client: IpAddr) -> bool {
         let is_in = |ranges: &Vec<Network>| {
             ranges
@@ -97,7 +95,6 @@ impl Access {
         self.closed.is_none() && self.allow_lists.iter().all(is_in) && !is_in(&self.denied)
     }
 
-    #[must_use]
     pub fn verdict(&self, client: IpAddr) -> Verdict {
         let is_in_range = self.admits(client);
         if self.closed.is_some() || !self.authenticates() {
@@ -133,12 +130,14 @@ impl BasicAuth {
             (Some(_), None) => reader.close("auth-type", "needs auth-secret"),
             (Some(_), Some(_)) => {}
         }
+
         reader.guard("auth-type", |text| one_of(text, &[("basic", ())]))?;
         let secret = reader.guard("auth-secret", |text| secret_name(text, namespace))?;
         let is_map = reader.guard("auth-secret-type", |text| {
             one_of(text, &[("auth-file", false), ("auth-map", true)])
         });
         let challenge = reader.guard("auth-realm", challenge);
+
         Some(Self {
             secret: (namespace.to_owned(), secret),
             is_map: is_map.unwrap_or(false),
@@ -180,7 +179,6 @@ fn read_ranges(reader: &mut Reader<'_>, names: &[&str]) -> Vec<Vec<Network>> {
 }
 
 /// A network, or a single address.
-#[must_use]
 pub fn source_range(text: &str) -> Option<Network> {
     let single = || {
         text.parse()

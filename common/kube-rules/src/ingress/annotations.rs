@@ -65,6 +65,7 @@ impl<'a> Reader<'a> {
     pub(super) fn new(ingress: &'a Ingress) -> Self {
         let ignored = annotation(&ingress.metadata, IGNORED_ANNOTATION).unwrap_or_default();
         let ignored: HashSet<&str> = list(ignored).collect();
+
         let all = ingress
             .metadata
             .annotations
@@ -78,6 +79,7 @@ impl<'a> Reader<'a> {
         // Charts leave annotations empty to turn them off.
         let unread =
             all.filter(|(key, value)| is_known(key) && !value.is_empty() && !ignored.contains(key));
+
         Self {
             unread: unread.collect(),
             warnings: Vec::new(),
@@ -204,7 +206,7 @@ pub(super) fn uncommented(snippet: &str) -> String {
 
 fn is_harmless(snippet: &str) -> bool {
     // Headers often have semicolons in their quoted values.
-    let unquoted = String::from_iter(uncommented(snippet).split('"').step_by(2));
+    let unquoted: String = uncommented(snippet).split('"').step_by(2).collect();
     let mut directives = unquoted
         .split([';', '{', '}'])
         .map(str::trim)

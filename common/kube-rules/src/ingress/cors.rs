@@ -25,6 +25,7 @@ impl Cors {
         if !reader.flag("enable-cors") {
             return None;
         }
+
         let origins = reader
             .take("cors-allow-origin")
             .filter(|text| !list(text).any(|origin| origin == "*"));
@@ -35,6 +36,7 @@ impl Cors {
                 &format!("has {invalid:?}, which is no origin like https://example.org"),
             );
         }
+
         let mut headers = HeaderMap::new();
         for (name, annotation, default) in [
             (
@@ -54,6 +56,7 @@ impl Cors {
                 .or(default.map(HeaderValue::from_static));
             headers.extend(value.map(|value| (name, value)));
         }
+
         if reader
             .option("cors-allow-credentials", boolean)
             .unwrap_or(true)
@@ -70,6 +73,7 @@ impl Cors {
             ACCESS_CONTROL_MAX_AGE,
             HeaderValue::from(max_age_s.unwrap_or(MAX_AGE_S)),
         );
+
         Some(Self {
             origins: origins.map(|text| list(text).map(str::to_ascii_lowercase).collect()),
             headers,
@@ -77,15 +81,14 @@ impl Cors {
     }
 
     /// The value of `Access-Control-Allow-Origin` for a request's `Origin`, if that is allowed.
-    #[must_use]
     pub fn allow(&self, origin: Option<&HeaderValue>) -> Option<HeaderValue> {
         let Some(origins) = &self.origins else {
             return Some(HeaderValue::from_static("*"));
         };
-        let text = origin?.to_str().ok()?.to_ascii_lowercase();
-        origin
-            .filter(|_| origins.iter().any(|pattern| covers(pattern, &text)))
-            .cloned()
+        let origin = origin?;
+        let text = origin.to_str().ok()?.to_ascii_lowercase();
+        let is_allowed = origins.iter().any(|pattern| covers(pattern, &text));
+        is_allowed.then(|| origin.clone())
     }
 
     /// Sets the headers of a response to a request from `origin`.

@@ -63,6 +63,7 @@ impl ExternalAuth {
             }
             AuthService::SameHost | AuthService::At { .. } => {}
         }
+
         let parameter = reader.take("auth-signin-redirect-param").unwrap_or("rd");
         Some(Self {
             service,
@@ -86,6 +87,7 @@ fn url(text: &str) -> Parsed<(AuthService, Template)> {
     if ["$host", "$http_host", "$best_http_host", "$server_name"].contains(&authority) {
         return Ok((AuthService::SameHost, path));
     }
+
     let is_encrypted =
         one_of(scheme, &[("http", false), ("https", true)]).map_err(|_| not_a_url())?;
     let is_plain = |parsed: &Authority| {
@@ -97,6 +99,7 @@ fn url(text: &str) -> Parsed<(AuthService, Template)> {
         .ok()
         .filter(is_plain)
         .ok_or("has neither a fixed host and port nor $host")?;
+
     Ok((
         AuthService::At {
             authority,
@@ -162,6 +165,7 @@ fn snippet(text: &str) -> Parsed<Vec<(HeaderName, Template)>> {
                 .trim()
                 .split_once(char::is_whitespace)
                 .ok_or_else(unsupported)?;
+
             let value = value.trim();
             let unquoted = ['"', '\'']
                 .iter()
@@ -185,6 +189,7 @@ fn sign_in(url: &str, parameter: &str) -> Parsed<Template> {
     if query.is_some_and(|query| query.split('&').any(is_parameter)) {
         return Template::url(url);
     }
+
     let separator = if query.is_some() { '&' } else { '?' };
     Template::url(&format!(
         "{url}{separator}{parameter}=$scheme://$http_host$escaped_request_uri"

@@ -61,6 +61,7 @@ impl HostOwners {
             shared: shared.collect(),
             ..Self::default()
         };
+
         for ingress in by_age(ingresses) {
             let namespace = ingress.metadata.namespace.as_deref().unwrap_or_default();
             for host in hosts(ingress) {
@@ -79,24 +80,25 @@ impl HostOwners {
 
     /// The namespace that has the host, or else the wildcard for it. `None` if it is free or
     /// shared.
-    #[must_use]
     pub fn owner(&self, host: &str) -> Option<&str> {
+        if self.is_shared(host) {
+            return None;
+        }
+
         let owner = self
             .owners
             .get(host)
             .or_else(|| self.owners.get(&wildcard(host)));
-        owner.filter(|_| !self.is_shared(host)).map(String::as_str)
+        owner.map(String::as_str)
     }
 
     /// Whether rules and certificates of the namespace count for the host.
-    #[must_use]
     pub fn may_serve(&self, namespace: &str, host: &str) -> bool {
         self.owner(host).is_none_or(|owner| owner == namespace)
     }
 
     /// Whether the namespace may start to name the host. A new wildcard must not cover hosts of
     /// others, who could otherwise not create their Ingresses again.
-    #[must_use]
     pub fn may_claim(&self, namespace: &str, host: &str) -> bool {
         let covers_others = || {
             self.covered

@@ -40,15 +40,16 @@ impl Paths {
     }
 
     /// Whether this path of the Ingress is a regular expression.
-    #[must_use]
     pub fn is_regex(&self, path: &str) -> bool {
         self.uses_regex || self.is_rewritten(path)
     }
 
     /// The rewrite for this path of the Ingress.
-    #[must_use]
     pub fn rewrite(&self, path: &str) -> Option<&Rewrite> {
-        self.rewrite.as_ref().filter(|_| self.is_rewritten(path))
+        if !self.is_rewritten(path) {
+            return None;
+        }
+        self.rewrite.as_ref()
     }
 
     /// Many charts have `/` as both path and target, which ingress-nginx takes as no rewrite.
@@ -90,7 +91,6 @@ pub fn paths(ingress: &Ingress) -> impl Iterator<Item = (Option<&str>, &HTTPIngr
 }
 
 /// Only paths of the type `ImplementationSpecific` may be missing.
-#[must_use]
 pub fn path_text(path: &HTTPIngressPath) -> &str {
     path.path
         .as_deref()
@@ -99,7 +99,6 @@ pub fn path_text(path: &HTTPIngressPath) -> &str {
 }
 
 /// Whether ingress-nginx would read any of the paths as a regular expression.
-#[must_use]
 pub fn has_regex_paths(ingress: &Ingress) -> bool {
     let settings = Settings::of(ingress);
     paths(ingress).any(|(_, path)| settings.paths.is_regex(path_text(path)))
@@ -118,6 +117,7 @@ pub fn path_pattern(path: &str, index: usize) -> Result<Regex, String> {
     if path.len() > INGRESS_PATTERN_LENGTH_MAX {
         return Err("it is too long".to_owned());
     }
+
     let mut builder = RegexBuilder::new(&format!("^{path}"));
     // A `%0A` in a request must not end the match of a protected path.
     builder
@@ -127,6 +127,7 @@ pub fn path_pattern(path: &str, index: usize) -> Result<Regex, String> {
     builder
         .size_limit(INGRESS_PATTERN_SIZE_MAX)
         .dfa_size_limit(INGRESS_PATTERN_SIZE_MAX);
+
     // The last line has the reason, the others draw the pattern.
     builder.build().map_err(|error| {
         error

@@ -72,7 +72,6 @@ pub struct AffinityCookie {
 }
 
 impl Settings {
-    #[must_use]
     pub fn of(ingress: &Ingress) -> Self {
         let mut reader = Reader::new(ingress);
         let mut settings = Self {
@@ -94,7 +93,6 @@ impl Settings {
 }
 
 /// What the author of an Ingress has to know about its annotations.
-#[must_use]
 pub fn annotation_warnings(ingress: &Ingress) -> Vec<String> {
     let settings = Settings::of(ingress);
     let of_paths = paths::warning(ingress, &settings.paths);
@@ -120,12 +118,14 @@ impl Redirects {
         };
         let elsewhere = elsewhere("temporal-redirect", StatusCode::FOUND)
             .or_else(|| elsewhere("permanent-redirect", StatusCode::MOVED_PERMANENTLY));
+
         let app_root = |path: &str| {
             if !path.starts_with('/') || path == "/" {
                 return Err("is not a path below /".to_owned());
             }
             Template::url(&format!("$scheme://$http_host{path}"))
         };
+
         Self {
             prefers_https: reader.flag("ssl-redirect"),
             forces_https: reader.flag("force-ssl-redirect"),
@@ -146,17 +146,17 @@ impl Upstream {
         let (is_grpc, is_encrypted) = reader
             .option("backend-protocol", |text| one_of(text, &protocols))
             .unwrap_or_default();
-        let host = |text: &str| {
-            text.parse()
-                .ok()
-                .filter(|_| !text.contains(['$', '@']))
-                .ok_or_else(|| "is no host name".to_owned())
+
+        let host = |text: &str| match text.parse() {
+            Ok(host) if !text.contains(['$', '@']) => Ok(host),
+            _ => Err("is no host name".to_owned()),
         };
         let timeouts = Timeouts {
             connect: reader.option("proxy-connect-timeout", seconds),
             read: reader.option("proxy-read-timeout", seconds),
             send: reader.option("proxy-send-timeout", seconds),
         };
+
         Self {
             is_grpc,
             is_encrypted,
@@ -171,6 +171,7 @@ impl AffinityCookie {
         reader.option("affinity", |text| one_of(text, &[("cookie", ())]))?;
         // Clients are never moved to balance the pods.
         reader.option("affinity-mode", |text| one_of(text, &[("persistent", ())]));
+
         let name = |text: &str| match text.parse::<HeaderName>() {
             Ok(_) => Ok(text.to_owned()),
             Err(_) => Err("is not the name of a cookie".to_owned()),

@@ -50,6 +50,7 @@ impl Template {
                 "has more than {INGRESS_TEMPLATE_SIZE_MAX} bytes or {INGRESS_VARIABLES_MAX} variables"
             ));
         }
+
         let mut pieces = text.split('$');
         let start = pieces.next().unwrap_or_default().to_owned();
         let rest = pieces.map(|piece| {
@@ -64,7 +65,6 @@ impl Template {
         })
     }
 
-    #[must_use]
     pub fn expand(&self, value: impl Fn(Variable) -> String) -> String {
         self.rest
             .iter()
