@@ -37,6 +37,7 @@ pub fn redacted(text: &str) -> String {
         let after = found.name("after").map_or("", |after| after.as_str());
         format!("{}{REDACTED}{after}", &found[1])
     };
+
     PATTERNS.iter().fold(text.to_owned(), |text, pattern| {
         pattern.replace_all(&text, replacement).into_owned()
     })
@@ -44,6 +45,7 @@ pub fn redacted(text: &str) -> String {
 
 /// The name of an Event ends in its time, in hexadecimal nanoseconds, which is as long.
 fn is_token_secret(text: &str) -> bool {
+    // By their first byte, these are the years 2020 to 2043.
     let is_time =
         u64::from_str_radix(text, 16).is_ok_and(|nanos| (0x16..0x20).contains(&(nanos >> 56)));
     text.len() == 16 && !is_time
