@@ -37,6 +37,7 @@ fn read(path: &Path) -> Result<Vec<u8>, FileError> {
 }
 
 fn failed(path: &Path, cause: impl ToString) -> FileError {
-    let (path, cause) = (path.to_owned(), cause.to_string());
+    let path = path.to_owned();
+    let cause = cause.to_string();
     FileError { path, cause }
 }

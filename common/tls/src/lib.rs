@@ -42,7 +42,6 @@ pub use self::roots::{Purpose, Roots};
 const HAS_VERSIONS: &str = "the provider supports TLS 1.2 and 1.3";
 
 /// A client with the default versions and cipher suites. `identity` is its own certificate.
-#[must_use]
 pub fn client(
     verifier: Arc<dyn ServerCertVerifier>,
     identity: Option<Arc<CertifiedKey>>,
@@ -71,7 +70,6 @@ pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
 
 /// A server with the default versions and cipher suites. Without a verifier, it asks for no client
 /// certificate.
-#[must_use]
 pub fn server(
     verifier: Option<Arc<dyn ClientCertVerifier>>,
 ) -> ConfigBuilder<ServerConfig, WantsServerCert> {

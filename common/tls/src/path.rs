@@ -131,7 +131,8 @@ impl<'a> Link<'a> {
     }
 
     pub(crate) fn is_same_holder(&self, other: &Link<'_>) -> bool {
-        let (own, other) = (&self.certificate, &other.certificate);
+        let own = &self.certificate;
+        let other = &other.certificate;
         own.raw_subject.der == other.raw_subject.der
             && own.raw_key.der == other.raw_key.der
             && own.names == other.names

@@ -8,7 +8,6 @@ use rustls::crypto::{ActiveKeyExchange, CryptoProvider, SharedSecret, SupportedK
 use rustls::{Error, NamedGroup, PeerMisbehaved};
 
 /// rustls' defaults for AWS-LC, and key exchange on P-521.
-#[must_use]
 pub fn provider() -> Arc<CryptoProvider> {
     static PROVIDER: LazyLock<Arc<CryptoProvider>> = LazyLock::new(|| {
         let mut provider = default_provider();

@@ -72,7 +72,6 @@ impl Roots {
     }
 
     /// Reads the machine's authorities, of which there may be none.
-    #[must_use]
     pub fn of_system() -> Self {
         Self::of_readable(rustls_native_certs::load_native_certs().certs).unwrap_or_default()
     }
@@ -84,12 +83,10 @@ impl Roots {
         Ok(())
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.certificates.is_empty()
     }
 
-    #[must_use]
     pub fn contains(&self, certificate: &CertificateDer<'_>) -> bool {
         self.certificates.contains(certificate)
     }

@@ -29,7 +29,6 @@ pub async fn connect<I: AsyncRead + AsyncWrite + Unpin>(
 }
 
 /// A client with the default cipher suites and no certificate of its own.
-#[must_use]
 pub fn client_config() -> ClientConfig {
     client(verifier(provider()), None)
 }
@@ -40,7 +39,6 @@ pub fn config() -> Result<ClientConfig, Error> {
 }
 
 /// For a client with other settings than [`client_config`].
-#[must_use]
 pub fn verifier(provider: Arc<CryptoProvider>) -> Arc<dyn ServerCertVerifier> {
     Arc::new(TrustAll(provider))
 }

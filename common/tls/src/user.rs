@@ -49,7 +49,6 @@ impl User {
 }
 
 /// Whether node agents let this user do anything, without asking an API server.
-#[must_use]
 pub fn is_api_server(name: &str) -> bool {
     API_SERVERS.contains(&name)
 }

@@ -53,13 +53,11 @@ pub enum ClientAuth {
     Required,
 }
 
-#[must_use]
 pub fn of_servers(trust: impl Trust) -> Arc<dyn ServerCertVerifier> {
     verifier(trust, provider().signature_verification_algorithms)
 }
 
 /// Like [`of_servers`], with other algorithms for the handshake.
-#[must_use]
 pub fn verifier(
     trust: impl Trust,
     algorithms: WebPkiSupportedAlgorithms,
@@ -67,7 +65,6 @@ pub fn verifier(
     Arc::new(OfServers { trust, algorithms })
 }
 
-#[must_use]
 pub fn of_clients(trust: impl ClientTrust, auth: ClientAuth) -> Arc<dyn ClientCertVerifier> {
     Arc::new(OfClients {
         issuers: trust.issuers(),

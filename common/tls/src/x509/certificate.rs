@@ -76,13 +76,11 @@ impl<'a> Certificate<'a> {
     }
 
     /// The DER of the `SubjectPublicKeyInfo`.
-    #[must_use]
     pub fn key_info(&self) -> &'a [u8] {
         self.raw_key.der
     }
 
     /// `None` for a type that we do not support.
-    #[must_use]
     pub fn key(&self) -> Option<PublicKey> {
         PublicKey::parse(self.raw_key)
     }
@@ -105,7 +103,6 @@ impl<'a> Certificate<'a> {
     }
 
     /// The value of an extension, by the DER of its object identifier.
-    #[must_use]
     pub fn extension(&self, oid: &[u8]) -> Option<&'a [u8]> {
         let extension = self.extensions.0.get(Reader(oid).oid()?)?;
         Some(extension.value)

@@ -16,7 +16,6 @@ pub struct Block {
 }
 
 /// Ignores the text around blocks, such as the description that `openssl -text` writes.
-#[must_use]
 pub fn blocks(text: &[u8]) -> Vec<Result<Block, Malformed>> {
     let text = String::from_utf8_lossy(text);
     let mut blocks = Vec::new();
@@ -44,9 +43,10 @@ pub fn blocks(text: &[u8]) -> Vec<Result<Block, Malformed>> {
 
 fn decode(label: &str, base64: &str) -> Option<Block> {
     // Go looks for the last BEGIN anywhere in a line.
-    let label = label
-        .strip_suffix(DASHES)
-        .filter(|_| !label.contains(BEGIN))?;
+    if label.contains(BEGIN) {
+        return None;
+    }
+    let label = label.strip_suffix(DASHES)?;
 
     Some(Block {
         label: label.to_owned(),

@@ -33,7 +33,6 @@ pub(crate) struct Attribute {
 }
 
 impl Subject {
-    #[must_use]
     pub fn new(common_name: &str, organizations: &[&str]) -> Self {
         let attribute = |kind, value: &str| Attribute {
             kind,
@@ -60,7 +59,6 @@ impl Subject {
     }
 
     /// The last of several, and empty without any.
-    #[must_use]
     pub fn common_name(&self) -> &str {
         let last = self.common_name_attributes().next_back();
         last.map_or("", |name| &name.value)
@@ -86,7 +84,6 @@ impl Subject {
 
     /// The name for a new certificate, with the attributes that Kubernetes' signer keeps. It has
     /// one common name and only plain strings, so no reader can take it for another.
-    #[must_use]
     pub fn to_der(&self) -> Vec<u8> {
         let repeated = REPEATED.into_iter().flat_map(|kind| self.all(kind));
         let single = [COMMON_NAME, SERIAL_NUMBER]
