@@ -65,9 +65,11 @@ impl Log {
                 Box::new(move || done.send(()).expect("the benchmark waits")),
             );
         }
+
         for _ in 0..count {
             wait.recv().expect("every append is reported");
         }
+
         // Purge, so that long runs recycle segments as a member does.
         if self.next.is_multiple_of(1 << 14) {
             self.wal.purge(EntryId {

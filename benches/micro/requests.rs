@@ -60,6 +60,7 @@ fn request<R: Message + Default>(
     let wire = Bytes::from(request.encode_to_vec());
     let from_wire = || command(R::decode(black_box(&wire).clone()).expect("just encoded"));
     let log = from_wire().encode();
+
     let mut group = criterion.benchmark_group("request");
     group.bench_function(format!("{name}/wire_to_command"), |bencher| {
         bencher.iter(from_wire)

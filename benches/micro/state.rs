@@ -82,6 +82,7 @@ fn range(criterion: &mut Criterion) {
     let mut applier = Applier::new();
     applier.apply(&(0..KEYS).map(put).collect::<Vec<_>>());
     let reader = applier.state.reader();
+
     let one = pb::RangeRequest {
         key: "/registry/pods/default/000042".into(),
         ..pb::RangeRequest::default()
@@ -96,6 +97,7 @@ fn range(criterion: &mut Criterion) {
         count_only: true,
         ..page.clone()
     };
+
     for (name, request) in [("one", one), ("page_of_500", page), ("count", count)] {
         criterion.bench_function(&format!("range/{name}"), |bencher| {
             bencher.iter(|| reader.range(&request))
@@ -122,6 +124,7 @@ fn count(criterion: &mut Criterion) {
         }
         applier
     });
+
     criterion.bench_function(&format!("count/of_{MANY_KEYS}"), |bencher| {
         let reader = filled.state.reader();
         let counted = reader.range(&all).expect("a range").count;
@@ -156,6 +159,7 @@ fn watch(criterion: &mut Criterion) {
                 }
             });
         });
+
         let mut wire = BytesMut::new();
         group.bench_function(format!("put_to_wire/watchers_{watchers}"), |bencher| {
             bencher.iter(|| {
@@ -177,7 +181,8 @@ fn watch(criterion: &mut Criterion) {
 
 fn watching(applier: &Applier) -> WatchStream {
     let mut stream = applier.state.reader().watch().stream();
-    let (key, range_end) = ("/registry/pods/".into(), "/registry/pods0".into());
+    let key = "/registry/pods/".into();
+    let range_end = "/registry/pods0".into();
     stream.create(pb::WatchCreateRequest {
         key,
         range_end,

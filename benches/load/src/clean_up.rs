@@ -21,6 +21,7 @@ pub(crate) async fn after(loads: &Loads, server: &Server) -> Result<()> {
         .flat_map(|load| load.kind.directories())
         .copied()
         .collect();
+
     let connection = server.connect(1).await?.remove(0);
     for directory in directories {
         remove(&connection, &format!("bench/{directory}")).await?;
@@ -31,6 +32,7 @@ pub(crate) async fn after(loads: &Loads, server: &Server) -> Result<()> {
 /// Deletes all keys below `directory/`.
 pub(crate) async fn remove(connection: &Connection, directory: &str) -> Result<()> {
     let kv = || KvClient::new(connection.clone());
+    // `0` is the character after `/`.
     let [key, range_end]: [Bytes; 2] = ['/', '0'].map(|last| format!("{directory}{last}").into());
     let list = pb::RangeRequest {
         key: key.clone(),
@@ -39,6 +41,7 @@ pub(crate) async fn remove(connection: &Connection, directory: &str) -> Result<(
         keys_only: true,
         ..Default::default()
     };
+
     let remove_batch = || async {
         let found = kv().range(list.clone()).await?.into_inner();
         let Some(last) = found.kvs.last() else {

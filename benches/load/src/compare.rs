@@ -116,6 +116,7 @@ impl Comparison {
             samples.iter().partition(|run| run.server == first);
         own.sort_by_key(|run| run.round);
         other.sort_by_key(|run| run.round);
+
         let second = other
             .first()
             .map_or_else(String::new, |run| run.server.clone());
@@ -139,13 +140,9 @@ impl Figure {
                 .map(|run| (self.of)(run))
                 .collect::<Option<Vec<f64>>>()
         };
-        Row::of(
-            self.measure,
-            self.unit,
-            self.higher_is_better,
-            &figures(own)?,
-            &figures(other)?,
-        )
+        let own = figures(own)?;
+        let other = figures(other)?;
+        Row::of(self.measure, self.unit, self.higher_is_better, &own, &other)
     }
 }
 
@@ -168,6 +165,7 @@ impl Row {
         if ratios.is_empty() {
             return None;
         }
+
         let (low, high) = interval(&ratios);
         let verdict = match (ratios.len() >= PAIRS_MIN, low > 1.0, high < 1.0) {
             (true, true, _) if higher_is_better => Verdict::Better,
@@ -176,6 +174,7 @@ impl Row {
             (true, _, true) => Verdict::Better,
             _ => Verdict::NotShown,
         };
+
         Some(Self {
             measure,
             unit,
@@ -210,6 +209,7 @@ fn interval(ratios: &[f64]) -> (f64, f64) {
             median(&drawn)
         })
         .collect();
+
     medians.sort_by(f64::total_cmp);
     (
         medians[RESAMPLES * 25 / 1000],

@@ -37,6 +37,7 @@ impl Disk {
         run(Command::new(MKFS).arg("-q").arg(image))?;
         std::fs::create_dir(mounted_on)
             .with_context(|| format!("cannot create {}", mounted_on.display()))?;
+
         let namespace = namespace::new(Kind::Mount).context("cannot create a mount namespace")?;
         let disk = Self {
             namespace,
@@ -70,8 +71,10 @@ impl Disk {
             .arg(&self.mounted_on)
             .process_group(0);
         freezer.stdin(Stdio::piped()).stdout(Stdio::piped());
+
         async move {
             let mut freezer = freezer.spawn().context("cannot freeze a disk")?;
+            // The script prints a newline once the disk is frozen.
             let frozen = freezer
                 .stdout
                 .as_mut()
@@ -79,6 +82,7 @@ impl Disk {
                 .read_u8()
                 .await;
             frozen.context("cannot freeze a disk")?;
+
             tokio::time::sleep(length).await;
             // Closes its standard input first.
             let status = freezer.wait().await.context("cannot thaw a disk")?;

@@ -46,7 +46,8 @@ impl Distance {
         let listener = std::net::TcpListener::bind((Ipv4Addr::LOCALHOST, 0))
             .context("cannot find a free port")?;
         listener.set_nonblocking(true)?;
-        let (address, listener) = (listener.local_addr()?, TcpListener::from_std(listener)?);
+        let address = listener.local_addr()?;
+        let listener = TcpListener::from_std(listener)?;
 
         let round_trip = self.round_trip;
         relays.spawn(async move {
@@ -62,21 +63,21 @@ impl Distance {
 impl Drop for Distance {
     fn drop(&mut self) {
         // A runtime must not block on another's shutdown.
-        self.relays
-            .take()
-            .into_iter()
-            .for_each(Runtime::shutdown_background);
+        if let Some(relays) = self.relays.take() {
+            relays.shutdown_background();
+        }
     }
 }
 
 async fn relay(caller: TcpStream, target: SocketAddr, round_trip: Duration) -> io::Result<()> {
+    // TCP's handshake takes one round trip.
     sleep(round_trip).await;
     let called = TcpStream::connect(target).await?;
     caller.set_nodelay(true)?;
     called.set_nodelay(true)?;
 
-    let ((from_caller, to_caller), (from_called, to_called)) =
-        (caller.into_split(), called.into_split());
+    let (from_caller, to_caller) = caller.into_split();
+    let (from_called, to_called) = called.into_split();
     let delay = round_trip / 2;
     tokio::try_join!(
         carry(from_caller, to_called, delay),
@@ -93,16 +94,13 @@ async fn carry(mut from: OwnedReadHalf, mut to: OwnedWriteHalf, delay: Duration)
             buffer.reserve(READ_BYTES);
             // The end of the stream travels too, as an empty read.
             let has_ended = from.read_buf(&mut buffer).await.unwrap_or(0) == 0;
-            if under_way
-                .send((Instant::now() + delay, buffer.split()))
-                .await
-                .is_err()
-                || has_ended
-            {
+            let arrival = Instant::now() + delay;
+            if under_way.send((arrival, buffer.split())).await.is_err() || has_ended {
                 return Ok(());
             }
         }
     };
+
     let write = async move {
         while let Some((arrival, bytes)) = arrivals.recv().await {
             sleep_until(arrival).await;

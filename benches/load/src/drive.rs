@@ -28,6 +28,7 @@ pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) ->
         _ => operations::prepare(load, server, keys).await,
     };
     prepared.with_context(|| format!("cannot prepare {load}"))?;
+
     let fdatasync_us = server
         .dir()
         .map(measure::probe_disk)
@@ -38,6 +39,7 @@ pub(crate) async fn run(load: Load, server: &Server, plan: &Plan, round: u32) ->
     let tally = apply(load, server, plan, keys)
         .await
         .with_context(|| format!("{load} on {}", server.name()))?;
+
     let (from, until) = tally.span.context("the load has no measured time")?;
     let seconds = until.duration_since(from).as_secs_f64();
     Ok(Sample {
@@ -65,8 +67,10 @@ pub(crate) async fn restart(server: &mut Server, round: u32) -> Result<Sample> {
     ensure!(server.members() > 1, "restart needs --start or --etcd-bin");
     let follower = (server.leader().await? + 1) % server.members();
     let load_average = measure::load_average();
+
     server.signal(follower, Signal::TERM)?;
     let took = server.restart(follower).await?;
+
     let mut latency = histogram();
     latency.saturating_record(micros(took));
     Ok(Sample {
@@ -99,6 +103,7 @@ async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<T
     {
         return watch_on(load, server, plan, keys).await;
     }
+
     let connections = server.connect(load.clients.min(CONNECTIONS_MAX)).await?;
     let each =
         (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
@@ -106,11 +111,8 @@ async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<T
         Kind::Put => run_clients(each.map(|to| operations::Put::new(to, keys)), plan).await,
         Kind::Txn => {
             let known = Known::default();
-            run_clients(
-                each.map(|to| operations::Update::new(to, keys, known.clone())),
-                plan,
-            )
-            .await
+            let clients = each.map(|to| operations::Update::new(to, keys, known.clone()));
+            run_clients(clients, plan).await
         }
         Kind::Get => run_clients(each.map(|to| operations::Get::new(to, false)), plan).await,
         Kind::GetSerializable => {
@@ -127,11 +129,8 @@ async fn apply(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Result<T
         }
         Kind::Mixed => {
             let known = Known::default();
-            run_clients(
-                each.map(|to| operations::Mixed::new(to, keys, known.clone())),
-                plan,
-            )
-            .await
+            let clients = each.map(|to| operations::Mixed::new(to, keys, known.clone()));
+            run_clients(clients, plan).await
         }
         Kind::WatchLatency
         | Kind::WatchFanOut
@@ -154,6 +153,7 @@ async fn watch_on(load: Load, server: &Server, plan: &Plan, keys: Keys) -> Resul
     let writer = connections[0].connection.clone();
     let each =
         (0..load.clients as usize).map(|client| connections[client % connections.len()].clone());
+
     match load.kind {
         Kind::WatchLatency => watchers::watch_latency(each.collect(), writer, plan).await,
         Kind::WatchFanOut => watchers::fan_out(load.clients, &connections, writer, plan).await,
@@ -185,17 +185,17 @@ async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan
     }
 
     let mut all = Tally::over((window.from, window.until));
-    tasks
-        .join_all()
-        .await
-        .iter()
-        .for_each(|tally| all.add(tally));
+    for tally in tasks.join_all().await {
+        all.add(&tally);
+    }
     all
 }
 
 async fn one_client<O: Operate>(mut client: O, window: Window, mut pace: Option<Pace>) -> Tally {
     let mut tally = Tally::default();
     loop {
+        // An open loop measures from when the request was due, so that a stall counts for every
+        // request that it delays.
         let start = match &mut pace {
             Some(pace) => pace.due().await,
             None => Instant::now(),
@@ -203,6 +203,7 @@ async fn one_client<O: Operate>(mut client: O, window: Window, mut pace: Option<
         if start >= window.until {
             return tally;
         }
+
         let outcome = client.operate().await;
         let failed = outcome.is_err();
         tally.note(&window, start, outcome);

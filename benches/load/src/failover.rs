@@ -79,17 +79,21 @@ pub(crate) async fn trial(server: &mut Server, fault: Fault, round: u32) -> Resu
     let connections =
         futures::future::try_join_all(survivors.iter().map(|member| server.connect_to(*member)))
             .await?;
+
     let prefix = format!("bench/{fault}/{round:06}/");
     let seen = Arc::new(Mutex::new(Observations::default()));
     let (requests, events) = watch(&connections[0], &prefix).await?;
     let watcher = tokio::spawn(note_events(events, prefix.clone(), seen.clone()));
+
     let steady = put_through(server, &connections, &prefix, leader, fault, &seen).await?;
     let new_leader = is_replaced(server, survivors[0], leader_id, fault).await?;
     restore(server, leader, fault).await?;
+
     let stored = stored_keys(&connections[0], &prefix).await?;
     await_events(&seen, &stored).await;
     drop(requests);
     watcher.abort();
+
     let seen = seen.lock();
     Ok(Trial {
         new_leader,
@@ -161,10 +165,12 @@ async fn watch(
             request_union: Some(RequestUnion::CreateRequest(create)),
         })
         .await?;
+
     let mut events = WatchClient::new(to.clone())
         .watch(ReceiverStream::new(waiting))
         .await?
         .into_inner();
+    // The first response confirms the watch, which then sees every put.
     events
         .message()
         .await?
@@ -227,6 +233,7 @@ async fn put_through(
         if failed.is_none() && begin.elapsed() >= BEFORE {
             failed = Some((Instant::now(), fail(server, leader, fault)?));
         }
+
         let settled = || {
             let seen = seen.lock();
             seen.acknowledged.len() + seen.errors + UNANSWERED >= number as usize
@@ -239,8 +246,10 @@ async fn put_through(
         if over || begin.elapsed() >= BEFORE + AFTER {
             break;
         }
+
         let mut client = KvClient::new(connections[number as usize % connections.len()].clone());
-        let (key, seen) = (format!("{prefix}{number}"), seen.clone());
+        let key = format!("{prefix}{number}");
+        let seen = seen.clone();
         puts.spawn(async move {
             let put = pb::PutRequest {
                 key: key.into(),
@@ -248,6 +257,7 @@ async fn put_through(
                 ..Default::default()
             };
             let outcome = tokio::time::timeout(PUT_TIMEOUT, client.put(put)).await;
+
             let mut seen = seen.lock();
             let error = match outcome {
                 Ok(Ok(_)) => {
@@ -261,6 +271,7 @@ async fn put_through(
             seen.first_error.get_or_insert(error);
         });
     }
+
     let until = Instant::now();
     puts.join_all().await;
     let (failed, mut faults) = failed.context("no fault was injected")?;
@@ -279,6 +290,7 @@ async fn stored_keys(connection: &Connection, prefix: &str) -> Result<BTreeSet<u
         keys_only: true,
         ..Default::default()
     };
+
     let answer =
         persist(|| async { KvClient::new(connection.clone()).range(range.clone()).await }).await;
     let answer = answer
@@ -326,6 +338,7 @@ impl Observations {
             Some(after) => after.as_secs_f64() * 1e3,
             None => -(failed.duration_since(*at).as_secs_f64() * 1e3),
         };
+
         Trial {
             fault,
             server: server.to_owned(),

@@ -47,6 +47,7 @@ impl Isolation {
                 free_ports(2 * count).context("cannot find free ports")?
             }
         };
+
         let site = |(number, ports): (usize, &[u16])| {
             let link = match self {
                 Self::Networks(network) | Self::NetworksAndDisks(network) => Some(network.link()?),
@@ -59,6 +60,7 @@ impl Isolation {
                 }
                 Self::Shared | Self::Networks(_) => None,
             };
+
             // Not the root of the filesystem: etcd requires an empty directory, and `lost+found` is
             // there.
             let data_dir = if disk.is_some() {

@@ -205,6 +205,7 @@ impl Step<'_> {
                 .map(String::from)
                 .into());
         };
+
         let image = options
             .image
             .as_deref()
@@ -212,6 +213,7 @@ impl Step<'_> {
         let image = image
             .canonicalize()
             .with_context(|| format!("--image {}", image.display()))?;
+
         let agents = if is_alone && load == pods::Load::Burst {
             2
         } else {

@@ -335,12 +335,14 @@ async fn measure_running(
         tokio::time::sleep(STRAGGLER_TIME).await;
     }
 
-    for server in servers.iter().filter(|_| !arguments.keep_keys) {
-        if let Err(error) = signals.interrupt(clean_up::after(loads, server)).await {
-            eprintln!(
-                "warning: cannot remove the keys below bench/ from {}: {error:#}",
-                server.name()
-            );
+    if !arguments.keep_keys {
+        for server in servers.iter() {
+            if let Err(error) = signals.interrupt(clean_up::after(loads, server)).await {
+                eprintln!(
+                    "warning: cannot remove the keys below bench/ from {}: {error:#}",
+                    server.name()
+                );
+            }
         }
     }
     measured

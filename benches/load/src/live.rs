@@ -69,6 +69,7 @@ pub(crate) fn run(arguments: &Arguments, local: LocalStore) -> Result<()> {
         arguments.duration >= SECOND,
         "--duration must be at least 1s"
     );
+
     let access = arguments.access.clone();
     let (endpoints, access) = match arguments
         .endpoints
@@ -97,6 +98,7 @@ pub(crate) fn run(arguments: &Arguments, local: LocalStore) -> Result<()> {
         written.with_context(|| format!("cannot write to {}", dir.display()))?;
         eprintln!("{}", dir.join(timeline::FILE).display());
     }
+
     ensure!(
         findings.failures.is_empty(),
         "{}",
@@ -190,11 +192,9 @@ impl Script<'_> {
 
     /// Does nothing before the fault, or a second time.
     async fn heal(&mut self) {
-        if let Some(heal) = self
-            .arguments
-            .heal
-            .as_ref()
-            .filter(|_| self.victim.is_some() && !self.has_healed)
+        if let Some(heal) = &self.arguments.heal
+            && self.victim.is_some()
+            && !self.has_healed
         {
             self.run("heal", heal).await;
             self.has_healed = true;

@@ -231,6 +231,7 @@ impl Loads {
                     .collect(),
             ));
         }
+
         let mut loads = Vec::new();
         for word in words {
             let (name, clients) = word

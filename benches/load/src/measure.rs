@@ -81,12 +81,10 @@ impl Sample {
     /// `None` for a run without errors.
     pub(crate) fn trouble(&self) -> Option<String> {
         let error = self.error.as_ref()?.escape_debug();
-        let (server, round, errors, gap_s) = (
-            &self.server,
-            self.round + 1,
-            self.errors,
-            self.gap_us as f64 / 1e6,
-        );
+        let server = &self.server;
+        let round = self.round + 1;
+        let errors = self.errors;
+        let gap_s = self.gap_us as f64 / 1e6;
         Some(format!(
             "{server}, round {round}: {errors} errors, up to {gap_s:.3} s without service; the first: {error}"
         ))
@@ -131,17 +129,20 @@ impl Usage {
 
     fn of(pid: u32) -> Option<Self> {
         let schedstat = task_nanoseconds(pid)?.max(process_nanoseconds(pid)?);
+
         let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
         let written = io
             .lines()
             .find_map(|line| line.strip_prefix("write_bytes: "))?
             .parse()
             .ok()?;
+
         let status = fs::read_to_string(format!("/proc/{pid}/status")).ok()?;
         let resident = status
             .lines()
             .find_map(|line| line.strip_prefix("VmRSS:"))?;
         let resident_kib: u64 = resident.trim().trim_end_matches(" kB").parse().ok()?;
+
         Some(Self {
             cpu_us: schedstat as f64 / 1e3,
             written_bytes: written,
@@ -183,7 +184,8 @@ pub(crate) struct Meter {
 impl Meter {
     pub(crate) fn start(pids: Vec<u32>) -> Self {
         let samples = Arc::new(Mutex::new(Vec::new()));
-        let (sampled, watched) = (samples.clone(), pids.clone());
+        let sampled = samples.clone();
+        let watched = pids.clone();
         let task = tokio::spawn(async move {
             while let Some(spent) = Usage::by(&watched) {
                 sampled.lock().push((Instant::now(), spent));
@@ -216,6 +218,7 @@ fn at(samples: &[(Instant, Usage)], time: Instant) -> Option<Usage> {
             .get(after.saturating_sub(1))
             .map(|(_, spent)| *spent);
     };
+
     let (earlier, low) = samples[before];
     let share =
         time.duration_since(earlier).as_secs_f64() / later.duration_since(earlier).as_secs_f64();
@@ -260,6 +263,7 @@ pub(crate) fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
     const WRITES: usize = 100;
     let path = dir.join("probe");
     let mut file = File::create(&path)?;
+
     let mut took = histogram();
     for _ in 0..WRITES {
         let start = Instant::now();
@@ -267,6 +271,7 @@ pub(crate) fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
         file.sync_data()?;
         took.saturating_record(micros(start.elapsed()));
     }
+
     fs::remove_file(&path)?;
     Ok(Probe {
         p50: took.value_at_quantile(0.5),

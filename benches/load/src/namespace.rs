@@ -23,11 +23,9 @@ pub(crate) fn new(kind: Kind) -> io::Result<OwnedFd> {
         .stdin(Stdio::piped())
         .stdout(Stdio::piped())
         .spawn()?;
-    let (input, output) = (cat.stdin.take(), cat.stdout.take());
-    let (mut input, mut output) = (
-        input.expect("stdin is a pipe"),
-        output.expect("stdout is a pipe"),
-    );
+    let mut input = cat.stdin.take().expect("stdin is a pipe");
+    let mut output = cat.stdout.take().expect("stdout is a pipe");
+
     // `cat` answers only once `unshare` has entered the namespace.
     input.write_all(b"\n")?;
     output.read_exact(&mut [0])?;

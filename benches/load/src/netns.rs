@@ -47,6 +47,7 @@ impl Network {
         let (hub, home) = namespaces().context("cannot create a network namespace")?;
         let home = Home(home);
         enter(&hub).context("cannot enter a network namespace")?;
+
         // With a fixed address: a bridge without one changes it with its ports, and neighbours lose
         // it.
         ip("link add bridge address 02:00:00:00:00:01 type bridge")?;
@@ -60,8 +61,10 @@ impl Network {
 
     /// A namespace for one more member.
     pub fn link(&mut self) -> Result<Link> {
-        let (port, address) = (format!("m{}", self.links), address(self.links + 2));
+        let port = format!("m{}", self.links);
+        let address = address(self.links + 2);
         self.links += 1;
+
         let namespace =
             namespace::new(Kind::Network).context("cannot create a network namespace")?;
         let path = namespace::path(&namespace);
@@ -69,6 +72,7 @@ impl Network {
             "link add {port} master bridge type veth peer name eth0 netns {path}"
         ))?;
         ip(&format!("link set {port} up"))?;
+
         let link = Link {
             namespace,
             port,

@@ -66,6 +66,7 @@ pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<(
         Kind::Range(count) => ("range", count),
         _ => return Ok(()),
     };
+
     let connection = server.connect(1).await?.remove(0);
     let all = pb::RangeRequest {
         range_end: key(prefix, count),
@@ -176,7 +177,8 @@ impl Update {
 impl Operate for Update {
     async fn operate(&mut self) -> Result<(), Status> {
         let number = self.random.random_range(0..KEYS);
-        let (key, known) = (key("spread", number), &self.known.0[number as usize]);
+        let key = key("spread", number);
+        let known = &self.known.0[number as usize];
         let unchanged = pb::Compare {
             result: CompareResult::Equal.into(),
             target: CompareTarget::Mod.into(),
@@ -194,6 +196,7 @@ impl Operate for Update {
             success: op(Request::RequestPut(put(key.clone(), &self.value))),
             failure: op(Request::RequestRange(get(key.clone()))),
         };
+
         let mut answer = self.client.txn(txn).await?.into_inner();
         let revision = match answer.responses.pop().and_then(|op| op.response) {
             Some(Response::ResponseRange(mut range)) => {
@@ -254,7 +257,8 @@ impl Mixed {
     async fn create_and_delete(&mut self) -> Result<(), Status> {
         let own = &mut self.update;
         let key = key("mixed", own.random.random_range(0..u32::MAX));
-        let (client, value) = (&mut own.client, &own.value);
+        let client = &mut own.client;
+        let value = &own.value;
         client.put(put(key.clone(), value)).await?;
         client
             .delete_range(pb::DeleteRangeRequest {
@@ -402,7 +406,9 @@ pub(crate) async fn fill(clients: Vec<Connection>, count: u32, keys: Keys) -> Re
     let begin = Instant::now();
     let mut writers = JoinSet::new();
     for to in clients {
-        let (mut client, next, value) = (KvClient::new(to), next.clone(), keys.value());
+        let mut client = KvClient::new(to);
+        let next = next.clone();
+        let value = keys.value();
         writers.spawn(async move {
             let mut tally = Tally::default();
             loop {

@@ -51,6 +51,7 @@ fn html(results: &Results) -> String {
         }
         page.push_str("</p>\n");
     }
+
     let mut loads: Vec<&str> = results.runs.iter().map(|run| &*run.load).collect();
     loads.dedup();
     for load in loads {
@@ -69,6 +70,7 @@ fn html(results: &Results) -> String {
         }
         page.push_str("</section>\n");
     }
+
     let mut faults: Vec<String> = results
         .failovers
         .iter()
@@ -89,6 +91,7 @@ fn html(results: &Results) -> String {
         page.push_str(&time_lines(&trials));
         page.push_str("</section>\n");
     }
+
     page.push_str("</body></html>\n");
     page
 }
@@ -133,7 +136,8 @@ impl Axis {
                 value
             }
         };
-        let (low, high) = (scale(self.low), scale(self.high));
+        let low = scale(self.low);
+        let high = scale(self.high);
         ((scale(value) - low) / (high - low)).clamp(0.0, 1.0)
     }
 }
@@ -163,7 +167,8 @@ impl Plot {
     }
 
     fn at(&self, x: f64, y: f64) -> (f64, f64) {
-        let (width, height) = (WIDTH - LEFT - 10.0, HEIGHT - BOTTOM - 10.0);
+        let width = WIDTH - LEFT - 10.0;
+        let height = HEIGHT - BOTTOM - 10.0;
         (
             LEFT + self.x.position(x) * width,
             10.0 + (1.0 - self.y.position(y)) * height,
@@ -262,10 +267,9 @@ fn percentiles(runs: &[&Sample]) -> String {
             .flat_map(|run| &run.curve)
             .map(|(_, value)| *value as f64)
     };
-    let (low, high) = (
-        values().fold(f64::INFINITY, f64::min).max(1.0),
-        values().fold(1.0, f64::max),
-    );
+    let low = values().fold(f64::INFINITY, f64::min).max(1.0);
+    let high = values().fold(1.0, f64::max);
+
     // The share of slower operations, from all down to one in ten thousand.
     let x = Axis {
         low: 100.0,
@@ -292,6 +296,7 @@ fn percentiles(runs: &[&Sample]) -> String {
     for mark in ticks(plot.y) {
         plot.mark_y(mark, &time(mark));
     }
+
     let servers = names(runs.iter().map(|run| &*run.server));
     for run in runs {
         let points = run
@@ -313,7 +318,8 @@ fn time(micros: f64) -> String {
 }
 
 fn table(comparison: &Comparison) -> String {
-    let (first, second) = (escaped(&comparison.first), escaped(&comparison.second));
+    let first = escaped(&comparison.first);
+    let second = escaped(&comparison.second);
     let mut text = format!(
         "<table><tr><th></th><th>{first}</th><th>{second}</th><th>ratio</th><th>95 %</th><th></th></tr>"
     );
@@ -336,6 +342,7 @@ fn table(comparison: &Comparison) -> String {
 fn gaps(trials: &[&Trial]) -> String {
     let ms = |trial: &Trial| trial.gap_us as f64 / 1e3;
     let longest = trials.iter().map(|trial| ms(trial)).fold(10.0, f64::max);
+
     let x = Axis {
         low: 1.0,
         high: longest * 1.2,
@@ -355,6 +362,7 @@ fn gaps(trials: &[&Trial]) -> String {
     for mark in ticks(plot.x) {
         plot.mark_x(mark, &time(mark * 1e3));
     }
+
     let servers = names(trials.iter().map(|trial| &*trial.server));
     for server in &servers {
         let mut own: Vec<f64> = trials
@@ -405,6 +413,7 @@ fn time_lines(trials: &[&Trial]) -> String {
     ] {
         plot.mark_x(at, text);
     }
+
     let servers = names(trials.iter().map(|trial| &*trial.server));
     let mut sorted = trials.to_vec();
     sorted.sort_by_key(|trial| servers.iter().position(|name| *name == trial.server));

@@ -54,6 +54,7 @@ impl Responses {
             .header(header::TE, HeaderValue::from_static("trailers"))
             .body(Body::new(messages))
             .expect("all parts are valid");
+
         let answer = connection
             .oneshot(request)
             .await
@@ -124,6 +125,7 @@ impl Messages {
                 self.partial.clear();
             }
         }
+
         while let Some(length) = length(part)?.filter(|length| *length <= part.len()) {
             scan(&part[PREFIX_BYTES..length], &mut notify)?;
             part = &part[length..];

@@ -73,6 +73,7 @@ impl Server {
             .filter(|url| !url.is_empty())
             .collect();
         ensure!(!endpoints.is_empty(), "{urls:?} has no endpoint");
+
         let description = Description {
             name: name.to_owned(),
             endpoints,
@@ -198,6 +199,7 @@ impl Server {
         {
             ended.child.kill().await.context("cannot stop a member")?;
         }
+
         let start = Instant::now();
         ended.child = spawn(
             &ended.program,
@@ -245,10 +247,8 @@ impl Server {
 
     /// For each connection, all endpoints in the order in which it tries them.
     async fn routes(&self, count: u32) -> impl Iterator<Item = Vec<String>> {
-        let (leader, endpoints) = (
-            self.find_leader().await.unwrap_or(0),
-            &self.description.endpoints,
-        );
+        let leader = self.find_leader().await.unwrap_or(0);
+        let endpoints = &self.description.endpoints;
         let route = |first| {
             endpoints
                 .iter()
@@ -293,6 +293,7 @@ fn spawn(
 ) -> Result<Child> {
     let file = File::options().create(true).append(true).open(log);
     let file = file.with_context(|| format!("cannot create {}", log.display()))?;
+
     let mut command = disk.map_or_else(
         || Command::new(program),
         |disk| disk.command(program).into(),
@@ -306,6 +307,7 @@ fn spawn(
         // Its own process group, so that Ctrl-C does not reach the members: they are stopped in
         // order.
         .process_group(0);
+
     let runtime = Handle::current();
     let spawned = match link {
         None => command.spawn(),
@@ -420,6 +422,7 @@ impl Servers {
             .join(name);
         std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
         let sites = self.isolation.sites(&dir, MEMBERS)?;
+
         let url = |address: SocketAddr| format!("http://{address}");
         let endpoints: Vec<String> = sites.iter().map(|site| url(site.clients)).collect();
         let advertise = |site: &Site| {
@@ -433,6 +436,7 @@ impl Servers {
             .enumerate()
             .map(|(i, peers)| format!("m{i}={}", url(*peers)))
             .collect();
+
         let mut members = Vec::new();
         for (
             i,
@@ -462,6 +466,7 @@ impl Servers {
                 ("initial-cluster", cluster.join(",")),
                 ("quota-backend-bytes", QUOTA_BYTES.to_string()),
             ]));
+
             let log = dir.join(format!("m{i}.log"));
             let child = spawn(program, &arguments, &log, link.as_ref(), disk.as_ref())?;
             members.push(Member {
@@ -473,6 +478,7 @@ impl Servers {
                 disk,
             });
         }
+
         let command = Some(members[0].command());
         let description = Description {
             name: name.to_owned(),
@@ -486,6 +492,7 @@ impl Servers {
             members,
             dir: Some(dir),
         };
+
         for i in 0..MEMBERS {
             server.await_ready(i).await?;
         }

@@ -37,6 +37,7 @@ pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
         Some(comparison) => print_comparison(comparison),
         None => samples.iter().for_each(print_alone),
     }
+
     samples
         .iter()
         .filter_map(Sample::trouble)
@@ -94,7 +95,8 @@ pub(crate) fn print_comparison(comparison: &Comparison) {
             Verdict::NotShown => (Style::Plain, "no difference shown"),
         };
         let name = format!("{measure} {unit}");
-        let (first, second) = (number(*first), number(*second));
+        let first = number(*first);
+        let second = number(*second);
         print!("  {name:<16} {first:>12} {second:>12}   ");
         print_styled(
             format_args!("{ratio:.2} ({low:.2}–{high:.2})  {text}"),
@@ -115,6 +117,7 @@ pub(crate) fn print_failovers(trials: &[Trial]) {
         "  {:<8} {:>7} {:>11} {gap:>26} {watch_gap:>26}",
         "", "trials", "new leaders"
     );
+
     let mut names: Vec<&str> = trials.iter().map(|trial| &*trial.server).collect();
     names.sort_unstable();
     names.dedup();

@@ -86,6 +86,7 @@ pub(crate) fn write(dir: &Path, heading: &str, charts: &[Chart]) -> io::Result<(
         }
         page.push_str("each request stands at the time when it was sent</p></section>\n");
     }
+
     fs::create_dir_all(dir)?;
     fs::write(dir.join(FILE), page + "</body></html>\n")
 }
@@ -115,6 +116,7 @@ impl Timeline {
             "<svg viewBox=\"0 0 {WIDTH} {}\" width=\"{WIDTH}\" role=\"img\">",
             bottom + 24.0
         );
+
         let mut timeline = Self {
             svg,
             length_s: length_s.max(1.0),
@@ -149,6 +151,7 @@ impl Timeline {
             self.rectangle((x, 0.0), (1.0, self.bottom), "#e5e5e5");
             self.text((x, self.bottom + 16.0), "middle", &format!("{second} s"));
         }
+
         for (decade, label) in LATENCIES.iter().enumerate() {
             let y = self.bottom - decade as f64 * DECADE_HEIGHT;
             self.rectangle((LEFT, y), (WIDTH - LEFT - 20.0, 1.0), "#e5e5e5");
@@ -161,17 +164,18 @@ impl Timeline {
         for (member, name) in chart.lanes.iter().enumerate() {
             self.text((LEFT - 6.0, top(member) + 16.0), "end", name);
         }
+
         for fault in &chart.faults {
-            let (x, width) = (self.x(fault.from), self.x(fault.until) - self.x(fault.from));
+            let x = self.x(fault.from);
+            let width = self.x(fault.until) - self.x(fault.from);
             self.rectangle((x, 0.0), (width, self.bottom), "#f0b35b22");
             self.rectangle((x, top(fault.lane) + 2.0), (width, 16.0), FAULT);
             self.text((x + 2.0, top(fault.lane) + 14.0), "start", &fault.label);
         }
+
         for leader in &chart.leaders {
-            let (x, width) = (
-                self.x(leader.from),
-                self.x(leader.until) - self.x(leader.from),
-            );
+            let x = self.x(leader.from);
+            let width = self.x(leader.until) - self.x(leader.from);
             self.rectangle((x, top(leader.member) + 20.0), (width, 6.0), LEADER);
         }
     }
@@ -179,10 +183,8 @@ impl Timeline {
     /// One mark for all requests that fall on the same spot, which bounds the size of the page.
     fn latencies(&mut self, chart: &Chart) {
         let spots = chart.history.operations.iter().map(|operation| {
-            let (x, y) = (
-                self.x(operation.invoked),
-                self.y(operation.completed - operation.invoked),
-            );
+            let x = self.x(operation.invoked);
+            let y = self.y(operation.completed - operation.invoked);
             (
                 !matches!(operation.outcome, Outcome::Done(_)),
                 x as u32 / 2 * 2,
@@ -205,10 +207,8 @@ impl Timeline {
         self.rectangle((self.x(violation.at), 0.0), (1.5, self.bottom), VIOLATION);
         for index in &violation.operations {
             let operation = &chart.history.operations[*index];
-            let (x, y) = (
-                self.x(operation.invoked),
-                self.y(operation.completed - operation.invoked),
-            );
+            let x = self.x(operation.invoked);
+            let y = self.y(operation.completed - operation.invoked);
             let title = escaped(&format!("#{index} {operation}"));
             let _ = write!(
                 self.svg,

@@ -89,6 +89,7 @@ fn possible(chosen: &[Fault]) -> Result<Vec<Fault>> {
             .try_for_each(|fault| fault.ensure_possible())?;
         return Ok(chosen.to_vec());
     }
+
     let mut faults = Vec::new();
     for fault in Fault::value_variants() {
         match fault.ensure_possible() {
@@ -107,9 +108,10 @@ async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Resul
         let run = verify(servers, arguments, faults, seed).await?;
         print!("\n{}\n{}", run.summary(), run.verdict());
         runs.push(run);
+
         // After each run, because the next cluster may fail to start.
         if let Some(dir) = &arguments.report {
-            let charts = Vec::from_iter(runs.iter().map(Run::chart));
+            let charts: Vec<_> = runs.iter().map(Run::chart).collect();
             timeline::write(dir, &format!("verify, seed {seed}"), &charts)
                 .with_context(|| format!("cannot write to {}", dir.display()))?;
         }
@@ -117,6 +119,7 @@ async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Resul
     if let Some(dir) = &arguments.report {
         eprintln!("{}", dir.join(timeline::FILE).display());
     }
+
     let failed: Vec<&str> = runs
         .iter()
         .filter(|run| !run.passed())
@@ -144,6 +147,7 @@ async fn verify(
         seed,
     )
     .await?;
+
     let mut injected = Vec::new();
     let served = async {
         for episode in schedule::draw(faults, server.endpoints.len(), arguments.duration, seed) {
@@ -152,6 +156,7 @@ async fn verify(
         clients.settle().await
     };
     let error = served.await.err();
+
     let (history, leaders) = clients.stop().await;
     servers.stop().await?;
     let violation = kontiki_history::check(&history).err();

@@ -92,8 +92,10 @@ pub(crate) async fn watch_latency(
         .map(|pinned| WatchStream::open(pinned, watched.clone(), 1, 0));
     let streams = try_join_all(open).await?;
 
-    let (window, watchers) = (Window::starting_now(plan), streams.len());
-    let (outstanding, mut seen) = (Arc::new(Outstanding::default()), JoinSet::new());
+    let window = Window::starting_now(plan);
+    let watchers = streams.len();
+    let outstanding = Arc::new(Outstanding::default());
+    let mut seen = JoinSet::new();
     for mut stream in streams {
         stream.resume_from = revision + 1;
         let thread = stream.thread();
@@ -155,10 +157,12 @@ async fn note_events(
     window: Window,
     outstanding: Arc<Outstanding>,
 ) -> Tally {
-    let (mut tally, mut is_done) = (Tally::default(), false);
+    let mut tally = Tally::default();
+    let mut is_done = false;
     let noting = async {
         while !is_done {
-            let (asked, mut newest) = (Instant::now(), None);
+            let asked = Instant::now();
+            let mut newest = None;
             let note = |event: &[u8]| {
                 let kv = decode(event)?;
                 newest = Some(kv.mod_revision);
@@ -222,11 +226,13 @@ pub(crate) async fn resume(watchers: Vec<PinnedConnection>) -> Result<Tally> {
 /// Watches a key from an old revision to its newest event, which is one operation.
 async fn catch_up(pinned: PinnedConnection, watched: Bytes, from: i64) -> Result<Tally, Status> {
     let (_, last) = revisions(&pinned.connection, &watched).await?;
-    let (start, mut tally) = (Instant::now(), Tally::default());
+    let start = Instant::now();
+    let mut tally = Tally::default();
     let mut stream = WatchStream::open(pinned, watched, 1, from).await?;
 
     while stream.resume_from <= last {
-        let (asked, mut newest) = (Instant::now(), None);
+        let asked = Instant::now();
+        let mut newest = None;
         let read = stream
             .read(|event| decode(event).map(|kv| newest = Some(kv.mod_revision)))
             .await;
@@ -305,23 +311,21 @@ pub(crate) async fn fan_out(
     writer: Connection,
     plan: &Plan,
 ) -> Result<Tally> {
-    let (watched, value) = (
-        key("fan-out", 0),
-        Keys {
-            value_bytes: plan.value_bytes,
-        }
-        .value(),
-    );
+    let watched = key("fan-out", 0);
+    let value = Keys {
+        value_bytes: plan.value_bytes,
+    }
+    .value();
     let mut client = KvClient::new(writer);
-    let mut audience = Audience::gather(watchers, connections, &watched).await?;
+    let mut counted = CountedWatchers::open(watchers, connections, &watched).await?;
 
     let window = Window::starting_now(plan);
     let mut tally = Tally::over((window.from, window.until));
     while Instant::now() < window.until {
         let start = Instant::now();
-        audience.outstanding.expect(UNSTAMPED, watchers as usize);
+        counted.outstanding.expect(UNSTAMPED, watchers as usize);
         let outcome = match client.put(put(watched.clone(), &value)).await {
-            Ok(_) => audience.outstanding.wait().await,
+            Ok(_) => counted.outstanding.wait().await,
             Err(status) => Err(status),
         };
 
@@ -329,15 +333,15 @@ pub(crate) async fn fan_out(
         tally.note(&window, start, outcome);
         if has_failed {
             // Events are only counted, so late ones would be taken for those of the next put.
-            audience.counting.shutdown().await;
+            counted.counting.shutdown().await;
             sleep(RETRY_PAUSE).await;
             match timeout_at(
                 window.until.into(),
-                Audience::gather(watchers, connections, &watched),
+                CountedWatchers::open(watchers, connections, &watched),
             )
             .await
             {
-                Ok(gathered) => audience = gathered?,
+                Ok(opened) => counted = opened?,
                 Err(_) => tally.note(&window, start, Err(closed())),
             }
         }
@@ -346,15 +350,15 @@ pub(crate) async fn fan_out(
 }
 
 /// Watchers whose events are counted without decoding them.
-struct Audience {
+struct CountedWatchers {
     outstanding: Arc<Outstanding>,
     counting: JoinSet<()>,
 }
 
 const UNSTAMPED: u64 = 0;
 
-impl Audience {
-    async fn gather(
+impl CountedWatchers {
+    async fn open(
         watchers: u32,
         connections: &[PinnedConnection],
         watched: &Bytes,
@@ -369,7 +373,8 @@ impl Audience {
             )
         });
 
-        let (outstanding, mut counting) = (Arc::new(Outstanding::default()), JoinSet::new());
+        let outstanding = Arc::new(Outstanding::default());
+        let mut counting = JoinSet::new();
         for stream in try_join_all(open).await? {
             let thread = stream.thread();
             counting.spawn_on(count_events(stream, outstanding.clone()), &thread);

@@ -59,7 +59,8 @@ impl Admission {
         let mut server = JoinSet::new();
         server.spawn(serve(listener, acceptor));
 
-        let (name, metadata) = (&turn.name, turn.metadata(&turn.name));
+        let name = &turn.name;
+        let metadata = turn.metadata(&turn.name);
         let namespace = json!({"matchLabels": {"kubernetes.io/metadata.name": name}});
         let rules = json!([{"apiGroups": [""], "apiVersions": ["v1"], "resources": ["pods"], "operations": ["CREATE", "UPDATE"]}]);
         let validations = json!([
@@ -74,17 +75,15 @@ impl Admission {
         turn.client
             .create(BINDINGS, &json!({"metadata": metadata, "spec": binding}))
             .await?;
+
         let webhook = json!({
             "name": "pods.bench.example.com", "admissionReviewVersions": ["v1"], "sideEffects": "None",
             "namespaceSelector": namespace, "rules": rules,
             "clientConfig": {"url": url, "caBundle": base64::engine::general_purpose::STANDARD.encode(certificate)},
         });
-        turn.client
-            .create(
-                WEBHOOKS,
-                &json!({"metadata": metadata, "webhooks": [webhook]}),
-            )
-            .await?;
+        let webhooks = json!({"metadata": metadata, "webhooks": [webhook]});
+        turn.client.create(WEBHOOKS, &webhooks).await?;
+
         await_denial(turn, DENIED_BY_POLICY)
             .await
             .context("the policy has no effect")?;
@@ -111,11 +110,9 @@ impl Admission {
 
 /// Without this proof, a cluster that ignores the check would look fast.
 async fn await_denial(turn: &Turn<'_>, name: &str) -> Result<()> {
-    let (path, pod, start) = (
-        turn.path("pods?dryRun=All"),
-        unscheduled_pod(name),
-        Instant::now(),
-    );
+    let path = turn.path("pods?dryRun=All");
+    let pod = unscheduled_pod(name);
+    let start = Instant::now();
     poll("a denial", async || {
         match turn.client.create(&path, &pod).await {
             // Other errors quote the pod's name, so the message has to end with it.

@@ -93,25 +93,20 @@ impl Agents {
             addresses: Cell::new(FIRST_ADDRESS.to_bits()),
             status: running_status().split(ADDRESS).map(str::to_owned).collect(),
         });
+
         let watches = if watch_per_node {
             watch_as_agents(turn, &nodes.names).await?
         } else {
-            vec![
-                Changes::open(
-                    turn.client,
-                    &turn.path("pods"),
-                    "fieldSelector=spec.nodeName!%3D".to_owned(),
-                )
-                .await?,
-            ]
+            let bound = "fieldSelector=spec.nodeName!%3D".to_owned();
+            vec![Changes::open(turn.client, &turn.path("pods"), bound).await?]
         };
+
         for changes in watches {
-            nodes.tasks.spawn_local(
-                nodes
-                    .shared
-                    .clone()
-                    .essential(agents.clone().follow(changes)),
-            );
+            let task = nodes
+                .shared
+                .clone()
+                .essential(agents.clone().follow(changes));
+            nodes.tasks.spawn_local(task);
         }
         Ok(agents)
     }
@@ -156,6 +151,7 @@ impl Agents {
         if old == new {
             return;
         }
+
         let version = metadata
             .labels
             .version
@@ -166,6 +162,7 @@ impl Agents {
         *count = *count + u32::from(new == Some(State::Running))
             - u32::from(old == Some(State::Running));
         self.shared.progress.notify_one();
+
         let path = format!(
             "/api/v1/namespaces/{}/pods/{}",
             self.namespace, metadata.name
@@ -247,6 +244,7 @@ fn running_status() -> String {
         "containerID": format!("simulated://{digest}"), "ready": true, "started": true, "restartCount": 0,
         "state": {"running": {"startedAt": now}},
     });
+
     let status = json!({
         "phase": "Running", "conditions": conditions, "startTime": now, "containerStatuses": [container],
         "hostIP": "192.0.2.1", "hostIPs": [{"ip": "192.0.2.1"}], "podIP": ADDRESS, "podIPs": [{"ip": ADDRESS}],

@@ -42,12 +42,8 @@ pub(crate) async fn run(load: Load, turn: &Turn<'_>, requests: Option<u32>) -> R
         Load::Idle => idle(turn).await,
         Load::Latency => latency(turn).await,
         Load::Create => {
-            create(
-                turn,
-                &format!("create pods, {CLIENTS} clients"),
-                count(3000),
-            )
-            .await
+            let what = format!("create pods, {CLIENTS} clients");
+            create(turn, &what, count(3000)).await
         }
         Load::Patch => patch(turn, count(3000)).await,
         Load::Get => get(turn, count(20_000)).await,
@@ -75,7 +71,8 @@ async fn idle(turn: &Turn<'_>) -> Result<()> {
 }
 
 async fn latency(turn: &Turn<'_>) -> Result<()> {
-    let (count, pods) = (turn.shrink.of(1000), Numbered::unscheduled_pods(turn));
+    let count = turn.shrink.of(1000);
+    let pods = Numbered::unscheduled_pods(turn);
     turn.one_by_one("create a pod", count, async |number| {
         pods.create(number).await
     })
@@ -94,22 +91,17 @@ pub(crate) async fn create(turn: &Turn<'_>, what: &str, count: u32) -> Result<()
 
 async fn patch(turn: &Turn<'_>, count: u32) -> Result<()> {
     let paths = existing_pods(turn, count).await?;
-    turn.throughput(
-        &format!("patch pods, {CLIENTS} clients"),
-        count,
-        async |number| {
-            let patch = format!(r#"{{"metadata":{{"labels":{{"change":"{number}"}}}}}}"#);
-            turn.client
-                .send(
-                    Verb::MergePatch,
-                    &paths[number as usize % paths.len()],
-                    patch,
-                )
-                .await
-                .map(drop)
-        },
-    )
-    .await
+    let send = async |number: u32| {
+        let path = &paths[number as usize % paths.len()];
+        let patch = format!(r#"{{"metadata":{{"labels":{{"change":"{number}"}}}}}}"#);
+        turn.client
+            .send(Verb::MergePatch, path, patch)
+            .await
+            .map(drop)
+    };
+
+    let what = format!("patch pods, {CLIENTS} clients");
+    turn.throughput(&what, count, send).await
 }
 
 async fn get(turn: &Turn<'_>, count: u32) -> Result<()> {
@@ -121,10 +113,8 @@ async fn get(turn: &Turn<'_>, count: u32) -> Result<()> {
 
 /// Creates pods for `requests` requests, and returns their paths.
 async fn existing_pods(turn: &Turn<'_>, requests: u32) -> Result<Vec<String>> {
-    let (count, pods) = (
-        EXISTING_PODS.min(requests),
-        Numbered::unscheduled_pods(turn),
-    );
+    let count = EXISTING_PODS.min(requests);
+    let pods = Numbered::unscheduled_pods(turn);
     concurrently("creating pods", count, async |number| {
         pods.create(number).await
     })
@@ -135,15 +125,18 @@ async fn existing_pods(turn: &Turn<'_>, requests: u32) -> Result<Vec<String>> {
 async fn fan_out(turn: &Turn<'_>) -> Result<()> {
     let maps = Numbered::config_maps(turn);
     maps.create(0).await?;
+
     let mut watches = Vec::new();
     for _ in 0..turn.shrink.of(1000) {
         let mut watch = turn
             .client
             .watch(&maps.path, "fieldSelector=metadata.name%3Dsettings-0")
             .await?;
+        // Skip the initial event.
         watch.event().await?;
         watches.push(watch);
     }
+
     turn.one_by_one(
         &format!("one change to {} watchers", watches.len()),
         turn.shrink.of(100),
@@ -162,16 +155,15 @@ async fn fan_out(turn: &Turn<'_>) -> Result<()> {
 }
 
 async fn bind(turn: &Turn<'_>) -> Result<()> {
-    let (nodes, count) = (turn.shrink.of(100), turn.shrink.of(10_000));
-    let simulation = Nodes::ready(
-        turn,
-        Fleet {
-            nodes,
-            pods: count,
-            heartbeat: None,
-        },
-    )
-    .await?;
+    let nodes = turn.shrink.of(100);
+    let count = turn.shrink.of(10_000);
+    let fleet = Fleet {
+        nodes,
+        pods: count,
+        heartbeat: None,
+    };
+    let simulation = Nodes::ready(turn, fleet).await?;
+
     let pods = Numbered::new(turn, "pods", "pod", |name| simulated_pod(turn, name));
     let mut bound = turn
         .client
@@ -184,18 +176,13 @@ async fn bind(turn: &Turn<'_>) -> Result<()> {
         }
         Ok(())
     };
+
     let before = turn.reading()?;
-    tokio::try_join!(
-        concurrently("creating pods", count, async |number| pods
-            .create(number)
-            .await),
-        all_bound
-    )?;
-    turn.report_time(
-        format!("create and bind {count} pods on {nodes} nodes"),
-        count,
-        &before,
-    )?;
+    let create = async |number| pods.create(number).await;
+    tokio::try_join!(concurrently("creating pods", count, create), all_bound)?;
+    let what = format!("create and bind {count} pods on {nodes} nodes");
+    turn.report_time(what, count, &before)?;
+
     turn.report_memory("memory of servers with these pods")?;
     list(turn, count, 20).await?;
     simulation.shared.check()
@@ -227,6 +214,7 @@ async fn definitions(turn: &Turn<'_>) -> Result<()> {
             },
         })
     };
+
     let is_established = |definition: &Value| {
         let mut conditions = definition["status"]["conditions"]
             .as_array()
@@ -235,29 +223,23 @@ async fn definitions(turn: &Turn<'_>) -> Result<()> {
         conditions
             .any(|condition| condition["type"] == "Established" && condition["status"] == "True")
     };
-    let (count, mut watch) = (
-        turn.shrink.of(500),
-        turn.client.watch(DEFINITIONS, &turn.selector()).await?,
-    );
+
+    let count = turn.shrink.of(500);
+    let mut watch = turn.client.watch(DEFINITIONS, &turn.selector()).await?;
     let before = turn.reading()?;
     let create = async |number| turn.client.create(DEFINITIONS, &definition(number)).await;
     tokio::try_join!(
         concurrently("creating definitions", count, create),
         watch.until(count, is_established)
     )?;
-    turn.report_time(
-        format!("establish {count} custom resource definitions"),
-        count,
-        &before,
-    )
+    let what = format!("establish {count} custom resource definitions");
+    turn.report_time(what, count, &before)
 }
 
 async fn fill(turn: &Turn<'_>) -> Result<()> {
-    let (count, maps, before) = (
-        turn.shrink.of(100_000),
-        Numbered::config_maps(turn),
-        turn.reading()?,
-    );
+    let count = turn.shrink.of(100_000);
+    let maps = Numbered::config_maps(turn);
+    let before = turn.reading()?;
     concurrently("creating ConfigMaps", count, async |number| {
         maps.create(number).await
     })

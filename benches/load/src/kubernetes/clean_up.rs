@@ -58,13 +58,18 @@ pub(crate) async fn run(client: &Client, owner: Option<&str>) -> Result<()> {
     let selector = owner.map_or(format!("labelSelector={LABEL}"), |owner| {
         format!("labelSelector={LABEL}%3D{owner}")
     });
-    let (mut fewest, mut progress_at, mut failures) = (usize::MAX, Instant::now(), 0);
+    let mut fewest = usize::MAX;
+    let mut progress_at = Instant::now();
+    let mut failures = 0;
+
     loop {
         match pass(client, &selector).await {
             Ok(Count { found: 0, .. }) => return Ok(()),
             Ok(Count { found, deleted }) => {
                 if deleted > 0 || found < fewest {
-                    (fewest, progress_at, failures) = (found, Instant::now(), 0);
+                    fewest = found;
+                    progress_at = Instant::now();
+                    failures = 0;
                 }
                 ensure!(
                     progress_at.elapsed() < WAIT_TIMEOUT,
@@ -97,6 +102,7 @@ async fn pass(client: &Client, selector: &str) -> Result<Count> {
     ] {
         pages.push(delete_page(client, path, Some(selector)).await);
     }
+
     // The namespace's controller would delete one pod at a time, and wait for the agents of bound
     // ones.
     for Metadata { name, .. } in list(client, NAMESPACES, Some(selector)).await? {
@@ -110,6 +116,7 @@ async fn pass(client: &Client, selector: &str) -> Result<Count> {
             pages.push(delete_page(client, &path, None).await);
         }
     }
+
     let pages = pages.into_iter().collect::<Result<Vec<Count>>>()?;
     Ok(Count {
         found: pages.iter().map(|page| page.found).sum(),
@@ -120,25 +127,19 @@ async fn pass(client: &Client, selector: &str) -> Result<Count> {
 async fn delete_page(client: &Client, path: &str, selector: Option<&str>) -> Result<Count> {
     let mut objects = list(client, path, selector).await?;
     let found = objects.len();
+    // Deleting again shortens a grace period, but does not hurry a finalizer.
     objects.retain(|object| {
         object.deletion_timestamp.is_none() || object.deletion_grace_period_seconds > Some(0)
     });
-    concurrently(
-        "cleaning up",
-        objects.len() as u32,
-        async |number| match client
-            .send(
-                Verb::Delete,
-                &format!("{path}/{}", objects[number as usize].name),
-                AT_ONCE,
-            )
-            .await
-        {
+
+    let delete = async |number: u32| {
+        let path = format!("{path}/{}", objects[number as usize].name);
+        match client.send(Verb::Delete, &path, AT_ONCE).await {
             Err(error) if !is_not_found(&error) => Err(error),
             _ => Ok(()),
-        },
-    )
-    .await?;
+        }
+    };
+    concurrently("cleaning up", objects.len() as u32, delete).await?;
     Ok(Count {
         found,
         deleted: objects.len(),
@@ -155,6 +156,7 @@ async fn list(client: &Client, path: &str, selector: Option<&str>) -> Result<Vec
         Err(error) if is_not_found(&error) => None,
         list => list?.items,
     };
+
     let objects = items.into_iter().flatten().map(|item| item.metadata);
     Ok(objects
         .filter(|object| selector.is_none() || object.name.contains(PREFIX))

@@ -149,16 +149,19 @@ impl Client {
             .header(header, HeaderValue::from_static(media_type))
             .header(USER_AGENT, HeaderValue::from_static("kontiki-bench"))
             .body(Full::new(body))?;
+
         let response = self
             .0
             .clone()
             .oneshot(request)
             .await
             .map_err(anyhow::Error::from_boxed)?;
+
         let status = response.status();
         if status.is_success() {
             return Ok(response);
         }
+
         let body = response.into_body().collect().await?.to_bytes();
         let message =
             match serde_json::from_slice::<Value>(&body).unwrap_or_default()["message"].as_str() {
@@ -239,6 +242,7 @@ impl Watch {
             }
             std::io::BufRead::read_until(&mut (&mut self.unread).reader(), b'\n', &mut self.line)?;
         }
+
         let is_error = self.line.starts_with(br#"{"type":"ERROR""#);
         ensure!(
             !is_error,

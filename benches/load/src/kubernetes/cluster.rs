@@ -54,6 +54,7 @@ impl Cluster {
             .stdout(Stdio::piped())
             .spawn()
             .context("cannot run kontiki dev")?);
+
         let mut line = String::new();
         BufReader::new(dev.0.stdout.take().expect("the output is piped")).read_line(&mut line)?;
         ensure!(!line.is_empty(), "the cluster did not start");
@@ -62,10 +63,15 @@ impl Cluster {
             servers,
             agents,
         } = serde_json::from_str(&line)?;
+
         let mut config = read(&kubeconfig).await?;
         config.cluster_url = servers[0].api_url.parse()?;
-        let pids =
-            |processes: &[Process]| Vec::from_iter(processes.iter().map(|process| process.pid));
+        let pids = |processes: &[Process]| {
+            processes
+                .iter()
+                .map(|process| process.pid)
+                .collect::<Vec<_>>()
+        };
         let mut cluster = Self::connect("kontiki", &config, &pids(&servers)).await?;
         cluster.description.command = Some(format!("kontiki dev {}", flags.join(" ")));
         Ok(Self {
@@ -85,11 +91,13 @@ impl Cluster {
     }
 
     async fn connect(name: &str, config: &kube::Config, pids: &[u32]) -> Result<Self> {
-        let (client, url) = (Client::new(config)?, config.cluster_url.to_string());
+        let client = Client::new(config)?;
+        let url = config.cluster_url.to_string();
         let version: Value = client
             .read("/version")
             .await
             .with_context(|| format!("cannot reach {url}"))?;
+
         let description = Description {
             name: name.to_owned(),
             version: version["gitVersion"]

@@ -27,7 +27,8 @@ struct Driver<'a> {
 }
 
 pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
-    let (common, steps) = (benchmark.common(), benchmark.steps()?);
+    let common = benchmark.common();
+    let steps = benchmark.steps()?;
     // Each watcher has its own connection.
     kontiki_connections::raise_descriptor_limit();
     let mut driver = Driver {
@@ -40,11 +41,13 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         },
         used: None,
     };
+
     LocalSet::new().block_on(&crate::runtime()?, async {
         let mut signals = Signals::listen()?;
         if common.clean_up {
             return signals.interrupt(driver.clean_up_all()).await;
         }
+
         label_build(common.output);
         // Printing panics once the terminal or pipe is closed, and the cluster has to be cleaned up
         // then too.
@@ -52,6 +55,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
         let measured = measuring
             .await
             .unwrap_or_else(|_| Err(anyhow!("the benchmark has panicked")));
+
         // Report partial results when a load fails.
         let printed = driver.print_json();
         let cleaned = signals.interrupt(driver.leave()).await;
@@ -91,12 +95,14 @@ impl Driver<'_> {
                 self.clusters
                     .push(Cluster::start(&step.flags(true)?).await?);
             }
+
             let first = self.results.runs.len();
-            for round in 0..if self.is_alone() {
+            let rounds = if self.is_alone() {
                 1
             } else {
                 self.common.pairs
-            } {
+            };
+            for round in 0..rounds {
                 for place in 0..self.clusters.len() {
                     let which = (place + round as usize) % self.clusters.len();
                     self.turn(*step, which, round).await?;
@@ -124,6 +130,7 @@ impl Driver<'_> {
             None => Cluster::start(&steps[0].flags(vs.is_none())?).await?,
         });
         self.clusters.extend(second);
+
         self.results.servers = self
             .clusters
             .iter()
@@ -132,6 +139,7 @@ impl Driver<'_> {
         if self.is_printing() && (kubeconfig.is_some() || vs.is_some()) {
             table::print_servers(&self.results.servers);
         }
+
         for cluster in self.clusters.iter().filter(|cluster| !cluster.is_own()) {
             let (url, owner) = (&cluster.description.endpoints[0], &self.owner);
             eprintln!(
@@ -152,9 +160,11 @@ impl Driver<'_> {
             self.clean_up().await?;
             settle(&self.clusters[used], Shrink(self.common.shrink)).await?;
         }
+
         self.used = Some(which);
         let cluster = &self.clusters[which];
-        let (load, server) = (step.name(), cluster.name().to_owned());
+        let load = step.name();
+        let server = cluster.name().to_owned();
         let context = format!("{load} on {server}");
         let turn = Turn {
             cluster,
@@ -172,10 +182,12 @@ impl Driver<'_> {
             round,
             ..Run::default()
         });
+
         let done = step.run(&turn).await;
         if let Step::Scale(scale::Load::Growth, ..) = step {
             self.report_growth(&turn);
         }
+
         let run = turn.run.0.borrow().clone();
         if turn.is_printing || (self.is_printing() && done.is_err()) {
             run.print_faults();
@@ -209,6 +221,7 @@ impl Driver<'_> {
                 println!("\n{}", comparison.load);
                 table::print_comparison(comparison);
             }
+
             let is_compared = |line: &&Line| {
                 comparisons
                     .iter()

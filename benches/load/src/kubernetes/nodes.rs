@@ -74,34 +74,39 @@ impl Nodes {
             schedulable: Cell::new(0),
         });
         turn.run.0.borrow_mut().nodes_declared_dead = Some(0);
-        let (tasks, times) = (RefCell::new(JoinSet::new()), RefCell::new(Vec::new()));
+
+        let tasks = RefCell::new(JoinSet::new());
+        let times = RefCell::new(Vec::new());
         let changes = Changes::open(turn.client, NODES, turn.selector()).await?;
         tasks
             .borrow_mut()
             .spawn_local(shared.clone().essential(observe(shared.clone(), changes)));
+
         let fixed = fleet
             .heartbeat
             .or((!turn.cluster.is_kontiki()).then(|| Pace::SLOWEST.interval()));
-        let names =
-            Vec::from_iter((0..fleet.nodes).map(|number| format!("{}-{number}", turn.name)));
+        let names = (0..fleet.nodes)
+            .map(|number| format!("{}-{number}", turn.name))
+            .collect::<Vec<_>>();
         let template = node(turn, fleet).to_string();
         concurrently("registering nodes", fleet.nodes, async |number| {
             let name = &names[number as usize];
             let body = template.replace(NAME, name).into();
             let node: Node = turn.client.exchange(Verb::Create, NODES, body).await?;
-            let mut heart = Heart {
+            let mut renewer = LeaseRenewer {
                 name: name.clone(),
                 fixed,
                 pacer: Pacer::default(),
             };
-            let wait = heart.start(turn, &node.metadata.uid).await?;
+            let wait = renewer.start(turn, &node.metadata.uid).await?;
             times.borrow_mut().push(Instant::now());
             tasks
                 .borrow_mut()
-                .spawn_local(heart.beat(shared.clone(), wait));
+                .spawn_local(renewer.run(shared.clone(), wait));
             Ok(())
         })
         .await?;
+
         Ok((
             Self {
                 shared,
@@ -188,14 +193,14 @@ fn healthy() -> Value {
 }
 
 /// Renews one node's Lease.
-struct Heart {
+struct LeaseRenewer {
     name: String,
     /// `None` follows the cluster's announcements, as Kontiki's agent does.
     fixed: Option<Duration>,
     pacer: Pacer,
 }
 
-impl Heart {
+impl LeaseRenewer {
     /// Creates the Lease, and returns the wait before its first renewal.
     async fn start(&mut self, turn: &Turn<'_>, node_uid: &str) -> Result<Duration> {
         let mut lease: Value = serde_json::from_str(&self.renewal())?;
@@ -203,6 +208,7 @@ impl Heart {
         lease["metadata"]["labels"] = json!({LABEL: turn.owner});
         lease["metadata"]["ownerReferences"] =
             json!([{"apiVersion": "v1", "kind": "Node", "name": self.name, "uid": node_uid}]);
+
         let answer = turn
             .client
             .send(Verb::Create, LEASES, lease.to_string())
@@ -211,7 +217,7 @@ impl Heart {
         Ok(self.wait(&answer).mul_f64(rand::random_range(0.5..1.0)))
     }
 
-    async fn beat(mut self, shared: Rc<Shared>, mut wait: Duration) {
+    async fn run(mut self, shared: Rc<Shared>, mut wait: Duration) {
         let path = format!("{LEASES}/{}", self.name);
         loop {
             tokio::time::sleep(wait).await;
@@ -234,7 +240,9 @@ impl Heart {
     }
 
     fn renewal(&self) -> String {
-        let (name, pace, now) = (&self.name, self.pacer.pace(), Timestamp::now());
+        let name = &self.name;
+        let pace = self.pacer.pace();
+        let now = Timestamp::now();
         let (annotations, duration) = match self.fixed {
             Some(interval) => (String::new(), (interval * 4).max(Pace::FASTEST.duration())),
             None => (
@@ -242,6 +250,7 @@ impl Heart {
                 pace.duration(),
             ),
         };
+
         let duration_s = duration.as_secs();
         let spec = format!(
             r#""holderIdentity":"{name}","leaseDurationSeconds":{duration_s},"renewTime":"{now:.6}""#
@@ -295,7 +304,7 @@ struct Condition {
 }
 
 #[derive(Default)]
-struct Seen {
+struct NodeState {
     is_schedulable: bool,
     is_dead: bool,
     was_dead: bool,
@@ -304,7 +313,8 @@ struct Seen {
 /// Counts the nodes that are schedulable or declared dead. The latter report that they are ready,
 /// as an agent would.
 async fn observe(shared: Rc<Shared>, mut changes: Changes) -> Result<()> {
-    let (mut nodes, mut reports) = (HashMap::<String, Seen>::new(), JoinSet::new());
+    let mut nodes = HashMap::<String, NodeState>::new();
+    let mut reports = JoinSet::new();
     loop {
         let Event::<Node> { kind, object } = serde_json::from_slice(changes.next().await?)?;
         let Node {
@@ -322,11 +332,14 @@ async fn observe(shared: Rc<Shared>, mut changes: Changes) -> Result<()> {
             "somebody has deleted the simulated node {name}"
         );
         changes.version = resource_version;
+
         let is_dead = !status
             .conditions
             .iter()
             .any(|ready| ready.kind == "Ready" && ready.status == "True");
+        // The one taint is the benchmark's own.
         let is_schedulable = !is_dead && spec.taints.len() == 1;
+
         let seen = nodes.entry(name.clone()).or_default();
         if is_dead && !seen.was_dead {
             *shared
@@ -345,13 +358,15 @@ async fn observe(shared: Rc<Shared>, mut changes: Changes) -> Result<()> {
                 patch,
             ));
         }
+
         if is_schedulable != seen.is_schedulable {
             shared
                 .schedulable
                 .update(|count| if is_schedulable { count + 1 } else { count - 1 });
             shared.progress.notify_one();
         }
-        *seen = Seen {
+
+        *seen = NodeState {
             is_schedulable,
             is_dead,
             was_dead: seen.was_dead || is_dead,

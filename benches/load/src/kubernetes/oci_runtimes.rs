@@ -38,6 +38,7 @@ fn unpack(image: &Path, bundle: &Path) -> Result<()> {
         Command::new(&kontiki).args(["image", "export", "--data-dir=store", "bench", "image.tar"]),
     )?;
     succeed(bundle, Command::new("tar").args(["-xf", "image.tar"]))?;
+
     fs::create_dir(bundle.join("rootfs"))?;
     let manifest: Value = serde_json::from_slice(&fs::read(bundle.join("manifest.json"))?)?;
     let mut layers = manifest[0]["Layers"]
@@ -63,10 +64,8 @@ fn measure(program: &str, bundle: &Path, count: u32) -> Result<Vec<Duration>> {
                 .args(arguments),
         )
     };
-    let (path, name) = (
-        bundle.join("config.json"),
-        format!("kontiki-bench-{}", std::process::id()),
-    );
+    let path = bundle.join("config.json");
+    let name = format!("kontiki-bench-{}", std::process::id());
     // That of the previous runtime.
     let _ = fs::remove_file(&path);
     run(&["spec"])?;
@@ -74,6 +73,7 @@ fn measure(program: &str, bundle: &Path, count: u32) -> Result<Vec<Duration>> {
     config["process"]["terminal"] = false.into();
     config["process"]["args"] = json!(["sleep", "0"]);
     fs::write(path, config.to_string())?;
+
     let once = |_| {
         let start = Instant::now();
         run(&["run", "--detach", &name])?;

@@ -64,7 +64,8 @@ fn pod(turn: &Turn<'_>, options: &Options, name: &str) -> Value {
 
 /// Each pod finds the cluster idle: the previous one has written its last Event.
 async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
-    let (pods, agent) = (turn.path("pods"), turn.cluster.agents.first());
+    let pods = turn.path("pods");
+    let agent = turn.cluster.agents.first();
     if let (Some(agent), Some(image)) = (agent, &options.image) {
         // Beside another cluster they would have nothing to be compared with.
         if turn.is_alone {
@@ -72,14 +73,17 @@ async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
         }
         turn.report("PSS of an idle agent", proportional_memory(*agent)?);
     }
+
     let mut running = turn.client.watch(&pods, RUNNING).await?;
     let mut events = turn
         .client
         .watch(&turn.path("events"), "fieldSelector=reason%3DStarted")
         .await?;
+
     let mut whole = Vec::new();
     for number in 0..count {
-        let (name, start) = (format!("single-{number}"), Instant::now());
+        let name = format!("single-{number}");
+        let start = Instant::now();
         turn.client
             .create(&pods, &pod(turn, options, &name))
             .await?;
@@ -91,6 +95,7 @@ async fn singles(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
             .until(1, |event| event["involvedObject"]["name"] == name)
             .await?;
     }
+
     if let Some(agent) = agent {
         turn.report(
             format!("PSS of an agent with {count} pods"),
@@ -138,7 +143,8 @@ async fn report_timelines(turn: &Turn<'_>) -> Result<()> {
 
 async fn burst(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
     let pods = turn.path("pods");
-    let (mut running, before) = (turn.client.watch(&pods, RUNNING).await?, turn.reading()?);
+    let mut running = turn.client.watch(&pods, RUNNING).await?;
+    let before = turn.reading()?;
     let create = async |number| {
         turn.client
             .create(&pods, &pod(turn, options, &format!("burst-{number}")))
@@ -146,6 +152,7 @@ async fn burst(turn: &Turn<'_>, options: &Options, count: u32) -> Result<()> {
     };
     let all_run = running.until(count, |pod| pod["metadata"]["name"] != "first");
     tokio::try_join!(concurrently("creating pods", count, create), all_run)?;
+
     let place = if turn.cluster.agents.len() == 2 {
         " on two nodes"
     } else {

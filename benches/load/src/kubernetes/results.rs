@@ -82,7 +82,7 @@ impl Line {
         println!(
             "{:<46} {}",
             self.what,
-            Vec::from_iter(self.figures.iter().map(text)).join(", ")
+            self.figures.iter().map(text).collect::<Vec<_>>().join(", ")
         );
     }
 }
@@ -119,7 +119,8 @@ pub(crate) fn compare(runs: &[Run], [first, second]: [&str; 2]) -> Vec<Compariso
             .collect()
     };
     let row = |line: &Line, figure: &Figure| {
-        let (own, other) = (values(first, line, figure)?, values(second, line, figure)?);
+        let own = values(first, line, figure)?;
+        let other = values(second, line, figure)?;
         Row::of(
             figure.measure,
             figure.unit,

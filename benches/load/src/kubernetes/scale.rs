@@ -63,7 +63,8 @@ pub(crate) struct Options {
 impl Options {
     /// The sizes at which a load runs.
     pub(crate) fn fleets(&self, load: Load, shrink: Shrink) -> Result<Vec<Fleet>> {
-        let (nodes, pods) = (self.nodes.len(), self.pods.len());
+        let nodes = self.nodes.len();
+        let pods = self.pods.len();
         ensure!(
             pods == 0 || pods == nodes,
             "--nodes has {nodes} sizes and --pods has {pods}: give as many of each"
@@ -72,6 +73,7 @@ impl Options {
             self.heartbeat != Some(Duration::ZERO),
             "--heartbeat must be more than 0"
         );
+
         let fleet = |size: usize| Fleet {
             nodes: shrink.of(self.nodes[size]),
             pods: shrink.of(self
@@ -224,14 +226,17 @@ fn deployment(turn: &Turn<'_>, name: &str, replicas: u32) -> Value {
 async fn nodes(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
     let count = fleet.nodes;
     turn.settle().await?;
-    let (empty, start) = (turn.reading()?, Instant::now());
+    let empty = turn.reading()?;
+    let start = Instant::now();
     let (nodes, mut times) = Nodes::register(turn, fleet).await?;
     turn.report_time(format!("register {count} nodes"), count, &empty)?;
+
     times.insert(0, start);
     let part = count.div_ceil(5) as usize;
     let rate =
         |from: usize| part as f64 / times[from + part].duration_since(times[from]).as_secs_f64();
-    let (first, last) = (rate(0), rate(count as usize - part));
+    let first = rate(0);
+    let last = rate(count as usize - part);
     turn.report(
         "register the first and last fifth",
         [Figure::rate("first", first), Figure::rate("last", last)],
@@ -239,7 +244,8 @@ async fn nodes(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
 
     // The nodes first have to learn the pace for their number, and to spread over its interval.
     tokio::time::sleep(turn.shrink.millis(STEADY_MS)).await;
-    let (before, renewals) = (turn.reading()?, nodes.shared.renewals.get());
+    let before = turn.reading()?;
+    let renewals = nodes.shared.renewals.get();
     tokio::time::sleep(turn.shrink.millis(STEADY_MS)).await;
     let after = turn.reading()?;
     let renewals = (nodes.shared.renewals.get() - renewals) as f64 / after.seconds_since(&before);
@@ -260,15 +266,19 @@ async fn nodes(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
 /// The watches are those of agents, and the pods concern none of them: that is what most changes
 /// are to most agents.
 async fn watchers(turn: &Turn<'_>, fleet: Fleet) -> Result<()> {
-    let (count, pods) = (fleet.nodes, turn.shrink.of(2000));
+    let count = fleet.nodes;
+    let pods = turn.shrink.of(2000);
     let unwatched = Numbered::new(turn, "pods", "unwatched", unscheduled_pod);
     turn.throughput("create pods without watchers", pods, async |number| {
         unwatched.create(number).await
     })
     .await?;
+
     turn.settle().await?;
     let before = turn.reading()?;
-    let names = Vec::from_iter((0..count).map(|number| format!("{}-{number}", turn.name)));
+    let names: Vec<_> = (0..count)
+        .map(|number| format!("{}-{number}", turn.name))
+        .collect();
     let _watches = watch_as_agents(turn, &names).await?;
     turn.report_time(format!("open {count} watches"), count, &before)?;
     turn.report(

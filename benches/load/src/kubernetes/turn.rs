@@ -159,7 +159,8 @@ impl Turn<'_> {
         operation: impl AsyncFn(u32) -> Result<()>,
     ) -> Result<()> {
         self.settle().await?;
-        let (latencies, before) = (RefCell::new(histogram()), self.reading()?);
+        let latencies = RefCell::new(histogram());
+        let before = self.reading()?;
         concurrently(what, count, async |number| {
             let start = Instant::now();
             match operation(number).await {
@@ -171,13 +172,16 @@ impl Turn<'_> {
             Ok(())
         })
         .await?;
-        let (after, latencies) = (self.reading()?, latencies.into_inner());
+
+        let after = self.reading()?;
+        let latencies = latencies.into_inner();
         if latencies.is_empty() {
             anyhow::bail!(
                 "no request succeeded: {}",
                 self.run.0.borrow().error.as_deref().unwrap_or_default()
             );
         }
+
         let done = latencies.len() as f64;
         let rate = Figure::rate("rate", done / after.seconds_since(&before));
         self.report(
@@ -197,7 +201,8 @@ impl Turn<'_> {
         count: u32,
         before: &Reading,
     ) -> Result<()> {
-        let (after, count) = (self.reading()?, f64::from(count));
+        let after = self.reading()?;
+        let count = f64::from(count);
         let seconds = after.seconds_since(before);
         let figures = [
             Figure::cost("time", seconds, "s"),

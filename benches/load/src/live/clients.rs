@@ -79,6 +79,7 @@ impl Clients {
                 .await
                 .with_context(|| format!("--url {url} fails before any fault"))?;
         }
+
         let directory = format!("bench/failover/{:08x}", rand::random::<u32>());
         let connect = members
             .endpoints
@@ -108,7 +109,9 @@ impl Clients {
             directory,
             record,
         });
-        let (mut senders, mut observers) = (JoinSet::new(), JoinSet::new());
+
+        let mut senders = JoinSet::new();
+        let mut observers = JoinSet::new();
         for (member, connection) in connections.into_iter().enumerate() {
             senders.spawn(shared.clone().send_requests(member, connection.clone()));
             observers.spawn(shared.clone().follow_leader(connection));
@@ -141,9 +144,10 @@ impl Clients {
         let Shared {
             members, directory, ..
         } = &*self.shared;
-        let through =
-            Vec::from_iter(members.endpoints.iter().map(|(id, _)| members.name(*id))).join(", ");
-        let (reached, all) = (members.endpoints.len(), members.names.len());
+        let names = members.endpoints.iter().map(|(id, _)| members.name(*id));
+        let through = names.collect::<Vec<_>>().join(", ");
+        let reached = members.endpoints.len();
+        let all = members.names.len();
         format!(
             "writing, reading and watching {directory}/ through {reached} of {all} members: {through}"
         )
@@ -256,7 +260,8 @@ impl Shared {
     where
         F: Future<Output = ()> + Send + 'static,
     {
-        let (mut ticks, mut tasks) = (tokio::time::interval(interval), JoinSet::new());
+        let mut ticks = tokio::time::interval(interval);
+        let mut tasks = JoinSet::new();
         ticks.set_missed_tick_behavior(MissedTickBehavior::Skip);
         for round in 0.. {
             ticks.tick().await;
@@ -279,7 +284,8 @@ impl Shared {
                 value: Value(round * members + member as u64),
                 lease: None,
             };
-            let (shared, client) = (self.clone(), client.clone());
+            let shared = self.clone();
+            let client = client.clone();
             async move {
                 tokio::join!(
                     shared.send(&client, member, put),
@@ -292,11 +298,9 @@ impl Shared {
 
     async fn send(&self, client: &Client<Connection>, member: usize, request: Request) {
         // Recorded before the answer, because the run may end first.
-        let (sending, invoked, unknown) = (
-            client.send(&request),
-            self.now(),
-            Outcome::Unknown("no response".into()),
-        );
+        let sending = client.send(&request);
+        let invoked = self.now();
+        let unknown = Outcome::Unknown("no response".into());
         let index = {
             let operations = &mut self.record.lock().history.operations;
             let outcome = unknown.clone();
@@ -313,11 +317,10 @@ impl Shared {
         let outcome = timeout(REQUEST_TIMEOUT, sending).await.unwrap_or(unknown);
 
         let record = &mut *self.record.lock();
-        let (operation, counts) = (
-            &mut record.history.operations[index],
-            &mut record.since_last_line,
-        );
-        (operation.completed, operation.outcome) = (self.now(), outcome);
+        let operation = &mut record.history.operations[index];
+        let counts = &mut record.since_last_line;
+        operation.completed = self.now();
+        operation.outcome = outcome;
         match (&operation.request, &operation.outcome) {
             (_, Outcome::Refused(_) | Outcome::Unknown(_)) => return counts.errors += 1,
             (Request::Put { .. }, Outcome::Done(_)) => counts.writes += 1,
@@ -328,7 +331,8 @@ impl Shared {
 
     async fn poll_application(self: Arc<Self>, url: Uri) {
         let poll = |_| {
-            let (shared, url) = (self.clone(), url.clone());
+            let shared = self.clone();
+            let url = url.clone();
             async move {
                 let sent = shared.now();
                 let error = application::poll(&url)

@@ -100,11 +100,9 @@ pub(super) struct Findings {
 
 impl Findings {
     pub(super) fn of(seen: Observations, gap_max: Option<Duration>) -> Self {
-        let (mut gaps, losses, is_covered) = (
-            gaps(&seen),
-            losses(&seen.history),
-            is_covered(&seen.history),
-        );
+        let mut gaps = gaps(&seen);
+        let losses = losses(&seen.history);
+        let is_covered = is_covered(&seen.history);
         let mut longest_gap_s = BTreeMap::new();
         for gap in gaps.iter().filter(|gap| gap.member.is_none()) {
             let longest: &mut f64 = longest_gap_s.entry(gap.of).or_default();
@@ -115,12 +113,11 @@ impl Findings {
 
         let history = seen.history.without_foreign_revisions();
         let violation = kontiki_history::check(&history).err();
-        let errors = Vec::from_iter(
-            history
-                .operations
-                .iter()
-                .filter(|operation| !is_done(operation)),
-        );
+        let errors: Vec<_> = history
+            .operations
+            .iter()
+            .filter(|operation| !is_done(operation))
+            .collect();
         let polls = seen.polls.unwrap_or_default();
         let poll_errors: Vec<&String> = polls.iter().flat_map(|poll| &poll.error).collect();
 
@@ -154,7 +151,7 @@ impl Findings {
     }
 
     fn failures(&self, is_covered: bool, gap_max: Option<Duration>) -> Vec<String> {
-        let mut failures = Vec::from_iter(self.violation.iter().map(ToString::to_string));
+        let mut failures: Vec<_> = self.violation.iter().map(ToString::to_string).collect();
         if !is_covered {
             failures.push("no watcher has seen all revisions, so there is no verdict".to_owned());
         }
@@ -221,16 +218,16 @@ impl Findings {
         }
         lines.sort_by(|one, other| one.0.total_cmp(&other.0));
 
-        let mut text = String::from_iter(
-            lines
-                .iter()
-                .map(|(at_s, what)| format!("{at_s:8.3} s  {what}\n")),
-        );
-        let longest = Vec::from_iter(
-            self.longest_gap_s
-                .iter()
-                .map(|(of, length_s)| format!("{of} {length_s:.3} s")),
-        );
+        let mut text: String = lines
+            .iter()
+            .map(|(at_s, what)| format!("{at_s:8.3} s  {what}\n"))
+            .collect();
+        let longest: Vec<_> = self
+            .longest_gap_s
+            .iter()
+            .map(|(of, length_s)| format!("{of} {length_s:.3} s"))
+            .collect();
+
         let Losses {
             lost_writes,
             repeated_writes,
@@ -323,6 +320,7 @@ impl Findings {
                     until,
                 })
             });
+
         Chart {
             title: if self.failures.is_empty() {
                 "passed"
@@ -357,7 +355,9 @@ fn gaps(seen: &Observations) -> Vec<Gap> {
             .operations
             .iter()
             .filter(|operation| is_done(operation) && is_chosen(operation));
-        Vec::from_iter(chosen.map(|operation| operation.completed))
+        chosen
+            .map(|operation| operation.completed)
+            .collect::<Vec<_>>()
     };
     let deliveries = seen
         .history
@@ -375,21 +375,19 @@ fn gaps(seen: &Observations) -> Vec<Gap> {
         seen.ended,
     ));
     gaps.extend(pauses("events", events.collect(), seen.ended));
-    for (member, name) in seen
-        .members
-        .iter()
-        .enumerate()
-        .filter(|_| seen.members.len() > 1)
-    {
-        let writes = answered(&|operation| is_write(operation) && operation.member == member);
-        gaps.extend(
-            pauses("writes", writes, seen.ended)
-                .into_iter()
-                .map(|gap| Gap {
-                    member: Some(name.clone()),
-                    ..gap
-                }),
-        );
+    // A single member's gaps are the cluster's.
+    if seen.members.len() > 1 {
+        for (member, name) in seen.members.iter().enumerate() {
+            let writes = answered(&|operation| is_write(operation) && operation.member == member);
+            gaps.extend(
+                pauses("writes", writes, seen.ended)
+                    .into_iter()
+                    .map(|gap| Gap {
+                        member: Some(name.clone()),
+                        ..gap
+                    }),
+            );
+        }
     }
     gaps.extend(seen.polls.iter().flat_map(|polls| outages(polls)));
     gaps
@@ -406,7 +404,8 @@ fn pauses(of: &'static str, mut times: Vec<Duration>, ended: Duration) -> Vec<Ga
     times.push(ended);
 
     let gap = |pair: &[Duration]| {
-        let (from_s, length_s) = (pair[0].as_secs_f64(), (pair[1] - pair[0]).as_secs_f64());
+        let from_s = pair[0].as_secs_f64();
+        let length_s = (pair[1] - pair[0]).as_secs_f64();
         Gap {
             of,
             member: None,
@@ -420,20 +419,21 @@ fn pauses(of: &'static str, mut times: Vec<Duration>, ended: Duration) -> Vec<Ga
 
 /// From the first to the last of each series of failures, and to the next poll.
 fn outages(polls: &[Poll]) -> Vec<Gap> {
-    let mut sent = Vec::from_iter(polls.iter().map(|poll| (poll.sent, poll.error.is_some())));
+    let mut sent: Vec<_> = polls
+        .iter()
+        .map(|poll| (poll.sent, poll.error.is_some()))
+        .collect();
     sent.sort_unstable();
-    let failed = Vec::from_iter(
-        sent.iter()
-            .filter(|(_, has_failed)| *has_failed)
-            .map(|(at, _)| *at),
-    );
+    let failed: Vec<_> = sent
+        .iter()
+        .filter(|(_, has_failed)| *has_failed)
+        .map(|(at, _)| *at)
+        .collect();
 
     let gap = |from: Duration, last: Duration| {
         let next = sent.iter().map(|(at, _)| *at).find(|at| *at > last);
-        let (from_s, length_s) = (
-            from.as_secs_f64(),
-            (next.unwrap_or(last) - from).as_secs_f64(),
-        );
+        let from_s = from.as_secs_f64();
+        let length_s = (next.unwrap_or(last) - from).as_secs_f64();
         Gap {
             of: "the application",
             member: None,
@@ -442,6 +442,7 @@ fn outages(polls: &[Poll]) -> Vec<Gap> {
             is_open: next.is_none(),
         }
     };
+    // So that an application without failures has a longest gap too.
     let none = Gap {
         length_s: 0.0,
         ..gap(Duration::ZERO, Duration::ZERO)
@@ -489,7 +490,7 @@ fn span(watch: &kontiki_history::Watch) -> std::ops::Range<Revision> {
 
 /// Whether the watches together have passed every revision that a request has seen.
 fn is_covered(history: &History) -> bool {
-    let mut spans = Vec::from_iter(history.watches.iter().map(span));
+    let mut spans: Vec<_> = history.watches.iter().map(span).collect();
     spans.sort_unstable_by_key(|span| span.start);
     let reach = |next: Revision, span: &std::ops::Range<Revision>| {
         if span.start <= next {
@@ -511,7 +512,7 @@ fn losses(history: &History) -> Losses {
     let applied: BTreeSet<_> = delivered().map(|kv| (kv.value, kv.mod_revision)).collect();
     let values: BTreeSet<_> = applied.iter().map(|(value, _)| *value).collect();
     let revisions: BTreeSet<Revision> = applied.iter().map(|(_, revision)| *revision).collect();
-    let spans = Vec::from_iter(history.watches.iter().map(span));
+    let spans: Vec<_> = history.watches.iter().map(span).collect();
 
     let is_lost = |operation: &&Operation| match (&operation.request, &operation.outcome) {
         (Request::Put { value, .. }, Outcome::Done(Response::Written { revision })) => {
@@ -527,7 +528,7 @@ fn losses(history: &History) -> Losses {
     };
 
     for (watch, span) in history.watches.iter().zip(spans) {
-        let all = Vec::from_iter(puts(&watch.deliveries).map(|kv| kv.mod_revision));
+        let all: Vec<_> = puts(&watch.deliveries).map(|kv| kv.mod_revision).collect();
         let due: BTreeSet<Revision> = all
             .iter()
             .copied()

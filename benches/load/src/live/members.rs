@@ -30,13 +30,12 @@ impl Members {
 
 /// Takes the `given` URLs first, and then those that the members advertise.
 pub(super) async fn find(given: &str, access: &Access) -> Result<Members> {
-    let given = Vec::from_iter(
-        given
-            .split(',')
-            .map(str::trim)
-            .filter(|url| !url.is_empty())
-            .map(str::to_owned),
-    );
+    let given: Vec<_> = given
+        .split(',')
+        .map(str::trim)
+        .filter(|url| !url.is_empty())
+        .map(str::to_owned)
+        .collect();
     let mut cluster = ClusterClient::new(connection::connect_to_any(access, given.clone()).await?);
     let list = cluster
         .member_list(pb::MemberListRequest { linearizable: true })
@@ -54,7 +53,7 @@ pub(super) async fn find(given: &str, access: &Access) -> Result<Members> {
         .iter()
         .flat_map(|member| &member.client_ur_ls)
         .filter(|url| !given.contains(url));
-    let urls = Vec::from_iter(given.iter().chain(advertised));
+    let urls: Vec<_> = given.iter().chain(advertised).collect();
     let answers = join_all(urls.iter().map(|url| identify(url, access))).await;
 
     // An advertised loopback URL leads to the member on this machine, or to another cluster.

@@ -63,6 +63,7 @@ impl Clients {
             .revision()
             .await
             .context("cannot read the first revision")?;
+
         let shared = Arc::new(Shared {
             start: Instant::now(),
             endpoints: endpoints.to_vec(),
@@ -74,6 +75,7 @@ impl Clients {
             }),
             leaders: Mutex::default(),
         });
+
         let sender = |client| {
             let workload = Workload::new(client, KEYS, seed);
             Sender {
@@ -87,6 +89,7 @@ impl Clients {
         let senders = (0..count)
             .map(|client| sender(client).run(client % endpoints.len()))
             .collect();
+
         let mut observers = JoinSet::new();
         for member in 0..endpoints.len() {
             observers.spawn(watch(shared.clone(), member, revision + 1));
@@ -107,10 +110,8 @@ impl Clients {
     /// Requires that the majority writes without the member `cut_off`, and then reads from that
     /// member. So a partition never ends before a stale read was possible.
     pub(super) async fn probe(&mut self, cut_off: usize) -> Result<()> {
-        let (deadline, other) = (
-            self.now() + SERVE_TIMEOUT,
-            (cut_off + 1) % self.shared.endpoints.len(),
-        );
+        let deadline = self.now() + SERVE_TIMEOUT;
+        let other = (cut_off + 1) % self.shared.endpoints.len();
         loop {
             let request = self.own.workload.next_request();
             if matches!(
@@ -124,6 +125,7 @@ impl Clients {
                 "the majority does not write while member {cut_off} is cut off"
             );
         }
+
         // Only a serializable read can be expected to get a response.
         while self.own.send(cut_off, Request::List).await.is_none() && self.shared.serializable {
             ensure!(
@@ -137,7 +139,8 @@ impl Clients {
     /// Ends the requests, reads every member, and requires that every watcher catches up.
     pub(super) async fn settle(&mut self) -> Result<()> {
         self.stop_sending().await;
-        let (deadline, mut newest) = (self.now() + SERVE_TIMEOUT, 0);
+        let deadline = self.now() + SERVE_TIMEOUT;
+        let mut newest = 0;
         for member in 0..self.shared.endpoints.len() {
             loop {
                 if let Some(Response::Read { revision, .. }) =
@@ -152,6 +155,7 @@ impl Clients {
                 );
             }
         }
+
         for watcher in 0..self.shared.endpoints.len() {
             while self
                 .shared
@@ -238,6 +242,7 @@ impl Sender {
             Some((connected, connection)) if connected == member => connection,
             _ => self.shared.connect(member).await?,
         };
+
         let sent = Client::new(connection.clone())
             .serializable(self.shared.serializable)
             .send(&request);
@@ -246,6 +251,7 @@ impl Sender {
             .await
             .unwrap_or_else(|_| Outcome::Unknown("no response".into()));
         let completed = self.shared.now();
+
         self.workload.observe(&request, &outcome);
         let operation = Operation {
             client: self.client,
@@ -256,6 +262,7 @@ impl Sender {
             outcome: outcome.clone(),
         };
         self.shared.history.lock().operations.push(operation);
+
         let Outcome::Done(response) = outcome else {
             sleep(POLL_INTERVAL).await;
             return None;
@@ -271,6 +278,7 @@ async fn watch(shared: Arc<Shared>, watcher: usize, first: Revision) {
         let Some(connection) = shared.connect(member).await else {
             continue;
         };
+
         let watching = Client::new(connection)
             .previous_values(watcher % 2 == 1)
             .watch(from);
@@ -285,6 +293,7 @@ async fn watch(shared: Arc<Shared>, watcher: usize, first: Revision) {
                 });
                 watches.len() - 1
             };
+
             let end = shared.now() + WATCH_LIFETIME;
             let mut progress = tokio::time::interval(PROGRESS_INTERVAL);
             while shared.now() < end {
@@ -314,13 +323,13 @@ async fn observe(shared: Arc<Shared>, member: usize) {
             let Some(status) = in_time(maintenance.status(pb::StatusRequest {})).await else {
                 break;
             };
-            let (status, now) = (status.into_inner(), shared.now());
+            let status = status.into_inner();
+            let now = shared.now();
             let leads = status
                 .header
                 .is_some_and(|header| header.member_id == status.leader);
-            if let Some(from) =
-                std::mem::replace(&mut leading_since, leads.then_some(now)).filter(|_| leads)
-            {
+            let previous = std::mem::replace(&mut leading_since, leads.then_some(now));
+            if leads && let Some(from) = previous {
                 let mut leaders = shared.leaders.lock();
                 match leaders
                     .iter_mut()
@@ -335,6 +344,7 @@ async fn observe(shared: Arc<Shared>, member: usize) {
                     }),
                 }
             }
+
             if poll % POLLS_PER_REPLICA == 0 {
                 let read = Client::new(connection.clone()).replica(member);
                 let replica = in_time(read).await;

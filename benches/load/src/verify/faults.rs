@@ -94,12 +94,14 @@ pub(super) async fn play(
     injected: &mut Vec<Injected>,
 ) -> Result<()> {
     tokio::time::sleep(episode.calm).await;
-    let (leader, members) = (server.leader().await?, server.members());
+    let leader = server.leader().await?;
+    let members = server.members();
     let faults: Vec<_> = episode
         .faults
         .iter()
         .map(|(fault, rank)| (*fault, (leader + rank) % members))
         .collect();
+
     let from = clients.now();
     let mut stalls = JoinSet::new();
     for &(fault, member) in &faults {
@@ -112,6 +114,7 @@ pub(super) async fn play(
             }
         }
     }
+
     let probe = async {
         let [(Fault::Partition, member)] = faults[..] else {
             return Ok(());
@@ -119,6 +122,7 @@ pub(super) async fn play(
         clients.probe(member).await
     };
     let (probed, ()) = tokio::join!(probe, tokio::time::sleep(episode.length));
+
     for &(fault, member) in &faults {
         match fault {
             Fault::Kill => drop(server.respawn(member).await?),
@@ -135,7 +139,9 @@ pub(super) async fn play(
             until: clients.now(),
         });
     }
+    // Only now, so that the faults are healed and recorded even if the probe has failed.
     probed?;
+
     for member in 0..members {
         server
             .await_ready(member)

@@ -23,7 +23,9 @@ pub(super) fn draw(kinds: &[Fault], members: usize, duration: Duration, seed: u6
     let mut random = StdRng::seed_from_u64(seed);
     let mut kinds = kinds.to_vec();
     kinds.shuffle(&mut random);
-    let (mut episodes, mut total) = (Vec::new(), Duration::ZERO);
+
+    let mut episodes = Vec::new();
+    let mut total = Duration::ZERO;
     for &kind in kinds.iter().cycle() {
         let victim = if random.random_ratio(2, 3) {
             0
@@ -42,6 +44,7 @@ pub(super) fn draw(kinds: &[Fault], members: usize, duration: Duration, seed: u6
                 );
             }
         }
+
         // From less than an election timeout to more than a lease's TTL.
         let length = Duration::from_millis(random.random_range(300..4500));
         let calm = Duration::from_millis(random.random_range(500..1500));
