@@ -37,6 +37,14 @@ impl DeleteOptions {
     /// 422 for invalid values.
     pub fn from_body(body: &Value) -> Result<Self, ApiError> {
         let body = meta_v1::DeleteOptions::of(body);
+        if let Some(other) = body.dry_run().iter().find(|stage| *stage != "All") {
+            return Err(invalid(FieldError::not_supported(
+                "dryRun",
+                other,
+                &["All"],
+            )));
+        }
+
         let text = |value: Option<&str>| value.filter(|text| !text.is_empty()).map(str::to_owned);
         let mut options = Self {
             grace_period_s: body.grace_period_seconds(),
@@ -331,6 +339,15 @@ mod tests {
                 .unwrap_err()
                 .reason,
             "Conflict"
+        );
+    }
+
+    #[test]
+    fn a_misspelt_dry_run_is_refused() {
+        let error = DeleteOptions::from_body(&json!({"dryRun": ["all"]})).unwrap_err();
+        assert!(
+            error.message.contains("dryRun: Unsupported value"),
+            "{error}"
         );
     }
 }
