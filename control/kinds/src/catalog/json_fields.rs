@@ -58,7 +58,7 @@ pub fn same(a: &Value, b: &Value) -> bool {
         _ if json::equal(a, b) || (!is_set(a, "") && !is_set(b, "")) => true,
         (Value::Object(first), Value::Object(second)) => first
             .keys()
-            .chain(second.keys())
+            .chain(second.keys().filter(|key| !first.contains_key(*key)))
             .all(|key| same(&a[key], &b[key])),
         (Value::Array(first), Value::Array(second)) => {
             first.len() == second.len() && first.iter().zip(second).all(|(a, b)| same(a, b))
@@ -193,5 +193,23 @@ pub fn set_meta(object: &mut Value, field: &str, value: Option<Value>) {
         None => {
             metadata.shift_remove(field);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn deeply_nested_values_are_compared_in_time() {
+        use serde_json::json;
+
+        let nested = |leaf| (0..100).fold(leaf, |inner, _| json!({"f:a": inner}));
+        let [a, b] = [json!({"f:b": {}}), json!({"f:c": {}})].map(nested);
+
+        let (sender, receiver) = std::sync::mpsc::channel();
+        std::thread::spawn(move || sender.send(super::same(&a, &b)));
+        assert_eq!(
+            receiver.recv_timeout(std::time::Duration::from_secs(20)),
+            Ok(true)
+        );
     }
 }
