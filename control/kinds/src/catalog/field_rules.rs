@@ -120,13 +120,12 @@ pub(crate) fn resource_amount(name: &str, value: &Value, path: &str, errors: &mu
 }
 
 /// Addresses shown in a row; the rest is only counted.
-const SHOWN_MAX: usize = 3;
+pub(super) const SHOWN_MAX: usize = 3;
 
-/// Shortens a list for a table cell: `a,b,c + 4 more...`.
-pub(super) fn first_few(mut all: Vec<String>) -> String {
-    let more = all.len().saturating_sub(SHOWN_MAX);
-    all.truncate(SHOWN_MAX);
-    let shown = all.join(",");
+/// Shortens a list of `count` items, given its `start`, for a table cell: `a,b,c + 4 more...`.
+pub(super) fn first_few(start: &[String], count: usize) -> String {
+    let more = count.saturating_sub(SHOWN_MAX);
+    let shown = start[..start.len().min(SHOWN_MAX)].join(",");
     if more == 0 {
         shown
     } else {

@@ -151,9 +151,12 @@ fn subset(
 /// `10.1.0.2:80,10.1.0.3:80 + 4 more...`, one entry for each address and port.
 fn shown(endpoints: core_v1::Endpoints<'_>) -> String {
     let mut all = Vec::new();
+    let mut count = 0;
     for subset in endpoints.subsets() {
         let ips = subset.addresses().iter().map(|address| address.ip());
+        let ips = ips.take(field_rules::SHOWN_MAX);
         let ports = subset.ports();
+        count += subset.addresses().len() * ports.len().max(1);
         if ports.is_empty() {
             all.extend(ips.map(str::to_owned));
             continue;
@@ -172,7 +175,7 @@ fn shown(endpoints: core_v1::Endpoints<'_>) -> String {
     if endpoints.subsets().is_empty() {
         "<none>".to_owned()
     } else {
-        field_rules::first_few(all)
+        field_rules::first_few(&all, count)
     }
 }
 
@@ -221,5 +224,18 @@ mod tests {
             kind("", "endpoints"),
             "{subsets: [{}, {addresses: [{ip: here}], ports: [{port: 0}, {name: b, port: 1, protocol: X}]}]}",
         ));
+    }
+
+    #[test]
+    fn a_row_counts_endpoints_without_listing_them() {
+        use serde_json::json;
+
+        let addresses = vec![json!({"ip": "10.0.0.1"}); 20_000];
+        let ports = vec![json!({"port": 80}); 20_000];
+        let object = json!({"subsets": [{"addresses": addresses, "ports": ports}]});
+        assert_eq!(
+            kind("", "endpoints").strategy.cells(&object, "")[1],
+            "10.0.0.1:80,10.0.0.1:80,10.0.0.1:80 + 399999997 more..."
+        );
     }
 }

@@ -285,7 +285,7 @@ fn cell(all: Vec<String>) -> Value {
     if all.is_empty() {
         "<unset>".into()
     } else {
-        first_few(all).into()
+        first_few(&all, all.len()).into()
     }
 }
 
