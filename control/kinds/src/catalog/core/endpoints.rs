@@ -238,4 +238,16 @@ mod tests {
             "10.0.0.1:80,10.0.0.1:80,10.0.0.1:80 + 399999997 more..."
         );
     }
+
+    #[test]
+    fn a_mapped_loopback_address_is_refused() {
+        let errors = invalid(
+            kind("", "endpoints"),
+            "subsets: [{addresses: [{ip: '::ffff:127.0.0.1'}]}]",
+        );
+        assert!(
+            errors.contains("may not be in the loopback range"),
+            "{errors}"
+        );
+    }
 }
