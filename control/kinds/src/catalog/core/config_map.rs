@@ -45,7 +45,7 @@ impl Strategy for ConfigMap {
         for (key, value) in config_map.binary_data().iter() {
             errors.extend(key_error("binaryData", key));
             // The size after decoding base64.
-            size += value.len() / 4 * 3;
+            size += value.trim_end_matches('=').len() * 3 / 4;
         }
 
         if size > CONFIG_SIZE_MAX {
@@ -148,5 +148,14 @@ mod tests {
     fn the_row_counts_keys() {
         let map = "{metadata: {name: m, creationTimestamp: '2026-01-01T00:00:00Z'}, data: {a: b}, binaryData: {c: eA==}}";
         expect!["m | 2 | 5m"].assert_eq(&row(kind("", "configmaps"), map));
+    }
+
+    #[test]
+    fn binary_data_may_fill_the_limit() {
+        let encoded = "AAAA".repeat(CONFIG_SIZE_MAX / 3) + "AA==";
+        assert_eq!(
+            ConfigMap.validate(&json!({"binaryData": {"a": encoded}})),
+            []
+        );
     }
 }
