@@ -104,18 +104,25 @@ impl Strategy for Node {
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
         let new = core_v1::Node::of(new).spec();
         let old = core_v1::Node::of(old).spec();
+        let is_changed = |new: &str, old: &str| !old.is_empty() && new != old;
+        // A node may still gain a range of the other family.
+        let loses_range = is_changed(new.pod_cidr(), old.pod_cidr())
+            || !new
+                .pod_cidrs()
+                .as_slice()
+                .starts_with(old.pod_cidrs().as_slice());
+
         let fixed = [
-            ("podCIDR", "spec.podCIDRs", new.pod_cidr(), old.pod_cidr()),
+            ("podCIDR", "spec.podCIDRs", loses_range),
             (
                 "providerID",
                 "spec.providerID",
-                new.provider_id(),
-                old.provider_id(),
+                is_changed(new.provider_id(), old.provider_id()),
             ),
         ];
         fixed
             .into_iter()
-            .filter(|(_, _, new, old)| !old.is_empty() && new != old)
+            .filter(|(.., is_refused)| *is_refused)
             .map(|(field, path, ..)| {
                 let detail =
                     format!("node updates may not change {field} except from \"\" to valid");
@@ -407,5 +414,16 @@ mod tests {
             row(kind("", "nodes"), unknown).split(" | ").nth(1),
             Some("NotReady")
         );
+    }
+
+    #[test]
+    fn the_second_pod_range_is_immutable_too() {
+        let node = |range| format!("spec: {{podCIDRs: [10.0.0.0/24, '{range}']}}");
+        let errors = invalid_update(
+            kind("", "nodes"),
+            &node("fd00:1::/64"),
+            &node("fd00:2::/64"),
+        );
+        assert!(errors.contains("may not change podCIDR"), "{errors}");
     }
 }
