@@ -360,4 +360,11 @@ mod tests {
         });
         assert_eq!((labelled, changed), ((0, 0), (1, 1)));
     }
+
+    #[test]
+    fn an_ephemeral_container_cannot_unmask_proc_for_the_nodes_root() {
+        let pod = "spec: {ephemeralContainers: [{securityContext: {procMount: Unmasked}}]}";
+        let errors = crate::catalog::testing::invalid(kind("", "pods"), pod);
+        assert!(errors.contains("`hostUsers` must be false"), "{errors}");
+    }
 }

@@ -49,6 +49,7 @@ pub(super) fn containers(
     for (index, item) in spec.ephemeral_containers().iter().enumerate() {
         let path = format!("{path}.ephemeralContainers[{index}]");
         container(item.common(), &path, volume_names, errors);
+        security::proc_mount(spec, item.common(), &path, errors);
         let target = item.target_container_name();
         if !target.is_empty() && !targets.contains(target) {
             errors.push(FieldError::not_found(
