@@ -367,4 +367,14 @@ mod tests {
         let errors = crate::catalog::testing::invalid(kind("", "pods"), pod);
         assert!(errors.contains("`hostUsers` must be false"), "{errors}");
     }
+
+    #[test]
+    fn devices_cannot_be_overcommitted() {
+        let pod = "spec: {containers: [{resources: {requests: {a.io/b: 0}, limits: {a.io/b: 4}}}]}";
+        let errors = crate::catalog::testing::invalid(kind("", "pods"), pod);
+        assert!(
+            errors.contains("must be equal to a.io/b limit of 4"),
+            "{errors}"
+        );
+    }
 }

@@ -32,7 +32,8 @@ pub(super) fn requirements(
         let limit = resources.limits().get(name);
         // Devices cannot be shared.
         let is_native = !name.contains('/') || name.contains("kubernetes.io/");
-        if limit.is_none() && (!is_native || name.starts_with("hugepages-")) {
+        let is_exclusive = !is_native || name.starts_with("hugepages-");
+        if limit.is_none() && is_exclusive {
             let detail = "Limit must be set for non overcommitable resources";
             errors.push(FieldError::required(format!("{path}.limits"), detail));
         }
@@ -42,8 +43,9 @@ pub(super) fn requirements(
         else {
             continue;
         };
-        if request.nanos > limit.nanos {
-            let detail = format!("must be less than or equal to {name} limit of {limit}");
+        if request.nanos > limit.nanos || (is_exclusive && request.nanos < limit.nanos) {
+            let or_less = if is_exclusive { "" } else { "less than or " };
+            let detail = format!("must be {or_less}equal to {name} limit of {limit}");
             errors.push(FieldError::invalid(
                 format!("{path}.requests"),
                 &json!(request.to_string()),
