@@ -377,4 +377,14 @@ mod tests {
             "{errors}"
         );
     }
+
+    #[test]
+    fn a_gated_pod_cannot_name_its_node() {
+        let pod = "spec: {nodeName: a, schedulingGates: [{name: b}]}";
+        let errors = crate::catalog::testing::invalid(kind("", "pods"), pod);
+        assert!(
+            errors.contains("cannot be set until all schedulingGates"),
+            "{errors}"
+        );
+    }
 }

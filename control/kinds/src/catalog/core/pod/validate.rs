@@ -165,6 +165,10 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
 /// Validates what only has to hold for new pods.
 pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = new_pod_spec(pod.spec(), "spec");
+    if !pod.spec().node_name().is_empty() && !pod.spec().scheduling_gates().is_empty() {
+        let detail = "cannot be set until all schedulingGates have been cleared";
+        errors.push(FieldError::forbidden("spec.nodeName", detail));
+    }
     if !pod.spec().ephemeral_containers().is_empty() {
         errors.push(FieldError::forbidden(
             "spec.ephemeralContainers",
