@@ -159,7 +159,10 @@ impl Strategy for Pod {
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        validate::pod_update(core_v1::Pod::of(new), core_v1::Pod::of(old))
+        let [new, old] = [new, old].map(core_v1::Pod::of);
+        let mut errors = validate::pod_update(new, old);
+        errors.extend(validate::mirror_change(new, old));
+        errors
     }
 
     fn validate_subresource_update(
@@ -386,5 +389,21 @@ mod tests {
             errors.contains("cannot be set until all schedulingGates"),
             "{errors}"
         );
+    }
+
+    #[test]
+    fn an_update_neither_makes_nor_unmakes_a_mirror_pod() {
+        let mirror = json!({"metadata": {"annotations": {super::MIRROR: "a"}}});
+        let plain = json!({});
+        for (new, old, why) in [
+            (&mirror, &plain, "may not add"),
+            (&plain, &mirror, "may not remove"),
+        ] {
+            let errors = Pod.validate_update(new, old);
+            assert!(
+                errors.iter().any(|error| error.message.contains(why)),
+                "{errors:?}"
+            );
+        }
     }
 }

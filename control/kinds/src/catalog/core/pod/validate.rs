@@ -288,6 +288,16 @@ pub(crate) fn pod_update(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<Fi
     errors
 }
 
+pub(super) fn mirror_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Option<FieldError> {
+    let detail = match old.metadata().annotations().get(super::MIRROR) {
+        kept if kept == new.metadata().annotations().get(super::MIRROR) => return None,
+        Some(_) => "may not remove or update mirror pod annotation",
+        None => "may not add mirror pod annotation",
+    };
+    let path = format!("metadata.annotations[{}]", super::MIRROR);
+    Some(FieldError::forbidden(path, detail))
+}
+
 /// The old spec, with all permitted changes applied.
 fn with_allowed_changes(new: core_v1::PodSpec<'_>, old: core_v1::PodSpec<'_>) -> Value {
     let mut allowed = old.json().clone();
