@@ -7,6 +7,7 @@ use kontiki_schema::status::qualified_resource;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
+use crate::catalog::core::persistent_volume::class_name;
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_running_pod};
 
 /// Kinds that quotas can name without `count/`.
@@ -132,6 +133,7 @@ fn storage(claim: core_v1::PersistentVolumeClaim<'_>) -> Amounts {
     }
 
     let class = claim.spec().storage_class_name().unwrap_or_default();
+    let class = class_name(claim.metadata(), class);
     if !class.is_empty() {
         let by_class: Amounts = usage
             .iter()
@@ -192,4 +194,16 @@ pub(super) fn unspecified(spec: core_v1::PodSpec<'_>, limited: &Amounts) -> Opti
     };
     let missing: Vec<String> = missing.into_iter().map(describe).collect();
     (!missing.is_empty()).then(|| format!("must specify {}", missing.join("; ")))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn a_claim_is_charged_to_the_class_in_its_annotation() {
+        let claim = crate::catalog::testing::object(
+            "metadata: {annotations: {volume.beta.kubernetes.io/storage-class: gold}}",
+        );
+        let usage = super::of_object("", "persistentvolumeclaims", &claim);
+        assert!(usage.contains_key("gold.storageclass.storage.k8s.io/persistentvolumeclaims"));
+    }
 }

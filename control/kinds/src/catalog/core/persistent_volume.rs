@@ -494,7 +494,7 @@ pub(super) fn quantity_cell(value: &Value) -> Value {
 }
 
 /// The storage class of a volume or claim.
-pub(super) fn class_name<'a>(metadata: meta_v1::ObjectMeta<'a>, in_spec: &'a str) -> &'a str {
+pub(crate) fn class_name<'a>(metadata: meta_v1::ObjectMeta<'a>, in_spec: &'a str) -> &'a str {
     metadata
         .annotations()
         .get(CLASS_ANNOTATION)
