@@ -112,6 +112,15 @@ impl Strategy for PersistentVolumeClaim {
             errors.push(FieldError::forbidden("spec", &detail));
         }
 
+        let [noted, noted_before] =
+            [new, old].map(|claim| claim.metadata().annotations().get(CLASS_ANNOTATION));
+        let is_moved_to_spec = noted.is_none() && noted_before == changed.storage_class_name();
+        if noted != noted_before && !is_moved_to_spec {
+            let path = format!("metadata.annotations.{CLASS_ANNOTATION}");
+            let value = noted.unwrap_or_default().into();
+            errors.push(FieldError::invalid(path, &value, "field is immutable"));
+        }
+
         let size = |amounts: Entries<'_, &Value>| {
             Quantity::from_json(amounts.at("storage")).map_or(0, |quantity| quantity.nanos)
         };
@@ -510,5 +519,14 @@ mod tests {
             row(kind("", "persistentvolumeclaims"), claim),
             "data | Bound | pv-1 | 1Gi | RWO,RWX | fast | <unset> | <unknown> | Filesystem"
         );
+    }
+
+    #[test]
+    fn the_class_annotation_only_gives_way_to_the_field() {
+        let old = "metadata: {annotations: {volume.beta.kubernetes.io/storage-class: gold}}";
+        let update = |new: &str| invalid_update(kind("", "persistentvolumeclaims"), new, old);
+        assert!(update(&old.replace("gold", "tin")).contains("field is immutable"));
+        assert!(update("spec: {}").contains("field is immutable"));
+        assert_eq!(update("spec: {storageClassName: gold}"), "");
     }
 }
