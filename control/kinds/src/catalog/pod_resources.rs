@@ -84,6 +84,13 @@ pub(crate) fn of_running_pod(pod: core_v1::Pod<'_>, list: Requirement) -> Amount
     let declared = list.of(pod.spec().resources());
     has.retain(|name, _| declared.contains_key(name));
     raise(&mut sum, &has);
+
+    // The runtime's overhead does not limit what is unlimited.
+    let mut overhead = amounts(pod.spec().overhead());
+    if list == Requirement::Limits {
+        overhead.retain(|name, _| sum.get(name).is_some_and(|limit| limit.nanos > 0));
+    }
+    add(&mut sum, &overhead);
     sum
 }
 

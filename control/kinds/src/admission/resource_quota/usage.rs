@@ -206,4 +206,15 @@ mod tests {
         let usage = super::of_object("", "persistentvolumeclaims", &claim);
         assert!(usage.contains_key("gold.storageclass.storage.k8s.io/persistentvolumeclaims"));
     }
+
+    #[test]
+    fn a_pod_is_charged_for_its_overhead() {
+        let pod = crate::catalog::testing::object(
+            "spec: {overhead: {cpu: 1, memory: 1}, containers: [{resources: {limits: {cpu: 2}}}]}",
+        );
+        let usage = super::of_object("", "pods", &pod);
+        assert_eq!(usage["limits.cpu"].to_string(), "3");
+        assert_eq!(usage["requests.memory"].to_string(), "1");
+        assert!(!usage.contains_key("limits.memory"));
+    }
 }
