@@ -368,4 +368,29 @@ mod tests {
             );
         }
     }
+
+    #[test]
+    fn an_omitted_node_port_follows_the_name_unless_it_is_given_away() {
+        let old = object(
+            "spec: {type: NodePort, ports: [{name: a, port: 80, protocol: TCP, nodePort: 30001}]}",
+        );
+        let first_node_port = |ports: &str| {
+            let mut new = object(&format!("spec: {{type: NodePort, ports: {ports}}}"));
+            kind("", "services")
+                .strategy
+                .prepare_for_update(&mut new, &old, &context());
+            new["spec"]["ports"][0]["nodePort"].as_i64()
+        };
+
+        assert_eq!(first_node_port("[{name: a, port: 81}]"), Some(30001));
+        assert_eq!(first_node_port("[{name: b, port: 80}]"), Some(30001));
+        assert_eq!(
+            first_node_port("[{name: b, port: 80}, {name: a, port: 81}]"),
+            None
+        );
+        assert_eq!(
+            first_node_port("[{name: a, port: 80}, {name: b, port: 81, nodePort: 30001}]"),
+            None
+        );
+    }
 }

@@ -469,26 +469,36 @@ fn keep_load_balancer_fields(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
 }
 
 fn keep_node_ports(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
-    let new_needs = needs_node_port(core_v1::ServiceSpec::of(new));
-    let old_needs = needs_node_port(old);
-    let identity = |port: &Value| [port["port"].clone(), port["protocol"].clone()];
-    let old_ports: HashMap<_, _> = old
-        .ports()
-        .iter()
-        .rev()
-        .map(|port| (identity(port.json()), port.json()))
-        .collect();
-
-    for port in json_fields::items_mut(new, "ports") {
-        let before = old_ports
-            .get(&identity(port))
-            .and_then(|port| integer(port, "/nodePort"));
-        if old_needs && new_needs {
-            if let Some(number) = before {
-                json_fields::set_default_zero(port, "nodePort", number);
+    if !needs_node_port(old) {
+        return;
+    }
+    if !needs_node_port(core_v1::ServiceSpec::of(new)) {
+        let allocated: HashSet<i64> = node_ports_of(old).collect();
+        for port in json_fields::items_mut(new, "ports") {
+            if allocated.contains(&core_v1::ServicePort::of(port).node_port()) {
+                json_fields::remove(port, "nodePort");
             }
-        } else if old_needs && integer(port, "/nodePort") == before {
-            json_fields::remove(port, "nodePort");
+        }
+        return;
+    }
+
+    // A port is recognised by its name, or else by its number.
+    let identities: [fn(core_v1::ServicePort<'_>) -> String; 2] = [
+        |port| port.name().to_owned(),
+        |port| format!("{}/{}", port.port(), port.protocol()),
+    ];
+    for identity in identities {
+        let taken: HashSet<i64> = node_ports_of(core_v1::ServiceSpec::of(new)).collect();
+        let free: HashMap<_, _> = old
+            .ports()
+            .iter()
+            .filter(|port| port.node_port() != 0 && !taken.contains(&port.node_port()))
+            .map(|port| (identity(port), port.node_port()))
+            .collect();
+        for port in json_fields::items_mut(new, "ports") {
+            if let Some(number) = free.get(&identity(core_v1::ServicePort::of(port))) {
+                json_fields::set_default_zero(port, "nodePort", *number);
+            }
         }
     }
 }
