@@ -1,6 +1,6 @@
 //! PriorityClass: which pods are scheduled first, and may evict others.
 
-use kontiki_schema::status::FieldError;
+use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::scheduling_v1;
 use serde_json::Value;
 
@@ -64,6 +64,20 @@ impl Strategy for PriorityClass {
         }
         errors.extend(checks::immutable(new, old, &["preemptionPolicy"]));
         errors
+    }
+
+    fn check_delete(&self, object: &Value) -> Result<(), ApiError> {
+        let name = scheduling_v1::PriorityClass::of(object).metadata().name();
+        if SYSTEM_CLASSES.iter().any(|(system, _)| *system == name) {
+            let why = "this is a system priority class and cannot be deleted";
+            return Err(ApiError::forbidden(
+                "scheduling.k8s.io",
+                "priorityclasses",
+                name,
+                why,
+            ));
+        }
+        Ok(())
     }
 
     fn columns(&self) -> &[Column] {
@@ -138,5 +152,12 @@ mod tests {
             row(kind, "{metadata: {name: a}, value: 7}"),
             "a | 7 | false | <unknown> | "
         );
+    }
+
+    #[test]
+    fn a_system_class_cannot_be_deleted() {
+        let class = serde_json::json!({"metadata": {"name": "system-node-critical"}});
+        let strategy = &kind("scheduling.k8s.io", "priorityclasses").strategy;
+        assert_eq!(strategy.check_delete(&class).unwrap_err().code, 403);
     }
 }
