@@ -116,8 +116,8 @@ impl Strategy for CertificateSigningRequest {
         false
     }
 
-    fn validate_name(&self, _name: &str) -> Option<String> {
-        None
+    fn validate_name(&self, name: &str) -> Option<String> {
+        kontiki_rules::names::path_segment(name)
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
