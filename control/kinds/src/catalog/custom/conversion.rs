@@ -122,7 +122,7 @@ impl ConversionWebhook {
             });
         }
 
-        let response = review["response"].take();
+        let response = review.get_mut("response").map_or(Value::Null, Value::take);
         if !response.is_object() {
             return Err(ReviewError::NoResponse);
         }
@@ -304,5 +304,11 @@ mod tests {
             webhook.converted("u", "test.io/v2", &[], json!({"response": response})),
             Ok(Vec::new())
         );
+    }
+
+    #[test]
+    fn an_answer_that_is_no_object_is_an_error() {
+        let converted = webhook("v1beta1").converted("u", "test.io/v2", &[], json!([]));
+        assert_eq!(converted.unwrap_err(), "failed: no response provided");
     }
 }
