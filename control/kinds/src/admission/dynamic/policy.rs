@@ -229,6 +229,9 @@ fn mutated(
     }
 
     let mut configuration = run(text(mutation, "/applyConfiguration/expression"))?;
+    if !configuration.is_object() {
+        return Err("the apply configuration is not an object".to_owned());
+    }
     for field in ["apiVersion", "kind"] {
         configuration[field] = object[field].clone();
     }
@@ -448,5 +451,23 @@ mod tests {
             error.ends_with("variable \"owner\" fails to evaluate: no such key: annotations"),
             "{error}"
         );
+    }
+
+    #[test]
+    fn an_apply_configuration_must_be_an_object() {
+        let error = mutated_by("ApplyConfiguration", json!("a")).unwrap_err();
+        assert_eq!(error, "the apply configuration is not an object");
+    }
+
+    /// An empty pod after a mutation whose expression has this `result`.
+    fn mutated_by(patch_type: &str, result: Value) -> Result<Value, String> {
+        write("", "pods", |write| {
+            let review = Review {
+                write: *write,
+                object: &json!({}),
+                requested: write.kind,
+            };
+            mutated(&review, &json!({"patchType": patch_type}), |_| Ok(result))
+        })
     }
 }
