@@ -93,7 +93,9 @@ impl Plugin for ServiceAccount {
 
         let account = account(write, spec, view)?;
         let annotations = typed::metadata(&account).annotations();
-        if annotations.get(ENFORCE_ANNOTATION) != Some("true") {
+        let enforces = annotations.get(ENFORCE_ANNOTATION).unwrap_or_default();
+        // What Go's `ParseBool` takes for true.
+        if !matches!(enforces, "1" | "t" | "T" | "true" | "True" | "TRUE") {
             return Ok(());
         }
         secret_error(spec, core_v1::ServiceAccount::of(&account))
@@ -393,6 +395,19 @@ mod tests {
         assert_eq!(
             admitted(&ServiceAccount, &cluster(""), "pods", &with_secret),
             "403 pods \"p\" is forbidden: a mirror pod may not reference secrets"
+        );
+    }
+
+    #[test]
+    fn mountable_secrets_are_enforced_for_a_capitalised_true() {
+        let account = "metadata: {name: default, namespace: team, \
+                       annotations: {kubernetes.io/enforce-mountable-secrets: 'True'}}";
+        let cluster = Cluster::with("serviceaccounts", account);
+        let pod = "spec: {volumes: [{name: a, secret: {secretName: b}}]}";
+        let answer = admitted(&ServiceAccount, &cluster, "pods", pod);
+        assert!(
+            answer.contains("does not reference that secret"),
+            "{answer}"
         );
     }
 }
