@@ -21,6 +21,11 @@ use crate::table::Table;
 /// RFC 6902. `ops` is the request body. 422 for a failed `test` or a missing path, 400 for a
 /// malformed body.
 pub fn json(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
+    json_if_tests_pass(doc, ops)?.ok_or_else(|| does_not_apply(&"a test has failed"))
+}
+
+/// Like [`json()`], but `None` if a `test` finds another value.
+pub fn json_if_tests_pass(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> {
     json_patch::apply(doc, ops)
 }
 

@@ -9,7 +9,7 @@ use super::does_not_apply;
 use crate::status::ApiError;
 use crate::{limits, nesting};
 
-pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
+pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> {
     let ops = leniency::decode(ops)
         .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     if ops.len() > limits::JSON_PATCH_OPERATIONS_MAX {
@@ -30,10 +30,15 @@ pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
 
         check_growth(&patched, op, &mut copied_size)?;
         check_effort(&patched, op, &mut moved_items)?;
-        json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op))
-            .map_err(|why| does_not_apply(&why))?;
+        if let Err(why) = json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op)) {
+            let parent = op.path().parent().map_or("", |parent| parent.as_str());
+            return match op {
+                PatchOperation::Test(_) if patched.pointer(parent).is_some() => Ok(None),
+                _ => Err(does_not_apply(&why)),
+            };
+        }
     }
-    Ok(patched)
+    Ok(Some(patched))
 }
 
 /// Limits the size and depth of the result. `copy` can double an object with each operation, and
@@ -102,7 +107,7 @@ mod tests {
     use super::*;
 
     fn patched(doc: &Value, ops: &Value) -> Result<Value, u16> {
-        apply(doc, ops.to_string().as_bytes()).map_err(|e| e.code)
+        crate::patch::json(doc, ops.to_string().as_bytes()).map_err(|e| e.code)
     }
 
     #[test]
@@ -248,7 +253,7 @@ mod tests {
         let mut doc = json!({"a": {"a": {"a": {"a": {"a": {"a": {"a": {"a": {"a": {}}}}}}}}}});
         let mut refused = None;
         for _ in 0..40 {
-            match apply(&doc, json!([deepen]).to_string().as_bytes()) {
+            match crate::patch::json(&doc, json!([deepen]).to_string().as_bytes()) {
                 Ok(patched) => doc = patched,
                 Err(error) => refused = Some(error.code),
             }

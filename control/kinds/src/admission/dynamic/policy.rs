@@ -225,7 +225,9 @@ fn mutated(
     let failed = |error: ApiError| error.message;
     if text(mutation, "/patchType") == "JSONPatch" {
         let operations = run(text(mutation, "/jsonPatch/expression"))?;
-        return review.patched(operations.to_string().as_bytes());
+        let patched =
+            kontiki_schema::patch::json_if_tests_pass(object, operations.to_string().as_bytes());
+        return review.decoded(patched.map_err(failed)?.unwrap_or_else(|| object.clone()));
     }
 
     let mut configuration = run(text(mutation, "/applyConfiguration/expression"))?;
@@ -469,5 +471,11 @@ mod tests {
             };
             mutated(&review, &json!({"patchType": patch_type}), |_| Ok(result))
         })
+    }
+
+    #[test]
+    fn a_failed_test_leaves_the_object_alone() {
+        let patch = json!([{"op": "add", "path": "/spec", "value": {}}, {"op": "test", "path": "/spec/hostname", "value": "a"}]);
+        assert_eq!(mutated_by("JSONPatch", patch), Ok(json!({})));
     }
 }
