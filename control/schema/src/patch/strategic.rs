@@ -133,7 +133,12 @@ fn merge_list(
             Ok(list::ordered(merged, &change, &old, Identity::Value))
         }
         Strategy::MergeBy(key) => {
+            let is_replaced = change.iter().any(replaces_list);
             let (items, change) = apply_item_directives(old.clone(), change, key)?;
+            if is_replaced {
+                return Ok(change.into_iter().filter_map(cleaned).collect());
+            }
+
             let merged = merge_items(items, &change, key, field.and_then(message_of))?;
             Ok(list::ordered(merged, &change, &old, Identity::Field(key)))
         }
@@ -147,7 +152,6 @@ fn apply_item_directives(
     key: &'static str,
 ) -> Result<(Vec<Value>, Vec<Value>), ApiError> {
     let mut plain = Vec::with_capacity(change.len());
-    let mut is_replaced = false;
     let mut deleted = HashSet::new();
     for item in change {
         match item.get(PATCH) {
@@ -159,7 +163,7 @@ fn apply_item_directives(
                         .ok_or_else(|| no_merge_key(&item, key))?,
                 );
             }
-            Some(Value::String(directive)) if directive == "replace" => is_replaced = true,
+            Some(Value::String(directive)) if directive == "replace" => {}
             Some(Value::String(directive)) if directive == "merge" => {
                 return Err(ApiError::new(
                     500,
@@ -171,9 +175,7 @@ fn apply_item_directives(
         }
     }
 
-    if is_replaced {
-        items.clear();
-    } else if !deleted.is_empty() {
+    if !deleted.is_empty() {
         items.retain(|old| {
             Identity::Field(key)
                 .id(old)
@@ -377,10 +379,18 @@ fn cleaned(value: Value) -> Option<Value> {
         }
         Value::Object(map) => Some(Value::Object(without_directives(map))),
         Value::Array(items) => Some(Value::Array(
-            items.into_iter().filter_map(cleaned).collect(),
+            items
+                .into_iter()
+                .filter(|item| !replaces_list(item))
+                .filter_map(cleaned)
+                .collect(),
         )),
         scalar => Some(scalar),
     }
+}
+
+fn replaces_list(item: &Value) -> bool {
+    item[PATCH] == "replace"
 }
 
 fn without_directives(map: Object) -> Object {

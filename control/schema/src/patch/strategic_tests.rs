@@ -263,3 +263,16 @@ fn an_item_cannot_be_merged_again_and_again() {
         "a patch can have at most 16 list items with the same port"
     );
 }
+
+#[test]
+fn a_replaced_list_has_exactly_the_items_of_the_patch() {
+    let [tcp, udp] = ["TCP", "UDP"].map(|protocol| json!({"port": 53, "protocol": protocol}));
+    let patch = json!({"spec": {"ports": [{"$patch": "replace"}, tcp, udp]}});
+    let patched = [json!({"ports": [{"port": 80}]}), json!({})].map(|spec| {
+        let service = crate::Gvk::new("", "v1", "Service");
+        super::strategic(&json!({"spec": spec}), &patch, &service).unwrap()
+    });
+
+    let expected = json!({"spec": {"ports": [tcp, udp]}});
+    assert_eq!(patched, [expected.clone(), expected]);
+}
