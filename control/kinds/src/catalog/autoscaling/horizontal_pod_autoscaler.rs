@@ -5,6 +5,8 @@
 
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::autoscaling_v2;
+use kontiki_schema::types::TypeRef;
+use kontiki_schema::{Gvk, stored};
 use serde_json::{Value, json};
 
 use crate::catalog::field_rules::none_negative;
@@ -95,7 +97,19 @@ impl Strategy for HorizontalPodAutoscaler {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
-        validate::spec(&self.as_v2(object)["spec"])
+        let object = self.as_v2(object);
+        let mut errors = validate::spec(&object["spec"]);
+
+        // No decoder has seen the fields that come from annotations.
+        if self.is_v1
+            && let Some(v2) =
+                TypeRef::of_kind(&Gvk::new("autoscaling", "v2", "HorizontalPodAutoscaler"))
+            && let Err(path) = stored::check_types(v2, &object)
+        {
+            let detail = format!("{path} has the wrong type");
+            errors.push(FieldError::type_invalid("metadata.annotations", &detail));
+        }
+        errors
     }
 
     /// A stored target may keep its wrong version, but only together with its kind.
@@ -330,6 +344,20 @@ mod tests {
         assert_eq!(
             row(kind("v2"), &scaled),
             "web | Deployment/web | cpu: 40%/50%, <unknown>/10 + 1 more... | <unset> | 9 | 2 | <unknown>"
+        );
+    }
+
+    #[test]
+    fn an_annotation_cannot_store_a_field_of_the_wrong_type() {
+        let v1 = kinds()
+            .iter()
+            .find(|kind| kind.api_version() == "autoscaling/v1");
+        let source = r#"{spec: {}, metadata: {annotations: {autoscaling.alpha.kubernetes.io/behavior:
+            '{"ScaleUp": {"StabilizationWindowSeconds": "x"}}'}}}"#;
+        let errors = invalid(v1.unwrap(), source);
+        assert!(
+            errors.contains("stabilizationWindowSeconds has the wrong type"),
+            "{errors}"
         );
     }
 }
