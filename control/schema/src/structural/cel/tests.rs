@@ -205,3 +205,16 @@ fn the_errors_of_an_expression_have_a_limited_size() {
         .to_string();
     assert!(error.len() < 10_000, "{}", error.len());
 }
+
+#[test]
+fn bytes_have_a_size() {
+    assert_eq!(verdict("size(b'ab') == 2"), Ok(true));
+}
+
+fn verdict(text: &str) -> Result<bool, super::Error> {
+    let program = Program::compile(text, &[], Place::Validation)
+        .unwrap()
+        .program;
+    let value = program.run(&[], &mut Budget::default())?;
+    Ok(matches!(value, super::Value::Bool(true)))
+}

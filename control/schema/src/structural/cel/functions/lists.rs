@@ -15,6 +15,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
     match (function, args) {
         ("size", [Value::List(list)]) => Some(Ok(Value::Int(list.len() as i64))),
         ("size", [Value::Map(map)]) => Some(Ok(Value::Int(map.len() as i64))),
+        ("size", [Value::Bytes(bytes)]) => Some(Ok(Value::Int(bytes.len() as i64))),
         ("lists.range", [Value::Int(count)]) => Some(range(*count, budget)),
         ("sets.contains", [Value::List(a), Value::List(b)]) => {
             Some(includes(a, b, budget).map(Value::Bool))
