@@ -94,6 +94,15 @@ impl<'v> Run<'_, 'v> {
     }
 
     fn call(&mut self, function: &str, is_method: bool, args: &'v [Node]) -> Evaluated<'v> {
+        if let ("or" | "orValue", [optional, alternative]) = (function, args) {
+            return match self.node(optional)? {
+                Value::Optional(None) => self.node(alternative),
+                present @ Value::Optional(_) if function == "or" => Ok(present),
+                Value::Optional(Some(value)) => Ok(Rc::unwrap_or_clone(value)),
+                _ => Err(no_overload()),
+            };
+        }
+
         let is_variable = |name: &str| self.variables.iter().any(|(known, _)| *known == name);
         let namespaced = if is_method {
             qualified(function, &args[0], is_variable)

@@ -218,3 +218,9 @@ fn verdict(text: &str) -> Result<bool, super::Error> {
     let value = program.run(&[], &mut Budget::default())?;
     Ok(matches!(value, super::Value::Bool(true)))
 }
+
+#[test]
+fn an_unused_alternative_is_not_evaluated() {
+    assert_eq!(verdict("optional.of(true).orValue({}.b)"), Ok(true));
+    assert_eq!(verdict("optional.of(true).or({}.b).value()"), Ok(true));
+}

@@ -183,9 +183,6 @@ pub(super) fn optional<'v>(function: &str, args: &[Value<'v>]) -> Called<'v> {
             Some(value) => value.as_ref().clone(),
             None => return Some(Err(Error::failed("optional.none() dereference"))),
         },
-        ("or", [Value::Optional(None), other]) => other.clone(),
-        ("or", [value @ Value::Optional(_), _]) => value.clone(),
-        ("orValue", [Value::Optional(value), other]) => value.as_deref().unwrap_or(other).clone(),
         _ => return None,
     }))
 }
