@@ -224,3 +224,12 @@ fn an_unused_alternative_is_not_evaluated() {
     assert_eq!(verdict("optional.of(true).orValue({}.b)"), Ok(true));
     assert_eq!(verdict("optional.of(true).or({}.b).value()"), Ok(true));
 }
+
+#[test]
+fn a_fragment_is_no_part_of_path_or_query() {
+    assert_eq!(
+        verdict("url('https://a.test/p#f').getEscapedPath() == '/p'"),
+        Ok(true)
+    );
+    assert_eq!(verdict("url('/p?q=1#f').getQuery().q == ['1']"), Ok(true));
+}

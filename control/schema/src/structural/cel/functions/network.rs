@@ -151,6 +151,7 @@ impl Url {
             )));
         }
 
+        let (text, _fragment) = text.split_once('#').unwrap_or((text, ""));
         let (rest, query) = text.split_once('?').unwrap_or((text, ""));
         let (scheme, rest) = rest.split_once("://").unwrap_or(("", rest));
         let (authority, path) = match rest.find('/') {
