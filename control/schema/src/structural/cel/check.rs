@@ -356,10 +356,10 @@ impl<'s> Check<'s> {
             Macro::Map | Macro::TransformList => Type::list(self.node(last)),
             Macro::TransformMap => {
                 let value = self.node(last);
-                let key = if let Type::Map(entry) = &target {
-                    entry.0.clone()
-                } else {
-                    Type::Int
+                let key = match &target {
+                    Type::Map(entry) => entry.0.clone(),
+                    Type::List(_) => Type::Int,
+                    _ => Type::Dyn,
                 };
                 Type::map(key, value)
             }

@@ -233,3 +233,11 @@ fn a_fragment_is_no_part_of_path_or_query() {
     );
     assert_eq!(verdict("url('/p?q=1#f').getQuery().q == ['1']"), Ok(true));
 }
+
+#[test]
+fn a_transformed_dynamic_map_has_dynamic_keys() {
+    assert_eq!(
+        verdict("dyn({'a': 1}).transformMap(k, v, v == 1)['a']"),
+        Ok(true)
+    );
+}
