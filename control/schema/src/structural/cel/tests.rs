@@ -241,3 +241,13 @@ fn a_transformed_dynamic_map_has_dynamic_keys() {
         Ok(true)
     );
 }
+
+#[test]
+fn huge_offsets_and_precisions_are_errors() {
+    let zone = verdict("timestamp(0).getHours('596523:99') == 0").unwrap_err();
+    assert_eq!(zone.to_string(), "unknown time zone 596523:99");
+    assert_eq!(
+        verdict("'%.18446744073709551615f'.format([1.0]) == ''"),
+        Err(super::Error::OutOfBudget)
+    );
+}

@@ -32,7 +32,7 @@ pub(super) fn format<'v>(
             return Err(failed("there are fewer arguments than clauses"));
         };
 
-        budget.charge_text(value.size() + precision.unwrap_or(6))?;
+        budget.charge_text(value.size().saturating_add(precision.unwrap_or(6)))?;
         if precision.is_some_and(|precision| precision > 1000) {
             return Err(failed("precision is too large"));
         }

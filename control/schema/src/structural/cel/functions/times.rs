@@ -62,8 +62,8 @@ fn time_zone(name: &str) -> Option<TimeZone> {
         return TimeZone::get(name).ok();
     };
 
-    let seconds = hours.parse::<i32>().ok()?.checked_mul(3600)?
-        + minutes.parse::<i32>().ok()?.checked_mul(60)?;
+    let seconds =
+        i32::from(hours.parse::<i16>().ok()?) * 3600 + i32::from(minutes.parse::<i16>().ok()?) * 60;
     Offset::from_seconds(sign * seconds)
         .ok()
         .map(TimeZone::fixed)
