@@ -251,3 +251,12 @@ fn huge_offsets_and_precisions_are_errors() {
         Err(super::Error::OutOfBudget)
     );
 }
+
+#[test]
+fn conversions_of_long_strings_are_charged() {
+    let text = format!(
+        "lists.range(2000).map(i, bytes('{}')).size() > 0",
+        "a".repeat(10_000)
+    );
+    assert_eq!(verdict(&text), Err(super::Error::OutOfBudget));
+}

@@ -66,6 +66,13 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             .map(Value::Timestamp),
         _ => return operators::optional(function, args),
     };
+
+    if let Value::String(text) = value
+        && !matches!(function, "dyn" | "type" | "string")
+        && let Err(error) = budget.charge(text.len() / 10)
+    {
+        return Some(Err(error));
+    }
     Some(converted.ok_or_else(failed))
 }
 
