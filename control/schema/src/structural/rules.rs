@@ -256,7 +256,10 @@ impl Evaluation {
             }
             Json::Object(map) => {
                 for (name, value) in map {
-                    let old = cursor.old.and_then(|old| old.get(name));
+                    let old = cursor
+                        .old
+                        .and_then(|old| old.get(name))
+                        .filter(|old| !old.is_null());
                     if let (Some(node), Some(schema)) =
                         (node.property(name), cursor.schema.property(name))
                     {
@@ -391,5 +394,24 @@ fn shown_path(path: &Path<'_>) -> String {
     match path {
         Path::Root => "<nil>".to_owned(),
         path => path.to_string(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn null_is_no_old_value() {
+        use serde_json::json;
+
+        let count = json!({"type": "integer", "nullable": true,
+    "x-kubernetes-validations": [{"rule": "self >= oldSelf"}]});
+        let schema =
+            super::Schema::parse(&json!({"type": "object", "properties": {"count": count}}))
+                .unwrap();
+        let rules = super::Rules::compile(&schema);
+        let errors = |old| rules.validate(&json!({"count": 1}), &schema, Some(&old));
+
+        assert_eq!(errors(json!({"count": 2})).len(), 1);
+        assert_eq!(errors(json!({"count": null})).len(), 0);
     }
 }
