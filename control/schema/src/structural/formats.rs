@@ -238,12 +238,8 @@ fn isbn_digits(text: &str) -> Option<Vec<u32>> {
 
 fn is_isbn10(text: &str) -> bool {
     isbn_digits(text).is_some_and(|digits| {
-        let sum: u32 = digits
-            .iter()
-            .zip(1..)
-            .map(|(digit, weight)| digit * weight)
-            .sum();
-        digits.len() == 10 && sum.is_multiple_of(11)
+        let weighted = digits.iter().zip(1..).map(|(digit, weight)| digit * weight);
+        digits.len() == 10 && weighted.sum::<u32>().is_multiple_of(11)
     })
 }
 
@@ -346,5 +342,10 @@ mod tests {
             assert_eq!(matches(format, bad), Some(false), "{format}: {bad}");
         }
         assert_eq!(matches("int32", "x"), None);
+    }
+
+    #[test]
+    fn a_long_number_is_no_isbn() {
+        assert!(!is_isbn10(&"9".repeat(40_000)));
     }
 }
