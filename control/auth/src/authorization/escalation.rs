@@ -6,9 +6,10 @@ use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::User;
 use kontiki_kinds::catalog::json_fields::{is_set, text};
 use kontiki_schema::status::ApiError;
+use serde::Deserialize as _;
 use serde_json::Value;
 
-use super::rbac::{Roles as _, allows, role_key, roles_in};
+use super::rbac::{Roles as _, allows, roles_in};
 use super::roles::BUILT_IN;
 use super::{Attributes as Request, ResourceRequest};
 use crate::authentication::user::{APISERVER, MASTERS, is_in};
@@ -61,16 +62,16 @@ impl Plugin for RoleEscalation {
             return Ok(());
         }
 
-        let granted: Vec<PolicyRule> = if is_role(write) {
-            serde_json::from_value(object["rules"].clone()).unwrap_or_default()
+        let granted = if is_role(write) {
+            rules_of(write, object)?
         } else {
             let ResourceRequest { resource, name, .. } = waiver;
             let namespace = (resource == "roles").then_some(namespace);
-            let rules = policy.role(&role_key(namespace, name));
             // Whoever creates the role later would decide what this binding grants.
-            view.get(GROUP, resource, namespace, name)
+            let role = view
+                .get(GROUP, resource, namespace, name)
                 .ok_or_else(|| ApiError::not_found(GROUP, resource, name))?;
-            rules.unwrap_or_default().to_vec()
+            rules_of(write, &role)?
         };
 
         require_held(write, &held, &granted, waiver.verb)?;
@@ -122,6 +123,13 @@ fn waiver<'a>(write: &Attributes<'a>, object: &'a Value) -> ResourceRequest<'a> 
         name,
         ..ResourceRequest::default()
     }
+}
+
+/// Unreadable rules are an error: an empty list would pass every check.
+fn rules_of(write: &Attributes<'_>, role: &Value) -> Result<Vec<PolicyRule>, ApiError> {
+    let rules = Option::<Vec<PolicyRule>>::deserialize(&role["rules"])
+        .map_err(|error| forbidden(write, &format!("the role's rules cannot be read: {error}")))?;
+    Ok(rules.unwrap_or_default())
 }
 
 /// Refuses permissions that the user does not hold. `verb` is that of the [`waiver`].
@@ -357,6 +365,16 @@ mod tests {
         old: Option<&Value>,
         object: &Value,
     ) -> Option<String> {
+        attempt_in(&testing::Defaults, group, resource, old, object)
+    }
+
+    fn attempt_in(
+        view: &dyn View,
+        group: &str,
+        resource: &str,
+        old: Option<&Value>,
+        object: &Value,
+    ) -> Option<String> {
         let user = User::new("ann", vec![group.to_owned()]);
         let write = Attributes {
             operation: if old.is_some() {
@@ -376,7 +394,7 @@ mod tests {
             audit: &Default::default(),
         };
         RoleEscalation
-            .validate(&write, object, &testing::Defaults)
+            .validate(&write, object, view)
             .err()
             .map(|error| error.message)
     }
@@ -453,5 +471,34 @@ mod tests {
                 .ends_with("more than 100000 permissions at once requires the verb \"escalate\""),
             "{refused}"
         );
+    }
+
+    #[test]
+    fn unreadable_rules_are_refused() {
+        let role = json!({"rules": [{"verbs": ["*", 1], "apiGroups": ["*"], "resources": ["*"]}]});
+        let refused = attempt("dev", "roles", &role).unwrap();
+        assert!(refused.contains("rules cannot be read"), "{refused}");
+
+        assert_eq!(attempt("dev", "roles", &json!({})), None);
+    }
+
+    #[test]
+    fn a_role_that_appears_during_the_check_is_not_taken_for_empty() {
+        /// Has the roles only after the policy has been read.
+        struct Late;
+
+        impl View for Late {
+            fn get(&self, _: &str, resource: &str, _: Option<&str>, name: &str) -> Option<Value> {
+                testing::Defaults.get(GROUP, resource, None, name)
+            }
+
+            fn list(&self, _: &str, _: &str, _: Option<&str>) -> Vec<Value> {
+                Vec::new()
+            }
+        }
+
+        let binding = json!({"roleRef": {"kind": "ClusterRole", "name": "cluster-admin"}});
+        let refused = attempt_in(&Late, "dev", "rolebindings", None, &binding).unwrap();
+        assert!(refused.contains("not currently held"), "{refused}");
     }
 }
