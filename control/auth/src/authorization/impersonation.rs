@@ -2,6 +2,7 @@
 
 use http::HeaderMap;
 use kontiki_kinds::catalog::User;
+use kontiki_rules::names::{dns1123_label, dns1123_subdomain};
 use kontiki_schema::status::ApiError;
 use percent_encoding::percent_decode_str;
 
@@ -63,8 +64,7 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
         headers
             .get_all(name)
             .iter()
-            .filter_map(|value| value.to_str().ok())
-            .map(str::to_owned)
+            .map(|value| String::from_utf8_lossy(value.as_bytes()).into_owned())
             .collect::<Vec<_>>()
     };
     let requested_groups = values("impersonate-group");
@@ -80,7 +80,10 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
 
     let account = name
         .strip_prefix("system:serviceaccount:")
-        .and_then(|rest| rest.split_once(':'));
+        .and_then(|rest| rest.split_once(':'))
+        .filter(|(namespace, account)| {
+            dns1123_label(namespace).is_none() && dns1123_subdomain(account).is_none()
+        });
     let mut parts = vec![match account {
         Some((namespace, account)) => ("serviceaccounts", namespace.to_owned(), account.to_owned()),
         None => ("users", String::new(), name.clone()),
@@ -104,7 +107,10 @@ pub fn impersonation(headers: &HeaderMap) -> Result<Option<Impersonation>, ApiEr
     } else {
         AUTHENTICATED
     };
-    if !groups.iter().any(|group| group == everyone) {
+    if !groups
+        .iter()
+        .any(|group| group == everyone || group == UNAUTHENTICATED)
+    {
         groups.push(everyone.to_owned());
     }
 
@@ -190,5 +196,31 @@ mod tests {
             (last.full_resource().as_str(), last.name),
             ("userextras/example.com/scope", "view")
         );
+    }
+
+    #[test]
+    fn names_may_be_any_utf8() {
+        let headers = [("impersonate-user", "zoë"), ("impersonate-group", "büro")];
+        let user = read(&headers).unwrap().unwrap().user;
+        assert_eq!(user.name, "zoë");
+        assert_eq!(user.groups, ["büro", AUTHENTICATED]);
+    }
+
+    #[test]
+    fn an_unauthenticated_user_is_not_also_authenticated() {
+        let headers = [
+            ("impersonate-user", "bob"),
+            ("impersonate-group", UNAUTHENTICATED),
+        ];
+        let user = read(&headers).unwrap().unwrap().user;
+        assert_eq!(user.groups, [UNAUTHENTICATED]);
+    }
+
+    #[test]
+    fn a_name_that_no_service_account_can_have_is_a_users() {
+        for name in ["system:serviceaccount:a:b:c", "system:serviceaccount::b"] {
+            let parts = read(&[("impersonate-user", name)]).unwrap().unwrap().parts;
+            assert_eq!(parts, [("users", String::new(), name.to_owned())]);
+        }
     }
 }
