@@ -1,8 +1,10 @@
 //! The `token` subresource of ServiceAccounts: answers a TokenRequest with a token.
 
+use k8s_openapi::api::authentication::v1::TokenRequestSpec;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::Gvk;
 use kontiki_schema::status::{ApiError, FieldError};
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use super::token::{BoundObject, ISSUER, SigningKey, TokenRequest};
@@ -22,7 +24,7 @@ pub struct Subject<'a> {
 /// `id` is a fresh UUID.
 ///
 /// # Errors
-/// 422 for too short an expiry, 400 or 409 for an invalid reference.
+/// 422 for too short an expiry, 400 for a malformed spec, 400 or 409 for an invalid reference.
 pub fn respond(
     key: &SigningKey,
     body: &Value,
@@ -32,6 +34,10 @@ pub fn respond(
     id: &str,
 ) -> Result<Value, ApiError> {
     let spec = &body["spec"];
+    // Ignoring a field of the wrong type would lift the restriction that it asks for.
+    let typed = Option::<TokenRequestSpec>::deserialize(spec);
+    typed.map_err(|error| ApiError::bad_request(format!("invalid TokenRequest: {error}")))?;
+
     let wanted = &spec["expirationSeconds"];
     if wanted
         .as_i64()
@@ -122,9 +128,11 @@ pub(crate) fn uid_mismatch(uid: &str) -> String {
 
 /// `uid` is the stored object's.
 fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObject>, ApiError> {
-    let Some(kind) = reference["kind"].as_str() else {
+    if reference.is_null() {
         return Ok(None);
-    };
+    }
+
+    let kind = reference["kind"].as_str().unwrap_or_default();
     let ("Pod" | "Secret" | "Node", Some(uid)) = (kind, uid) else {
         let api_version = reference["apiVersion"].as_str().unwrap_or_default();
         let Gvk {
@@ -230,5 +238,19 @@ mod tests {
         let pod = json!({"boundObjectRef": {"kind": "Pod", "name": "p", "uid": "1"}});
         assert_eq!(answer(&pod, Some("2")).unwrap_err().code, 409);
         assert!(answer(&pod, Some("1")).is_ok());
+    }
+
+    #[test]
+    fn a_malformed_restriction_does_not_yield_a_broader_token() {
+        let specs = [
+            json!({"audiences": "vault"}),
+            json!({"expirationSeconds": "600"}),
+            json!({"boundObjectRef": {"name": "p"}}),
+        ];
+        let codes = specs.map(|spec| answer(&spec, None).err().map(|error| error.code));
+        assert_eq!(codes, [Some(400); 3]);
+
+        assert!(answer(&Value::Null, None).is_ok());
+        assert!(answer(&json!({"audiences": null, "boundObjectRef": null}), None).is_ok());
     }
 }
