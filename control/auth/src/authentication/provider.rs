@@ -186,6 +186,9 @@ impl Mapping {
 
     fn list(&self, claims: &Value) -> Result<Vec<String>, String> {
         match self {
+            Self::Claim { name, .. } if !has_only_strings(&claims[name]) => {
+                Err(format!("the claim {name} is no string or list of strings"))
+            }
             Self::Claim { name, prefix } => Ok(texts(&claims[name])
                 .map(|value| format!("{prefix}{value}"))
                 .collect()),
@@ -213,11 +216,7 @@ fn run(program: &Program, variable: &str, value: &Value) -> Result<Value, String
 /// The result may be a string, a list of them, or null. Empty strings are left out.
 fn list_of(program: &Program, claims: &Value) -> Result<Vec<String>, String> {
     let result = run(program, CLAIMS, claims)?;
-    let is_valid = match &result {
-        Value::Array(items) => items.iter().all(Value::is_string),
-        other => other.is_string() || other.is_null(),
-    };
-    if !is_valid {
+    if !has_only_strings(&result) {
         return Err(
             "an expression for groups or extra returns no string or list of strings".to_owned(),
         );
@@ -225,6 +224,13 @@ fn list_of(program: &Program, claims: &Value) -> Result<Vec<String>, String> {
 
     let values = texts(&result).filter(|value| !value.is_empty());
     Ok(values.map(str::to_owned).collect())
+}
+
+fn has_only_strings(claim: &Value) -> bool {
+    match claim {
+        Value::Array(items) => items.iter().all(Value::is_string),
+        other => other.is_string() || other.is_null(),
+    }
 }
 
 /// A claim may be a text or a list.
@@ -271,6 +277,7 @@ mod tests {
             ("hd", json!("example.org")),
             ("email", json!(null)),
             ("email_verified", json!(false)),
+            ("roles", json!(["dev", 7])),
         ];
         let refusal = |(claim, value): (&str, Value)| {
             let mut claims = good.clone();
@@ -284,7 +291,8 @@ mod tests {
             the token is expired or not valid yet
             the claim hd is not "example.com"
             the token has no claim email
-            the email address is not verified"#]]
+            the email address is not verified
+            the claim roles is no string or list of strings"#]]
         .assert_eq(&refusals.map(refusal).join("\n"));
     }
 
