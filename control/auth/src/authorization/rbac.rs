@@ -283,6 +283,7 @@ fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
                 let own = subject
                     .namespace
                     .as_deref()
+                    .filter(|own| !own.is_empty())
                     .or(namespace)
                     .unwrap_or_default();
                 Subject::User(format!("system:serviceaccount:{own}:{}", subject.name))
@@ -305,7 +306,7 @@ fn namespace_of<'a>(resource: &str, object: &'a Value) -> Option<&'a str> {
 }
 
 /// Key of a role: `namespace/name`, or `name` of a ClusterRole.
-pub(super) fn role_key(namespace: Option<&str>, name: &str) -> String {
+fn role_key(namespace: Option<&str>, name: &str) -> String {
     namespace.map_or_else(
         || name.to_owned(),
         |namespace| format!("{namespace}/{name}"),
@@ -472,5 +473,16 @@ mod tests {
             ["pods/status", "pods", "pods/log", "*/status"].map(matches),
             [true, false, false, false]
         );
+    }
+
+    #[test]
+    fn an_account_with_an_empty_namespace_is_in_that_of_its_binding() {
+        let binding = serde_json::json!({
+            "metadata": {"name": "b", "namespace": "team"},
+            "roleRef": {"kind": "Role", "name": "r"},
+            "subjects": [{"kind": "ServiceAccount", "name": "robot", "namespace": ""}],
+        });
+        let robot = Subject::User("system:serviceaccount:team:robot".to_owned());
+        assert_eq!(bindings_in("rolebindings", &binding)[0].subject, robot);
     }
 }
