@@ -56,7 +56,9 @@ impl Plugin for CertificateSigning {
         };
         match updated(write, "status") {
             Some(old) if !is_same(old) => require(write, old, "sign", view),
-            Some(old) if write.is(GROUP, POD_REQUESTS) && old["status"] != object["status"] => {
+            Some(old)
+                if write.kind.resource == POD_REQUESTS && old["status"] != object["status"] =>
+            {
                 require(write, old, "sign", view)
             }
             _ => Ok(()),
@@ -201,11 +203,29 @@ mod tests {
         signer: &str,
         status: &Value,
     ) -> Option<String> {
+        update_of(
+            "certificatesigningrequests",
+            plugin,
+            user,
+            subresource,
+            signer,
+            status,
+        )
+    }
+
+    fn update_of(
+        resource: &str,
+        plugin: &dyn Plugin,
+        user: &str,
+        subresource: &str,
+        signer: &str,
+        status: &Value,
+    ) -> Option<String> {
         let user = User::new(user, Vec::new());
         let old = json!({"spec": {"signerName": signer}});
         let write = Attributes {
             operation: Operation::Update,
-            kind: kind(GROUP, "certificatesigningrequests"),
+            kind: kind(GROUP, resource),
             subresource,
             namespace: None,
             name: "r",
@@ -243,5 +263,14 @@ mod tests {
         assert!(sign("ann", json!({"certificate": "YQ=="})).is_some());
         assert!(sign("ann", json!({"conditions": [{"type": "Failed"}]})).is_some());
         assert_eq!(sign("ann", json!({})), None);
+    }
+
+    #[test]
+    fn only_signers_change_the_status_of_a_pods_request() {
+        let status = json!({"certificateChain": "a"});
+        let plugin = &CertificateSigning;
+        let sign = |user| update_of(POD_REQUESTS, plugin, user, "status", "a.io/x", &status);
+        assert_eq!(sign("bob"), None);
+        assert!(sign("ann").is_some());
     }
 }
