@@ -450,19 +450,42 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.
 pub(crate) fn watch_options(
-    call: &Call,
+    query: &Vec<(String, String)>,
     kind: &Kind,
     name: Option<&str>,
 ) -> Result<WatchOptions, ApiError> {
     let Some(name) = name else {
-        return WatchOptions::parse(kind, &call.query);
+        return WatchOptions::parse(kind, query);
     };
+
+    // Unescaped, a name could swallow the comma after it, and with it the client's first term.
+    let name = name
+        .replace('\\', r"\\")
+        .replace(',', r"\,")
+        .replace('=', r"\=");
     // Keep the client's selector, on which the authorization may depend.
-    let own = call.query.param("fieldSelector").unwrap_or_default();
-    let mut query = call.query.clone();
+    let own = query.param("fieldSelector").unwrap_or_default();
+    let mut query = query.clone();
     query.push((
         "fieldSelector".into(),
         format!("metadata.name={name},{own}"),
     ));
     WatchOptions::parse(kind, &query)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::apiserver::api::core_kind;
+
+    #[test]
+    fn no_name_changes_the_selector_by_which_a_watch_was_authorized() {
+        let query = vec![("fieldSelector".to_owned(), "spec.nodeName=a".to_owned())];
+
+        for name in ["p", r"p,metadata.namespace!=\", "p,", "=p"] {
+            let options = watch_options(&query, core_kind("pods"), Some(name)).unwrap();
+            assert_eq!(options.fields.pinned("spec.nodeName"), Some("a"), "{name}");
+            assert_eq!(options.fields.pinned("metadata.name"), Some(name));
+        }
+    }
 }

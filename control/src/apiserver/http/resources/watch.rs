@@ -7,8 +7,8 @@ use std::time::Duration;
 use axum::body::Body;
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
-use http::header::{CONTENT_TYPE, HeaderValue};
 use http::Response;
+use http::header::{CONTENT_TYPE, HeaderValue};
 use kontiki_kinds::catalog::Kind;
 use kontiki_kinds::verbs::list::WatchOptions;
 use kontiki_kinds::verbs::table;
@@ -73,7 +73,7 @@ impl Resources {
         namespace: Option<&str>,
         name: Option<&str>,
     ) -> HandlerResult {
-        let options = watch_options(call, kind, name)?;
+        let options = watch_options(&call.query, kind, name)?;
         let format = response_format(call)?;
         let start = match self
             .api
