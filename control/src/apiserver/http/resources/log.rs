@@ -3,7 +3,7 @@
 use axum::body::Body;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use http::{Request, Response, StatusCode};
-use http_body_util::BodyExt;
+use http_body_util::{BodyExt, Limited};
 use kontiki_kinds::verbs::list::{Query, number};
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed;
@@ -14,6 +14,7 @@ use crate::apiserver::api::ObjectKey;
 use crate::apiserver::http::backends::agents::escaped;
 use crate::apiserver::http::websocket::Handshake;
 use crate::apiserver::http::{Call, HandlerResult, respond};
+use crate::limits::POD_MESSAGE_SIZE_MAX;
 
 /// Annotation that names the default container.
 const DEFAULT_CONTAINER: &str = "kubectl.kubernetes.io/default-container";
@@ -62,7 +63,7 @@ impl Resources {
             .map_err(ApiError::internal)?;
         let response = self.backends.ask_agent(node_name, request).await?;
         if response.status() != StatusCode::OK {
-            return Err(agent_error(response).await);
+            return Err(agent_error(response.map(Body::new)).await);
         }
 
         let mut answer = Response::new(Body::new(response.into_body()));
@@ -150,9 +151,10 @@ pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError
 }
 
 /// Converts the agent's error response.
-async fn agent_error(response: Response<hyper::body::Incoming>) -> ApiError {
+async fn agent_error(response: Response<Body>) -> ApiError {
     let code = response.status();
-    let body = match response.into_body().collect().await {
+    let body = Limited::new(response.into_body(), POD_MESSAGE_SIZE_MAX);
+    let body = match body.collect().await {
         Ok(body) => String::from_utf8_lossy(&body.to_bytes()).trim().to_owned(),
         Err(error) => error.to_string(),
     };
@@ -187,5 +189,12 @@ mod tests {
             several,
             "a container name must be specified for pod p, choose one of: [a b]"
         );
+    }
+
+    #[tokio::test]
+    async fn a_huge_error_of_a_node_is_not_read() {
+        let body = vec![b'x'; POD_MESSAGE_SIZE_MAX + 1];
+        let error = agent_error(Response::new(body.into())).await;
+        assert!(error.message.ends_with("length limit exceeded"));
     }
 }
