@@ -225,8 +225,10 @@ fn flag(out: &mut Vec<u8>, tag: u32, value: &Value) {
 }
 
 fn integer(out: &mut Vec<u8>, tag: u32, value: &Value) {
-    varint(out, u64::from(tag << 3));
-    varint(out, value.as_u64().expect("this keyword is a size"));
+    if let Some(number) = value.as_i64() {
+        varint(out, u64::from(tag << 3));
+        varint(out, number.cast_unsigned());
+    }
 }
 
 fn double(out: &mut Vec<u8>, tag: u32, value: &Value) {

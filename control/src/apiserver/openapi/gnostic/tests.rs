@@ -177,3 +177,13 @@ fn protobuf_and_json_documents_are_equal() {
     assert_eq!(difference(&decoded, &expected), None);
     assert!(expected["definitions"].as_object().unwrap().len() > 200);
 }
+
+#[test]
+fn a_negative_size_in_a_custom_schema_is_encoded() {
+    let mut encoded = Vec::new();
+    super::schema(&mut encoded, &json!({"minLength": -1}));
+
+    let mut expected = Vec::new();
+    prost::encoding::int64::encode(12, &-1, &mut expected);
+    assert_eq!(encoded, expected);
+}
