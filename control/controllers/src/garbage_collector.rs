@@ -116,8 +116,10 @@ fn orphan_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
 fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     // In a cycle, each object would wait for the next one forever.
     let waiting = waiting_for(graph, owner);
-    let is_blocking =
-        |dependent: &&Vertex| blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid);
+    let is_blocking = |dependent: &&Vertex| {
+        let is_unresolvable = owner.resource.namespaced && !dependent.resource.namespaced;
+        blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid) && !is_unresolvable
+    };
     let mut blocking = graph.dependents(&owner.uid).filter(is_blocking).peekable();
 
     let mut plan = Plan::nothing();
@@ -126,11 +128,21 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
         return plan;
     }
 
+    let mut checks = Vec::new();
+    let mut writes = Vec::new();
     for dependent in blocking.filter(|d| !d.terminating) {
-        let others = dependent.owners.iter().filter(|o| *o.uid != *owner.uid);
-        let has_other = others
-            .into_iter()
-            .any(|o| graph.get(&o.uid).is_some_and(|v| !v.waits_for_dependents()));
+        let mut has_other = false;
+        for other in dependent.owners.iter().filter(|o| *o.uid != *owner.uid) {
+            match owner_state(graph, dependent, other) {
+                OwnerState::NotCached(target) => checks.push(require_absent(target, other)),
+                OwnerState::UnknownKind | OwnerState::Unresolvable => has_other = true,
+                _ => {
+                    let cached = graph.get(&other.uid);
+                    has_other |= cached.is_some_and(|v| !v.waits_for_dependents());
+                }
+            }
+        }
+
         let step = if has_other {
             keep_owners(dependent, |o| *o.uid != *owner.uid)
         } else {
@@ -145,11 +157,11 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
                 },
             )
         };
-        match plan.batches.first_mut() {
-            Some(batch) => batch.push(step),
-            None => plan.then([step]),
-        }
+        writes.push(step);
     }
+
+    plan.then(checks);
+    plan.then(writes);
     plan
 }
 
@@ -192,19 +204,14 @@ fn check_owners(graph: &OwnerGraph, vertex: &Vertex) -> Plan {
             OwnerState::Waiting => waiting.push(owner),
             OwnerState::Deleted => absent.push(owner),
             OwnerState::NotCached(target) => {
-                checks.push(
-                    Action::RequireAbsent {
-                        target,
-                        uid: owner.uid.clone(),
-                    }
-                    .into(),
-                );
+                checks.push(require_absent(target, owner));
                 absent.push(owner);
             }
             OwnerState::OtherNamespace => {
                 warnings.push(invalid_owner(vertex, owner));
                 absent.push(owner);
             }
+            OwnerState::Unresolvable => return Plan::one(invalid_owner(vertex, owner)),
             OwnerState::UnknownKind => return plan,
         }
     }
@@ -240,12 +247,18 @@ enum OwnerState {
     NotCached(Target),
     /// In another namespace, which makes the reference invalid.
     OtherNamespace,
+    /// Namespaced, while the dependent is not. As upstream, such a dependent is never collected.
+    Unresolvable,
     /// Without a watch for its kind.
     UnknownKind,
 }
 
 fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> OwnerState {
     let namespace = &vertex.key.namespace;
+    if namespace.is_empty() && graph.resource_of(owner).is_some_and(|kind| kind.namespaced) {
+        return OwnerState::Unresolvable;
+    }
+
     if let Some(found) = graph.get(&owner.uid) {
         let at = &found.key.namespace;
         return if !at.is_empty() && at != namespace {
@@ -262,7 +275,6 @@ fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> O
     }
     match graph.resource_of(owner) {
         None => OwnerState::UnknownKind,
-        Some(resource) if resource.namespaced && namespace.is_empty() => OwnerState::OtherNamespace,
         Some(resource) => {
             let namespace = if resource.namespaced {
                 namespace.as_str()
@@ -272,6 +284,11 @@ fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> O
             OwnerState::NotCached(Target::new(resource.clone(), namespace, &owner.name))
         }
     }
+}
+
+fn require_absent(target: Target, owner: &OwnerReference) -> Step {
+    let uid = owner.uid.clone();
+    Action::RequireAbsent { target, uid }.into()
 }
 
 fn delete(vertex: &Vertex, propagation: Propagation) -> Step {

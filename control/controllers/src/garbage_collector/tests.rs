@@ -273,3 +273,36 @@ fn foreground_deletion_of_a_cycle_ends() {
         "a chain is waited for"
     );
 }
+
+#[test]
+fn a_cluster_scoped_object_with_a_namespaced_owner_is_never_collected() {
+    let node = object("Node", "n", &[owner("Job", "j", true)]);
+    let job = object("Job", "j", &[]);
+    let warning = ["event OwnerRefInvalidNamespace"];
+
+    let mut cluster = Cluster::default().with([node.clone(), job.clone()]);
+    assert_eq!(decided(&cluster, "n"), warning);
+    cluster.record_removal(&Resource::JOB, &Key::new("a", "j"), "uid-j", now());
+    assert_eq!(decided(&cluster, "n"), warning);
+
+    let cluster = Cluster::default().with([node, terminating(job, FOREGROUND)]);
+    assert_eq!(decided(&cluster, "j"), ["j finalized by []"]);
+}
+
+#[test]
+fn a_foreground_deletion_respects_other_owners_that_are_not_cached() {
+    let shared_with = |kind| {
+        let job = terminating(object("Job", "j", &[]), FOREGROUND);
+        let owners = [owner("Job", "j", true), owner(kind, "x", false)];
+        decided(
+            &Cluster::default().with([job, object("Pod", "p", &owners)]),
+            "j",
+        )
+    };
+
+    assert_eq!(shared_with("Sprocket"), ["p owned by [x]"]);
+    assert_eq!(
+        shared_with("Node"),
+        ["require no /api/v1/nodes/x uid-x", "delete p Background"]
+    );
+}
