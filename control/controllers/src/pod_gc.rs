@@ -77,6 +77,8 @@ impl Controller for PodGarbageCollector {
             {
                 Plan::one(pods::force_delete(pod))
             }
+            // No node will end the pod, and a Job may keep its finalizer until it has ended.
+            None if pod.is_terminating() && !pods::is_finished(pod) => Plan::one(fail(pod)),
             None => Plan::nothing(),
             Some(node) if cluster.nodes.get(&Key::cluster(node)).is_some() => Plan::nothing(),
             Some(node) => delete_orphan(pod, node, now),
@@ -130,14 +132,14 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
 
     if !pods::is_finished(pod) {
         // The owner has to count the pod as failed.
-        plan.then([Step::from(pods::patch(
-            pod,
-            Some("status"),
-            json!({"status": {"phase": "Failed"}}),
-        ))]);
+        plan.then([fail(pod)]);
     }
     plan.then([pods::force_delete(pod).into()]);
     plan
+}
+
+fn fail(pod: &Pod) -> Step {
+    pods::patch(pod, Some("status"), json!({"status": {"phase": "Failed"}})).into()
 }
 
 #[cfg(test)]

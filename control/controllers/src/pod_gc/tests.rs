@@ -88,3 +88,15 @@ fn the_oldest_terminated_pods_are_deleted_first() {
     );
     assert_eq!(summary(&plan), ["remove y"]);
 }
+
+#[test]
+fn an_unscheduled_pod_that_a_finalizer_holds_is_failed() {
+    for (phase, expected) in [("Pending", vec!["fail"]), ("Failed", vec![])] {
+        let mut held = pod("p", None, json!({"phase": phase}));
+        held["metadata"]["deletionTimestamp"] = stamp(0).into();
+        held["metadata"]["finalizers"] = json!(["batch.kubernetes.io/job-tracking"]);
+
+        let cluster = Cluster::default().with([held]);
+        assert_eq!(summary(&planned(&cluster, 0)), expected);
+    }
+}
