@@ -157,7 +157,11 @@ impl Cluster {
             deployments: ObjectCache::new(indexes::deployment),
             stateful_sets: ObjectCache::default(),
             daemon_sets: ObjectCache::new(indexes::daemon_set),
-            revisions: ObjectCache::new(|revision| vec![Index::owner(revision)]),
+            revisions: ObjectCache::new(|revision| {
+                Index::labels(revision)
+                    .chain([Index::owner(revision)])
+                    .collect()
+            }),
             claims: ObjectCache::new(indexes::claim),
             volumes: ObjectCache::new(volumes::index),
             storage_classes: ObjectCache::default(),

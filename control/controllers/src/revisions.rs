@@ -14,6 +14,7 @@ use kontiki_informers::codec::Codec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Resource;
+use kontiki_kinds::catalog::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
@@ -144,6 +145,39 @@ impl Revisions {
             .map(|revision| delete(revision))
             .collect()
     }
+}
+
+/// Adopts the orphans that the owner selects. This precedes [`Revisions::latest`]: an orphan may
+/// have the current template, and a second revision of it would replace all pods.
+#[must_use]
+pub(crate) fn adopt(
+    cluster: &Cluster,
+    kind: &Resource,
+    owner: &impl Object,
+    selector: &LabelSelector,
+) -> Vec<Step> {
+    if owner.is_terminating() || selector.is_empty() {
+        return Vec::new();
+    }
+
+    let controller = object::controller_reference(kind, owner);
+    let adopt = |revision: &ControllerRevision| {
+        let others = revision.owners().iter().filter(|o| o.uid != controller.uid);
+        let owners: Vec<_> = others.chain([&controller]).collect();
+        Action::Patch {
+            target: object::target(&Resource::CONTROLLER_REVISION, revision),
+            subresource: None,
+            patch: object::guarded(revision, json!({"metadata": {"ownerReferences": owners}})),
+        }
+    };
+
+    cluster
+        .revisions
+        .claimable(owner, Some(selector))
+        .into_iter()
+        .filter(|revision| revision.controller().is_none() && !revision.is_terminating())
+        .map(|revision| adopt(revision).into())
+        .collect()
 }
 
 fn delete(revision: &ControllerRevision) -> Step {

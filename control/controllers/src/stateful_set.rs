@@ -119,6 +119,12 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
     let mut plan = Plan::nothing();
     plan.then(writes);
 
+    let adoptions = revisions::adopt(cluster, &KIND, set, &selector);
+    if !adoptions.is_empty() {
+        plan.then(adoptions);
+        return plan;
+    }
+
     let history = Revisions::of(cluster, set);
     let label = "controller.kubernetes.io/hash";
     let update = match history.latest((&KIND, set), &set.spec.template, label, attempt) {

@@ -194,3 +194,19 @@ fn omitting_the_empty_values_of_the_template_replaces_no_pod() {
     );
     assert_eq!(settle(&mut simulation), [""; 0]);
 }
+
+#[test]
+fn an_orphaned_revision_is_adopted() {
+    let key = Key::new("a", "agent");
+    let mut simulation = Simulation::new([set(&json!({}))]);
+    simulation.settle(&DaemonSets, &key);
+
+    let revision = simulation.cluster.revisions.iter().next().unwrap().key();
+    let orphaned = json!({"metadata": {"ownerReferences": null}});
+    simulation.edit(&Resource::CONTROLLER_REVISION, &revision, &orphaned);
+
+    assert_eq!(
+        simulation.settle(&DaemonSets, &key),
+        [format!("patch ControllerRevision {}", revision.name)]
+    );
+}

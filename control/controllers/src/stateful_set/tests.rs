@@ -255,3 +255,19 @@ fn finished_pods_are_replaced() {
     simulation.start = ready;
     assert_eq!(settle(&mut simulation), "delete Pod db-0\ncreate Pod db-0");
 }
+
+#[test]
+fn an_orphaned_revision_is_adopted() {
+    let key = Key::new("a", "db");
+    let mut simulation = Simulation::new([set(&json!({}))]);
+    simulation.settle(&StatefulSets, &key);
+
+    let revision = simulation.cluster.revisions.iter().next().unwrap().key();
+    let orphaned = json!({"metadata": {"ownerReferences": null}});
+    simulation.edit(&Resource::CONTROLLER_REVISION, &revision, &orphaned);
+
+    assert_eq!(
+        simulation.settle(&StatefulSets, &key),
+        [format!("patch ControllerRevision {}", revision.name)]
+    );
+}
