@@ -187,10 +187,13 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     };
 
     let spec = service.spec.clone().unwrap_or_default();
+    let declared = spec.ports.as_deref().unwrap_or_default();
+    let publishes_all = spec.publish_not_ready_addresses == Some(true);
+
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let mut count = 0;
     for pod in cluster.pods.labelled(service.namespace(), selector) {
-        if !pods::is_active(pod) {
+        if pods::is_finished(pod) || (pod.is_terminating() && !publishes_all) {
             continue;
         }
         let Some(address) = address(pod, service) else {
@@ -198,38 +201,44 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
         };
 
         if count == limits::ENDPOINTS_MAX {
-            return (finish(groups), true);
+            return (finish(groups, declared), true);
         }
         count += 1;
 
-        let ports = resolve(spec.ports.as_deref().unwrap_or_default(), pod);
+        let ports = resolve(declared, pod);
         let (ready, not_ready) = groups.entry(ports).or_default();
-        if pods::is_ready(pod) || spec.publish_not_ready_addresses == Some(true) {
+        if pods::is_ready(pod) || publishes_all {
             ready.push(address);
         } else {
             not_ready.push(address);
         }
     }
-    (finish(groups), false)
+    (finish(groups, declared), false)
 }
 
 fn finish(
     groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)>,
+    declared: &[ServicePort],
 ) -> Vec<EndpointSubset> {
+    let app_protocols: BTreeMap<_, _> = declared
+        .iter()
+        .filter_map(|port| Some((&port.name, port.app_protocol.clone()?)))
+        .collect();
     let some = |mut addresses: Vec<EndpointAddress>| {
         addresses.sort_by(|a, b| a.ip.cmp(&b.ip));
         (!addresses.is_empty()).then_some(addresses)
     };
+
     groups
         .into_iter()
         .map(|(ports, (ready, not_ready))| {
             let ports: Vec<EndpointPort> = ports
                 .into_iter()
                 .map(|(name, port, protocol)| EndpointPort {
+                    app_protocol: app_protocols.get(&name).cloned(),
                     name,
                     port,
                     protocol: Some(protocol),
-                    app_protocol: None,
                 })
                 .collect();
             EndpointSubset {

@@ -155,3 +155,28 @@ fn endpoints_follow_their_pods_while_a_finalizer_holds_the_service() {
         Some(Action::Patch { .. })
     ));
 }
+
+#[test]
+fn a_terminating_pod_is_listed_if_all_are_published() {
+    let mut spec = selecting();
+    spec["publishNotReadyAddresses"] = true.into();
+    let mut terminating = pod("p", "10.0.0.9", false);
+    terminating["metadata"]["deletionTimestamp"] = NOW.into();
+
+    assert_eq!(
+        created([service(spec), terminating]),
+        ["10.0.0.9 |  | 8080"]
+    );
+}
+
+#[test]
+fn ports_have_the_app_protocol_of_the_service() {
+    let mut spec = selecting();
+    spec["ports"][0]["appProtocol"] = "https".into();
+
+    let plan = planned([service(spec), pod("p", "10.0.0.2", true)]);
+    let Some(Action::Create { object, .. }) = plan.actions().next() else {
+        panic!("endpoints are created")
+    };
+    assert_eq!(object["subsets"][0]["ports"][0]["appProtocol"], "https");
+}
