@@ -158,6 +158,7 @@ fn sync(
 
     // New endpoints fill the existing slices before any is created.
     for (slice, group, mut endpoints) in kept {
+        let ports = ports(service, &group);
         let pending = wanted.entry(group).or_default();
         let room = limits::ENDPOINTS_PER_SLICE_MAX
             .saturating_sub(endpoints.len())
@@ -168,7 +169,7 @@ fn sync(
             continue;
         }
         pending.has_slice = true;
-        writes.extend(update(slice, endpoints, None, &labels));
+        writes.extend(update(slice, endpoints, &ports, &labels));
     }
 
     let mut new = Vec::new();
@@ -192,7 +193,7 @@ fn sync(
         writes.extend(update(
             surplus.swap_remove(at),
             chunk.to_vec(),
-            Some(ports(service, group)),
+            &ports(service, group),
             &labels,
         ));
         false
@@ -359,16 +360,14 @@ fn labels(service: &Service, manager: &str) -> BTreeMap<String, String> {
 fn update(
     slice: &EndpointSlice,
     mut kept: Vec<Endpoint>,
-    ports: Option<Vec<EndpointPort>>,
+    ports: &[EndpointPort],
     labels: &BTreeMap<String, String>,
 ) -> Option<Step> {
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     let mut old: Vec<_> = slice.endpoints.iter().flatten().collect();
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
-    if old.into_iter().eq(&kept)
-        && ports.is_none()
-        && slice.metadata.labels.as_ref() == Some(labels)
-    {
+    let has_ports = slice.ports.as_deref().unwrap_or_default() == ports;
+    if old.into_iter().eq(&kept) && has_ports && slice.metadata.labels.as_ref() == Some(labels) {
         return None;
     }
 
@@ -386,7 +385,7 @@ fn update(
         slice,
         json!({"metadata": {"labels": patched}, "endpoints": kept}),
     );
-    if let Some(ports) = ports {
+    if !has_ports {
         patch["ports"] = json!(ports);
     }
     let target = object::target(&Resource::ENDPOINT_SLICE, slice);

@@ -236,3 +236,16 @@ fn slices_follow_their_pods_while_a_finalizer_holds_the_service() {
         [(2, vec![8080])]
     );
 }
+
+#[test]
+fn a_slice_follows_the_app_protocol_of_its_service() {
+    let key = Key::new("a", "web");
+    let mut simulation = settled([service(&json!({})), pod(0, true)]);
+
+    let ports = json!([{"port": 80, "targetPort": "http", "appProtocol": "https"}]);
+    simulation.edit(&Resource::SERVICE, &key, &json!({"spec": {"ports": ports}}));
+    simulation.settle(&Slices, &key);
+
+    let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+    assert_eq!(json!(slice.ports)[0]["appProtocol"], "https");
+}
