@@ -195,11 +195,7 @@ impl Jobs {
             return plan;
         }
 
-        let pods: Vec<Arc<Pod>> = cluster
-            .pods
-            .by(&Index::Controller(job.uid().to_owned()))
-            .cloned()
-            .collect();
+        let pods: Vec<Arc<Pod>> = cluster.pods.owned_by(job.as_ref()).cloned().collect();
         let view = View {
             cluster,
             job,

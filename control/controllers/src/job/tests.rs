@@ -648,3 +648,14 @@ fn more_lost_pods_than_a_job_remembers_are_written_once() {
             .all(|action| !action.starts_with("status"))
     );
 }
+
+#[test]
+fn a_pod_of_another_namespace_is_not_counted() {
+    let mut foreign = pod("p", "Succeeded");
+    foreign["metadata"]["namespace"] = "b".into();
+
+    assert_eq!(
+        summary(&planned([job(json!({})), foreign])),
+        summary(&planned([job(json!({}))]))
+    );
+}
