@@ -659,3 +659,12 @@ fn a_pod_of_another_namespace_is_not_counted() {
         summary(&planned([job(json!({}))]))
     );
 }
+
+#[test]
+fn the_backoff_of_a_terminating_pod_starts_with_its_deletion() {
+    let mut deleted = pod("p", "Running");
+    deleted["metadata"]["deletionTimestamp"] = stamp(297).into();
+    deleted["metadata"]["deletionGracePeriodSeconds"] = 300.into();
+
+    assert_eq!(planned([job(json!({})), deleted]).wake_at, Some(at(7)));
+}

@@ -174,7 +174,12 @@ fn finished_at(pod: &Pod, now: Timestamp) -> Timestamp {
         })
         .max();
 
-    let deleted = pod.metadata.deletion_timestamp.as_ref().map(|t| t.0);
+    // The deletion timestamp is the end of the grace period.
+    let grace_s = pod.metadata.deletion_grace_period_seconds.unwrap_or(0);
+    let grace = Duration::from_secs(grace_s.try_into().unwrap_or(0));
+    let deadline = pod.metadata.deletion_timestamp.as_ref();
+    let deleted = deadline.and_then(|t| t.0.checked_sub(grace).ok());
+
     last.or(deleted)
         .or_else(|| {
             pods::condition(pod, "Ready")?
