@@ -118,6 +118,10 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     );
     if !is_annotated && let Some(patch) = object::status_patch(&json!(deployment.status), status) {
         plan.patch_status(&KIND, deployment, patch);
+        if sets.new.is_none() && matches!(attempt.last, Some(Failure::Rejected { .. })) {
+            // The status goes first, because another rejection would end the plan.
+            plan.batches.rotate_right(1);
+        }
     }
 
     if let Some(at) = deadline {

@@ -226,3 +226,29 @@ fn a_set_whose_labels_no_longer_match_is_released() {
         .for_each(|action| drop(apply(&mut cluster, action, 101)));
     assert_eq!(cluster.replica_sets.get(&key).unwrap().owners(), []);
 }
+
+#[test]
+fn a_rejected_replica_set_is_reported_before_the_next_attempt() {
+    let mut cluster = Cluster::default().with([deployment(1, "one")]);
+    let attempt = Attempt {
+        failures: 1,
+        last: Some(Failure::Rejected {
+            code: 403,
+            reason: "Forbidden".into(),
+            message: "exceeded quota".into(),
+        }),
+    };
+    let first_action = |cluster: &Cluster| {
+        let plan = Deployments.reconcile(cluster, &Key::new("a", "web"), &attempt, now());
+        plan.batches[0][0].action.clone()
+    };
+
+    let report = first_action(&cluster);
+    let Action::Patch { patch, .. } = &report else {
+        panic!("the status comes first")
+    };
+    assert!(patch.to_string().contains("ReplicaSetCreateError"));
+
+    apply(&mut cluster, &report, 2);
+    assert!(matches!(first_action(&cluster), Action::Create { .. }));
+}
