@@ -212,10 +212,28 @@ impl Target {
     }
 
     pub fn path(&self) -> String {
-        format!(
-            "{}/{}",
-            self.resource.path(&self.key.namespace),
-            self.key.name
-        )
+        let mut path = self.resource.path(&self.key.namespace) + "/";
+        // The names of roles and bindings may hold nearly any character.
+        for byte in self.key.name.bytes() {
+            if byte.is_ascii_alphanumeric() || b"-._~:".contains(&byte) {
+                path.push(byte.into());
+            } else {
+                path += &format!("%{byte:02X}");
+            }
+        }
+        path
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_name_is_one_segment_of_the_path() {
+        assert_eq!(
+            Target::new(Resource::CLUSTER_ROLE, "", "team:a b?#é").path(),
+            "/apis/rbac.authorization.k8s.io/v1/clusterroles/team:a%20b%3F%23%C3%A9"
+        );
     }
 }
