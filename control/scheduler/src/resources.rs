@@ -57,6 +57,10 @@ impl Resources {
         self.combine(other, i64::saturating_sub);
     }
 
+    pub(crate) fn is_saturated(&self) -> bool {
+        self.iter().any(|(_, amount)| amount == i64::MAX)
+    }
+
     fn combine(&mut self, other: &Self, operation: fn(i64, i64) -> i64) {
         for (mine, theirs) in self.standard.iter_mut().zip(other.standard) {
             *mine = operation(*mine, theirs);

@@ -314,3 +314,18 @@ fn node_selectors_follow_labels_that_change() {
         "]],
     );
 }
+
+#[test]
+fn a_node_stays_full_when_a_pod_with_a_huge_request_has_left() {
+    let mut view = view([node("n", json!({}))]);
+    view.place(&pod("full", cpu("4")), "n");
+
+    let huge = pod("huge", cpu("9223372036854775807m"));
+    view.place(&huge, "n");
+    view.displace(&huge.key());
+
+    assert_eq!(
+        decided(&view, &pod("p", cpu("1"))),
+        "0/1 nodes are available: 1 Insufficient cpu."
+    );
+}

@@ -125,10 +125,24 @@ impl NodeView {
 
     pub fn remove(&mut self, key: &Key) -> Option<Arc<PlacedPod>> {
         let placed = self.pods.remove(key)?;
-        self.requested.subtract(&placed.request.amounts);
-        self.requested_for_scoring
-            .subtract(&placed.request.for_scoring);
+
+        // A saturated sum has lost what the other pods request.
+        if self.requested.is_saturated() || self.requested_for_scoring.is_saturated() {
+            self.recount();
+        } else {
+            self.requested.subtract(&placed.request.amounts);
+            self.requested_for_scoring
+                .subtract(&placed.request.for_scoring);
+        }
         Some(placed)
+    }
+
+    fn recount(&mut self) {
+        self.requested = Resources::default();
+        self.requested_for_scoring = Resources::default();
+        for placed in std::mem::take(&mut self.pods).into_values() {
+            self.add(placed);
+        }
     }
 
     /// Replaces a pod by a newer version that uses the same.
