@@ -164,6 +164,8 @@ impl Storage {
         found
             .waiting
             .sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
+        // Several volumes of a pod may name the same claim.
+        found.waiting.dedup_by_key(|claim| claim.key());
         Ok(found)
     }
 

@@ -316,3 +316,15 @@ fn a_driver_that_publishes_its_capacity_provisions_only_where_the_volume_fits() 
         assert!(["a", "b"].contains(&&*decided_with(false, fields)));
     }
 }
+
+#[test]
+fn a_claim_that_a_pod_names_twice_needs_one_volume() {
+    let view = view([claim("by-hand", ""), volume("disk", "b", "by-hand")]);
+    let mut pod = Pod::clone(&pod("p"));
+    let volumes = pod.spec.as_mut().unwrap().volumes.as_mut().unwrap();
+    volumes.push(volumes[0].clone());
+    volumes[1].name = "again".into();
+
+    let decision = schedule(&view, &pod, &mut |_| 0);
+    assert!(matches!(decision, Decision::Bind { node } if node == "b"));
+}
