@@ -17,7 +17,9 @@ use kontiki_auth::authentication::certificate::Certificate;
 use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Connection, Gate, GuardedIo, NoMemory, Place, ResponseBody, Timeouts};
+use kontiki_connections::{
+    Connection, Gate, GuardedIo, Lingering, NoMemory, Place, ResponseBody, Timeouts,
+};
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
 use tokio::net::{TcpListener, TcpStream};
@@ -85,6 +87,7 @@ async fn connection(
 ) {
     let shutdown = upgrades.shutdown.clone();
     let account = place.account().clone();
+    let stream = Lingering::new(stream, shutdown.clone());
     let stream = account.below_tls(GuardedIo::new(stream, place.clone()));
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
