@@ -12,7 +12,7 @@ use hyper::service::{Service as _, service_fn};
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Connection, Gate, GuardedIo, Place, Timeouts};
+use kontiki_connections::{Connection, Gate, GuardedIo, Permit, Timeouts};
 use tokio::net::{TcpListener, TcpStream};
 use tokio_util::sync::CancellationToken;
 
@@ -28,23 +28,23 @@ const TIMEOUTS: Timeouts = Timeouts {
 pub(super) async fn serve(listener: TcpListener, router: Router) -> Infallible {
     let gate = Gate::new(Limits::of_process());
     loop {
-        let (stream, peer, place) = gate.accept(&listener, |_| false).await;
+        let (stream, peer, permit) = gate.accept(&listener, |_| false).await;
         let caller = Caller::of(&stream, peer);
-        tokio::spawn(connection(stream, caller, place, router.clone()));
+        tokio::spawn(connection(stream, caller, permit, router.clone()));
     }
 }
 
-async fn connection(stream: TcpStream, caller: Caller, place: Arc<Place>, router: Router) {
+async fn connection(stream: TcpStream, caller: Caller, permit: Arc<Permit>, router: Router) {
     let router = TowerToHyperService::new(router);
     // Counts as busy, so that only unauthenticated connections are evicted at the limit.
-    let _busy = place.request();
+    let _busy = permit.request();
     let service = service_fn(move |mut request: Request<Inbound<Incoming>>| {
         request.extensions_mut().insert(caller);
         router.call(request)
     });
 
-    let account = place.account().clone();
-    let stream = account.below_http(GuardedIo::new(stream, place.clone()));
+    let account = permit.account().clone();
+    let stream = account.below_http(GuardedIo::new(stream, permit.clone()));
     let mut builder = kontiki_connections::http_server();
     builder.http1().header_read_timeout(None);
     let connection = Connection::new(&builder, stream, account.above_http(service));
@@ -52,7 +52,7 @@ async fn connection(stream: TcpStream, caller: Caller, place: Arc<Place>, router
     let shut_down = Connection::graceful_shutdown;
     let never = CancellationToken::new();
     // A failed connection is the browser's to report.
-    let _ = place
+    let _ = permit
         .drive_by(connection, shut_down, TIMEOUTS, never, Duration::ZERO)
         .await;
 }

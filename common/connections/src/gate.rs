@@ -34,14 +34,13 @@ pub struct Gate {
 pub struct Timeouts {
     /// Before its first request.
     pub first_request: Duration,
-    /// Between requests; `None`: until its place is needed.
+    /// Between requests; `None`: until its slot is needed.
     pub idle: Option<Duration>,
     /// Without reading a large response; `None`: until its memory is needed.
     pub unread: Option<Duration>,
 }
 
 impl Gate {
-    #[must_use]
     pub fn new(limits: Limits) -> Arc<Self> {
         Arc::new(Self {
             table: Mutex::new(Table::new(limits)),
@@ -54,13 +53,14 @@ impl Gate {
 
     /// Admits a connection, evicting an idle one if necessary. `None`: close it.
     #[must_use]
-    pub fn enter(self: &Arc<Self>, from: Option<IpAddr>) -> Option<Arc<Place>> {
+    pub fn enter(self: &Arc<Self>, from: Option<IpAddr>) -> Option<Arc<Permit>> {
         let (entered, evicted) = self.table.lock().enter(from, self.now_ms());
-        evicted
-            .iter()
-            .for_each(|activity| activity.evicted.notify_one());
+        for activity in evicted {
+            activity.evicted.notify_one();
+        }
+
         let Entered { id, activity } = entered?;
-        Some(Arc::new(Place {
+        Some(Arc::new(Permit {
             gate: self.clone(),
             id,
             activity,
@@ -80,6 +80,7 @@ impl Gate {
         if buffered == 0 || buffered + size <= self.buffered_max {
             return true;
         }
+
         if let Some(largest) = self.table.lock().largest_buffer(self.now_ms()) {
             largest.evicted.notify_one();
         }
@@ -87,8 +88,8 @@ impl Gate {
     }
 }
 
-/// A connection's place at the port, released on drop.
-pub struct Place {
+/// A connection's slot at the port, released on drop.
+pub struct Permit {
     gate: Arc<Gate>,
     id: u64,
     activity: Arc<Activity>,
@@ -96,16 +97,15 @@ pub struct Place {
     may_work: AtomicBool,
 }
 
-impl Drop for Place {
+impl Drop for Permit {
     fn drop(&mut self) {
         self.gate.table.lock().leave(self.id);
     }
 }
 
-impl Place {
+impl Permit {
     /// What the connection is charged until its client has authenticated. Once a port has asked for
     /// it, requests protect the connection from eviction only after that.
-    #[must_use]
     pub fn account(&self) -> &Arc<Account> {
         self.activity
             .account
@@ -113,15 +113,16 @@ impl Place {
     }
 
     /// Whether this connection may do more than health checks.
-    #[must_use]
     pub fn may_work(&self) -> bool {
         if self.may_work.load(Ordering::Relaxed) {
             return true;
         }
+
         let (may_work, evicted) = self.gate.table.lock().admit(self.id, self.gate.now_ms());
-        evicted
-            .iter()
-            .for_each(|activity| activity.evicted.notify_one());
+        for activity in evicted {
+            activity.evicted.notify_one();
+        }
+
         self.may_work.store(may_work, Ordering::Relaxed);
         may_work
     }
@@ -132,7 +133,7 @@ impl Place {
     pub fn request(self: &Arc<Self>) -> RequestGuard {
         self.activity.begin();
         RequestGuard {
-            place: self.clone(),
+            permit: self.clone(),
         }
     }
 
@@ -143,6 +144,7 @@ impl Place {
             if left == Some(Duration::ZERO) {
                 return;
             }
+
             tokio::select! {
                 () = self.activity.evicted.notified() => return,
                 () = sleep(left) => {}
@@ -164,8 +166,10 @@ impl Place {
                 None => std::future::pending().await,
             }
         };
+
         End::new(Box::pin(async move {
             tokio::select! {
+                // A graceful shutdown would keep the memory for which it is evicted.
                 () = too_expensive => Duration::ZERO,
                 () = self.must_close(timeouts) => LINGER,
                 () = shutdown.cancelled() => drain,
@@ -185,10 +189,9 @@ impl Place {
                 self.gate.now_ms().saturating_sub(since_ms),
             ))
         };
-        let (idle, unread) = (
-            self.activity.idle_since_ms(),
-            self.activity.unread_since_ms(),
-        );
+
+        let idle = self.activity.idle_since_ms();
+        let unread = self.activity.unread_since_ms();
         match (idle, unread) {
             (Some(since_ms), _) => limit.map(|limit| left(limit, since_ms)),
             (None, Some(since_ms)) => timeouts.unread.map(|limit| left(limit, since_ms)),
@@ -231,7 +234,7 @@ impl Place {
 type End = OnWake<dyn Future<Output = Duration> + Send>;
 
 pin_project! {
-    /// The future of [`Place::drive`]. Not an `async fn`, because the compiler cannot prove that
+    /// The future of [`Permit::drive`]. Not an `async fn`, because the compiler cannot prove that
     /// one holding a generic connection is `Send`.
     pub struct Driven<C> {
         #[pin]
@@ -256,12 +259,15 @@ impl<C: Future<Output = Result<(), E>>, E> Future for Driven<C> {
             (this.shut_down)(this.connection.as_mut());
             *this.cut = Some(Box::pin(tokio::time::sleep(linger)));
         }
+
         if let Poll::Ready(ended) = this.connection.poll(context) {
             return Poll::Ready(ended);
         }
+
         if let Some(account) = this.account {
             account.settle();
         }
+
         match this.cut {
             Some(cut) => cut.as_mut().poll(context).map(Ok),
             None => Poll::Pending,
@@ -278,12 +284,12 @@ async fn sleep(time: Option<Duration>) {
 
 /// An active request, until its response is sent.
 pub struct RequestGuard {
-    place: Arc<Place>,
+    permit: Arc<Permit>,
 }
 
 impl Drop for RequestGuard {
     fn drop(&mut self) {
-        self.place.activity.end(self.place.gate.now_ms());
+        self.permit.activity.end(self.permit.gate.now_ms());
     }
 }
 
@@ -292,21 +298,21 @@ impl RequestGuard {
     #[must_use]
     pub fn memory(&self) -> Memory {
         Memory {
-            place: self.place.clone(),
+            permit: self.permit.clone(),
             size: 0,
         }
     }
 
     /// An empty charge, if the client is a stranger.
     pub(crate) fn charge(&self) -> Option<Charge> {
-        let account = self.place.activity.account.get()?;
+        let account = self.permit.activity.account.get()?;
         account.is_stranger().then(|| Charge::new(account, 0))
     }
 }
 
 /// Bytes buffered for a client: an unread large response or an unfinished large request.
 pub struct Memory {
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     size: usize,
 }
 
@@ -324,10 +330,11 @@ impl std::error::Error for NoMemory {}
 
 impl Memory {
     pub(crate) fn grow(&mut self, size: usize) -> Result<(), NoMemory> {
-        let Place { gate, activity, .. } = &*self.place;
+        let Permit { gate, activity, .. } = &*self.permit;
         if !gate.has_memory_for(size) {
             return Err(NoMemory);
         }
+
         self.size += size;
         gate.buffered.fetch_add(size, Ordering::Relaxed);
         activity.keep(size, gate.now_ms());
@@ -338,7 +345,8 @@ impl Memory {
         if size == 0 {
             return;
         }
-        let Place { gate, activity, .. } = &*self.place;
+
+        let Permit { gate, activity, .. } = &*self.permit;
         self.size -= size;
         gate.buffered.fetch_sub(size, Ordering::Relaxed);
         activity.release(size, gate.now_ms());

@@ -34,8 +34,11 @@ pub mod table;
 #[doc(hidden)]
 pub use kontiki_tls::{unverified as unverified_tls, verifier};
 
+#[doc(hidden)]
+pub use self::gate::Permit as Place;
+
 pub use self::connection::{BoxError, Connection, Io};
-pub use self::gate::{Gate, Memory, NoMemory, Place, RequestGuard, Timeouts};
+pub use self::gate::{Gate, Memory, NoMemory, Permit, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;
 pub use self::lingering::Lingering;
 pub use self::listening::http_server;

@@ -62,7 +62,6 @@ pub struct Limits {
 
 impl Limits {
     /// Limits of one port in a process that may open this many descriptors.
-    #[must_use]
     pub fn for_descriptors(descriptors: u64) -> Self {
         let left = descriptors.saturating_sub(RESERVED_DESCRIPTORS) / SHARES;
         let open_max = usize::try_from(left.clamp(OPEN_MIN, OPEN_MAX)).expect("small");
@@ -75,7 +74,6 @@ impl Limits {
     }
 
     /// Limits of one port of this process.
-    #[must_use]
     pub fn of_process() -> Self {
         Self::for_descriptors(getrlimit(Resource::Nofile).current.unwrap_or(u64::MAX))
     }

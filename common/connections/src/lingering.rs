@@ -18,7 +18,7 @@ use crate::limits::LINGER;
 
 const DISCARD_BYTES: usize = 4096;
 
-/// Lingers only after `shutdown`: until then, a closing connection must free its place at once.
+/// Lingers only after `shutdown`: until then, a closing connection must free its slot at once.
 pub struct Lingering<I> {
     io: I,
     shutdown: CancellationToken,

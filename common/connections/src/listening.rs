@@ -9,7 +9,7 @@ use hyper_util::server::conn::auto;
 use tokio::net::{TcpListener, TcpStream};
 
 use crate::limits::{HEADER_BYTES_MAX, HEADERS_MAX};
-use crate::{Gate, Place};
+use crate::{Gate, Permit};
 
 const RETRY_INTERVAL: Duration = Duration::from_millis(50);
 
@@ -20,15 +20,15 @@ impl Gate {
         self: &Arc<Self>,
         listener: &TcpListener,
         is_proxy: impl Fn(IpAddr) -> bool,
-    ) -> (TcpStream, SocketAddr, Arc<Place>) {
+    ) -> (TcpStream, SocketAddr, Arc<Permit>) {
         loop {
             match listener.accept().await {
                 Ok((stream, peer)) => {
                     let client = Some(peer.ip().to_canonical()).filter(|ip| !is_proxy(*ip));
-                    if let Some(place) = self.enter(client) {
+                    if let Some(permit) = self.enter(client) {
                         // It fails only on a connection that is already dead.
                         let _ = stream.set_nodelay(true);
-                        return (stream, peer, place);
+                        return (stream, peer, permit);
                     }
                 }
                 // Usually out of file descriptors, so retrying at once would fail again.
@@ -43,7 +43,6 @@ impl Gate {
 }
 
 /// A server for HTTP/1.1 and HTTP/2 that takes headers as large as Go's does.
-#[must_use]
 pub fn http_server() -> auto::Builder<TokioExecutor> {
     let mut builder = auto::Builder::new(TokioExecutor::new());
     builder

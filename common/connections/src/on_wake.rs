@@ -32,7 +32,6 @@ impl Wake for Signal {
 }
 
 impl<F: ?Sized> OnWake<F> {
-    #[must_use]
     pub fn new(future: Pin<Box<F>>) -> Self {
         let signal = Arc::new(Signal {
             is_woken: AtomicBool::new(true),
@@ -55,9 +54,11 @@ impl<F: Future + ?Sized> Future for OnWake<F> {
             self.task = context.waker().clone();
             *self.signal.task.lock() = self.task.clone();
         }
+
         if !self.signal.is_woken.swap(false, Ordering::SeqCst) {
             return Poll::Pending;
         }
+
         let waker = Waker::from(self.signal.clone());
         self.future.as_mut().poll(&mut Context::from_waker(&waker))
     }

@@ -36,6 +36,7 @@ pub fn reserve() -> io::Result<u16> {
 pub fn claim(port: u16) -> io::Result<()> {
     let name = SocketAddr::from_abstract_name(format!("kontiki-port-{port}"))?;
     let claim = UnixDatagram::bind_addr(&name)?;
+    // Only a test: the child binds the port itself.
     TcpListener::bind((Ipv4Addr::UNSPECIFIED, port))?;
 
     // The kernel releases it when the process ends.

@@ -35,6 +35,7 @@ impl<B> RequestBody<B> {
         } else {
             Message::Whole(0)
         };
+
         Self {
             body,
             message,
@@ -49,7 +50,9 @@ impl<B> RequestBody<B> {
             reserved.resize(|_| DECLARED_SIZE_MAX.min(*left));
         }
 
-        let (buffered, counted) = (self.message.size(), self.memory.size());
+        let buffered = self.message.size();
+        let counted = self.memory.size();
+        // It has shrunk if a message has ended. The next one is counted with its next frame.
         if buffered <= PIECE_SIZE || buffered < counted {
             self.memory.shrink(counted);
         } else {
@@ -87,11 +90,16 @@ impl Message {
 
     fn take(&mut self, mut data: Bytes) {
         let (header, left, size) = match self {
-            Self::Whole(size) => return *size += data.len(),
+            Self::Whole(size) => {
+                *size += data.len();
+                return;
+            }
             Self::Grpc { header, left, size } => (header, left, size),
         };
+
         while data.has_remaining() {
             if *left == 0 {
+                // The prefix may be split between frames.
                 header.bytes[header.seen] = data.get_u8();
                 header.seen += 1;
                 if header.seen == header.bytes.len() {
@@ -101,6 +109,7 @@ impl Message {
                 }
                 continue;
             }
+
             let part = data.len().min(*left);
             data.advance(part);
             *left -= part;
@@ -124,6 +133,7 @@ where
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
             return Poll::Ready(None);
         };
+
         let frame = frame.map_err(Into::into)?;
         if let Some(data) = frame.data_ref() {
             self.count(data)?;

@@ -50,6 +50,7 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
             rest: Bytes::new(),
             is_over: false,
         };
+
         match polled {
             Poll::Pending => {}
             Poll::Ready(None) => counted.is_over = true,
@@ -68,10 +69,12 @@ impl<B: Body<Data = Bytes> + Unpin> ResponseBody<B> {
         if size <= PIECE_SIZE {
             return Ok(Some(frame));
         }
+
         self.memory.grow(size)?;
         if let Some(charge) = &self.charge {
             charge.resize(|_| size);
         }
+
         self.rest = frame
             .ok()
             .and_then(|frame| frame.into_data().ok())
@@ -94,6 +97,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
         if let Some(first) = this.first.take() {
             return Poll::Ready(Some(first));
         }
+
         while this.rest.is_empty() {
             if this.is_over {
                 return Poll::Ready(None);
@@ -102,6 +106,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
                 this.is_over = true;
                 return Poll::Ready(None);
             };
+
             match this.take_large(frame) {
                 Ok(Some(frame)) => return Poll::Ready(Some(frame)),
                 Ok(None) => {}
@@ -109,6 +114,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
                 Err(NoMemory) => this.is_over = true,
             }
         }
+
         let piece = this.rest.split_to(this.rest.len().min(PIECE_SIZE));
         this.memory.shrink(piece.len());
         Poll::Ready(Some(Ok(Frame::data(piece))))
@@ -125,6 +131,7 @@ impl<B: Body<Data = Bytes> + Unpin> Body for ResponseBody<B> {
             .and_then(|frame| frame.as_ref().ok()?.data_ref())
             .map_or(0, Bytes::len);
         let buffered = (first + self.rest.len()) as u64;
+
         let inner = self.body.size_hint();
         let mut hint = SizeHint::new();
         hint.set_lower(inner.lower() + buffered);

@@ -29,6 +29,7 @@ impl<K: Eq + Hash> Semaphores<K> {
                 new
             })
         };
+
         semaphore
             .acquire_many_owned(count)
             .await

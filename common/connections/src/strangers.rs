@@ -57,7 +57,6 @@ pub struct Budget {
 }
 
 impl Budget {
-    #[must_use]
     pub fn new(bytes_max: usize) -> Arc<Self> {
         Arc::new(Self {
             bytes_max,
@@ -72,7 +71,6 @@ impl Budget {
     }
 
     /// The account of a new connection.
-    #[must_use]
     pub fn account(self: &Arc<Self>) -> Arc<Account> {
         let account = Arc::new(Account {
             budget: self.clone(),
@@ -96,10 +94,12 @@ impl Budget {
     /// Completes when the budget is not exceeded.
     async fn room(self: Arc<Self>) {
         loop {
+            // Before the check, so that no release in between is missed.
             let freed = self.has_room.notified();
             if !self.is_exceeded() {
                 return;
             }
+
             let evictions = self.evictions.load(Ordering::SeqCst);
             let is_stuck = tokio::time::timeout(LINGER, freed).await.is_err()
                 && self.evictions.load(Ordering::SeqCst) == evictions;
@@ -125,6 +125,7 @@ impl Budget {
     fn resize(&self, before: usize, after: usize) -> bool {
         if after > before {
             let used = self.used.fetch_add(after - before, Ordering::SeqCst) + (after - before);
+            // Only the caller that moves the threshold evicts.
             let raise =
                 |threshold| (used > threshold).then_some(used + self.bytes_max / EVICTED_PART / 2);
             return self
@@ -228,7 +229,7 @@ impl Account {
         self.evicted.cancelled().await;
     }
 
-    /// Runs hyper's connection, unless it is evicted. [`crate::Place::drive`] does that too.
+    /// Runs hyper's connection, unless it is evicted. [`crate::Permit::drive`] does that too.
     pub async fn run<C: Future>(&self, connection: C) -> Option<C::Output> {
         let mut connection = pin!(connection);
         let running = poll_fn(|context| {
@@ -274,6 +275,7 @@ impl Account {
 
         let before = self.size.swap(size, Ordering::Relaxed);
         let is_exceeded = before != size && self.budget.resize(before, size);
+        // An eviction visits every account.
         drop(usage);
         if is_exceeded {
             self.budget.evict(&|live| live);

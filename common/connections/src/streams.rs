@@ -7,7 +7,7 @@ use std::task::{Context, Poll};
 
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-use crate::Place;
+use crate::Permit;
 
 /// The methods of `AsyncWrite`, for a wrapper that passes all writes on to its field `io`.
 #[macro_export]
@@ -54,8 +54,8 @@ macro_rules! forward_writes {
     };
 }
 
-/// A socket that holds its place, or another guard, until it is closed.
-pub struct GuardedIo<I, G = Arc<Place>> {
+/// A socket that holds its permit, or another guard, until it is closed.
+pub struct GuardedIo<I, G = Arc<Permit>> {
     io: I,
     _guard: G,
 }

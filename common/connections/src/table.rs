@@ -62,26 +62,23 @@ impl Activity {
     }
 
     /// Since when the client has not read any of its buffered data.
-    #[must_use]
     pub fn unread_since_ms(&self) -> Option<u64> {
         (self.buffered.load(Ordering::Relaxed) > 0)
             .then(|| self.released_ms.load(Ordering::Relaxed))
     }
 
     /// `None` while a request is active.
-    #[must_use]
     pub fn idle_since_ms(&self) -> Option<u64> {
         (self.requests.load(Ordering::Relaxed) == 0)
             .then(|| self.idle_since_ms.load(Ordering::Relaxed))
     }
 
-    #[must_use]
     pub fn was_used(&self) -> bool {
         self.was_used.load(Ordering::Relaxed)
     }
 
     /// Whether it was used and since when it is idle; `None` while it is busy. A stranger's
-    /// requests do not count, or unfinished ones could take all places.
+    /// requests do not count, or unfinished ones could take all slots.
     fn idleness(&self) -> Option<(bool, u64)> {
         match self.account.get() {
             Some(account) if account.is_stranger() => Some((false, self.opened_ms)),
@@ -118,7 +115,6 @@ pub struct Table {
 }
 
 impl Table {
-    #[must_use]
     pub fn new(limits: Limits) -> Self {
         Self {
             limits,
@@ -143,12 +139,15 @@ impl Table {
             spare,
             ..
         } = self.limits;
+
         let evicted = self.make_room(source, 1, now_ms);
+        // Evicted connections count until they have closed, because they still hold descriptors.
         let is_refused =
             self.open.len() >= open_max + spare || self.of(source) >= per_source_max + spare;
         if is_refused {
             return (None, evicted);
         }
+
         self.ids += 1;
         let activity = Activity::new(now_ms);
         self.open.insert(
@@ -159,10 +158,12 @@ impl Table {
                 is_evicted: false,
             },
         );
+
         self.live += 1;
         if let Some(source) = source {
             *self.sources.entry(source).or_default() += 1;
         }
+
         (
             Some(Entered {
                 id: self.ids,
@@ -195,12 +196,14 @@ impl Table {
             ..
         } = self.limits;
         let mut evicted = Vec::new();
+
         let excess = (self.of(source) + more).saturating_sub(per_source_max);
         if excess > 0 {
             evicted = self.evict(excess + per_source_max / 64, now_ms, |open| {
                 open.source == source
             });
         }
+
         let excess = (self.live + more).saturating_sub(open_max);
         if excess > 0 {
             evicted.extend(self.evict(excess + open_max / 64, now_ms, |_| true));
@@ -237,7 +240,6 @@ impl Table {
     }
 
     /// The client with the largest buffer among those that have had time to read or send it.
-    #[must_use]
     pub fn largest_buffer(&self, now_ms: u64) -> Option<Arc<Activity>> {
         let buffered = |open: &&Open| open.activity.buffered.load(Ordering::Relaxed);
         let had_time = |open: &&Open| {
@@ -245,6 +247,7 @@ impl Table {
                 && open.activity.buffered_since_ms.load(Ordering::Relaxed) + BUFFERED_MS_MIN
                     <= now_ms
         };
+
         self.open
             .values()
             .filter(had_time)
@@ -271,10 +274,12 @@ impl Table {
             })
             .filter(|(_, since_ms, _)| since_ms + IDLE_MS_MIN <= now_ms)
             .collect();
+
         let count = count.min(idle.len());
         if count == 0 {
             return Vec::new();
         }
+
         idle.select_nth_unstable(count - 1);
         let mut evicted = Vec::with_capacity(count);
         for (_, _, id) in &idle[..count] {

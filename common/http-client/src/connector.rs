@@ -70,26 +70,22 @@ impl Link {
 }
 
 impl Connector {
-    #[must_use]
     pub fn trusting_the_system(proxies: Proxies) -> Self {
         let tls = Arc::new(kontiki_tls::client(of_servers(Roots::of_system()), None));
         Self::new(tls.clone(), tls, Arc::new(proxies))
     }
 
     /// Uses no proxy.
-    #[must_use]
     pub fn direct(tls: Arc<ClientConfig>) -> Self {
         Self::new(tls.clone(), tls, Arc::default())
     }
 
     /// Uses no proxy, and accepts any certificate.
-    #[must_use]
     pub fn unverified() -> Self {
         Self::direct(unverified::client_config().into())
     }
 
     /// `proxy_tls` is for a proxy whose own URL is `https`.
-    #[must_use]
     pub fn new(
         tls: Arc<ClientConfig>,
         proxy_tls: Arc<ClientConfig>,
@@ -120,7 +116,6 @@ impl Connector {
     }
 
     /// Uses no proxy. The URL's host only names the certificate.
-    #[must_use]
     pub fn dialing(dial: Arc<dyn Dial>, tls: Arc<ClientConfig>) -> Self {
         Self {
             dial: Some(dial),
@@ -264,7 +259,6 @@ pub fn for_grpc(mut tls: ClientConfig, url: Uri) -> BoxService<Uri, TokioIo<Link
 }
 
 /// Words a failed connection as Go does, because users search for that.
-#[must_use]
 pub fn dial_error(authority: &str, error: &io::Error) -> String {
     format!("dial tcp {authority}: connect: {}", errno_text(error))
 }

@@ -83,7 +83,6 @@ impl<B> Client<B>
 where
     B: Body<Data: Send, Error: Into<BoxError>> + Send + Unpin + 'static,
 {
-    #[must_use]
     pub fn new(connector: Connector, pooling: Pooling) -> Self {
         Self {
             pool: Pool::new(connector, pooling),
@@ -114,7 +113,11 @@ impl Pool {
     fn send(&self, mut request: Request<BoxBody>) -> legacy::ResponseFuture {
         let login = Endpoint::of(request.uri()).and_then(|target| {
             let proxy = self.proxies.towards(&target).ok()??;
-            let login = proxy.authorization().filter(|_| proxy.forwards(&target))?;
+            // Inside a tunnel, the header would reach the server.
+            if !proxy.forwards(&target) {
+                return None;
+            }
+            let login = proxy.authorization()?;
             HeaderValue::try_from(login).ok()
         });
 
@@ -171,12 +174,10 @@ fn exchange(
 
 impl Error {
     /// Whether it has failed before anything of the request was sent.
-    #[must_use]
     pub fn is_connect(&self) -> bool {
         self.0.is_connect()
     }
 
-    #[must_use]
     pub fn tls(&self) -> Option<&rustls::Error> {
         // The `source` of an I/O error skips the error that it wraps.
         causes(&self.0).find_map(|cause| {
@@ -194,9 +195,9 @@ impl Error {
 }
 
 /// An error with all its causes.
-#[must_use]
 pub fn chain(error: &(dyn std::error::Error + 'static)) -> String {
-    Vec::from_iter(causes(error).map(ToString::to_string)).join(": ")
+    let texts: Vec<_> = causes(error).map(ToString::to_string).collect();
+    texts.join(": ")
 }
 
 /// The error itself comes first.
@@ -207,7 +208,6 @@ pub fn causes<'a>(
 }
 
 /// The value of `Authorization` for Basic authentication.
-#[must_use]
 pub fn basic(username: &str, password: &str) -> String {
     format!(
         "Basic {}",

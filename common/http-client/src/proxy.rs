@@ -54,6 +54,7 @@ impl Proxies {
             // Without the value, which may contain a password.
             Some(Proxy::parse(value.trim()).map_err(|what| format!("{name}: {what}")))
         };
+
         let no_proxy = find("NO_PROXY")
             .map(|(_, value)| value.to_ascii_lowercase())
             .unwrap_or_default();
@@ -64,7 +65,6 @@ impl Proxies {
         }
     }
 
-    #[must_use]
     pub fn from_environment() -> Self {
         #[allow(clippy::disallowed_methods, reason = "reads the environment")]
         Self::new(|name| std::env::var(name).ok())
@@ -80,7 +80,6 @@ impl Proxies {
 
     /// ` (proxy HOST:PORT)` if a proxy applies to the URL, else nothing. A caller that gives up
     /// waiting appends it to its error, because the proxy may be the silent one.
-    #[must_use]
     pub fn mention(&self, url: &Uri) -> String {
         let proxy = Endpoint::of(url).and_then(|target| self.towards(&target).ok()?);
         proxy.map_or_else(String::new, |proxy| {
@@ -97,6 +96,7 @@ impl Proxies {
         {
             return Ok(None);
         }
+
         let proxy = if target.is_tls {
             &self.https
         } else {
@@ -109,6 +109,7 @@ impl Proxies {
 impl Proxy {
     fn parse(url: &str) -> Result<Self, &'static str> {
         const SYNTAX: &str = "expected [SCHEME://][USER:PASSWORD@]HOST[:PORT]";
+
         let (scheme, rest) = url.split_once("://").unwrap_or(("http", url));
         let (is_tls, is_socks, default_port) = match scheme.to_ascii_lowercase().as_str() {
             "http" => (false, false, 80),
@@ -116,6 +117,8 @@ impl Proxy {
             "socks5" | "socks5h" => (false, true, 1080),
             _ => return Err("the scheme must be http, https, socks5 or socks5h"),
         };
+
+        // At the last `@`, since a password may contain one.
         let (login, rest) = rest
             .rsplit_once('@')
             .map_or((None, rest), |(login, rest)| (Some(login), rest));
@@ -126,12 +129,15 @@ impl Proxy {
         {
             return Err(SYNTAX);
         }
+
         let port = port
             .map_or(Ok(default_port), str::parse)
             .map_err(|_| SYNTAX)?;
+
         let decoded = |text: &str| percent_decode_str(text).decode_utf8_lossy().into_owned();
         let login = login.map(|login| login.split_once(':').unwrap_or((login, "")));
         let login = login.map(|(username, password)| (decoded(username), decoded(password)));
+
         Ok(Self {
             endpoint: Endpoint {
                 is_tls,
@@ -149,10 +155,12 @@ fn is_exempt(target: &Endpoint, entry: &str) -> bool {
     if entry == "*" {
         return true;
     }
+
     let address = target.host_without_brackets().parse::<IpAddr>().ok();
     if let Some(network) = Network::parse(entry) {
         return address.is_some_and(|address| network.contains(address));
     }
+
     // The last group of a bare IPv6 address is no port.
     let (host, port) = if entry.parse::<IpAddr>().is_ok() {
         (entry, None)
@@ -162,6 +170,7 @@ fn is_exempt(target: &Endpoint, entry: &str) -> bool {
     if host.is_empty() || port.is_some_and(|port| port != target.port.to_string()) {
         return false;
     }
+
     if address.is_some() {
         return host.trim_matches(['[', ']']).parse().ok() == address;
     }

@@ -22,8 +22,8 @@ const TIMEOUTS: Timeouts = Timeouts {
     unread: Some(SECOND),
 };
 
-async fn ends(place: &Arc<Place>, within: Duration) -> bool {
-    tokio::time::timeout(within, place.clone().must_close(TIMEOUTS))
+async fn ends(permit: &Arc<Permit>, within: Duration) -> bool {
+    tokio::time::timeout(within, permit.clone().must_close(TIMEOUTS))
         .await
         .is_ok()
 }
@@ -86,11 +86,11 @@ impl Body for Whole {
     }
 }
 
-fn response(place: &Arc<Place>, size: usize) -> Result<ResponseBody<Whole>, NoMemory> {
+fn response(permit: &Arc<Permit>, size: usize) -> Result<ResponseBody<Whole>, NoMemory> {
     let mut context = Context::from_waker(Waker::noop());
     ResponseBody::new(
         Whole(Some(vec![7; size].into())),
-        place.request(),
+        permit.request(),
         &mut context,
     )
 }
@@ -105,9 +105,9 @@ fn read(response: &mut ResponseBody<Whole>) -> Option<Bytes> {
 
 #[tokio::test]
 async fn large_responses_are_split_and_arrive_unchanged() {
-    let place = Gate::new(LIMITS).enter(None).unwrap();
+    let permit = Gate::new(LIMITS).enter(None).unwrap();
     for size in [0, 10, PIECE_SIZE, 3 * PIECE_SIZE + 5] {
-        let mut response = response(&place, size).unwrap();
+        let mut response = response(&permit, size).unwrap();
         assert_eq!(response.size_hint().exact(), Some(size as u64));
         let mut got = 0;
         while !response.is_end_stream() {
@@ -120,7 +120,7 @@ async fn large_responses_are_split_and_arrive_unchanged() {
         assert_eq!(got, size);
         assert!(read(&mut response).is_none());
     }
-    assert_eq!(place.gate.buffered.load(Ordering::Relaxed), 0);
+    assert_eq!(permit.gate.buffered.load(Ordering::Relaxed), 0);
 }
 
 #[tokio::test]

@@ -113,6 +113,7 @@ impl Fields {
         self.is_inserted = matches!(byte, 0x40..0x80);
         self.is_pseudo = false;
 
+        // RFC 7541, section 6: indexed, literal with indexing, table size update, other literals.
         let (of, mask) = match byte {
             0x80.. => (Integer::Alone, 0x7f),
             0x40.. => (Integer::NameIndex, 0x3f),

@@ -88,6 +88,7 @@ impl<I> MeteredIo<I> {
             return polled;
         }
 
+        // TLS accepts writes into its own buffer, so only a flush shows that the client reads.
         let is_blocked = polled.is_pending() || (self.is_write_blocked && !is_flush);
         if is_blocked != self.is_write_blocked {
             self.is_write_blocked = is_blocked;

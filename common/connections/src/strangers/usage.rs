@@ -159,7 +159,6 @@ impl Usage {
 
 /// What a request occupies once a service has parsed its query, split its headers, and copied both
 /// into errors and audit events.
-#[must_use]
 pub fn request_cost(uri: &Uri, headers: &HeaderMap) -> usize {
     let items = |text: &[u8]| {
         let separators = text.iter().filter(|byte| matches!(byte, b'&' | b','));

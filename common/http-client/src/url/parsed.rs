@@ -49,6 +49,7 @@ impl Url {
         } else {
             format!("/{path}")
         };
+
         Self {
             scheme: scheme.to_ascii_lowercase(),
             host: host.to_owned(),
@@ -66,12 +67,11 @@ impl Url {
             path,
             query,
         } = Reference::parse(location)?;
+
         let is_absolute = scheme.is_some();
         if is_absolute || authority.is_some() {
-            let ((host, port), scheme) = (
-                authority.unwrap_or_default(),
-                scheme.unwrap_or_else(|| self.scheme.clone()),
-            );
+            let (host, port) = authority.unwrap_or_default();
+            let scheme = scheme.unwrap_or_else(|| self.scheme.clone());
             return Ok((
                 Self {
                     scheme,
@@ -83,6 +83,7 @@ impl Url {
                 is_absolute,
             ));
         }
+
         let (path, query) = match path.chars().next() {
             None => (self.path.clone(), query.or_else(|| self.query.clone())),
             Some('/') => (path, query),
@@ -94,6 +95,7 @@ impl Url {
                 query,
             ),
         };
+
         Ok((
             Self {
                 path: without_dots(&path),
@@ -142,6 +144,7 @@ impl Reference {
             return Err("invalid control character in URL");
         }
         check_escapes(fragment.unwrap_or_default())?;
+
         let (text, query) = cut(text, b'?');
         let (scheme, rest) = match cut(text, b':') {
             (scheme, Some(rest)) if is_scheme(scheme) => {
@@ -152,6 +155,7 @@ impl Reference {
             }
             _ => (None, text),
         };
+
         let (authority, path) = match rest.strip_prefix(b"//") {
             Some(rest) if scheme.is_some() || !rest.starts_with(b"/") => {
                 let (authority, path) = rest.split_at(cut(rest, b'/').0.len());
@@ -159,6 +163,7 @@ impl Reference {
             }
             _ => (None, rest),
         };
+
         Ok(Self {
             scheme: scheme.map(|scheme| scheme.to_ascii_lowercase()),
             authority,
@@ -185,6 +190,7 @@ fn host_and_port(authority: &[u8]) -> Result<(String, Option<u16>), &'static str
     if host.contains([' ', '\\', '^', '`', '{', '|', '}']) {
         return Err("invalid character in host name");
     }
+
     let port = port.filter(|port| !port.is_empty()).map(str::parse);
     let port = port.transpose().or(Err("invalid port after host"))?;
     Ok((host.trim_matches(['[', ']']).to_owned(), port))
@@ -206,18 +212,21 @@ fn check_escapes(text: &[u8]) -> Result<(), &'static str> {
 /// A properly escaped path stays as it is. Any other is decoded, even its `%2F`, and escaped anew.
 fn escaped_path(path: &[u8]) -> Result<String, &'static str> {
     check_escapes(path)?;
+
     if path
         .iter()
         .all(|byte| byte.is_ascii_alphanumeric() || b"-_.~$&+,/:;=@!'()*[]%".contains(byte))
     {
         return Ok(String::from_utf8_lossy(path).into_owned());
     }
-    Ok(percent_encode(&Vec::from_iter(percent_decode(path)), PATH).to_string())
+    let decoded: Vec<u8> = percent_decode(path).collect();
+    Ok(percent_encode(&decoded, PATH).to_string())
 }
 
 /// Removes the segments `.` and `..` (RFC 3986, 5.2.4).
 fn without_dots(path: &str) -> String {
-    let (mut kept, mut segments) = (Vec::new(), path.split('/').skip(1).peekable());
+    let mut kept = Vec::new();
+    let mut segments = path.split('/').skip(1).peekable();
     while let Some(segment) = segments.next() {
         if segment == ".." {
             kept.pop();
@@ -225,6 +234,7 @@ fn without_dots(path: &str) -> String {
         if !matches!(segment, "." | "..") {
             kept.push(segment);
         } else if segments.peek().is_none() {
+            // A final dot segment leaves a trailing slash.
             kept.push("");
         }
     }

@@ -18,7 +18,7 @@ use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{
-    Connection, Gate, GuardedIo, Lingering, NoMemory, Place, ResponseBody, Timeouts,
+    Connection, Gate, GuardedIo, Lingering, NoMemory, Permit, ResponseBody, Timeouts,
 };
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
@@ -51,7 +51,7 @@ impl HttpServer {
         let connections = TaskTracker::new();
         let next = || shutdown.run_until_cancelled(gate.accept(&listener, |_| false));
 
-        while let Some((stream, address, place)) = next().await {
+        while let Some((stream, address, permit)) = next().await {
             let upgrades = Upgrades {
                 running: connections.clone(),
                 shutdown: shutdown.clone(),
@@ -59,7 +59,7 @@ impl HttpServer {
             let server = self.clone();
             let acceptor = TlsAcceptor::from(tls.get());
             connections.spawn(connection(
-                server, acceptor, stream, address, place, upgrades,
+                server, acceptor, stream, address, permit, upgrades,
             ));
         }
 
@@ -82,16 +82,16 @@ async fn connection(
     acceptor: TlsAcceptor,
     stream: TcpStream,
     address: SocketAddr,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     upgrades: Upgrades,
 ) {
     let shutdown = upgrades.shutdown.clone();
-    let account = place.account().clone();
+    let account = permit.account().clone();
     let stream = Lingering::new(stream, shutdown.clone());
-    let stream = account.below_tls(GuardedIo::new(stream, place.clone()));
+    let stream = account.below_tls(GuardedIo::new(stream, permit.clone()));
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(limits::TLS_HANDSHAKE_TIMEOUT, acceptor.accept(stream)) => handshake,
-        () = place.clone().must_close(TIMEOUTS) => return,
+        () = permit.clone().must_close(TIMEOUTS) => return,
         () = shutdown.cancelled() => return,
     };
     let stream = match handshake {
@@ -119,12 +119,12 @@ async fn connection(
     let service = {
         let server = server.clone();
         let peer = peer.clone();
-        let place = place.clone();
+        let permit = permit.clone();
         hyper::service::service_fn(move |request| {
             let response = handle(
                 server.clone(),
                 peer.clone(),
-                place.clone(),
+                permit.clone(),
                 upgrades.clone(),
                 request,
             );
@@ -139,7 +139,7 @@ async fn connection(
         // First, so that it knows the certificate as valid before any request does.
         biased;
         () = server.inner.gate.certificate_ended(&peer) => tracing::debug!("closing a connection whose certificate has ended"),
-        ended = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT) => {
+        ended = permit.drive_by(connection, shut_down, TIMEOUTS, shutdown, limits::DRAIN_TIMEOUT) => {
             if let Err(error) = ended {
                 tracing::debug!(%error, "connection failed");
             }
@@ -151,16 +151,16 @@ async fn connection(
 async fn handle(
     server: HttpServer,
     peer: Peer,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     upgrades: Upgrades,
     mut request: Request<Inbound<Incoming>>,
 ) -> Response<ResponseBody<Body>> {
-    let counted = place.request();
+    let counted = permit.request();
     let is_http2 = request.version() == Version::HTTP_2;
     let is_probe = matches!(route::route(request.uri().path()), route::Route::Health);
     let client = hyper::upgrade::on(&mut request);
 
-    let mut response = if is_probe || place.may_work() {
+    let mut response = if is_probe || permit.may_work() {
         let request = request.map(Body::new);
         server.clone().handle(request, peer.clone()).await
     } else {
@@ -169,7 +169,7 @@ async fn handle(
 
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
         // Also an anonymous user has been authorized, and what follows has limits of its own.
-        place.account().trust();
+        permit.account().trust();
         // The body keeps the request open in the audit log and the metrics, also where it is empty.
         let body = std::mem::take(response.body_mut());
         let (running, body) = match Framing::of(&response) {
@@ -188,7 +188,7 @@ async fn handle(
                 Some(body),
             ),
         };
-        let counted = (place.request(), body);
+        let counted = (permit.request(), body);
 
         upgrades.running.spawn(async move {
             tokio::select! {
@@ -201,7 +201,7 @@ async fn handle(
 
     match count(response, counted).await {
         Ok(response) => response,
-        Err(NoMemory) => count(overloaded(is_http2), place.request())
+        Err(NoMemory) => count(overloaded(is_http2), permit.request())
             .await
             .expect("the error response is small"),
     }
