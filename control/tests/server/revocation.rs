@@ -152,8 +152,20 @@ async fn a_revocation_covers_one_certificate_and_is_kept_until_that_expires() {
         records::collect(&storage, lost.expires_s + 2 * 86_400)
             .await
             .unwrap(),
-        2
+        1
     );
     assert_eq!(records::issued(&storage).await.unwrap().len(), 1);
+
+    let refusal = async || {
+        records::revoked(&storage)
+            .await
+            .unwrap()
+            .0
+            .check(&lost)
+            .map_err(|error| error.code)
+    };
+    assert_eq!(refusal().await, Err(401), "the clock may have been ahead");
+    records::collect(&storage, u64::MAX).await.unwrap();
+    assert_eq!(refusal().await, Ok(()));
     world.stop().await;
 }

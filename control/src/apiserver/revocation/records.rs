@@ -4,6 +4,7 @@
 use bytes::Bytes;
 use kontiki_auth::authentication::certificate::{Certificate, Mark};
 use kontiki_auth::authentication::revoked::{Record, Revoked, Target, next_epoch};
+use kontiki_auth::limits::{CA_LIFETIME, CERTIFICATE_BACKDATING_MAX};
 use serde::{Deserialize, Serialize};
 
 use crate::storage::{Precondition, Storage, StoreFailure, Stored, Written};
@@ -138,7 +139,7 @@ pub(crate) async fn end_epoch(
     });
 
     // Nobody knows the lifetimes of the node's certificates, but none outlives the CA.
-    let expires_s = clock::unix_s() + kontiki_auth::limits::CA_LIFETIME.as_secs();
+    let expires_s = clock::unix_s() + CA_LIFETIME.as_secs();
     let value = encode(&Record {
         epoch: next_epoch(previous, clock::unix_ms()),
         expires_s,
@@ -171,11 +172,12 @@ pub(crate) async fn covering(
 }
 
 /// Deletes the records of certificates that have expired for every server whose clock is roughly
-/// right.
+/// right. Revocations stay for the lifetime of a CA beyond that: if a clock that is ahead deleted
+/// one, its certificate would work again.
 pub async fn collect(storage: &Storage, now_s: u64) -> Result<usize, StoreFailure> {
-    let limit_s = now_s.saturating_sub(kontiki_auth::limits::CERTIFICATE_BACKDATING_MAX.as_secs());
     let mut count = 0;
-    for prefix in [ISSUED, REVOKED] {
+    for (prefix, margin) in [(ISSUED, CERTIFICATE_BACKDATING_MAX), (REVOKED, CA_LIFETIME)] {
+        let limit_s = now_s.saturating_sub(margin.as_secs());
         for stored in all(storage, prefix).await?.0 {
             if expiry(&stored.value).is_some_and(|expires_s| expires_s < limit_s) {
                 let written = storage.delete(stored.key, stored.mod_revision).await?;
