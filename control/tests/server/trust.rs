@@ -411,6 +411,12 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
         ),
         (403, "POST", leases.clone(), lease("b")),
         (403, "PUT", format!("{leases}/b"), lease("b")),
+        (
+            400,
+            "PUT",
+            format!("{leases}/a"),
+            json!({"metadata": {"generateName": "b"}}),
+        ),
         (201, "PUT", format!("{leases}/a"), lease("a")),
         // Other resources.
         (403, "GET", "/api/v1/namespaces".to_owned(), none()),
@@ -642,6 +648,41 @@ async fn control_plane_components_have_separate_identities() {
             403,
             "{name}"
         );
+    }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_nodes_refused_eviction_spends_no_budget() {
+    let world = World::start().await;
+    let admin = world.admin(0).await;
+    create(&admin, "/api/v1/nodes", json!({"metadata": {"name": "b"}})).await;
+    create_pod(&admin, "theirs", "b", "default").await;
+    let pod = "/api/v1/namespaces/default/pods/theirs";
+    let ready = json!({"phase": "Running", "conditions": [{"type": "Ready", "status": "True"}]});
+    let patched = call(
+        &admin,
+        "PATCH",
+        &format!("{pod}/status"),
+        json!({"status": ready}),
+    )
+    .await;
+    assert_eq!(patched.0, 200);
+
+    // It allows no disruption, so whoever reaches it gets 429.
+    let budget = json!({"metadata": {"name": "all"}, "spec": {"minAvailable": 1, "selector": {}}});
+    create(
+        &admin,
+        "/apis/policy/v1/namespaces/default/poddisruptionbudgets",
+        budget,
+    )
+    .await;
+
+    for (node, code) in [("a", 403), ("b", 429)] {
+        let agent = world.agent(0, node).await;
+        let eviction = json!({"metadata": {"name": "theirs"}});
+        let (got, answer) = call(&agent, "POST", &format!("{pod}/eviction"), eviction).await;
+        assert_eq!(got, code, "{node}: {answer}");
     }
     world.stop().await;
 }

@@ -2,6 +2,7 @@
 
 use axum::body::Body;
 use http::StatusCode;
+use kontiki_auth::authentication::user::node_name;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
@@ -30,6 +31,13 @@ impl Resources {
             .await?;
         let mut options = DeleteOptions::from_body(&eviction["deleteOptions"])?;
         options.dry_run |= write.dry_run;
+
+        // NodeRestriction judges the deletion, which comes only after a budget has been spent.
+        if node_name(&call.user).is_some() {
+            let mut trial = options.clone();
+            trial.dry_run = true;
+            self.api.delete(key, &trial, &write).await?;
+        }
 
         let cache = self
             .api

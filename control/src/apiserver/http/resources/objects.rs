@@ -225,9 +225,11 @@ impl Resources {
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
 
-        // Also if there is no object of either name.
+        // Also if there is no object of either name, or the request could create another object
+        // than it was authorized for.
         let name = typed::metadata(&object).name();
-        if !name.is_empty() && name != key.name {
+        let is_generated = !typed::metadata(&object).generate_name().is_empty();
+        if name != key.name && (is_generated || !name.is_empty()) {
             let why = format!(
                 "the name of the object ({name}) does not match the name on the URL ({})",
                 key.name
