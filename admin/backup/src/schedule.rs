@@ -170,11 +170,8 @@ impl Runner {
     }
 
     fn last(&self) -> Option<Name> {
-        let names = self
-            .record
-            .own_backups(&self.directory(), &self.data_dir)
-            .ok()?;
-        catalog::last_scheduled(&names, &self.name, catalog::now_s()).cloned()
+        self.record
+            .last_scheduled(&self.directory(), &self.data_dir, catalog::now_s())
     }
 
     fn since_first_start(&self, mut names: Vec<Name>) -> Vec<Name> {

@@ -179,6 +179,24 @@ impl Record {
         Ok(names)
     }
 
+    /// The backup from which the schedule counts.
+    pub(super) fn last_scheduled(
+        &self,
+        directory: &Path,
+        data_dir: &Path,
+        now_s: u64,
+    ) -> Option<Name> {
+        // A first start in the future would hide each new backup, so that the next is due at once.
+        // It still limits pruning, because the wrong clock may be the present one.
+        let mut record = self.clone();
+        if record.first_start_unix_s > now_s {
+            record.first_start_unix_s = 0;
+        }
+
+        let names = record.own_backups(directory, data_dir).ok()?;
+        catalog::last_scheduled(&names, self.member.as_ref()?, now_s).cloned()
+    }
+
     pub(crate) fn store(&self, data_dir: &Path) -> Result<()> {
         let file = data_dir.join(RECORD);
         let json = serde_json::to_vec_pretty(self)?;

@@ -109,3 +109,19 @@ async fn an_encrypted_backup_needs_its_passphrase() {
     );
     assert!(!String::from_utf8_lossy(&bytes).contains(&kontiki_encodings::bytes::encode(KEY)));
 }
+
+#[test]
+fn a_first_start_in_the_future_does_not_hide_backups_from_the_schedule() {
+    let dir = tempfile::tempdir().unwrap();
+    let dir = dir.path();
+    let name = crate::catalog::Name::unused(crate::catalog::Reason::Scheduled, "a", dir);
+    std::fs::write(dir.join(name.to_string()), "").unwrap();
+    let record = crate::settings::Record {
+        member: Some("a".to_owned()),
+        first_start_unix_s: name.unix_s + 1000,
+        ..Default::default()
+    };
+
+    assert_eq!(record.last_scheduled(dir, dir, name.unix_s + 2000), None);
+    assert_eq!(record.last_scheduled(dir, dir, name.unix_s), Some(name));
+}
