@@ -379,6 +379,14 @@ async fn measure(arguments: &Arguments, loads: &Loads, servers: &mut Servers) ->
         "{troubled} of {} runs had errors, which their latencies leave out",
         results.runs.len()
     );
+
+    let is_lossy =
+        |trial: &&Trial| trial.lost_writes + trial.lost_events + trial.doubled_events > 0;
+    let lossy = results.failovers.iter().filter(is_lossy).count();
+    ensure!(
+        lossy == 0,
+        "{lossy} trials lost writes, or lost or repeated events"
+    );
     Ok(())
 }
 
