@@ -10,6 +10,7 @@ use std::marker::PhantomData;
 
 /// Smaller values have a bucket each.
 const BUCKETS_PER_POWER: u64 = 4;
+/// Enough for `u64::MAX`.
 const BUCKETS: usize = 252;
 
 /// Counts values in four buckets per power of two.
@@ -20,7 +21,6 @@ pub struct Histogram<T = ()> {
 }
 
 impl<T> Histogram<T> {
-    #[must_use]
     pub fn new() -> Self {
         Self {
             counts: Box::new([0; BUCKETS]),
@@ -37,13 +37,11 @@ impl<T> Histogram<T> {
         *bucket = bucket.saturating_add(count);
     }
 
-    #[must_use]
     pub fn total(&self) -> u64 {
         self.counts.iter().sum()
     }
 
     /// The lower bound of the bucket that holds the quantile `rank` (0 to 1); 0 without values.
-    #[must_use]
     pub fn percentile(&self, rank: f64) -> u64 {
         let total = self.total();
         let wanted = (total as f64 * rank).ceil().max(1.0) as u64;
@@ -57,7 +55,6 @@ impl<T> Histogram<T> {
         0
     }
 
-    #[must_use]
     pub fn percentile_stats(&self) -> PercentileStats {
         PercentileStats {
             samples: self.total(),
@@ -101,7 +98,8 @@ fn lower_bound(bucket: usize) -> u64 {
     if bucket < BUCKETS_PER_POWER {
         return bucket;
     }
-    let (power, quarter) = (bucket / BUCKETS_PER_POWER + 1, bucket % BUCKETS_PER_POWER);
+    let power = bucket / BUCKETS_PER_POWER + 1;
+    let quarter = bucket % BUCKETS_PER_POWER;
     (BUCKETS_PER_POWER + quarter) << (power - 2)
 }
 
@@ -142,7 +140,6 @@ pub struct AsciiChart<T = ()> {
 }
 
 impl<T> AsciiChart<T> {
-    #[must_use]
     pub fn new() -> Self {
         Self { series: Vec::new() }
     }
@@ -153,12 +150,10 @@ impl<T> AsciiChart<T> {
         self
     }
 
-    #[must_use]
     pub fn compact(&self) -> &Self {
         self
     }
 
-    #[must_use]
     pub fn detailed(&self) -> &Self {
         self
     }
