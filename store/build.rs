@@ -103,6 +103,7 @@ impl Levels {
 fn main() -> io::Result<()> {
     println!("cargo::rerun-if-env-changed=ROCKSDB_LIB_DIR");
     println!("cargo::rerun-if-env-changed=ROCKSDB_COMPILE");
+
     let compiles_itself =
         env::var("ROCKSDB_COMPILE").is_ok_and(|on| on == "1" || on.eq_ignore_ascii_case("true"));
     let sources = PathBuf::from(from_cargo("DEP_ROCKSDB_CARGO_MANIFEST_DIR"));
@@ -111,9 +112,11 @@ fn main() -> io::Result<()> {
         _ => Levels::RELEASE,
     };
 
-    let library_dir = env::var("ROCKSDB_LIB_DIR")
-        .ok()
-        .filter(|_| !compiles_itself);
+    let library_dir = if compiles_itself {
+        None
+    } else {
+        env::var("ROCKSDB_LIB_DIR").ok()
+    };
     match library_dir.as_deref() {
         Some(LEFT_TO_THIS_SCRIPT) => link_library(&sources, levels)?,
         Some(_) => {}
@@ -144,6 +147,7 @@ fn link_library(sources: &Path, levels: Levels) -> io::Result<()> {
         publish(&scratch.join(LIBRARY), &library)?;
         fs::remove_dir_all(scratch)?;
     }
+
     // Notices a cache that was removed.
     println!("cargo::rerun-if-changed={}", library.display());
     println!("cargo::rustc-link-search=native={}", home.display());
@@ -167,11 +171,13 @@ fn home(sources: &Path, levels: Levels) -> PathBuf {
     } else {
         format!("-{target}")
     };
+
     let cache = env::var_os("XDG_CACHE_HOME").map(PathBuf::from);
     let cache = cache.or_else(|| Some(env::home_dir()?.join(".cache")));
     // Only a registry's directories have the version in their name; vendored sources do not.
+    let is_versioned = package != "librocksdb-sys";
+    let cache = if is_versioned { cache } else { None };
     cache
-        .filter(|_| package != "librocksdb-sys")
         .map(|cache| cache.join(format!("kontiki/rocksdb/{package}-{}{suffix}", levels.name)))
         .filter(|home| fs::create_dir_all(home).is_ok())
         .unwrap_or_else(|| from_cargo("OUT_DIR").into())
@@ -217,12 +223,14 @@ fn compiler(sources: &Path, level: &str, scratch: &Path) -> cc::Build {
         .flag("cstdint")
         .include(from_cargo("DEP_LZ4_INCLUDE"));
     build.includes(["rocksdb/include", "rocksdb", "."].map(|folder| sources.join(folder)));
+
     // For checksums in hardware.
     match from_cargo("CARGO_CFG_TARGET_ARCH").as_str() {
         "x86_64" => build.flag("-march=x86-64-v2"),
         "aarch64" => build.flag("-march=armv8-a+crc+aes+crypto"),
         _ => &mut build,
     };
+
     for name in DEFINES {
         build.define(name, None);
     }
@@ -234,14 +242,11 @@ fn write_units(files: &[&str], stem: &Path) -> io::Result<Vec<PathBuf>> {
     let share = files.len().div_ceil(files.len().div_ceil(FILES_PER_UNIT));
     let write = |(number, files): (usize, &[&str])| {
         let unit = stem.with_extension(format!("{number}.cc"));
-        fs::write(
-            &unit,
-            String::from_iter(
-                files
-                    .iter()
-                    .map(|file| format!("#include \"rocksdb/{file}\"\n")),
-            ),
-        )?;
+        let includes: String = files
+            .iter()
+            .map(|file| format!("#include \"rocksdb/{file}\"\n"))
+            .collect();
+        fs::write(&unit, includes)?;
         Ok(unit)
     };
     files.chunks(share).enumerate().map(write).collect()

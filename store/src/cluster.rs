@@ -52,6 +52,7 @@ pub fn peer_urls(given: &[String]) -> Result<Vec<String>, StoreError> {
         Some(("unix" | "unixs", path)) => !path.is_empty(),
         _ => false,
     };
+
     let mut urls: Vec<String> = given.iter().map(|url| url.trim().to_owned()).collect();
     urls.sort();
     match !urls.is_empty() && urls.iter().all(|url| is_valid(url)) {

@@ -16,7 +16,6 @@ use crate::limits::PEER_FRAME_BYTES_MAX;
 #[error("cannot decode: {0}")]
 pub struct CodecError(#[from] bincode::error::DecodeError);
 
-#[must_use]
 pub fn encode<T: Serialize>(value: &T) -> Vec<u8> {
     bincode::serde::encode_to_vec(value, bincode::config::standard())
         .expect("encoding into memory cannot fail")

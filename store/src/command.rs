@@ -110,7 +110,6 @@ const QUARANTINE: u8 = 14;
 
 impl Command {
     /// Kind byte and protobuf body, in one buffer.
-    #[must_use]
     pub fn encode(&self) -> Bytes {
         match self {
             Self::Put(body) => encode(PUT, body),
@@ -163,7 +162,6 @@ impl Command {
     }
 
     /// The lease that this command grants.
-    #[must_use]
     pub fn granted_lease(&self) -> Option<LeaseId> {
         match self {
             Self::LeaseGrant(body) => Some(LeaseId(body.id)),
@@ -172,7 +170,6 @@ impl Command {
     }
 
     /// The member whose name and client URLs this command sets.
-    #[must_use]
     pub fn published_member(&self) -> Option<MemberId> {
         match self {
             Self::PublishMember(body) => Some(MemberId(body.id)),

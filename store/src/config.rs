@@ -78,10 +78,12 @@ pub fn gather(
         "" => variable().to_owned(),
         path => path.to_owned(),
     };
+
     if path.is_empty() {
         notices.extend(environment::overlay(&mut values, variables)?);
         return Ok(values);
     }
+
     let text = read(Path::new(&path)).map_err(|error| {
         ConfigError(format!(
             "cannot read the configuration file {path}: {error}"
@@ -89,6 +91,7 @@ pub fn gather(
     })?;
     let (values, found) = file::parse(&text)
         .map_err(|error| ConfigError(format!("the configuration file {path}: {error}")))?;
+
     notices.push(Notice::info(
         "loaded server configuration, other configuration command line flags and environment variables will be ignored \
          if provided",

@@ -236,7 +236,6 @@ impl Engine {
     }
 
     /// Memory used by unflushed writes.
-    #[must_use]
     pub fn unflushed_bytes(&self) -> u64 {
         self.db.unflushed_bytes()
     }

@@ -85,7 +85,6 @@ pub enum StoreError {
 
 impl StoreError {
     /// etcd's gRPC code for this error.
-    #[must_use]
     pub fn code(&self) -> Code {
         match self {
             Self::EmptyKey

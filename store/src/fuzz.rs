@@ -57,11 +57,13 @@ pub const PEER: Target = (peer, || {
             .register(&Caller::Internal, &put)
             .bytes(),
     );
-    let (vote, id) = (Vote::new(1, MemberId(1)), log_id(ID));
+    let vote = Vote::new(1, MemberId(1));
+    let id = log_id(ID);
     let entries = vec![Entry {
         log_id: id,
         payload,
     }];
+
     let append = wire::encode_append(AppendEntriesRequest {
         vote,
         prev_log_id: None,
@@ -111,6 +113,7 @@ const NONCE: u64 = 7;
 /// guess.
 fn wal(data: &[u8]) -> bool {
     let _ = SegmentHeader::decode(data);
+
     let mut frame = data.to_vec();
     let mut at = FRAME_HEADER;
     while let Some(&[_, _, _, _, a, b, c, d]) = frame.get(at..at + 8) {
@@ -126,6 +129,7 @@ fn wal(data: &[u8]) -> bool {
             crc32c::crc32c_append(wal::frame::seed(NONCE, SEGMENT_HEADER as u64), &frame[8..]);
         frame[4..8].copy_from_slice(&crc.to_le_bytes());
     }
+
     let header = SegmentHeader {
         owner: Owner {
             cluster: 1,
@@ -137,6 +141,7 @@ fn wal(data: &[u8]) -> bool {
         purged: None,
         vote: Bytes::new(),
     };
+
     let mut records = 0;
     let scanned = recovery::scan(
         &[header.encode(), frame].concat().into(),
@@ -152,7 +157,8 @@ fn wal(data: &[u8]) -> bool {
 
 /// The input as frames from a peer, and each body as every message.
 fn peer(data: &[u8]) -> bool {
-    let (mut frames, mut accepted) = (FrameReader::new(data), false);
+    let mut frames = FrameReader::new(data);
+    let mut accepted = false;
     while let Some(Ok(Some(frame))) = frames.next().now_or_never() {
         let body = frame.body;
         let _ = (
@@ -181,6 +187,7 @@ fn fill<W: Write>(mut writer: Writer<W>) -> io::Result<(bolt::Layout, W)> {
     writer.begin_bucket(b"alarm");
     writer.put(b"a", b"b")?;
     writer.end_bucket()?;
+
     writer.begin_bucket(b"key");
     for main in 2..6 {
         let (key, length) = schema::revision_key(Stamp::first(main), Kind::Put);

@@ -24,7 +24,6 @@ pub struct FeatureGates(pub(crate) BTreeMap<&'static str, bool>);
 impl FeatureGates {
     /// # Panics
     /// When there is no such gate.
-    #[must_use]
     pub fn is_enabled(&self, name: &str) -> bool {
         let (_, stage, default) = KNOWN
             .iter()
@@ -42,7 +41,6 @@ impl FeatureGates {
             .unwrap_or(default)
     }
 
-    #[must_use]
     pub fn is_disabled_by_name(&self, name: &str) -> bool {
         self.0.get(name) == Some(&false)
     }

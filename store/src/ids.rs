@@ -52,7 +52,6 @@ impl From<u64> for MemberId {
 }
 
 /// As etcd: the first eight bytes of SHA-1 over the sorted peer URLs and the cluster token.
-#[must_use]
 pub fn member_id(sorted_peer_urls: &[String], token: &str) -> MemberId {
     let mut hash = Sha1::new();
     sorted_peer_urls.iter().for_each(|url| hash.update(url));
@@ -61,7 +60,6 @@ pub fn member_id(sorted_peer_urls: &[String], token: &str) -> MemberId {
 }
 
 /// The same over the member ids in ascending order; the token is part of each id.
-#[must_use]
 pub fn cluster_id(members: impl Iterator<Item = MemberId>) -> ClusterId {
     let mut hash = Sha1::new();
     members.for_each(|id| hash.update(id.0.to_be_bytes()));

@@ -62,7 +62,6 @@ impl Default for Metrics {
 }
 
 impl Metrics {
-    #[must_use]
     pub fn new() -> Self {
         let registry = Registry::new();
         Self {
@@ -81,7 +80,6 @@ impl Metrics {
     }
 
     /// All metrics in Prometheus' text format.
-    #[must_use]
     pub fn text(&self) -> String {
         let mut page = Page::new(Notation::Go);
         for family in self.registry.gather() {

@@ -30,7 +30,7 @@ use crate::bolt::trailer::{self, TrailerError};
 use crate::bolt::{BoltError, Db, Source};
 use crate::cluster::Address;
 use crate::cluster::join::{ListedMember, MemberList};
-use crate::config::identity::{Place, place_among};
+use crate::config::identity::{InitialMembership, place_among};
 use crate::consensus::state_machine::Mark;
 use crate::consensus::types::{Membership, StoredMembership, Vote, log_id};
 use crate::engine::{Engine, EngineOptions};
@@ -65,7 +65,7 @@ pub struct Restore {
 pub struct Restored {
     pub imported: Imported,
     /// The member's place in the new cluster.
-    pub place: Place,
+    pub place: InitialMembership,
 }
 
 /// Why a restore failed. The messages about directories are etcd's.
@@ -99,6 +99,7 @@ pub fn restore(restore: &Restore) -> Result<Restored, RestoreError> {
     check_directories(restore)?;
     let snapshot = &restore.snapshot;
     let file = File::open(snapshot).map_err(at(snapshot))?;
+
     // bbolt locks a database while it is open; reading it then would not yield a consistent copy.
     if rustix::fs::flock(&file, FlockOperation::NonBlockingLockShared) == Err(Errno::WOULDBLOCK) {
         return Err(RestoreError::InUse(snapshot.clone()));
@@ -115,6 +116,7 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
     let Restore {
         data_dir, wal_dir, ..
     } = restore;
+
     let sum = if restore.skip_hash_check {
         trailer::sum(snapshot)?
     } else {
@@ -126,6 +128,7 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
         &token(&restore.token, &sum),
     );
     let db = Db::open(snapshot)?;
+
     let existed = data_dir.exists();
     let building = data_dir.join("member.restoring");
     DirBuilder::new()
@@ -133,6 +136,7 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
         .mode(0o700)
         .create(&building)
         .map_err(at(&building))?;
+
     let built = build(restore, &place, &db, &building);
     if built.is_err() {
         // The original error is the one to report.
@@ -142,6 +146,7 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
             let _ = fs::remove_dir(data_dir);
         }
     }
+
     Ok(Restored {
         imported: built?,
         place,
@@ -183,18 +188,20 @@ fn is_free(dir: &Path) -> bool {
 
 fn build(
     restore: &Restore,
-    place: &Place,
+    place: &InitialMembership,
     db: &Db<'_, dyn Source + '_>,
     building: &Path,
 ) -> Result<Imported, RestoreError> {
     let first = first_entry(&place.peers);
     let state_dir = building.join("state");
     let imported = build_state(restore, &place.peers, db, &state_dir, first)?;
+
     let log_dir = restore
         .wal_dir
         .clone()
         .unwrap_or_else(|| building.join("log"));
     build_log(place, &log_dir, first)?;
+
     let listed = |(id, peer): (&MemberId, &Peer)| ListedMember {
         id: *id,
         name: peer.name.clone(),
@@ -206,6 +213,7 @@ fn build(
         members: place.peers.iter().map(listed).collect(),
     };
     member_file::save(building, &roster).map_err(at(building))?;
+
     let member = restore.data_dir.join("member");
     fs::rename(building, &member).map_err(at(&member))?;
     // Also makes the rename durable.
@@ -239,6 +247,7 @@ fn build_state(
     };
     let engine =
         Engine::open(&engine::generation_path(dir, GENERATION), options).map_err(at(dir))?;
+
     let Restore {
         bump_revision,
         mark_compacted,
@@ -262,6 +271,7 @@ fn build_state(
         last: Some(last),
         membership: StoredMembership::new(Some(last), membership),
     };
+
     // Published from the start, as after etcd's restore.
     let member = |(id, peer): (&MemberId, &Peer)| pb::Member {
         id: id.0,
@@ -275,6 +285,7 @@ fn build_state(
         bump_revision: *bump_revision,
         mark_compacted: *mark_compacted,
     };
+
     let imported = import::import(db, &engine, &changes)?;
     engine.flush().map_err(at(dir))?;
     drop(engine);
@@ -282,7 +293,7 @@ fn build_state(
     Ok(imported)
 }
 
-fn build_log(place: &Place, dir: &Path, first: EntryId) -> Result<(), RestoreError> {
+fn build_log(place: &InitialMembership, dir: &Path, first: EntryId) -> Result<(), RestoreError> {
     let options = WalOptions {
         dir: dir.to_owned(),
         owner: Owner {
@@ -295,7 +306,9 @@ fn build_log(place: &Place, dir: &Path, first: EntryId) -> Result<(), RestoreErr
     };
     let wal = Wal::open(Arc::new(LocalDisk), &SystemRandom, options)
         .map_err(|error| RestoreError::Log(error.to_string()))?;
+
     wal.purge(first);
+    // Jobs are written in order, so the vote's callback covers the purge too.
     let (done, durable) = mpsc::channel();
     let vote = Vote::new(first.term, MemberId(first.leader));
     wal.save_vote(

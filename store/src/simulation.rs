@@ -71,14 +71,16 @@ fn simulate(plan: Plan, bug: Option<Bug>) -> Run {
     let (simulated, timeline) =
         planted::with(bug, || timeline::record(|| executor::run(seed, story)));
     let history = history.take();
+
     let failure = timeline.failure.clone().or_else(|| {
         let violation = kontiki_history::check(&history).err()?;
         let lines = violation
             .operations
             .iter()
             .map(|index| format!("\n  #{index} {}", history.operations[*index]));
-        Some(format!("{violation}{}", String::from_iter(lines)))
+        Some(format!("{violation}{}", lines.collect::<String>()))
     });
+
     Run {
         plan,
         timeline,
@@ -100,6 +102,7 @@ async fn story(plan: Plan, history: clients::Record) {
     let operator = task::spawn_local(operator::run(cluster.clone()));
     faults::inject(&cluster).await;
     timeline::note("the faults have stopped");
+
     let recovered = async {
         operator.await.unwrap();
         clients::read_all_members(&cluster, &history).await;

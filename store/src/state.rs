@@ -113,7 +113,6 @@ pub enum OpenError {
 
 impl OpenError {
     /// Whether the data itself is damaged, as opposed to an error in accessing it.
-    #[must_use]
     pub fn is_damage(&self) -> bool {
         match self {
             Self::Io(error) => error.kind() == io::ErrorKind::InvalidData,
@@ -166,12 +165,17 @@ impl State {
             &engine::generation_path(dir, generation),
             engine_options(&options),
         )?);
+        // A new database becomes the current one only once it exists.
         if found.is_none() {
             engine::switch_generation(dir, generation)?;
         }
+
         let contents = Contents::load(&engine, options.value_cache_bytes)?;
-        let (applied, pruned) = (contents.applied.clone(), contents.pruned);
-        let (revision, floor) = (contents.index.revision(), contents.index.floor());
+        let applied = contents.applied.clone();
+        let pruned = contents.pruned;
+        let revision = contents.index.revision();
+        let floor = contents.index.floor();
+
         let core = Arc::new(Core::new(engine.clone(), contents, options.metrics.clone()));
         let hub = Arc::new(Hub::new(
             core.clone(),
@@ -185,12 +189,14 @@ impl State {
             .background_compaction
             .then(|| compactor.clone().start(options.compaction_pace))
             .transpose()?;
+
         let stage = Stage {
             revision,
             floor,
             auth: core.auth(),
             ..Stage::default()
         };
+
         // Resume a compaction that a crash interrupted.
         compactor.wake();
         Ok(Self {
@@ -209,7 +215,6 @@ impl State {
     }
 
     /// The last committed position.
-    #[must_use]
     pub fn applied(&self) -> &Applied {
         &self.applied
     }
@@ -260,6 +265,7 @@ impl State {
             auth,
             token_changes,
         } = mem::replace(&mut self.stage, fresh);
+
         let watermark = Watermark {
             revision,
             floor,
@@ -275,6 +281,7 @@ impl State {
         } else {
             watermark.put(&mut batch);
         }
+
         let writing = Stopwatch::start();
         self.engine.write_or_exit(batch);
         self.core
@@ -282,17 +289,21 @@ impl State {
             .commit
             .observe(writing.elapsed().as_secs_f64());
         self.core.metrics.add(&counts);
+
         // Published before the data, so that whoever sees a change also sees the permissions that
         // preceded it.
         self.core.publish_auth(auth, &token_changes);
-        let (compacted, _published) = {
-            let mut index = self.core.index.write();
-            (floor > index.floor(), index.publish(revision, floor))
-        };
+        // `_published` is freed at the end, when readers no longer wait for the lock.
+        let mut index = self.core.index.write();
+        let compacted = floor > index.floor();
+        let _published = index.publish(revision, floor);
+        drop(index);
+
         self.applied = watermark.applied;
         self.core.set_applied(self.applied.clone());
         self.hub.publish(blocks);
         self.publish_leases(&lease_changes);
+
         if members_changed {
             self.core.notify_members();
         }
@@ -310,6 +321,7 @@ impl State {
         if changes.is_empty() {
             return;
         }
+
         let version = {
             let mut log = self.core.lease_changes.lock();
             changes.iter().for_each(|change| log.push(*change));
@@ -338,14 +350,12 @@ impl State {
     }
 
     /// A handle for flushing and checkpointing on another thread.
-    #[must_use]
     pub fn storage(&self) -> Storage {
         Storage {
             core: self.core.clone(),
         }
     }
 
-    #[must_use]
     pub fn reader(&self) -> Arc<Reader> {
         self.reader.clone()
     }
@@ -362,14 +372,19 @@ impl State {
             self.stage.records.is_empty(),
             "applied commands must be committed before a checkpoint is installed"
         );
+
         let generation = self.generation + 1;
         let path = engine::generation_path(&self.dir, generation);
+        // An earlier attempt may have failed after the rename.
         disk().remove_tree(&path)?;
         disk().rename(checkpoint_dir, &path)?;
         let engine = Arc::new(Engine::open(&path, engine_options(&self.options))?);
         let contents = Contents::load(&engine, self.options.value_cache_bytes)?;
+        // The commit point: after a crash, the state opens from the checkpoint.
         engine::switch_generation(&self.dir, generation)?;
-        let (applied, pruned) = (contents.applied.clone(), contents.pruned);
+
+        let applied = contents.applied.clone();
+        let pruned = contents.pruned;
         self.stage = Stage {
             revision: contents.index.revision(),
             floor: contents.index.floor(),
@@ -378,6 +393,7 @@ impl State {
         };
         self.compactor
             .replace(pruned, || self.core.replace(engine.clone(), contents));
+
         self.applied = applied;
         // Readers may still use the old engine for a moment.
         mem::replace(&mut self.engine, engine).remove_on_drop();
@@ -427,7 +443,6 @@ impl Storage {
     }
 
     /// Committed but unflushed bytes, which would have to be replayed from the log after a crash.
-    #[must_use]
     pub fn unflushed_bytes(&self) -> u64 {
         self.core.engine().unflushed_bytes()
     }

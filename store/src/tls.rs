@@ -130,6 +130,7 @@ fn stamps(settings: &TlsSettings) -> Vec<Stamp> {
         &settings.client_key_file,
         &settings.crl_file,
     ];
+
     let stamp = |path: &PathBuf| {
         let meta = fs::metadata(path)
             .ok()

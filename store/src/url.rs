@@ -13,7 +13,6 @@ pub enum Scheme {
 }
 
 impl Scheme {
-    #[must_use]
     pub fn name(self) -> &'static str {
         match self {
             Self::Http => "http",
@@ -23,12 +22,10 @@ impl Scheme {
         }
     }
 
-    #[must_use]
     pub fn is_secure(self) -> bool {
         matches!(self, Self::Https | Self::Unixs)
     }
 
-    #[must_use]
     pub fn is_unix(self) -> bool {
         matches!(self, Self::Unix | Self::Unixs)
     }
@@ -65,6 +62,7 @@ impl Url {
     /// In etcd's words.
     pub fn parse(text: &str) -> Result<Self, String> {
         let text = text.trim();
+        // `unix:/path` has no `//`.
         let (scheme, rest) = text
             .split_once("://")
             .unwrap_or_else(|| text.split_once(':').unwrap_or(("", text)));
@@ -79,6 +77,7 @@ impl Url {
                 ));
             }
         };
+
         if scheme.is_unix() {
             if rest.is_empty() {
                 return Err(format!("missing socket path: {text}"));
@@ -96,6 +95,7 @@ impl Url {
                 return Err(format!("URL must not contain a path: {text}"));
             }
         }
+
         Ok(Self {
             text: format!("{}://{rest}", scheme.name()),
             scheme,
@@ -120,13 +120,11 @@ impl Url {
         Ok(urls)
     }
 
-    #[must_use]
     pub fn scheme(&self) -> Scheme {
         self.scheme
     }
 
     /// Empty for a unix socket.
-    #[must_use]
     pub fn host(&self) -> &str {
         if self.scheme.is_unix() {
             ""
@@ -144,6 +142,7 @@ impl Url {
         if self.scheme.is_unix() {
             return Ok(Address::Unix(PathBuf::from(&self.rest)));
         }
+
         let (host, port) =
             split_host_port(&self.rest).ok_or_else(|| format!("{self} has no port"))?;
         let ip = match host {
@@ -159,7 +158,6 @@ impl Url {
     }
 
     /// Whether both name the same endpoint, as far as that is known without resolving names.
-    #[must_use]
     pub fn is_same_endpoint(&self, other: &Self) -> bool {
         let canonical = |url: &Self| match url.scheme.is_unix() {
             true => url.rest.clone(),
@@ -176,7 +174,6 @@ impl fmt::Display for Url {
 }
 
 /// The URLs as text, in the same order.
-#[must_use]
 pub fn strings(urls: &[Url]) -> Vec<String> {
     urls.iter().map(Url::to_string).collect()
 }

@@ -17,7 +17,8 @@ pub const STORAGE_VERSION: &str = match std::str::from_utf8(STORAGE.0.split_at(S
 const STORAGE: ([u8; 16], usize) = {
     let version = ETCD_VERSION.as_bytes();
     let mut storage = [0; 16];
-    let (mut at, mut dots) = (0, 0);
+    let mut at = 0;
+    let mut dots = 0;
     while dots < 2 {
         assert!(
             at < version.len() && at < storage.len() - 1,
@@ -32,7 +33,6 @@ const STORAGE: ([u8; 16], usize) = {
 };
 
 /// The body of `/version`, on client and peer ports.
-#[must_use]
 pub fn version_json(cluster: Option<String>) -> String {
     let storage = cluster.clone().unwrap_or_else(|| "unknown".to_owned());
     let cluster = cluster.unwrap_or_else(|| "not_decided".to_owned());

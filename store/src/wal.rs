@@ -173,7 +173,6 @@ impl Wal {
         self.shared.push(Job::Purge { id });
     }
 
-    #[must_use]
     pub fn reader(&self) -> WalReader {
         WalReader {
             shared: self.shared.clone(),
@@ -203,25 +202,21 @@ impl WalReader {
         since.map_or(Duration::ZERO, |since| since.elapsed())
     }
 
-    #[must_use]
     pub fn vote(&self) -> Bytes {
         self.shared.tail.lock().vote()
     }
 
     /// The last entry known to be committed.
-    #[must_use]
     pub fn committed(&self) -> Option<EntryId> {
         self.shared.tail.lock().committed()
     }
 
     /// The last purged id and the last id.
-    #[must_use]
     pub fn bounds(&self) -> (Option<EntryId>, Option<EntryId>) {
         let tail = self.shared.tail.lock();
         (tail.purged(), tail.last())
     }
 
-    #[must_use]
     pub fn id_at(&self, index: u64) -> Option<EntryId> {
         self.shared.tail.lock().id_at(index)
     }
@@ -243,7 +238,6 @@ impl WalReader {
     }
 
     /// The entries of `start..end` if all of them are cached; never touches the disk.
-    #[must_use]
     pub fn cached(&self, start: u64, end: u64, bytes_max: usize) -> Option<Vec<Entry>> {
         let slice = self.shared.tail.lock().slice(start, end, bytes_max);
         slice.stored.is_empty().then_some(slice.cached)
@@ -266,6 +260,7 @@ impl WalReader {
             };
             (slice, files)
         };
+
         let mut entries = Vec::with_capacity(slice.stored.len() + slice.cached.len());
         for run in slice.stored.chunk_by(|a, b| adjacent(a.1, b.1)) {
             read_run(&files, run, &mut entries)?;
@@ -287,16 +282,19 @@ fn read_run(
     run: &[(EntryId, Position)],
     entries: &mut Vec<Entry>,
 ) -> io::Result<()> {
-    let (first, last) = (run[0].1, run[run.len() - 1].1);
+    let first = run[0].1;
+    let last = run[run.len() - 1].1;
     let file = files.get(&first.segment).ok_or_else(|| {
         io::Error::new(
             io::ErrorKind::NotFound,
             format!("log segment {} is gone", first.segment),
         )
     })?;
+
     let mut buffer = vec![0; (last.offset + last.length - first.offset) as usize];
     file.read_at(&mut buffer, first.offset.into())?;
     let bytes = Bytes::from(buffer);
+
     for (id, position) in run {
         let start = (position.offset - first.offset) as usize;
         match decode_record(&bytes.slice(start..start + position.length as usize)) {

@@ -29,6 +29,7 @@ impl Caller {
         match self {
             Self::Anonymous => 0,
             Self::Internal => 1,
+            // The marker, the revision and the name's length come first.
             Self::User { name, .. } => 13 + name.len(),
         }
     }
@@ -58,6 +59,7 @@ impl Caller {
                 if bytes.len() < 12 {
                     return None;
                 }
+
                 let revision = bytes.get_u64_le();
                 let length = bytes.get_u32_le() as usize;
                 if bytes.len() < length {

@@ -16,10 +16,10 @@ pub struct Span {
 impl Span {
     /// Takes `key` and `range_end` as a range request does: an empty end selects one key, an end of
     /// one zero byte is unbounded.
-    #[must_use]
     pub fn of(key: &[u8], range_end: &[u8]) -> Self {
         let end = match range_end {
             [] => {
+                // The next key in byte order.
                 let mut next = Vec::with_capacity(key.len() + 1);
                 next.extend_from_slice(key);
                 next.push(0);
@@ -37,7 +37,6 @@ impl Span {
 
 /// Whether a permission can be granted on this range: it has a key, and its end, if any, is above
 /// the key.
-#[must_use]
 pub fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
     !key.is_empty() && (range_end.is_empty() || range_end == [0] || key < range_end)
 }
@@ -47,7 +46,6 @@ pub fn is_valid(key: &[u8], range_end: &[u8]) -> bool {
 pub struct Union(Vec<Span>);
 
 impl Union {
-    #[must_use]
     pub fn of(mut spans: Vec<Span>) -> Self {
         spans.sort();
         let mut merged: Vec<Span> = Vec::with_capacity(spans.len());
@@ -56,6 +54,7 @@ impl Union {
                 merged.push(span);
                 continue;
             };
+            // An unbounded span includes all that start later.
             let Some(end) = &last.end else { break };
             if span.start > *end {
                 merged.push(span);
@@ -67,15 +66,17 @@ impl Union {
     }
 
     /// Whether every key of the range is included. An empty range counts as its first key.
-    #[must_use]
     pub fn covers(&self, key: &[u8], range_end: &[u8]) -> bool {
+        // Spans that touch were merged, so a covered range lies within a single one.
         let after = self.0.partition_point(|span| span.start.as_ref() <= key);
-        let Some(span) = after.checked_sub(1).map(|place| &self.0[place]) else {
+        let Some(span) = after.checked_sub(1).map(|index| &self.0[index]) else {
             return false;
         };
+
         let Some(end) = &span.end else { return true };
         match range_end {
             [0] => false,
+            // Also a single key, whose `range_end` is empty.
             range_end if range_end <= key => end.as_ref() > key,
             range_end => end.as_ref() >= range_end,
         }

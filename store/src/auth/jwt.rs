@@ -64,7 +64,6 @@ enum Algorithm {
 
 impl SignMethod {
     /// Finds a method by name, for example `RS256`.
-    #[must_use]
     pub fn named(name: &str) -> Option<Self> {
         METHODS
             .iter()
@@ -185,6 +184,8 @@ impl Jwt {
         let signer = private
             .map(|key| signer(method, key).ok_or(KeyError::Private(name)))
             .transpose()?;
+
+        // HMAC has no public key: the secret both signs and verifies.
         if matches!(method.algorithm(), Algorithm::Hmac(_)) {
             let signer = signer.ok_or(KeyError::SecretMissing(name))?;
             return Ok(Self {
@@ -194,6 +195,7 @@ impl Jwt {
                 ttl,
             });
         }
+
         let public = public
             .map(|key| public_key(key).ok_or(KeyError::Public(name)))
             .transpose()?;
@@ -208,6 +210,7 @@ impl Jwt {
                 own
             }
         };
+
         Ok(Self {
             method,
             signer,
@@ -240,6 +243,7 @@ impl Jwt {
         let claims: Value = jwt::verify(token, |proof| {
             proof.algorithm == self.method.name() && self.is_genuine(proof.message, proof.signature)
         })?;
+
         let now = now_s as f64;
         // Optional, as in etcd, but enforced if present.
         if claims
@@ -251,6 +255,7 @@ impl Jwt {
         {
             return None;
         }
+
         let revision = claims.get("revision")?;
         let revision = revision
             .as_u64()

@@ -77,11 +77,13 @@ impl AuthOptions {
             );
             BCRYPT_COST
         };
+
         let token_ttl = if token_ttl_s == 0 {
             Self::default().token_ttl
         } else {
             Duration::from_secs(token_ttl_s)
         };
+
         Ok(Self {
             token: TokenProvider::parse(token)?,
             token_ttl,
@@ -114,12 +116,15 @@ impl TokenProvider {
 
 impl JwtOptions {
     fn parse<'a>(parts: impl Iterator<Item = &'a str>) -> Result<Self, AuthOptionsError> {
-        let (mut method, mut pub_key, mut priv_key, mut ttl) = (None, None, None, None);
+        let mut method = None;
+        let mut pub_key = None;
+        let mut priv_key = None;
+        let mut ttl = None;
         for part in parts {
             let (name, value) = part
                 .split_once('=')
                 .ok_or_else(|| wrong(format!("`{part}` is not of the form name=value")))?;
-            let place = match name {
+            let option = match name {
                 "sign-method" => &mut method,
                 "pub-key" => &mut pub_key,
                 "priv-key" => &mut priv_key,
@@ -132,10 +137,11 @@ impl JwtOptions {
                     continue;
                 }
             };
-            if place.replace(value).is_some() {
+            if option.replace(value).is_some() {
                 return Err(wrong(format!("`{name}` is given twice")));
             }
         }
+
         let method = method.ok_or_else(|| wrong("jwt needs sign-method=…"))?;
         let method = SignMethod::named(method)
             .ok_or_else(|| wrong(format!("unknown sign-method `{method}`")))?;

@@ -28,6 +28,7 @@ impl AuthState {
         if !self.enabled || *caller == Caller::Internal {
             return Ok(());
         }
+
         match command {
             Command::Put(request) => self.may_put(caller, request, leases),
             Command::DeleteRange(request) => self.may_delete_range(caller, request),
@@ -96,9 +97,11 @@ impl AuthState {
         if !self.enabled {
             return Ok(());
         }
+        // The user may have been replaced, or its password changed, since it was verified.
         if *revision < self.revision {
             return Err(AuthError::OldRevision);
         }
+
         let user = self.user(name).ok_or(AuthError::PermissionDenied)?;
         let granted = user.roles.contains(ROOT)
             || self
@@ -118,6 +121,7 @@ impl AuthState {
             // Attaching a key also permits revoking the lease, which deletes all of its keys.
             self.may_use_lease(caller, LeaseId(request.lease), leases)?;
         }
+        // The previous value is a read.
         if request.prev_kv {
             self.may_read(caller, &request.key, &[])
         } else {
@@ -149,6 +153,7 @@ impl AuthState {
         for compare in &request.compare {
             self.may_read(caller, &compare.key, &compare.range_end)?;
         }
+
         for op in request.success.iter().chain(&request.failure) {
             match &op.request {
                 Some(Request::RequestRange(body)) => {

@@ -70,34 +70,28 @@ pub enum TokenChange {
 }
 
 impl AuthState {
-    #[must_use]
     pub fn is_enabled(&self) -> bool {
         self.enabled
     }
 
-    #[must_use]
     pub fn revision(&self) -> u64 {
         self.revision
     }
 
-    #[must_use]
     pub fn user(&self, name: &str) -> Option<&User> {
         self.users.get(name).map(Arc::as_ref)
     }
 
-    #[must_use]
     pub fn role(&self, name: &str) -> Option<&Role> {
         self.roles.get(name).map(Arc::as_ref)
     }
 
     /// The names of all users, sorted.
-    #[must_use]
     pub fn user_names(&self) -> Vec<String> {
         self.users.keys().cloned().collect()
     }
 
     /// The names of all roles, sorted.
-    #[must_use]
     pub fn role_names(&self) -> Vec<String> {
         self.roles.keys().cloned().collect()
     }
@@ -125,6 +119,7 @@ impl AuthState {
             };
             return Ok(vec![everything]);
         }
+
         let permission =
             |((key, range_end), access): (&(Bytes, Bytes), &Access)| authpb::Permission {
                 perm_type: (*access).into(),
@@ -162,7 +157,7 @@ impl AuthState {
     pub(crate) fn restored(&mut self, enabled: bool, revision: u64) {
         self.enabled = enabled;
         self.revision = revision;
-        self.merge(&self.users.keys().cloned().collect());
+        self.rebuild_grants(&self.users.keys().cloned().collect());
     }
 
     /// Applies a command from the log at `index`. Permissions have been checked before. A failed
@@ -229,6 +224,7 @@ impl AuthState {
         if self.users.contains_key(&request.name) {
             return Err(AuthError::UserExists);
         }
+
         let no_password = request.options.is_some_and(|options| options.no_password);
         let hash = if no_password {
             String::new()
@@ -272,6 +268,7 @@ impl AuthState {
     }
 
     fn user_grant_role(&mut self, name: &str, role: &str) -> Result<Effects, AuthError> {
+        // The root role can be granted without having been added.
         let known = role == ROOT || self.roles.contains_key(role);
         let user = self.user_mut(name)?;
         if !known {
@@ -309,13 +306,14 @@ impl AuthState {
             return Err(AuthError::InvalidManagement);
         }
         self.roles.remove(name).ok_or(AuthError::RoleNotFound)?;
-        let had = self.users_with(name);
-        for user in &had {
+
+        let holders = self.users_with(name);
+        for user in &holders {
             self.user_mut(user)?.roles.remove(name);
         }
-        self.merge(&had);
+        self.rebuild_grants(&holders);
         Ok(Effects {
-            users: had,
+            users: holders,
             ..self.role_changed(name)
         })
     }
@@ -331,10 +329,11 @@ impl AuthState {
         if !grants::is_valid(&permission.key, &permission.range_end) {
             return Err(AuthError::InvalidManagement);
         }
+
         // Copied, because the request's bytes would keep its larger buffer alive.
         let own = |bytes: &Bytes| Bytes::copy_from_slice(bytes);
-        let place = (own(&permission.key), own(&permission.range_end));
-        self.role_mut(name)?.permissions.insert(place, access);
+        let range = (own(&permission.key), own(&permission.range_end));
+        self.role_mut(name)?.permissions.insert(range, access);
         Ok(self.role_changed(name))
     }
 
@@ -342,11 +341,11 @@ impl AuthState {
         &mut self,
         request: &pb::AuthRoleRevokePermissionRequest,
     ) -> Result<Effects, AuthError> {
-        let place = (request.key.clone(), request.range_end.clone());
+        let range = (request.key.clone(), request.range_end.clone());
         if self
             .role_mut(&request.role)?
             .permissions
-            .remove(&place)
+            .remove(&range)
             .is_none()
         {
             return Err(AuthError::PermissionNotGranted);
@@ -363,10 +362,12 @@ impl AuthState {
         index: LogIndex,
         request: &AssignToken,
     ) -> Result<(AuthAnswer, Effects), AuthError> {
+        // Called for its errors only.
         self.password_hash(&request.name)?;
         if request.revision != self.revision {
             return Err(AuthError::OldRevision);
         }
+
         let token = format!("{}.{index}", request.prefix);
         let change = TokenChange::Assigned {
             token: token.clone(),
@@ -405,7 +406,7 @@ impl AuthState {
 
     fn users_changed(&mut self, users: BTreeSet<String>) -> Effects {
         self.revision += 1;
-        self.merge(&users);
+        self.rebuild_grants(&users);
         Effects {
             users,
             ..Effects::default()
@@ -414,7 +415,7 @@ impl AuthState {
 
     fn role_changed(&mut self, role: &str) -> Effects {
         self.revision += 1;
-        self.merge(&self.users_with(role));
+        self.rebuild_grants(&self.users_with(role));
         Effects {
             roles: [role.to_owned()].into(),
             ..Effects::default()
@@ -422,13 +423,14 @@ impl AuthState {
     }
 
     /// Recomputes the grants of these users.
-    fn merge(&mut self, users: &BTreeSet<String>) {
+    fn rebuild_grants(&mut self, users: &BTreeSet<String>) {
         for name in users {
             let Some(user) = self.users.get(name) else {
                 self.grants.remove(name);
                 continue;
             };
-            let (mut read, mut write) = (Vec::new(), Vec::new());
+            let mut read = Vec::new();
+            let mut write = Vec::new();
             let roles = user.roles.iter().filter_map(|role| self.roles.get(role));
             for ((key, range_end), access) in roles.flat_map(|role| &role.permissions) {
                 let span = Span::of(key, range_end);
@@ -441,6 +443,7 @@ impl AuthState {
                     }
                 }
             }
+
             let grants = Grants {
                 read: Union::of(read),
                 write: Union::of(write),
@@ -450,7 +453,6 @@ impl AuthState {
     }
 
     /// Whether `caller` was identified at another auth revision than the current one.
-    #[must_use]
     pub fn is_stale(&self, caller: &Caller) -> bool {
         matches!(caller, Caller::User { revision, .. } if *revision != self.revision)
     }

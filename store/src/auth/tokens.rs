@@ -12,19 +12,19 @@ use super::state::TokenChange;
 use crate::limits;
 
 /// The time of the last use, and a sequence number that makes it unique.
-type Place = (Duration, u64);
+type LastUse = (Duration, u64);
 
 #[derive(Debug, Default)]
 pub(crate) struct TokenTable {
     tokens: HashMap<String, Token>,
-    by_use: BTreeMap<Place, String>,
+    by_use: BTreeMap<LastUse, String>,
     next: u64,
 }
 
 #[derive(Debug)]
 struct Token {
     user: Arc<str>,
-    place: Place,
+    last_use: LastUse,
 }
 
 impl TokenTable {
@@ -51,13 +51,14 @@ impl TokenTable {
         self.expire(now, ttl);
         self.next += 1;
         let found = self.tokens.get_mut(token)?;
+
         // Refreshing on every request would be wasteful: an eighth of the TTL, at most a second, is
         // precise enough.
         let step = (ttl / 8).min(Duration::from_secs(1));
-        if now.saturating_sub(found.place.0) >= step {
-            self.by_use.remove(&found.place);
-            found.place = (now, self.next);
-            self.by_use.insert(found.place, token.to_owned());
+        if now.saturating_sub(found.last_use.0) >= step {
+            self.by_use.remove(&found.last_use);
+            found.last_use = (now, self.next);
+            self.by_use.insert(found.last_use, token.to_owned());
         }
         Some(found.user.clone())
     }
@@ -83,27 +84,28 @@ impl TokenTable {
         {
             self.tokens.remove(&oldest);
         }
+
         self.next += 1;
-        let place = (now, self.next);
+        let last_use = (now, self.next);
         let before = self.tokens.insert(
             token.to_owned(),
             Token {
                 user: user.into(),
-                place,
+                last_use,
             },
         );
         assert!(
             before.is_none(),
             "a token contains its log index and so is unique"
         );
-        self.by_use.insert(place, token.to_owned());
+        self.by_use.insert(last_use, token.to_owned());
     }
 
     fn forget_user(&mut self, user: &str) {
         self.tokens.retain(|_, token| {
             let keep = &*token.user != user;
             if !keep {
-                self.by_use.remove(&token.place);
+                self.by_use.remove(&token.last_use);
             }
             keep
         });
@@ -111,7 +113,6 @@ impl TokenTable {
 }
 
 /// The log index in a simple token (`letters.index`).
-#[must_use]
 pub fn index_of(token: &str) -> Option<u64> {
     let (letters, index) = token.split_once('.')?;
     if letters.is_empty() {

@@ -52,6 +52,7 @@ impl Export {
         let members = members(&engine, &mark)?;
         let auth = AuthRecords::read(&engine)?;
         let term = mark.last.map_or(0, |id| id.leader_id.term);
+
         Ok(Self {
             engine,
             revision,
@@ -65,7 +66,6 @@ impl Export {
     }
 
     /// The revision of the exported file.
-    #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
@@ -92,14 +92,17 @@ impl Export {
     }
 
     fn fill<W: Write>(&self, writer: &mut Writer<W>) -> Result<(), OpenError> {
+        // The writer takes buckets in the order of their names.
         let [(auth, auth_pairs), (roles, role_pairs), (users, user_pairs)] = self.auth.pairs();
         bucket(writer, schema::ALARM, &[])?;
         bucket(writer, auth, &auth_pairs)?;
         bucket(writer, roles, &role_pairs)?;
         bucket(writer, users, &user_pairs)?;
         bucket(writer, schema::CLUSTER, &[])?;
+
         self.fill_keys(writer)?;
         self.fill_leases(writer)?;
+
         let mut members: Vec<Pair> = self
             .members
             .iter()
@@ -109,12 +112,14 @@ impl Export {
         members.sort();
         bucket(writer, schema::MEMBERS, &members)?;
         bucket(writer, schema::MEMBERS_REMOVED, &[])?;
+
         bucket(writer, schema::META, &self.meta())?;
         Ok(())
     }
 
     fn fill_keys<W: Write>(&self, writer: &mut Writer<W>) -> Result<(), OpenError> {
         writer.begin_bucket(schema::KEY.as_bytes());
+        // An empty store is at revision 1.
         let mut last = 1;
         self.engine.scan(Family::Records, b"", &mut |key, value| {
             let stamp = Stamp::from_bytes(key).map_err(damaged)?;
@@ -122,6 +127,7 @@ impl Export {
             match record::kind(value).map_err(damaged)? {
                 Kind::Put => {
                     let (key, length) = schema::revision_key(stamp, Kind::Put);
+                    // After the byte for its kind, a record is etcd's `KeyValue`.
                     writer.put(&key[..length], &value[1..])?;
                 }
                 // In etcd, a tombstone contains only the key.
@@ -137,6 +143,7 @@ impl Export {
             }
             Ok::<_, OpenError>(Step::Next)
         })?;
+
         // A restore with a bumped revision leaves a revision without changes. Like etcd, mark it
         // with an empty record.
         if self.revision > last {
@@ -164,6 +171,7 @@ impl Export {
             schema::CONF_STATE.to_vec(),
             schema::conf_state(&self.members),
         )];
+
         // etcd omits zeros here, because they would mean that nothing was applied.
         let mut number = |key: &[u8], value: u64| {
             if value > 0 {
@@ -172,6 +180,7 @@ impl Export {
         };
         number(schema::CONSISTENT_INDEX, self.applied.index.0);
         number(schema::TERM, self.term);
+
         for (key, floor) in [
             (schema::FINISHED_COMPACTION, self.pruned),
             (schema::SCHEDULED_COMPACTION, self.floor),
@@ -184,6 +193,7 @@ impl Export {
             schema::STORAGE_VERSION.to_vec(),
             STORAGE_VERSION.as_bytes().to_vec(),
         ));
+
         pairs.sort();
         pairs
     }
@@ -200,8 +210,10 @@ fn bucket<W: Write>(writer: &mut Writer<W>, name: &str, pairs: &[Pair]) -> io::R
 fn members(engine: &Engine, mark: &Mark) -> Result<Vec<pb::Member>, OpenError> {
     let membership = mark.membership.membership();
     let learners: Vec<_> = membership.learner_ids().collect();
+
     let mut members = Vec::new();
     for (id, address) in membership.nodes() {
+        // A member that has never started has published no name yet.
         let published = engine.get(Family::Members, &id.0.to_be_bytes())?;
         let published = published
             .map(pb::Member::decode)

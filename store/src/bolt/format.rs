@@ -103,6 +103,7 @@ impl Meta {
         let short = || BoltError::Invalid("too short for a meta page".to_owned());
         let word = |at| u64_at(bytes, at).ok_or_else(short);
         let half = |at| u32_at(bytes, at).ok_or_else(short);
+
         match half(0)? {
             MAGIC => {}
             magic if magic == MAGIC.swap_bytes() => {
@@ -112,7 +113,9 @@ impl Meta {
             }
             _ => return Err(BoltError::Invalid("the magic number is missing".to_owned())),
         }
-        let (version, page_size) = (half(4)?, half(8)?);
+
+        let version = half(4)?;
+        let page_size = half(8)?;
         if version != VERSION {
             return Err(BoltError::Invalid(format!(
                 "format version {version} is not supported, only {VERSION}"
@@ -128,6 +131,7 @@ impl Meta {
                 "invalid page size of {page_size} bytes"
             )));
         }
+
         Ok(Self {
             page_size,
             root: word(16)?,

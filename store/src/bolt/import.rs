@@ -72,6 +72,7 @@ pub fn import<S: Source + ?Sized>(
     import.records()?;
     import.leases()?;
     import.auth()?;
+
     let Changes {
         members,
         applied,
@@ -84,6 +85,7 @@ pub fn import<S: Source + ?Sized>(
             .batch
             .put(Family::Members, &member.id.to_be_bytes(), &bytes);
     }
+
     let mut imported = import.imported;
     // The newest changes may have been tombstones that compaction has removed.
     let newest = imported.revision.max(imported.compact_revision).max(1);
@@ -93,10 +95,10 @@ pub fn import<S: Source + ?Sized>(
     if *mark_compacted {
         imported.compact_revision = imported.revision;
     }
-    let (revision, floor) = (imported.revision, imported.compact_revision);
+
     Watermark {
-        revision,
-        floor,
+        revision: imported.revision,
+        floor: imported.compact_revision,
         applied: applied.clone(),
     }
     .put(&mut import.batch);
@@ -136,6 +138,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
     fn compact_revision(&mut self) -> Result<i64, ImportError> {
         let mut floor = -1;
         self.pairs(schema::META, &mut |_, key, value| {
+            // A compaction that was only scheduled counts too: its revisions may be partly gone.
             if key == schema::SCHEDULED_COMPACTION || key == schema::FINISHED_COMPACTION {
                 floor = floor.max(schema::parse_revision(schema::META, value)?.0.main);
             }
@@ -155,6 +158,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
             import.imported.revision = stamp.main;
             import.record(stamp, kind, value)
         })?;
+
         match found {
             true => Ok(()),
             false => Err(BoltError::Schema {
@@ -172,7 +176,9 @@ impl<S: Source + ?Sized> Import<'_, S> {
             // revision.
             return Ok(());
         }
+
         let kv = match kind {
+            // etcd's tombstones have only the key; ours have the revision too.
             Kind::Delete => KeyValue {
                 key: kv.key,
                 mod_revision: stamp.main,
@@ -187,6 +193,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
             }
             Kind::Put => kv,
         };
+
         self.batch.put(
             Family::Records,
             &stamp.to_bytes(),
@@ -202,7 +209,8 @@ impl<S: Source + ?Sized> Import<'_, S> {
                 bucket: schema::LEASE,
                 what: error.to_string(),
             })?;
-            let (id, ttl) = (lease.id.to_be_bytes(), lease.ttl.to_be_bytes());
+            let id = lease.id.to_be_bytes();
+            let ttl = lease.ttl.to_be_bytes();
             import.batch.put(Family::Leases, &id, &ttl);
             import.imported.leases += 1;
             import.write_if_full()
@@ -217,6 +225,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
                 Ok(contents.take(bucket, key, value)?)
             })?;
         }
+
         let stored = contents.put(&mut self.batch);
         stored.map_err(|error| ImportError::Refused(error.to_string()))
     }

@@ -107,13 +107,11 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
     }
 
     /// The size of the database, excluding data appended to the file.
-    #[must_use]
     pub fn size(&self) -> u64 {
         self.meta.pages * u64::from(self.meta.page_size)
     }
 
     /// The top-level bucket, which contains all others.
-    #[must_use]
     pub fn root(&self) -> Bucket {
         Bucket(Root::Page(self.meta.root))
     }
@@ -149,14 +147,17 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
             Root::Page(id) => self.page(*id)?,
             Root::Inline { parent, page } => Page::inline(*parent, page.clone())?,
         };
+
         let mut pages_left = self.meta.pages;
         let mut last: Option<Vec<u8>> = None;
+        // Each page from the root down, with the index of its next element.
         let mut path = vec![(first, 0)];
         while let Some((page, next)) = path.last_mut() {
             if *next == page.count {
                 path.pop();
                 continue;
             }
+
             let index = *next;
             *next += 1;
             if page.leaf {
@@ -167,7 +168,9 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
                 }
                 continue;
             }
-            let (page, child) = (page.id, page.branch_element(index)?);
+
+            let child = page.branch_element(index)?;
+            let page = page.id;
             pages_left = pages_left
                 .checked_sub(1)
                 .ok_or_else(|| damaged(page, "the pages form a cycle"))?;
@@ -185,6 +188,7 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
 
     fn page(&self, id: u64) -> Result<Page, BoltError> {
         let page_size = u64::from(self.meta.page_size);
+        // Pages 0 and 1 are the meta pages.
         if id < 2 || id >= self.meta.pages {
             return Err(damaged(
                 id,
@@ -194,17 +198,20 @@ impl<'a, S: Source + ?Sized> Db<'a, S> {
                 ),
             ));
         }
+
         let mut bytes = vec![0; self.meta.page_size as usize];
         self.source.read_at(&mut bytes, id * page_size)?;
         let header = PageHeader::decode(&bytes).expect("a page is longer than its header");
         if header.id != id {
             return Err(damaged(id, format!("its header says page {}", header.id)));
         }
+
         let pages = u64::from(header.overflow) + 1;
         let total = pages * page_size;
         if pages > self.meta.pages - id || total > BOLT_PAGE_BYTES_MAX {
             return Err(damaged(id, format!("invalid length of {total} bytes")));
         }
+
         // The length was checked against the file, so a corrupt header cannot cause a huge
         // allocation.
         bytes.resize(total as usize, 0);
@@ -227,6 +234,7 @@ fn newest_meta<S: Source + ?Sized>(source: &S, size: u64) -> Result<Meta, BoltEr
         source.read_at(&mut bytes, offset)?;
         Meta::decode(&bytes)
     };
+
     let error = match at(0) {
         Ok(first) => {
             let second = at(u64::from(first.page_size))
@@ -238,6 +246,7 @@ fn newest_meta<S: Source + ?Sized>(source: &S, size: u64) -> Result<Meta, BoltEr
         }
         Err(error) => error,
     };
+
     // The position of the second depends on the page size, which is unknown without the first, so
     // try all sizes.
     let second = (9..=24).find_map(|power| {
@@ -260,6 +269,7 @@ impl Page {
                 ));
             }
         };
+
         let count = usize::from(header.count);
         if PAGE_HEADER + count * ELEMENT > bytes.len() {
             return Err(damaged(
@@ -315,15 +325,19 @@ impl Page {
 
     fn leaf_element(&self, index: usize) -> Result<(&[u8], Value<'_>), BoltError> {
         let [flags, position, key_length, value_length] = self.element(index);
-        let (position, key_length) = (u64::from(position), u64::from(key_length));
+        let position = u64::from(position);
+        let key_length = u64::from(key_length);
         let key = self.range(index, position, key_length)?;
         let value = self.range(index, position + key_length, u64::from(value_length))?;
         let key = &self.bytes[key];
         if flags & BUCKET == 0 {
             return Ok((key, Value::Plain(&self.bytes[value])));
         }
+
         let bytes = self.bytes.slice(value);
-        let root = format::u64_at(&bytes, 0).filter(|_| bytes.len() >= BUCKET_HEADER);
+        let root = bytes
+            .get(..BUCKET_HEADER)
+            .and_then(|header| format::u64_at(header, 0));
         let root = match root.ok_or_else(|| damaged(self.id, "bucket without a header"))? {
             0 => Root::Inline {
                 parent: self.id,

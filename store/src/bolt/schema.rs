@@ -40,7 +40,6 @@ const REVISION_BYTES: usize = 17;
 const TOMBSTONE: u8 = b't';
 
 /// The key of a change in bucket `key`: `main _ sub`, followed by `t` for a tombstone.
-#[must_use]
 pub fn revision_key(stamp: Stamp, kind: Kind) -> ([u8; REVISION_BYTES + 1], usize) {
     let mut bytes = [TOMBSTONE; REVISION_BYTES + 1];
     bytes[..8].copy_from_slice(&stamp.main.to_be_bytes());
@@ -53,7 +52,6 @@ pub fn revision_key(stamp: Stamp, kind: Kind) -> ([u8; REVISION_BYTES + 1], usiz
 }
 
 /// A revision as stored in `meta`.
-#[must_use]
 pub fn revision(main: i64) -> [u8; REVISION_BYTES] {
     let (key, _) = revision_key(Stamp::first(main), Kind::Put);
     key[..REVISION_BYTES]
@@ -75,8 +73,10 @@ pub fn parse_revision(bucket: &'static str, key: &[u8]) -> Result<(Stamp, Kind),
         _ if key.len() == REVISION_BYTES => Kind::Put,
         _ => return Err(wrong()),
     };
+
     let number = |at: usize| i64::from_be_bytes(key[at..at + 8].try_into().expect("eight bytes"));
-    let (main, sub) = (number(0), u32::try_from(number(9)).map_err(|_| wrong())?);
+    let main = number(0);
+    let sub = u32::try_from(number(9)).map_err(|_| wrong())?;
     match key[8] == b'_' && main >= 0 {
         true => Ok((Stamp { main, sub }, kind)),
         false => Err(wrong()),
@@ -99,7 +99,6 @@ pub struct StoredLease {
 ///
 /// # Panics
 /// Never: the values always encode.
-#[must_use]
 pub fn conf_state(members: &[pb::Member]) -> Vec<u8> {
     #[derive(Serialize)]
     struct ConfState {
@@ -109,6 +108,7 @@ pub fn conf_state(members: &[pb::Member]) -> Vec<u8> {
         learners: Vec<u64>,
         auto_leave: bool,
     }
+
     let ids = |learner: bool| {
         members
             .iter()
@@ -124,7 +124,6 @@ pub fn conf_state(members: &[pb::Member]) -> Vec<u8> {
 }
 
 /// A member's key and value.
-#[must_use]
 pub fn member(member: &pb::Member) -> (String, Vec<u8>) {
     #[derive(Serialize)]
     #[serde(rename_all = "camelCase")]
@@ -139,6 +138,7 @@ pub fn member(member: &pb::Member) -> (String, Vec<u8>) {
         #[serde(rename = "clientURLs", skip_serializing_if = "<[String]>::is_empty")]
         client_urls: &'a [String],
     }
+
     let pb::Member {
         id,
         name,
@@ -165,13 +165,13 @@ pub type Pair = (Vec<u8>, Vec<u8>);
 
 impl AuthRecords {
     /// The sorted pairs of `auth`, `authRoles` and `authUsers`.
-    #[must_use]
     pub(crate) fn pairs(&self) -> [(&'static str, Vec<Pair>); 3] {
         let mut auth = Vec::new();
         if *self != Self::default() {
             auth.push((AUTH_ENABLED.to_vec(), vec![u8::from(self.enabled)]));
             auth.push((AUTH_REVISION.to_vec(), self.revision.to_be_bytes().to_vec()));
         }
+
         let mut roles: Vec<Pair> = self
             .roles
             .iter()
@@ -184,6 +184,7 @@ impl AuthRecords {
             .collect();
         roles.sort();
         users.sort();
+
         [(AUTH, auth), (AUTH_ROLES, roles), (AUTH_USERS, users)]
     }
 
@@ -243,7 +244,8 @@ mod tests {
             b"\0\0\0\0\0\0\x01\x02-\0\0\0\0\0\0\0\x03",
             b"\xff\0\0\0\0\0\x01\x02_\0\0\0\0\0\0\0\x03",
         ] {
-            assert!(parse_revision(KEY, wrong).is_err(), "{wrong:?}");
+            let parsed = parse_revision(KEY, wrong);
+            assert!(matches!(parsed, Err(BoltError::Schema { .. })), "{wrong:?}");
         }
     }
 

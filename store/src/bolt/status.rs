@@ -38,6 +38,7 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
         total_size: db.size(),
         ..Status::default()
     };
+
     let mut buckets: Vec<(Vec<u8>, Bucket)> = Vec::new();
     db.walk(&db.root(), &mut |name, value| {
         if let Value::Bucket(bucket) = value {
@@ -45,6 +46,7 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
         }
         Ok::<_, BoltError>(Step::Next)
     })?;
+
     let hasher = RandomState::new();
     let mut live = HashSet::new();
     for (name, bucket) in buckets {
@@ -55,6 +57,7 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
                 return Ok(Step::Next);
             };
             status.hash = crc32c::crc32c_append(status.hash, value);
+
             if name == KEY.as_bytes() {
                 let (stamp, kind) = schema::parse_revision(KEY, key)?;
                 status.revision = stamp.main;
@@ -72,6 +75,7 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
             Ok::<_, BoltError>(Step::Next)
         })?;
     }
+
     status.total_key = live.len() as u64;
     Ok(status)
 }

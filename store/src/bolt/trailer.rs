@@ -34,7 +34,6 @@ impl std::fmt::Debug for List {
 }
 
 /// Whether a file of `size` bytes ends with a checksum.
-#[must_use]
 pub fn is_present(size: u64) -> bool {
     size % SECTOR == TRAILER as u64
 }
@@ -48,6 +47,7 @@ pub fn verify<S: Source + ?Sized>(source: &S) -> Result<[u8; TRAILER], TrailerEr
     if !is_present(size) {
         return Err(TrailerError::Missing);
     }
+
     let mut expected = [0; TRAILER];
     source
         .read_at(&mut expected, size - TRAILER as u64)
@@ -73,6 +73,7 @@ pub fn sum<S: Source + ?Sized>(source: &S) -> Result<[u8; TRAILER], BoltError> {
     } else {
         size
     };
+
     let mut sum = Sha256::new();
     let mut buffer = vec![0; SNAPSHOT_CHUNK_BYTES];
     let mut offset = 0;

@@ -31,7 +31,6 @@ pub struct Layout {
 
 impl Layout {
     /// Bytes of the file.
-    #[must_use]
     pub fn size(&self) -> u64 {
         self.pages * PAGE_SIZE as u64
     }
@@ -91,7 +90,6 @@ struct Item {
 impl<W: Write> Writer<W> {
     /// Starts the first pass, which determines the layout. Its output is not a valid file; write it
     /// to [`io::sink`].
-    #[must_use]
     pub fn measuring(sink: W) -> Self {
         Self::start(sink, None)
     }
@@ -118,6 +116,7 @@ impl<W: Write> Writer<W> {
             };
             write_page(&mut sink, header, &[&meta.encode()])?;
         }
+
         write_page(
             &mut sink,
             PageHeader {
@@ -177,6 +176,7 @@ impl<W: Write> Writer<W> {
                 value
             }
         };
+
         let parent = self.open.last_mut().expect("every bucket has a parent");
         parent.tree.holds_buckets = true;
         parent.tree.put(&mut self.pages, BUCKET, &name, &value)
@@ -192,6 +192,7 @@ impl<W: Write> Writer<W> {
     pub fn finish(mut self) -> io::Result<(Layout, W)> {
         let root = self.open.pop().expect("the root bucket stays open").tree;
         assert!(self.open.is_empty(), "every bucket must be closed");
+
         let root = root.finish(&mut self.pages)?;
         let layout = Layout {
             root,
@@ -217,10 +218,13 @@ impl Tree {
             self.last_key.as_deref().is_none_or(|last| last < key),
             "keys must be written in order"
         );
+
         let last = self.last_key.get_or_insert_default();
         last.clear();
         last.extend_from_slice(key);
+
         let size = self.leaf.size() + ELEMENT + key.len() + value.len();
+        // A pair that is larger than a page gets a leaf of its own, with overflow pages.
         if size > PAGE_SIZE && !self.leaf.items.is_empty() {
             self.write_leaf(pages)?;
         }
@@ -246,6 +250,7 @@ impl Tree {
         }
         let branch = &mut self.branches[level];
         branch.node.push(key, &[], 0, page);
+
         let count = branch.node.items.len();
         if branch.node.size() > PAGE_SIZE && count >= 2 * KEPT_BACK {
             branch.written = true;
@@ -283,13 +288,16 @@ impl Tree {
             let count = self.leaf.items.len();
             return Ok(self.leaf.write(pages, LEAF, count)?.1);
         }
+
         self.write_leaf(pages)?;
         let mut level = 0;
         loop {
             let branch = &mut self.branches[level];
+            // A branch must not have a single child, so that child becomes the root.
             if !branch.written && branch.node.items.len() == 1 {
                 return Ok(branch.node.items[0].child);
             }
+
             let count = branch.node.items.len();
             let (key, page) = branch.node.write(pages, BRANCH, count)?;
             level += 1;
@@ -328,8 +336,10 @@ impl Node {
                 flags,
                 child,
             } = *item;
+            // Relative to this element: past the remaining elements and the earlier items' data.
             let position = ((count - index) * ELEMENT + at) as u32;
-            let (key, value) = (key_length as u32, value_length as u32);
+            let key = key_length as u32;
+            let value = value_length as u32;
             if kind == LEAF {
                 [flags, position, key, value]
                     .iter()
@@ -360,6 +370,7 @@ impl Node {
             .iter()
             .map(|item| item.key_length + item.value_length)
             .sum();
+
         let elements = self.elements(kind, count);
         let overflow = (PAGE_HEADER + elements.len() + length).div_ceil(PAGE_SIZE) - 1;
         let header = PageHeader {
@@ -370,6 +381,7 @@ impl Node {
         };
         write_page(&mut pages.sink, header, &[&elements, &self.data[..length]])?;
         pages.next += 1 + overflow as u64;
+
         self.items.drain(..count);
         self.data.drain(..length);
         Ok((key, header.id))
@@ -385,6 +397,7 @@ fn write_page<W: Write>(sink: &mut W, header: PageHeader, parts: &[&[u8]]) -> io
         sink.write_all(part)?;
         written += part.len();
     }
+
     let size = (1 + header.overflow as usize) * PAGE_SIZE;
     sink.write_all(&ZEROS[..size - written])
 }

@@ -49,19 +49,16 @@ impl Activity {
     }
 
     /// How long this member has led.
-    #[must_use]
     pub fn led_for(&self, now: Duration) -> Duration {
         self.leading_since
             .map_or(Duration::ZERO, |since| now.saturating_sub(since))
     }
 
-    #[must_use]
     pub fn is_active(&self, member: MemberId) -> bool {
         self.active_since.contains_key(&member)
     }
 
     /// Whether `member` has been active for [`MEMBER_STABLE`].
-    #[must_use]
     pub fn is_stable(&self, member: MemberId, now: Duration) -> bool {
         self.active_since
             .get(&member)

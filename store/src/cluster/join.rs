@@ -47,28 +47,29 @@ pub enum JoinError {
 pub type Addresses = BTreeMap<String, BTreeSet<IpAddr>>;
 
 /// All host names in the URLs that [`find`] compares.
-#[must_use]
 pub fn host_names(list: &MemberList, initial_cluster: &[Vec<String>]) -> BTreeSet<String> {
     let listed = list.members.iter().map(|member| &member.peer_urls);
     let urls = listed.chain(initial_cluster).flatten();
-    urls.filter_map(|url| Some(Place::of(url)?.host))
+    urls.filter_map(|url| Some(Endpoint::of(url)?.host))
         .filter(|host| host.parse::<IpAddr>().is_err())
         .collect()
 }
 
 #[derive(PartialEq, Eq)]
-struct Place {
+struct Endpoint {
     scheme: String,
     host: String,
     port: String,
 }
 
-impl Place {
+impl Endpoint {
     fn of(url: &str) -> Option<Self> {
         let (scheme, rest) = url.trim_end_matches('/').split_once("://")?;
-        let (host, port) = rest
-            .rsplit_once(':')
-            .filter(|_| matches!(scheme, "http" | "https"))?;
+        if !matches!(scheme, "http" | "https") {
+            return None;
+        }
+
+        let (host, port) = rest.rsplit_once(':')?;
         let host = host.trim_matches(['[', ']']).to_ascii_lowercase();
         Some(Self {
             scheme: scheme.to_owned(),
@@ -86,7 +87,7 @@ impl Place {
 }
 
 fn is_same(one: &str, other: &str, known: &Addresses) -> bool {
-    match (Place::of(one), Place::of(other)) {
+    match (Endpoint::of(one), Endpoint::of(other)) {
         (Some(one), Some(other)) => {
             let together = || !one.addresses(known).is_disjoint(&other.addresses(known));
             (&one.scheme, &one.port) == (&other.scheme, &other.port)
@@ -119,6 +120,7 @@ pub fn find(
             flag: initial_cluster.len(),
         });
     }
+
     let unmatched =
         |member: &ListedMember| JoinError::Unmatched(member.id, member.peer_urls.clone());
     let mut found = None;
@@ -133,6 +135,7 @@ pub fn find(
             found = Some(member);
         }
     }
+
     match found {
         Some(member) if !member.name.is_empty() => Err(JoinError::JoinedBefore(member.id)),
         Some(member) => Ok(member.id),

@@ -23,12 +23,10 @@ pub struct Configuration {
 }
 
 impl Configuration {
-    #[must_use]
     pub fn is_voter(&self, id: MemberId) -> bool {
         self.voters.iter().any(|voters| voters.contains(&id))
     }
 
-    #[must_use]
     pub fn is_joint(&self) -> bool {
         self.voters.len() > 1
     }
@@ -82,7 +80,6 @@ impl fmt::Display for Step {
 }
 
 /// The next step for the leader `me`; `None` if there is nothing to do, or it must wait.
-#[must_use]
 pub fn next(
     table: &MemberTable,
     raft: &Configuration,
@@ -92,6 +89,7 @@ pub fn next(
     if raft.is_joint() {
         return Some(Step::LeaveJoint);
     }
+
     for (id, member) in table.iter() {
         match raft.nodes.get(&id) {
             None => return Some(Step::AddLearner(id, member.peer_ur_ls.clone())),
@@ -101,15 +99,18 @@ pub fn next(
             Some(_) => {}
         }
     }
+
     let voters = raft.voters.first().cloned().unwrap_or_default();
     let (leaving, staying): (BTreeSet<MemberId>, BTreeSet<MemberId>) =
         voters.iter().copied().partition(|id| table.is_removed(*id));
+    // If no voter would stay, a new one has to be promoted first.
     if !leaving.is_empty() && !staying.is_empty() {
         return Some(match leaving.contains(&me) {
             true => Step::TransferLeadership(staying),
             false => Step::DemoteVoters(leaving),
         });
     }
+
     let ready = |(id, member): (MemberId, &pb::Member)| {
         let joins =
             !voters.contains(&id) && !member.name.is_empty() && replication.is_caught_up(id);
@@ -119,6 +120,7 @@ pub fn next(
     if !promoted.is_empty() {
         return Some(Step::PromoteLearners(promoted));
     }
+
     let removed: BTreeSet<MemberId> = removed_learners(table, raft)
         .filter(|id| replication.is_notified(*id))
         .collect();
@@ -137,7 +139,6 @@ pub fn removed_learners(
 }
 
 /// Whether the configuration differs from the member table, even if the next step must wait.
-#[must_use]
 pub fn is_pending(table: &MemberTable, raft: &Configuration) -> bool {
     let follows = |(id, member): (MemberId, &pb::Member)| {
         raft.nodes.get(&id) == Some(&member.peer_ur_ls) && raft.is_voter(id) != member.is_learner

@@ -69,7 +69,8 @@ struct Count {
 
 fn count(table: &MemberTable, without: Option<MemberId>, started_learners: usize) -> Count {
     let voters = table.voters().filter(|(id, _)| Some(*id) != without);
-    let (mut all, mut started) = (started_learners, started_learners);
+    let mut all = started_learners;
+    let mut started = started_learners;
     for (_, member) in voters {
         all += 1;
         started += usize::from(!member.name.is_empty());
@@ -89,11 +90,11 @@ fn ready_to_add(table: &MemberTable) -> Result<(), StoreError> {
     // A single member can always be extended, or no cluster could grow. It runs this check, so it
     // has started, even if it serves clients a moment before its name is published.
     let alone = before.voters == 1;
-    match alone
-        || has_quorum(Count {
-            voters: before.voters + 1,
-            ..before
-        }) {
+    let after = Count {
+        voters: before.voters + 1,
+        ..before
+    };
+    match alone || has_quorum(after) {
         true => Ok(()),
         false => Err(StoreError::NotEnoughStartedMembers),
     }
@@ -104,18 +105,21 @@ fn ready_to_add(table: &MemberTable) -> Result<(), StoreError> {
 /// Earlier versions required all voters to be stable.
 fn quorum_is_stable(table: &MemberTable, health: &impl Health) -> Result<(), StoreError> {
     let voters = table.voters().count();
-    let stable = table
-        .voters()
-        .filter(|(id, _)| health.is_stable(*id))
-        .count();
-    match voters == 1
-        || has_quorum(Count {
-            voters: voters + 1,
-            started: stable,
-        }) {
+    let after = Count {
+        voters: voters + 1,
+        started: stable_voters(table, health),
+    };
+    match voters == 1 || has_quorum(after) {
         true => Ok(()),
         false => Err(StoreError::UnhealthyCluster),
     }
+}
+
+fn stable_voters(table: &MemberTable, health: &impl Health) -> usize {
+    table
+        .voters()
+        .filter(|(id, _)| health.is_stable(*id))
+        .count()
 }
 
 fn remove(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(), StoreError> {
@@ -125,16 +129,15 @@ fn remove(table: &MemberTable, id: MemberId, health: &impl Health) -> Result<(),
     if !has_quorum(count(table, Some(id), 0)) {
         return Err(StoreError::NotEnoughStartedMembers);
     }
+
     // Removing an inactive voter does not weaken the quorum.
     if !health.is_active(id) {
         return Ok(());
     }
+
     let voters = table.voters().count();
-    let stable = table
-        .voters()
-        .filter(|(id, _)| health.is_stable(*id))
-        .count();
-    match stable > (voters - 1) / 2 + 1 {
+    // Without the removed one, the stable voters must be a quorum of those that remain.
+    match stable_voters(table, health) > (voters - 1) / 2 + 1 {
         true => Ok(()),
         false => Err(StoreError::UnhealthyCluster),
     }

@@ -18,7 +18,6 @@ pub struct MemberTable {
 }
 
 impl MemberTable {
-    #[must_use]
     pub fn get(&self, id: MemberId) -> Option<&pb::Member> {
         self.members.get(&id)
     }
@@ -28,7 +27,6 @@ impl MemberTable {
         self.members.iter().map(|(id, member)| (*id, member))
     }
 
-    #[must_use]
     pub fn is_removed(&self, id: MemberId) -> bool {
         self.removed.contains(&id)
     }
@@ -37,7 +35,6 @@ impl MemberTable {
         self.removed.iter().copied()
     }
 
-    #[must_use]
     pub fn is_learner(&self, id: MemberId) -> bool {
         self.get(id).is_some_and(|member| member.is_learner)
     }
@@ -85,6 +82,7 @@ impl MemberTable {
         if member.is_learner && learners >= max_learners as usize {
             return Err(StoreError::TooManyLearners);
         }
+
         self.restore(member.clone());
         Ok(())
     }
@@ -99,6 +97,7 @@ impl MemberTable {
         if !self.voters().any(|(voter, _)| voter != id) {
             return Err(StoreError::NotEnoughStartedMembers);
         }
+
         self.members.remove(&id);
         self.removed.insert(id);
         Ok(())
@@ -139,6 +138,7 @@ impl MemberTable {
         if self.is_removed(id) {
             return false;
         }
+
         let member = self.members.entry(id).or_insert_with(|| announced.clone());
         member.name.clone_from(&announced.name);
         member.client_ur_ls.clone_from(&announced.client_ur_ls);

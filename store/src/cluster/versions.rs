@@ -72,6 +72,7 @@ impl Versions {
                 newest: peer.protocol_max,
             });
         }
+
         if peer.format > self.format_max {
             return Err(Incompatible::OwnFormat {
                 needed: peer.format,
@@ -84,12 +85,12 @@ impl Versions {
                 newest: peer.format_max,
             });
         }
+
         Ok(self.protocol_max.min(peer.protocol_max))
     }
 
     /// The format to write from now on, given all other members; `None` for one that cannot be
     /// reached.
-    #[must_use]
     pub fn next_format(self, others: &[Option<Self>]) -> u16 {
         // An absent member may still run an old release.
         let read_by_all = others
@@ -102,6 +103,7 @@ impl Versions {
             .flatten()
             .map(|other| other.format)
             .fold(self.format, u16::max);
+
         read_by_all
             .unwrap_or(self.format_max)
             .max(in_use)

@@ -3,11 +3,11 @@
 //! Passwords never reach the log: the proposing member hashes them into `hashed_password`. Random
 //! values, too, are chosen before the proposal, because apply must be deterministic.
 
-use bytes::{BufMut, Bytes, BytesMut};
+use bytes::Bytes;
 use kontiki_api::etcdserverpb as pb;
 use prost::Message;
 
-use crate::command::DecodeError;
+use crate::command::{DecodeError, encode};
 
 /// A replicated change of the auth state.
 #[derive(Clone, Debug, PartialEq)]
@@ -98,12 +98,4 @@ impl AuthCommand {
             other => return Err(DecodeError::UnknownKind(other)),
         })
     }
-}
-
-fn encode(kind: u8, body: &impl Message) -> Bytes {
-    let mut buffer = BytesMut::with_capacity(1 + body.encoded_len());
-    buffer.put_u8(kind);
-    body.encode(&mut buffer)
-        .expect("a BytesMut grows as needed");
-    buffer.freeze()
 }

@@ -28,6 +28,7 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
     let mut words = words.iter();
     while let Some(word) = words.next() {
         let dashes = if word.starts_with("--") { 2 } else { 1 };
+        // A lone `-` is positional too.
         if word.len() < 2 || !word.starts_with('-') {
             line.positional = Some(word.clone());
             return Ok(line);
@@ -36,6 +37,7 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
             line.positional = words.next().cloned();
             return Ok(line);
         }
+
         let text = &word[dashes..];
         if text.is_empty() || text.starts_with(['-', '=']) {
             return Err(UsageError(format!("bad flag syntax: {word}")));
@@ -43,6 +45,7 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
         let (name, value) = text
             .split_once('=')
             .map_or((text, None), |(name, value)| (name, Some(value)));
+
         let Some(flag) = flags::find(name) else {
             if matches!(name, "help" | "h") {
                 line.help = true;
@@ -52,6 +55,7 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
                 "flag provided but not defined: -{name}"
             )));
         };
+
         let mut value = match value {
             Some(value) => value.to_owned(),
             None if takes_no_word(flag) => "true".to_owned(),
@@ -64,18 +68,13 @@ pub fn parse(words: &[String]) -> Result<CommandLine, UsageError> {
         if flag.name == "feature-gates" && line.values.is_given(flag.name) {
             value = format!("{},{value}", line.values.text(flag.name));
         }
+
         line.values
             .set(flag, &value, Origin::CommandLine)
             .map_err(|error| {
-                let what = if flag.kind == Kind::Bool {
-                    "boolean value"
-                } else {
-                    "value"
-                };
-                let preposition = if flag.kind == Kind::Bool {
-                    "for"
-                } else {
-                    "for flag"
+                let (what, preposition) = match flag.kind {
+                    Kind::Bool => ("boolean value", "for"),
+                    _ => ("value", "for flag"),
                 };
                 UsageError(format!(
                     "invalid {what} {value:?} {preposition} -{name}: {error}"

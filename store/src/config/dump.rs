@@ -12,7 +12,6 @@ use crate::version::ETCD_VERSION;
 const QUOTA_DEFAULT_BYTES: i64 = 2 << 30;
 
 /// The fields of the line. `initialised` means that the data directory already holds a member.
-#[must_use]
 pub fn fields(
     settings: &StoreSettings,
     member: &MemberConfig,
@@ -47,6 +46,7 @@ fn identity(settings: &StoreSettings, member: &MemberConfig, initialised: bool) 
         "cluster-id": member.cluster_id.to_string(),
         "force-new-cluster": settings.cluster.force_new_cluster,
         "heartbeat-interval": format(member.timing.heartbeat),
+        // A follower waits for the leader's lease (`election_max`), and then for its timeout.
         "election-timeout": format(member.timing.election_min + member.timing.election_max),
         "initial-election-tick-advance": settings.raft.initial_election_tick_advance,
         "snapshot-count": settings.raft.snapshot_count,

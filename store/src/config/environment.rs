@@ -42,6 +42,7 @@ pub fn overlay(
                     .map_err(|error| {
                         ConfigError(format!("invalid value {value:?} for {variable}: {error}"))
                     })?;
+
                 let fields = [
                     ("variable-name", variable.as_str()),
                     ("variable-value", value.as_str()),

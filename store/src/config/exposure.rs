@@ -6,7 +6,6 @@ use super::notice::Notice;
 use crate::url::{Address, Url};
 
 /// At most one warning for the client ports and one for the peer ports.
-#[must_use]
 pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
     let clients = clients
         .iter()
@@ -18,6 +17,7 @@ pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
         .iter()
         .filter(|url| !url.scheme().is_secure())
         .filter_map(|url| url.bind().ok());
+
     let warning = |addresses: Vec<String>, message: &str| {
         (!addresses.is_empty()).then(|| Notice::warn(message, &[("address", &addresses.join(","))]))
     };
@@ -36,6 +36,7 @@ pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
          path can read and change their traffic. Set --peer-cert-file, --peer-key-file, --peer-trusted-ca-file and \
          --peer-client-cert-auth, with https:// in --listen-peer-urls",
     );
+
     open_to_clients.into_iter().chain(open_to_peers).collect()
 }
 

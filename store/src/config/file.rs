@@ -21,6 +21,7 @@ pub fn parse(text: &str) -> Result<(Values, Vec<Notice>), ConfigError> {
         values: Values::default(),
         notices: Vec::new(),
     };
+
     match root {
         // Empty, or only comments.
         Value::Null => {}
@@ -67,6 +68,7 @@ impl Reading {
         } else {
             format!("{section}.{key}")
         };
+
         let Some(flag) = flags::find_file_key(section, key) else {
             self.notices.push(Notice::warn(
                 "ignoring an unknown key in the configuration file",
@@ -74,6 +76,7 @@ impl Reading {
             ));
             return Ok(());
         };
+
         let Some(text) = text(flag, value).map_err(|expected| {
             ConfigError(format!(
                 "invalid value for {path:?}: expected {expected}, found {}",
@@ -83,6 +86,7 @@ impl Reading {
         else {
             return Ok(());
         };
+
         self.values
             .set(flag, &text, Origin::File)
             .map_err(|error| ConfigError(format!("invalid value {text:?} for {path:?}: {error}")))

@@ -88,7 +88,6 @@ impl Group {
         Self::Unsafe,
     ];
 
-    #[must_use]
     pub fn title(self) -> &'static str {
         match self {
             Self::Member => "Member",
@@ -107,14 +106,12 @@ impl Group {
 
 impl Flag {
     /// For example `ETCD_INITIAL_CLUSTER` for `initial-cluster`.
-    #[must_use]
     pub fn environment(&self) -> String {
         format!("ETCD_{}", self.name.to_uppercase().replace('-', "_"))
     }
 
     /// Section (empty for the top level) and key in the configuration file; `None` if it cannot be
     /// set there.
-    #[must_use]
     pub fn file_key(&self) -> Option<(&'static str, &'static str)> {
         match NESTED.iter().find(|(flag, ..)| *flag == self.name) {
             Some((_, section, key)) => Some((section, key)),
@@ -129,7 +126,6 @@ impl Flag {
 }
 
 /// Finds a flag by name.
-#[must_use]
 pub fn find(name: &str) -> Option<&'static Flag> {
     TABLE
         .iter()
@@ -137,8 +133,8 @@ pub fn find(name: &str) -> Option<&'static Flag> {
 }
 
 /// Finds the flag that a key of the configuration file sets.
-#[must_use]
 pub fn find_file_key(section: &str, key: &str) -> Option<&'static Flag> {
+    // The file spells this key differently from its flag.
     if (section, key) == ("", "experimental-snapshot-catch-up-entries") {
         return find("experimental-snapshot-catchup-entries");
     }

@@ -26,6 +26,7 @@ impl FeatureGates {
             })?;
             set.insert(*name, is_enabled);
         }
+
         // The flags that the gates replaced.
         for (flag, given) in values.given() {
             if let Class::GateAlias(gate) = flag.class
@@ -37,6 +38,7 @@ impl FeatureGates {
                 )));
             }
         }
+
         let gates = Self(set);
         if gates.is_enabled("LeaseCheckpointPersist") && !gates.is_enabled("LeaseCheckpoint") {
             return Err(ConfigError(

@@ -5,7 +5,6 @@ use std::fmt::Write;
 use super::flags::{Class, Group, Kind, TABLE};
 
 /// `program` is `etcd` or `kontiki store`.
-#[must_use]
 pub fn usage(program: &str) -> String {
     format!(
         "Usage:
@@ -29,15 +28,14 @@ A flag --initial-cluster is also the environment variable ETCD_INITIAL_CLUSTER.
 }
 
 /// All flags except the hidden ones, by group.
-#[must_use]
 pub fn flags() -> String {
     let mut text = String::new();
     // Writing to a string cannot fail.
     for group in Group::LISTED {
         let _ = writeln!(text, "\n{}:", group.title());
         for flag in TABLE.iter().filter(|flag| flag.group == group) {
-            let default = match (flag.kind, flag.name) {
-                (_, "data-dir") => "${name}.etcd",
+            let default = match flag.name {
+                "data-dir" => "${name}.etcd",
                 _ => flag.default,
             };
             let _ = writeln!(text, "  --{} '{default}'", flag.name);
@@ -45,21 +43,17 @@ pub fn flags() -> String {
             if let Kind::Choice(choices) = flag.kind {
                 let _ = write!(text, " One of {}.", choices.join(", "));
             }
-            let _ = writeln!(
-                text,
-                "{}",
-                if flag.class == Class::Ignored {
-                    " Has no effect."
-                } else {
-                    ""
-                }
-            );
+            if flag.class == Class::Ignored {
+                text.push_str(" Has no effect.");
+            }
+            text.push('\n');
             if flag.name == "feature-gates" {
                 let names: Vec<&str> = crate::gates::KNOWN.iter().map(|(name, ..)| *name).collect();
                 let _ = writeln!(text, "    Known: {}.", names.join(", "));
             }
         }
     }
+
     text.push_str(
         "\nFlags of older releases (--experimental-…, --enable-v2, --proxy, …) are accepted with a warning.\n",
     );

@@ -3,15 +3,17 @@
 
 use std::collections::BTreeMap;
 
+#[doc(hidden)]
+pub use self::InitialMembership as Place;
 use super::ConfigError;
 use crate::ids::{ClusterId, MemberId};
 pub use crate::ids::{cluster_id, member_id};
 use crate::member::Peer;
 use crate::url::{Url, strings};
 
-/// A member's place in a new cluster.
+/// A member's id, and the new cluster that it belongs to.
 #[derive(Clone, Debug, PartialEq, Eq)]
-pub struct Place {
+pub struct InitialMembership {
     pub id: MemberId,
     pub cluster_id: ClusterId,
     /// All members, including this one.
@@ -27,7 +29,7 @@ pub fn place(
     advertised: &[Url],
     initial_cluster: &str,
     token: &str,
-) -> Result<Place, ConfigError> {
+) -> Result<InitialMembership, ConfigError> {
     Ok(place_among(
         name,
         initial_peers(name, advertised, initial_cluster)?,
@@ -36,15 +38,14 @@ pub fn place(
 }
 
 /// Derives the ids from the members of a new cluster.
-#[must_use]
-pub fn place_among(name: &str, peers: Vec<Peer>, token: &str) -> Place {
+pub fn place_among(name: &str, peers: Vec<Peer>, token: &str) -> InitialMembership {
     let own = peers.iter().find(|peer| peer.name == name);
     let id = member_id(own.map_or(&[], |own| own.peer_urls.as_slice()), token);
     let peers: BTreeMap<MemberId, Peer> = peers
         .into_iter()
         .map(|peer| (member_id(&peer.peer_urls, token), peer))
         .collect();
-    Place {
+    InitialMembership {
         id,
         cluster_id: cluster_id(peers.keys().copied()),
         peers,
@@ -67,23 +68,27 @@ pub fn initial_peers(
             peer_urls: strings(advertised),
         }]);
     }
+
     let mut by_name: BTreeMap<&str, Vec<Url>> = BTreeMap::new();
     for entry in initial_cluster
         .split(',')
         .map(str::trim)
         .filter(|entry| !entry.is_empty())
     {
+        // An entry without `=` is reported as an empty URL.
         let (name, url) = entry.split_once('=').unwrap_or((entry, ""));
         let url =
             Url::parse(url).map_err(|error| ConfigError(format!("--initial-cluster: {error}")))?;
         by_name.entry(name).or_default().push(url);
     }
+
     let Some(listed) = by_name.get(name) else {
         return Err(ConfigError(format!(
             "couldn't find local name {name:?} in the initial cluster configuration"
         )));
     };
     advertised_as_listed(name, advertised, listed)?;
+
     let mut all: Vec<&Url> = by_name.values().flatten().collect();
     all.sort();
     if all.windows(2).any(|pair| pair[0] == pair[1]) {
@@ -91,6 +96,7 @@ pub fn initial_peers(
             "initial cluster {initial_cluster} has duplicate url"
         )));
     }
+
     let peer = |(name, mut urls): (&str, Vec<Url>)| {
         urls.sort();
         Peer {
@@ -110,6 +116,7 @@ fn advertised_as_listed(name: &str, advertised: &[Url], listed: &[Url]) -> Resul
             .map(Url::to_string)
             .collect()
     };
+
     let only_listed = missing(advertised, listed);
     if !only_listed.is_empty() {
         let named: Vec<String> = only_listed
@@ -122,6 +129,7 @@ fn advertised_as_listed(name: &str, advertised: &[Url], listed: &[Url]) -> Resul
             strings(advertised).join(",")
         )));
     }
+
     let only_advertised = missing(listed, advertised);
     if !only_advertised.is_empty() {
         return Err(ConfigError(format!(

@@ -18,7 +18,6 @@ pub enum Serves {
 
 impl Serves {
     /// The name in etcd's log.
-    #[must_use]
     pub fn traffic(self) -> &'static str {
         match self {
             Self::GrpcAndHttp => "grpc+http",
@@ -44,17 +43,14 @@ pub struct Listener {
 /// An address that cannot be bound, a missing certificate, or one address in both client flags.
 pub fn clients(all: &[Url], http: &[Url], tls: &TlsSettings) -> Result<Vec<Listener>, ConfigError> {
     let mut listeners: Vec<Listener> = Vec::new();
-    let split = !http.is_empty();
-    let all = all.iter().map(|url| {
-        (
-            url,
-            if split {
-                Serves::Grpc
-            } else {
-                Serves::GrpcAndHttp
-            },
-        )
-    });
+    // With separate URLs for HTTP, the others serve only gRPC.
+    let serves = if http.is_empty() {
+        Serves::GrpcAndHttp
+    } else {
+        Serves::Grpc
+    };
+    let all = all.iter().map(|url| (url, serves));
+
     for (url, serves) in all.chain(http.iter().map(|url| (url, Serves::Http))) {
         if url.scheme().is_secure() && !tls.can_serve() {
             return Err(ConfigError(format!(

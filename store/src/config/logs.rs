@@ -82,6 +82,7 @@ impl LogSettings {
             true => Some(rotation(values, &outputs)?),
             false => None,
         };
+
         let level = match values.text("log-level") {
             "debug" => LogLevel::Debug,
             "info" | "" => LogLevel::Info,
@@ -99,6 +100,7 @@ impl LogSettings {
                 )));
             }
         };
+
         Ok(Self {
             level,
             format,
@@ -113,6 +115,7 @@ fn outputs(values: &Values) -> Result<Vec<LogOutput>, ConfigError> {
     if names.is_empty() {
         names.push("default".into());
     }
+
     if names.len() > 1 && names.iter().any(|name| name == "default") {
         return Err(ConfigError(
             "multi logoutput for \"default\" is not supported yet".into(),
@@ -124,6 +127,7 @@ fn outputs(values: &Values) -> Result<Vec<LogOutput>, ConfigError> {
              override 'default' value with something else"
         )));
     }
+
     let output = |name: &String| match name.as_str() {
         "default" | "stderr" => LogOutput::Stderr,
         "stdout" => LogOutput::Stdout,
@@ -143,6 +147,7 @@ fn rotation(values: &Values, outputs: &[LogOutput]) -> Result<LogRotation, Confi
             "--log-outputs requires a single file path when --log-rotate-config-json is defined";
         return Err(ConfigError(reason.into()));
     }
+
     let mut rotation: LogRotation = serde_json::from_str(values.text("log-rotation-config-json"))
         .map_err(|error| match error.classify() {
         serde_json::error::Category::Data => {

@@ -16,12 +16,10 @@ pub struct Notice {
 }
 
 impl Notice {
-    #[must_use]
     pub fn info(message: impl Into<String>, fields: &[(&'static str, &str)]) -> Self {
         Self::new(Level::Info, message, fields)
     }
 
-    #[must_use]
     pub fn warn(message: impl Into<String>, fields: &[(&'static str, &str)]) -> Self {
         Self::new(Level::Warn, message, fields)
     }

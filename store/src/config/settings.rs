@@ -128,7 +128,6 @@ pub struct HttpSettings {
 
 impl StoreSettings {
     /// All flags, given or not.
-    #[must_use]
     pub fn values(&self) -> &Values {
         &self.values
     }

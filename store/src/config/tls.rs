@@ -45,6 +45,7 @@ impl TlsSettings {
         } else {
             "peer-skip-client-san-verification"
         };
+
         let settings = Self {
             cert_file: file("cert-file"),
             key_file: file("key-file"),
@@ -62,6 +63,7 @@ impl TlsSettings {
             cipher_suites: cipher_suites(values)?,
             self_signed_cert_validity_years: values.unsigned("self-signed-cert-validity").max(1),
         };
+
         settings.check(prefix)?;
         Ok(settings)
     }
@@ -77,12 +79,14 @@ impl TlsSettings {
         };
         pair(&self.cert_file, &self.key_file, "")?;
         pair(&self.client_cert_file, &self.client_key_file, "client-")?;
+
         if !self.allowed_cn.is_empty() && !self.allowed_hostname.is_empty() {
             return Err(ConfigError(format!(
                 "AllowedCNs and AllowedHostnames are mutually exclusive (cns={:?}, hostnames={:?})",
                 self.allowed_cn, self.allowed_hostname
             )));
         }
+
         if let (Some(min), Some(max)) = (self.min_version, self.max_version)
             && min > max
         {

@@ -49,7 +49,6 @@ impl Values {
         Ok(())
     }
 
-    #[must_use]
     pub fn is_given(&self, name: &str) -> bool {
         self.given.contains_key(name)
     }
@@ -71,6 +70,7 @@ impl Values {
                 _ => None,
             })
             .collect();
+
         for (alias, target) in aliases {
             if let Some(given) = self.given.remove(alias) {
                 self.given.entry(target).or_insert(given);
@@ -80,7 +80,6 @@ impl Values {
 
     /// # Panics
     /// When there is no such flag.
-    #[must_use]
     pub fn text(&self, name: &str) -> &str {
         match self.given.get(name) {
             Some(given) => &given.text,
@@ -92,12 +91,10 @@ impl Values {
         }
     }
 
-    #[must_use]
     pub fn bool(&self, name: &str) -> bool {
         read(name, parse_bool(self.text(name)))
     }
 
-    #[must_use]
     pub fn unsigned(&self, name: &str) -> u64 {
         read(
             name,
@@ -107,7 +104,6 @@ impl Values {
         )
     }
 
-    #[must_use]
     pub fn signed(&self, name: &str) -> i64 {
         read(
             name,
@@ -117,13 +113,11 @@ impl Values {
         )
     }
 
-    #[must_use]
     pub fn duration(&self, name: &str) -> Duration {
         read(name, duration::parse(self.text(name)))
     }
 
     /// The distinct, non-empty parts of a list, in order.
-    #[must_use]
     pub fn list(&self, name: &str) -> Vec<String> {
         let mut parts: Vec<String> = Vec::new();
         for part in self
@@ -140,7 +134,6 @@ impl Values {
     }
 
     /// The distinct URLs of a list, sorted.
-    #[must_use]
     pub fn urls(&self, name: &str) -> Vec<Url> {
         read(name, Url::parse_list(self.text(name)))
     }

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use super::ConfigError;
-use super::identity::{self, Place};
+use super::identity::{self, InitialMembership};
 use super::listen::Listener;
 use super::settings::{ClusterState, RaftSettings, StoreSettings};
 use crate::auth::AuthOptions;
@@ -28,7 +28,6 @@ const GATES_WITHOUT_EFFECT: &[&str] = &[
 ];
 
 /// The enabled gates that have no effect.
-#[must_use]
 pub fn gates_without_effect(gates: &FeatureGates) -> Vec<&'static str> {
     GATES_WITHOUT_EFFECT
         .iter()
@@ -72,7 +71,7 @@ impl StoreConfig {
 fn member(settings: &StoreSettings) -> Result<MemberConfig, ConfigError> {
     let cluster = &settings.cluster;
     let advertised = &settings.advertise_peer_urls;
-    let Place {
+    let InitialMembership {
         id,
         cluster_id,
         peers,
@@ -82,6 +81,7 @@ fn member(settings: &StoreSettings) -> Result<MemberConfig, ConfigError> {
         &cluster.initial_cluster,
         &cluster.token,
     )?;
+
     let listen = |url: &Url| url.bind().map_err(ConfigError);
     Ok(MemberConfig {
         id,
@@ -163,6 +163,7 @@ fn tuning(settings: &StoreSettings) -> Tuning {
             default
         }
     };
+
     Tuning {
         log_dir: settings.wal_dir.clone(),
         pre_vote: settings.raft.pre_vote,
@@ -223,7 +224,10 @@ fn timing(raft: &RaftSettings) -> Timing {
             ..Timing::default()
         };
     }
-    let (heartbeat, election) = (raft.heartbeat_ms, raft.election_ms);
+
+    let heartbeat = raft.heartbeat_ms;
+    let election = raft.election_ms;
+    // Raft requires heartbeat < min < max.
     let min = (election / 4).max(heartbeat + 1);
     let max = (election - election / 4).max(min + 1);
     let millis = Duration::from_millis;

@@ -94,8 +94,11 @@ impl<M: StateMachine> Applier<M> {
     fn stage(&self, batch: &mut Batch, mut budget: Option<Budget>) -> io::Result<()> {
         let mut state = self.state.lock();
         let mut watch = Stopwatch::start();
+        // An entry stays queued until it is applied, so that a heavy one is left for the other
+        // thread.
         while let Some((entry, responder)) = batch.entries.front() {
-            let (log_id, mut answer) = (entry.log_id, Answer(None));
+            let log_id = entry.log_id;
+            let mut answer = Answer(None);
             match &entry.payload {
                 EntryPayload::Blank => {}
                 EntryPayload::Normal(bytes) => {
@@ -141,6 +144,7 @@ impl<M: StateMachine> Applier<M> {
             completed,
             reached,
         } = batch;
+        // The encoding of `Mark`, without encoding the membership again.
         let mut consensus = BytesMut::from(&codec::encode(&reached.last)[..]);
         consensus.extend_from_slice(&reached.membership);
         let index = LogIndex(reached.last.map_or(0, |id| id.index));

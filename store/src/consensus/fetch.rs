@@ -57,7 +57,6 @@ struct Copy {
 }
 
 impl Outgoing {
-    #[must_use]
     pub fn new(checkpoints: Checkpoints) -> Self {
         Self {
             checkpoints,
@@ -76,6 +75,7 @@ impl Outgoing {
         let applied = storage.checkpoint(dir.path())?.index;
         let parts = list(dir.path())?;
         tracing::info!(%member, %applied, files = parts.len(), "sending a copy of the state");
+
         let offer = codec::encode(&Offer {
             applied,
             parts: parts.clone(),
@@ -97,7 +97,9 @@ impl Outgoing {
         if body.len() != 12 {
             return Err(io::Error::other("a chunk request has twelve bytes"));
         }
-        let (number, offset) = (body.get_u32_le(), body.get_u64_le());
+        let number = body.get_u32_le();
+        let offset = body.get_u64_le();
+
         let (dir, part) = {
             let mut copies = self.copies.lock();
             let copy = copies
@@ -110,6 +112,7 @@ impl Outgoing {
                 .ok_or_else(|| io::Error::other("no such file"))?;
             (copy.dir.clone(), part.clone())
         };
+
         let left = part
             .size
             .checked_sub(offset)
@@ -124,6 +127,7 @@ impl Outgoing {
     }
 
     pub fn end(&self, member: MemberId) {
+        // Deletes the directory after the lock is released.
         let copy = self.copies.lock().remove(&member);
         drop(copy);
     }
@@ -157,10 +161,12 @@ pub async fn fetch(
         .call(Kind::FetchBegin, request, SNAPSHOT_CALL_TIMEOUT)
         .await?;
     let Offer { applied, parts } = codec::decode(&offer)?;
+
     let dir = checkpoints.incoming();
     let sizes: Vec<u64> = parts.iter().map(|part| part.size).collect();
     let metrics = metrics.clone();
     let mut incoming = blocking(move || Incoming::begin(dir, parts, metrics)).await?;
+
     for (number, size) in sizes.into_iter().enumerate() {
         let mut offset = 0;
         while offset < size {
@@ -174,6 +180,7 @@ pub async fn fetch(
             offset += SNAPSHOT_CHUNK_BYTES as u64;
         }
     }
+
     let dir = blocking(move || incoming.finish()).await?;
     // Optional: the sender deletes an idle checkpoint anyway.
     let _ = peer

@@ -60,7 +60,6 @@ pub struct LogReader {
 }
 
 impl LogStore {
-    #[must_use]
     pub fn new(wal: Arc<Wal>, me: MemberId) -> Self {
         let reader = LogReader { wal: wal.reader() };
         Self {
@@ -79,17 +78,19 @@ impl LogStore {
 /// leader at the same indexes, which Raft takes for corruption. None of them was committed, or they
 /// would agree with the state.
 pub(crate) fn drop_superseded(wal: &Wal, applied: LogId) {
-    let (reader, applied) = (wal.reader(), entry_id(&applied));
+    let reader = wal.reader();
+    let applied = entry_id(&applied);
     let (purged, last) = reader.bounds();
+
     let is_purged = purged.is_some_and(|purged| purged.index >= applied.index);
     if last.is_some() && !is_purged && reader.id_at(applied.index) != Some(applied) {
+        // Together these empty the log, which then continues after `applied`.
         wal.truncate(applied.index);
         wal.purge(applied);
     }
 }
 
 /// Converts an entry to the WAL's format.
-#[must_use]
 pub fn to_wal(entry: Entry) -> wal::Entry {
     let id = entry_id(&entry.log_id);
     let (kind, payload) = match entry.payload {

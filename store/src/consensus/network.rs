@@ -46,7 +46,6 @@ pub(crate) struct Network<S> {
 }
 
 impl<S: Storage> Network<S> {
-    #[must_use]
     pub(super) fn new(clients: Arc<Clients>, retention: Retention) -> Self {
         Self {
             clients,
@@ -100,10 +99,8 @@ impl<S: Storage> Peer<S> {
         request: &Q,
         timeout: Duration,
     ) -> Result<A, RPCError<Types>> {
-        let (body, timeout) = (
-            Bytes::from(codec::encode(request)),
-            timeout.max(RAFT_CALL_TIMEOUT_MIN),
-        );
+        let body = Bytes::from(codec::encode(request));
+        let timeout = timeout.max(RAFT_CALL_TIMEOUT_MIN);
         let answer = match time::timeout(timeout, self.control.call(kind, body, timeout)).await {
             Ok(answer) => answer.map_err(|error| rpc_error(&error))?,
             Err(_) => {

@@ -35,15 +35,16 @@ where
         sent.lock().push_back(request.entries.is_empty());
         send(request).map_ok(|response| span.result(response))
     });
+
     let results =
         responses
             .buffered(PEER_APPENDS_IN_FLIGHT)
-            .scan(true, move |goes_on, response| {
-                ready(goes_on.then(|| {
+            .scan(true, move |continues, response| {
+                ready(continues.then(|| {
                     let mut in_flight = in_flight.lock();
                     in_flight.pop_front();
-                    *goes_on = matches!(response, Ok((_, true)));
-                    let is_superseded = *goes_on && in_flight.front() == Some(&true);
+                    *continues = matches!(response, Ok((_, true)));
+                    let is_superseded = *continues && in_flight.front() == Some(&true);
                     (!is_superseded).then(|| response.map(|(result, _)| result))
                 }))
             });

@@ -191,12 +191,10 @@ impl Raft {
         self.core.shutdown().await.map_err(RaftError::new)
     }
 
-    #[must_use]
     pub fn vote(&self) -> Vote {
         self.server.borrow_watched().vote
     }
 
-    #[must_use]
     pub fn state(&self) -> ServerState {
         let metrics = self.server.borrow_watched();
         ServerState {
@@ -207,13 +205,11 @@ impl Raft {
         }
     }
 
-    #[must_use]
     pub fn changes(&self) -> ServerChanges {
         ServerChanges(self.server.clone())
     }
 
     /// The newest entry that this member knows to be committed.
-    #[must_use]
     pub fn committed(&self) -> Option<u64> {
         self.core
             .data_metrics()
@@ -232,7 +228,6 @@ impl Raft {
     }
 
     /// The index after the last entry that the newest snapshot covers.
-    #[must_use]
     pub fn snapshot_end(&self) -> u64 {
         self.core
             .data_metrics()
@@ -242,7 +237,6 @@ impl Raft {
     }
 
     /// `None` on a follower.
-    #[must_use]
     pub fn leader_state(&self) -> Option<LeaderState> {
         let metrics = self.core.metrics();
         let metrics = metrics.borrow_watched();
@@ -254,6 +248,7 @@ impl Raft {
                 .as_ref()
                 .map(|at| at.elapsed())
         };
+
         let others = metrics
             .replication
             .as_ref()?
@@ -269,6 +264,7 @@ impl Raft {
                 },
             )
         });
+
         Some(LeaderState {
             followers: followers.collect(),
             last_index: metrics.last_log_index.unwrap_or(0),
@@ -279,7 +275,6 @@ impl Raft {
     }
 
     /// Time since a quorum last acknowledged this leader; `None` before the first time.
-    #[must_use]
     pub fn quorum_silent_for(&self) -> Option<Duration> {
         self.core
             .data_metrics()
@@ -289,7 +284,6 @@ impl Raft {
     }
 
     /// The error that stopped Raft, if one did.
-    #[must_use]
     pub fn failure(&self) -> Option<String> {
         self.core
             .metrics()
@@ -340,6 +334,7 @@ impl Raft {
         if !self.sends_heartbeats.load(Ordering::Relaxed) {
             return None;
         }
+
         let linearizer = self
             .core
             .get_read_linearizer(ReadPolicy::ReadIndex)
@@ -465,6 +460,7 @@ impl Raft {
     /// # Errors
     /// When Raft has stopped.
     pub async fn handle_vote(&self, request: VoteRequest) -> Result<VoteResponse, RaftError> {
+        // Marked as a transfer, a request overrides openraft's leader lease.
         self.core
             .vote(VoteRequest {
                 leadership_transfer: true,
@@ -552,6 +548,7 @@ impl Raft {
             });
             request.await.is_ok() && follows.await.unwrap_or(false)
         };
+
         let response = tokio::select! {
             biased;
             response = &mut appended => response,

@@ -64,13 +64,15 @@ fn replace<M: StateMachine>(
             "the copy does not match this member's log",
         ));
     }
+
     state.install(dir.path())?;
     // The state is now older than Raft's applied index: a failure from here on is fatal.
     let caught_up = catch_up(state, log, &target).and_then(|()| state.storage().flush());
     match caught_up {
         Ok(applied) if applied == target => Ok(target.index),
         Ok(applied) => {
-            let (is, was) = (applied.index, target.index);
+            let is = applied.index;
+            let was = target.index;
             crate::io::abort(&format!(
                 "the rebuilt state ends at entry {is} instead of {was}; stopping the process"
             ))
@@ -87,6 +89,7 @@ fn catch_up<M: StateMachine>(state: &mut M, log: &WalReader, target: &Applied) -
     let mark = Mark::decode(state.applied())?;
     let mut membership = mark.membership;
     let mut next = mark.last.map_or(0, |id| id.index + 1);
+
     while next <= target.index.0 {
         let entries = log.read(next, target.index.0 + 1, LOG_READ_BYTES_MAX)?;
         let mut last = None;
@@ -112,6 +115,7 @@ fn catch_up<M: StateMachine>(state: &mut M, log: &WalReader, target: &Applied) -
             }
             last = Some(log_id);
         }
+
         let last = last.ok_or_else(|| io::Error::other(format!("the log has no entry {next}")))?;
         next = last.index + 1;
         let mut consensus = codec::encode(&Some(last));

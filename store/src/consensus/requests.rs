@@ -43,7 +43,6 @@ struct State {
 impl Requests {
     /// Numbers requests from `start`, which must differ between restarts: entries of an earlier run
     /// may be applied in this one.
-    #[must_use]
     pub fn new(member: MemberId, start: u64) -> Arc<Self> {
         Arc::new(Self {
             member,
@@ -65,6 +64,7 @@ impl Requests {
             state.waiting.insert(number, sender);
             number
         };
+
         let body = command.encode();
         let mut bytes = BytesMut::with_capacity(HEADER + caller.encoded_len() + body.len());
         bytes.put_u64_le(self.member.0);
@@ -80,13 +80,11 @@ impl Requests {
     }
 
     /// Number of pending proposals.
-    #[must_use]
     pub fn waiting(&self) -> usize {
         self.state.lock().waiting.len()
     }
 
     /// Whether this member proposed it.
-    #[must_use]
     pub fn is_mine(&self, origin: Origin) -> bool {
         origin.member == self.member
     }
@@ -115,6 +113,7 @@ pub fn decode(mut bytes: Bytes) -> Result<(Origin, Caller, Command), DecodeError
     if bytes.len() < HEADER {
         return Err(DecodeError::Empty);
     }
+
     let origin = Origin {
         member: MemberId(bytes.get_u64_le()),
         number: bytes.get_u64_le(),
@@ -136,7 +135,6 @@ pub struct Request {
 
 impl Request {
     /// The payload for the log entry.
-    #[must_use]
     pub fn bytes(&self) -> CommandBytes {
         CommandBytes(self.bytes.clone())
     }

@@ -51,7 +51,6 @@ impl Mark {
     }
 
     /// The inverse of [`Mark::decode`].
-    #[must_use]
     pub fn applied(&self) -> Applied {
         let consensus = codec::encode(&(self.last, &self.membership)).into();
         Applied {
@@ -111,6 +110,7 @@ impl<M: StateMachine> Machine<M> {
         let mark = Mark::decode(state.applied())?;
         // A state from before the member table existed gets its members here.
         state.adopt_members(mark.membership.membership());
+
         let storage = state.storage();
         let (progress, _) = watch::channel(Progress::at(mark.last));
         let membership = encode_membership(&mark.membership);
@@ -154,7 +154,6 @@ impl<M: StateMachine> Machine<M> {
     }
 
     /// A handle that replaces the state while Raft runs.
-    #[must_use]
     pub fn rebuilder(&self) -> Rebuilder<M> {
         Rebuilder {
             state: self.applier.state.clone(),
@@ -163,13 +162,11 @@ impl<M: StateMachine> Machine<M> {
     }
 
     /// Updated after the applied data is visible and its requests are completed.
-    #[must_use]
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.applier.progress.subscribe()
     }
 
     /// The flag to set once Raft runs.
-    #[must_use]
     pub fn running(&self) -> Arc<AtomicBool> {
         self.running.clone()
     }
@@ -215,6 +212,7 @@ impl<S: Storage> RaftSnapshotBuilder<Types> for Builder<S> {
         let mut watch = Stopwatch::start();
         let applied = blocking(move || storage.flush()).await?;
         let flushed = watch.lap();
+
         let meta = Mark::decode(&applied)?.meta();
         self.metrics.note_saved(flushed, watch.lap());
         let index = meta.last_log_id.map_or(0, |id| id.index);
@@ -256,6 +254,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             if batch.is_empty() {
                 return Ok(());
             }
+
             let shared = self.apply_lock.clone().read_owned().await;
             let before = Reached {
                 last: self.mark.last,
@@ -268,10 +267,13 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
                 changed,
             } = self.applier.apply(batch, before).await?;
             drop(shared);
-            (self.mark.last, self.membership) = (last, membership);
+
+            self.mark.last = last;
+            self.membership = membership;
             if let Some(changed) = changed {
                 self.mark.membership = changed;
             }
+
             // The Raft core and heartbeats run on the same thread.
             tokio::task::yield_now().await;
         }
@@ -298,6 +300,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             SnapshotData::Copy(dir) => dir,
             SnapshotData::Live(storage) => copy(storage, &self.checkpoints).await?.1,
         };
+
         let _shared = self.apply_lock.clone().read_owned().await;
         let state = self.applier.state.clone();
         let applied = blocking(move || {
@@ -306,6 +309,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             io::Result::Ok(state.applied().clone())
         })
         .await?;
+
         let mark = Mark::decode(&applied)?;
         if mark.last != meta.last_log_id {
             let what = format!(
@@ -314,10 +318,13 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             );
             return Err(io::Error::new(io::ErrorKind::InvalidData, what));
         }
+
         let index = mark.last.map_or(0, |id| id.index);
         tracing::info!("snapshot-index" = index, "applied snapshot");
         self.membership = encode_membership(&mark.membership);
         self.mark = mark;
+        // Before the progress moves: a proposer that sees a later leader's entry applied would
+        // retry a command that the snapshot may contain.
         if !planted!(SnapshotKeepsProposals) {
             self.applier.requests.fail_all();
         }
@@ -331,6 +338,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
         if self.mark.last.is_none() {
             return Ok(None);
         }
+
         if !self.running.load(Ordering::Relaxed) {
             // Raft purges the log up to the position reported here, and what it has just replayed
             // is only in memtables.
@@ -347,6 +355,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
                 snapshot: SnapshotData::Live(self.storage.clone()),
             }));
         }
+
         let _shared = self.apply_lock.clone().read_owned().await;
         let (mark, dir) = copy(self.storage.clone(), &self.checkpoints).await?;
         Ok(Some(Snapshot {

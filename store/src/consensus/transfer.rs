@@ -68,11 +68,13 @@ pub async fn send(
     let parts = blocking(move || list(&root)).await?;
     let bytes: u64 = parts.iter().map(|part| part.size).sum();
     tracing::info!(member = %peer.member(), files = parts.len(), bytes, "sending a snapshot");
+
     let manifest = codec::encode(&Manifest {
         parts: parts.clone(),
     });
     peer.call(Kind::SnapshotBegin, manifest.into(), SNAPSHOT_CALL_TIMEOUT)
         .await?;
+
     for (number, part) in parts.into_iter().enumerate() {
         let file = disk().open(&dir.join(&part.path))?;
         let mut offset = 0;
@@ -85,6 +87,7 @@ pub async fn send(
             offset += length as u64;
         }
     }
+
     let end = codec::encode(&End { vote, meta });
     let answer = peer
         .call(Kind::SnapshotEnd, end.into(), SNAPSHOT_CALL_TIMEOUT)
@@ -105,6 +108,7 @@ pub(super) fn read_chunk(
     let mut chunk = BytesMut::with_capacity(CHUNK_HEADER + length);
     chunk.resize(CHUNK_HEADER + length, 0);
     file.read_at(&mut chunk[CHUNK_HEADER..], offset)?;
+
     let crc = crc32c::crc32c(&chunk[CHUNK_HEADER..]);
     let mut header = &mut chunk[..CHUNK_HEADER];
     header.put_u32_le(number);
@@ -131,6 +135,7 @@ pub(super) fn list(root: &Path) -> io::Result<Vec<Part>> {
             }
         }
     }
+
     parts.sort_by(|a, b| a.path.cmp(&b.path));
     Ok(parts)
 }
@@ -153,6 +158,7 @@ impl Incoming {
     ) -> io::Result<Self> {
         let since = Stopwatch::start();
         disk().create_dir(dir.path())?;
+
         let mut files = Vec::with_capacity(parts.len());
         for part in parts {
             let path = within(dir.path(), &part.path)?;
@@ -176,14 +182,14 @@ impl Incoming {
         if body.len() < CHUNK_HEADER {
             return Err(invalid("truncated chunk header"));
         }
-        let (number, crc, offset) = (
-            body.get_u32_le() as usize,
-            body.get_u32_le(),
-            body.get_u64_le(),
-        );
+
+        let number = body.get_u32_le() as usize;
+        let crc = body.get_u32_le();
+        let offset = body.get_u64_le();
         if crc32c::crc32c(&body) != crc {
             return Err(invalid("checksum mismatch in a chunk"));
         }
+
         let (part, file) = self
             .files
             .get(number)
@@ -191,6 +197,7 @@ impl Incoming {
         if offset + body.len() as u64 > part.size {
             return Err(invalid("chunk beyond the end of its file"));
         }
+
         file.write_at(&body, offset)?;
         self.received += body.len() as u64;
         Ok(())
@@ -202,6 +209,7 @@ impl Incoming {
         if self.received != size {
             return Err(invalid("the transfer is incomplete"));
         }
+
         let syncing = Stopwatch::start();
         let mut dirs = std::collections::BTreeSet::from([self.dir.path().to_owned()]);
         for (part, file) in &self.files {
@@ -217,6 +225,7 @@ impl Incoming {
         for dir in dirs {
             disk().sync_dir(&dir)?;
         }
+
         self.metrics
             .received_fsync_s
             .observe(syncing.elapsed().as_secs_f64());
@@ -242,7 +251,6 @@ pub struct Received {
 }
 
 impl Receiver {
-    #[must_use]
     pub fn new(checkpoints: Checkpoints, metrics: SnapshotMetrics) -> Self {
         Self {
             checkpoints,
@@ -402,16 +410,17 @@ mod tests {
             .unwrap()
             .to_vec();
         chunk[17] ^= 1;
-        assert!(receiver.chunk(FROM, chunk.into()).is_err());
-        assert!(receiver.end(FROM, &end()).is_err());
+        let error = receiver.chunk(FROM, chunk.into()).unwrap_err();
+        assert_eq!(error.to_string(), "checksum mismatch in a chunk");
+        let error = receiver.end(FROM, &end()).map(drop).unwrap_err();
+        assert_eq!(error.to_string(), "end without a transfer");
+
         let parts = vec![Part {
             path: "../a".to_owned(),
             size: 4,
         }];
-        assert!(
-            receiver
-                .begin(FROM, &codec::encode(&Manifest { parts }))
-                .is_err()
-        );
+        let manifest = codec::encode(&Manifest { parts });
+        let error = receiver.begin(FROM, &manifest).unwrap_err();
+        assert_eq!(error.to_string(), "a path leaves the snapshot");
     }
 }

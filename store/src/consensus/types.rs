@@ -96,7 +96,6 @@ impl<'de> Deserialize<'de> for Answer {
 }
 
 /// Converts Raft's log id to the WAL's.
-#[must_use]
 pub fn entry_id(id: &LogId) -> EntryId {
     EntryId {
         term: id.leader_id.term,
@@ -106,7 +105,6 @@ pub fn entry_id(id: &LogId) -> EntryId {
 }
 
 /// Converts the WAL's log id to Raft's.
-#[must_use]
 pub fn log_id(id: EntryId) -> LogId {
     LogId::new(
         LeaderId {

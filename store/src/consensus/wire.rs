@@ -22,7 +22,6 @@ pub struct WireError(&'static str);
 
 const ID_LENGTH: usize = 24;
 
-#[must_use]
 pub fn encode_append(request: AppendEntriesRequest) -> Bytes {
     let AppendEntriesRequest {
         vote,
@@ -31,14 +30,18 @@ pub fn encode_append(request: AppendEntriesRequest) -> Bytes {
         leader_commit,
     } = request;
     let entries: Vec<wal::Entry> = entries.into_iter().map(to_wal).collect();
+    // Each entry has its id, a kind and a length; the vote, two log ids and the count fit in 80
+    // bytes.
     let payloads: usize = entries
         .iter()
         .map(|entry| entry.payload.len() + ID_LENGTH + 5)
         .sum();
     let mut buffer = BytesMut::with_capacity(payloads + 80);
+
     put_vote(&mut buffer, &vote);
     put_log_id(&mut buffer, prev_log_id.as_ref());
     put_log_id(&mut buffer, leader_commit.as_ref());
+
     buffer.put_u32_le(entries.len() as u32);
     for wal::Entry { id, kind, payload } in entries {
         put_id(&mut buffer, id);
@@ -55,8 +58,10 @@ pub fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest, WireError
     let vote = get_vote(&mut bytes)?;
     let prev_log_id = get_log_id(&mut bytes)?;
     let leader_commit = get_log_id(&mut bytes)?;
+
     need(&bytes, 4)?;
     let count = bytes.get_u32_le() as usize;
+    // The count is the peer's claim: reserve no more than the bytes can hold.
     let mut entries = Vec::with_capacity(count.min(bytes.len() / ID_LENGTH));
     for _ in 0..count {
         let id = get_id(&mut bytes)?;
@@ -71,6 +76,7 @@ pub fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest, WireError
         };
         entries.push(from_wal(entry).map_err(|_| WireError("unknown kind of entry"))?);
     }
+
     Ok(AppendEntriesRequest {
         vote,
         prev_log_id,
@@ -84,7 +90,6 @@ const PARTIAL: u8 = 1;
 const CONFLICT: u8 = 2;
 const HIGHER_VOTE: u8 = 3;
 
-#[must_use]
 pub fn encode_append_response(response: &AppendEntriesResponse) -> Bytes {
     let mut buffer = BytesMut::with_capacity(32);
     match response {
@@ -131,7 +136,6 @@ const FIRST_AUTH_ERROR: u8 = 128;
 const ALARM: u8 = 8;
 const AGREED: u8 = 12;
 
-#[must_use]
 pub fn encode_reply(reply: &Reply) -> Bytes {
     let (kind, body) = match reply {
         Err(error) => (FAILED, vec![error_number(error)]),
@@ -148,6 +152,7 @@ pub fn encode_reply(reply: &Reply) -> Bytes {
         Ok(Response::Alarm(body)) => (ALARM, body.encode_to_vec()),
         Ok(Response::Agreed) => (AGREED, Vec::new()),
     };
+
     let mut buffer = BytesMut::with_capacity(body.len() + 1);
     buffer.put_u8(kind);
     buffer.extend_from_slice(&body);

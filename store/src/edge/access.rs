@@ -45,7 +45,6 @@ pub enum Needs {
 }
 
 /// The access table. `path` is the HTTP path: `/package.Service/Method`.
-#[must_use]
 pub fn needs(path: &str) -> Option<Needs> {
     let (service, method) = path.strip_prefix('/')?.split_once('/')?;
     Some(match (service, method) {
@@ -108,7 +107,8 @@ pub fn embedded(
 + Send
 + Sync {
     let edge = Edge::new(member, config);
-    let (kv, rest) = (edge.counting().layer(edge.kv()), edge.grpc());
+    let kv = edge.counting().layer(edge.kv());
+    let rest = edge.grpc();
     let service = tower::service_fn(move |mut request: http::Request<Body>| {
         request.extensions_mut().insert(Embedded);
         // As in `Surface`, the frequent calls bypass the router.
@@ -196,11 +196,14 @@ impl Edge {
         if sender.is_embedded() {
             return Ok(Caller::Internal);
         }
+
         let reader = self.member.reader();
         if !reader.auth_enabled() {
             sender.trust();
             return Ok(Caller::Anonymous);
         }
+
+        // A token takes precedence over the certificate.
         if let Some(token) = sender.token() {
             let caller = self.member.identify(token).await?;
             if matches!(caller, Caller::User { .. }) {
@@ -208,6 +211,7 @@ impl Edge {
             }
             return Ok(caller);
         }
+
         let revision = reader.auth().revision();
         let named = sender.common_name().map(|name| Caller::User {
             name: name.into(),
@@ -229,6 +233,7 @@ impl Edge {
         if caller == Caller::Internal {
             return read.await;
         }
+
         if !reader.auth_enabled() {
             let answer = read.await?;
             // Authentication is published before the data that was written under it.
@@ -238,6 +243,7 @@ impl Edge {
                 Ok(answer)
             };
         }
+
         check(&reader.auth(), &caller)?;
         let answer = read.await?;
         if reader.auth().is_stale(&caller) {
@@ -336,11 +342,13 @@ where
             };
             return Either::Right(Either::Right(later.boxed()));
         }
+
         if !self.edge.member.reader().auth_enabled()
             || request.extensions().get::<Embedded>().is_some()
         {
             return Either::Left(self.service.call(request));
         }
+
         let needs = match needs(request.uri().path()) {
             None => {
                 return Either::Right(Either::Left(ready(Ok(refusal(
@@ -352,6 +360,7 @@ where
             }
             Some(needs) => needs,
         };
+
         // Call the instance that was polled for readiness, not the clone.
         let mut service = self.service.clone();
         std::mem::swap(&mut service, &mut self.service);

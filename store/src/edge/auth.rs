@@ -65,6 +65,7 @@ impl Edge {
     async fn administrator(&self, sender: &Sender) -> Result<Caller, StoreError> {
         let caller = self.caller(sender).await?;
         if self.require_root(&caller).is_err() {
+            // This member may not have applied the grant of the role yet.
             self.member.read_barrier().await?;
             let caller = self.caller(sender).await?;
             self.require_root(&caller)?;
@@ -103,7 +104,8 @@ impl Auth for Edge {
         let (sender, _) = split(request);
         let state = self.ask(&sender, |_, _| Ok(())).await?;
         let header = Some(self.header_now());
-        let (enabled, auth_revision) = (state.is_enabled(), state.revision());
+        let enabled = state.is_enabled();
+        let auth_revision = state.revision();
         Ok(Response::new(pb::AuthStatusResponse {
             header,
             enabled,
@@ -129,11 +131,14 @@ impl Auth for Edge {
     ) -> Result<Response<pb::AuthUserAddResponse>, Status> {
         let (sender, mut request) = split(request);
         let caller = self.administrator(&sender).await?;
+
+        // Taken out, because the request goes into the log.
         let password = std::mem::take(&mut request.password);
         request.hashed_password = match request.options {
             Some(options) if options.no_password => String::new(),
             _ => self.member.hash_password(password).await?,
         };
+
         let header = self
             .change_as(&caller, AuthCommand::UserAdd(request))
             .await?;
@@ -189,12 +194,14 @@ impl Auth for Edge {
     ) -> Result<Response<pb::AuthUserChangePasswordResponse>, Status> {
         let (sender, mut request) = split(request);
         let caller = self.administrator(&sender).await?;
+
         let password = std::mem::take(&mut request.password);
         request.hashed_password = match password.is_empty() {
             false => self.member.hash_password(password).await?,
             // The client may send a hash instead.
             true => given_hash(&request.hashed_password)?,
         };
+
         let header = self
             .change_as(&caller, AuthCommand::UserChangePassword(request))
             .await?;

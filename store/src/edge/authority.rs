@@ -71,7 +71,8 @@ impl Frames {
 
         while self.stage != Stage::Done {
             let skipped = self.to_skip.min(self.held.len() - self.inspected);
-            (self.inspected, self.to_skip) = (self.inspected + skipped, self.to_skip - skipped);
+            self.inspected += skipped;
+            self.to_skip -= skipped;
 
             let Some(length) = self.inspect() else { return };
             self.to_skip = length;
@@ -126,6 +127,7 @@ impl Frames {
         self.inspected -= length;
 
         if self.stage == Stage::Done && self.held.is_empty() {
+            // Frees the buffer, which this connection will not need again.
             self.held = BytesMut::new();
         }
     }
@@ -144,6 +146,8 @@ impl<I: AsyncRead + Unpin> AsyncRead for UrlAuthority<I> {
             if frames.stage == Stage::Done || buf.remaining() == 0 {
                 return Pin::new(io).poll_read(cx, buf);
             }
+            // The caller's buffer serves as scratch space: nothing counts as read before it is
+            // inspected.
             ready!(Pin::new(&mut *io).poll_read(cx, buf))?;
             frames.push(&buf.filled()[start..]);
             buf.set_filled(start);

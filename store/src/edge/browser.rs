@@ -36,11 +36,13 @@ async fn check_origin(State(edge): State<Edge>, request: Request, next: Next) ->
     let Some(origin) = request.headers().get(ORIGIN) else {
         return next.run(request).await;
     };
+
     let is_secure = request.extensions().get::<OverTls>().is_some();
     let origin = String::from_utf8_lossy(origin.as_bytes()).into_owned();
     if is_allowed(&edge.config.http, &origin, authority(&request), is_secure) {
         return next.run(request).await;
     }
+
     tracing::warn!(origin, "refused a request from a web page");
     plain(
         StatusCode::FORBIDDEN,
@@ -52,6 +54,7 @@ fn is_allowed(config: &HttpConfig, origin: &str, authority: &str, is_secure: boo
     if http::allows(&config.cors, origin) {
         return true;
     }
+
     let own = format!("{}://{authority}", if is_secure { "https" } else { "http" });
     let host = host_name(authority);
     // An attacker's host name has no valid certificate.

@@ -35,7 +35,8 @@ impl Cluster for Edge {
             .member
             .add_member(&request.peer_ur_ls, request.is_learner)
             .await?;
-        let (header, members) = (Some(self.header(0)), self.member.members());
+        let header = Some(self.header(0));
+        let members = self.member.members();
         Ok(Response::new(pb::MemberAddResponse {
             header,
             member: Some(member),

@@ -72,6 +72,7 @@ impl Session {
         if lease != 0 {
             return Ok(lease);
         }
+
         let grant = pb::LeaseGrantRequest {
             ttl: SESSION_TTL_S,
             id: 0,
@@ -91,6 +92,7 @@ impl Session {
         newest: i64,
     ) -> Result<(), Status> {
         loop {
+            // Each waiter watches only the one before it, so that a release wakes one and not all.
             let last = pb::RangeRequest {
                 max_create_revision: newest,
                 sort_order: SortOrder::Descend.into(),
@@ -100,8 +102,9 @@ impl Session {
             let Some(before) = found.kvs.into_iter().next() else {
                 return Ok(());
             };
+
             let revision = found.header.map_or(0, |header| header.revision);
-            let mut events = self.watch(before.key, Bytes::new(), revision + 1)?;
+            let mut events = self.watch(before.key, Bytes::new(), revision + 1);
             while events.next().await?.r#type() != EventType::Delete {}
         }
     }
@@ -110,29 +113,25 @@ impl Session {
         self.edge.header(revision)
     }
 
-    pub(super) fn watch(
-        &self,
-        key: Bytes,
-        range_end: Bytes,
-        start_revision: i64,
-    ) -> Result<Events, Status> {
+    pub(super) fn watch(&self, key: Bytes, range_end: Bytes, start_revision: i64) -> Events {
         let mut stream = self
             .edge
             .member
             .reader()
             .watch()
             .stream_with(WatchStreamOptions::default());
+
         stream.create(pb::WatchCreateRequest {
             key,
             range_end,
             start_revision,
             ..Default::default()
         });
-        Ok(Events {
+        Events {
             stream,
             waiting: Vec::new().into_iter(),
             member: self.edge.member.clone(),
-        })
+        }
     }
 }
 
@@ -149,12 +148,14 @@ impl Events {
             if let Some(event) = self.waiting.next() {
                 return Ok(event);
             }
+
             let response = tokio::select! {
                 biased;
                 () = self.member.stopped() => return Err(StoreError::Stopped.into()),
                 answer = self.stream.next() => answer.decoded(),
             };
             self.stream.sent();
+
             if response.canceled {
                 // Compacted in the meantime.
                 return Err(StoreError::Compacted.into());

@@ -45,6 +45,7 @@ impl Election for Edge {
         let lease = session.lease(request.lease).await?;
         let prefix = prefix_of(&request.name);
         let key = key_of(&prefix, lease);
+
         let stand = if_created_at(
             &key,
             0,
@@ -53,7 +54,9 @@ impl Election for Edge {
         );
         let standing = session.txn(stand).await?;
         let mut rev = standing.header.as_ref().map_or(0, |header| header.revision);
+
         let withdraw = Withdraw::new(&session, &key);
+        // A repeated campaign with the same lease keeps its place in the queue.
         if let (false, Some(mine)) = (standing.succeeded, ranged(&standing, 0).first()) {
             rev = mine.create_revision;
             if mine.value != request.value {
@@ -66,8 +69,10 @@ impl Election for Edge {
                 proclaim(&session, leader, request.value).await?;
             }
         }
+
         session.await_predecessors(&prefix, rev - 1).await?;
         withdraw.keep();
+
         let leader = Some(LeaderKey {
             name: request.name,
             key,
@@ -118,6 +123,7 @@ impl Election for Edge {
             prefix,
             following: None,
         };
+
         let leaders = unfold(Some(observer), |observer| async move {
             let mut observer = observer?;
             match observer.next().await {
@@ -181,17 +187,20 @@ impl Observer {
             }
             self.following = None;
         }
+
         let found = self.session.range(by_creation(&self.prefix)).await?;
         let revision = found.header.as_ref().map_or(0, |header| header.revision);
         let leader = match found.kvs.into_iter().next() {
             Some(leader) => leader,
             None => self.first_after(revision).await?,
         };
+
         let since = revision.max(leader.mod_revision);
         self.following = Some(
             self.session
-                .watch(leader.key.clone(), Bytes::new(), since + 1)?,
+                .watch(leader.key.clone(), Bytes::new(), since + 1),
         );
+
         let header = found.header.map(|header| pb::ResponseHeader {
             revision: since,
             ..header
@@ -205,7 +214,7 @@ impl Observer {
     /// Waits for the first candidate after `revision`.
     async fn first_after(&self, revision: i64) -> Result<KeyValue, Status> {
         let all = by_creation(&self.prefix);
-        let mut events = self.session.watch(all.key, all.range_end, revision + 1)?;
+        let mut events = self.session.watch(all.key, all.range_end, revision + 1);
         loop {
             let event = events.next().await?;
             if event.r#type() == EventType::Put {

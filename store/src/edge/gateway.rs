@@ -60,6 +60,7 @@ pub(super) fn routes(grpc: Router, message_bytes_max: usize, streams_max: u32) -
         request_bytes_max: JSON_OVERHEAD * message_bytes_max,
         streams: Arc::new(Semaphore::new(streams)),
     };
+
     let router = Router::new()
         .route("/v3/{*path}", any(serve))
         .route("/v3beta/{*path}", any(serve));
@@ -74,12 +75,14 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
     let Some(call) = gateway.calls.get(old.as_deref().unwrap_or(path)).cloned() else {
         return answer::failure(&Status::not_found("Not Found"));
     };
+
     if websocket::is_upgrade_request(request.headers()) && (call.streams_in || call.streams_out) {
         return websocket::upgrade(gateway, call, request).await;
     }
     if request.method() != Method::POST {
         return answer::failure(&Status::unimplemented("Method Not Allowed"));
     }
+
     let (parts, body) = request.into_parts();
     let served = if call.streams_in || call.streams_out {
         stream::over_http(&gateway, &call, &parts, body).await
@@ -92,6 +95,7 @@ async fn serve(State(gateway): State<Arc<Gateway>>, request: Request) -> Respons
 impl Gateway {
     async fn unary(&self, call: &Call, head: &Parts, body: Body) -> Result<Response, Status> {
         let message = self.read_one(call, body).await?;
+
         let _stream = self
             .streams
             .acquire()
@@ -102,14 +106,17 @@ impl Gateway {
             .ready()
             .await
             .map_err(|error| Status::unknown(error.to_string()))?;
+
         let request = self.request(head, message);
         // As a stream of one, because receiving the message copies it.
         let (_, mut reply, extensions) = client
             .server_streaming(request, call.path.clone(), Encoded)
             .await?
             .into_parts();
+
         let receive = async move {
             let message = reply.message().await?;
+            // The status is in the trailers.
             reply.trailers().await?;
             message.ok_or_else(|| Status::internal("the response has no message"))
         };
@@ -170,6 +177,7 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
         "grpcgateway-accept",
         accept.unwrap_or_else(|| MetadataValue::from_static("*/*")),
     );
+
     for (name, value) in headers {
         let name = match name.as_str() {
             "authorization" => "authorization",
@@ -183,6 +191,7 @@ fn metadata(headers: &HeaderMap) -> MetadataMap {
                 _ => continue,
             },
         };
+
         let key = MetadataKey::from_bytes(name.as_bytes());
         let value = value.to_str().ok().and_then(|value| value.parse().ok());
         if let (Ok(key), Some(value)) = (key, value) {

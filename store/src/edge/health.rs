@@ -81,6 +81,7 @@ fn handler(probe: Probe) -> MethodRouter<Edge> {
             .checks
             .iter()
             .filter(|check| !query.exclude.contains(check.name()));
+
         let mut outcomes = Vec::new();
         for check in checks {
             let outcome = edge.check(*check).await;
@@ -99,6 +100,7 @@ fn report(outcomes: &[(Check, Result<(), String>)], verbose: bool) -> Response {
         Err(reason) => format!("[-]{} failed: {reason}\n", check.name()),
     };
     let lines: String = outcomes.iter().map(line).collect();
+
     if outcomes.iter().any(|(_, outcome)| outcome.is_err()) {
         return plain(StatusCode::SERVICE_UNAVAILABLE, lines + "\n");
     }
@@ -146,12 +148,13 @@ async fn health(State(edge): State<Edge>, RawQuery(query): RawQuery) -> Response
     let mut reason = unhealthy(&edge.member.alarms(), &query, has_leader);
     if reason.is_none() {
         let read = if query.serializable {
-            edge.read_here()
+            edge.read_serializable()
         } else {
-            edge.read_anywhere().await
+            edge.read_linearizable().await
         };
         reason = read.err().map(|error| format!("RANGE ERROR:{error}"));
     }
+
     let server = &edge.member.metrics().server;
     match reason {
         None => {
@@ -197,8 +200,8 @@ impl Edge {
                 true => Err("alarm activated: CORRUPT".to_owned()),
                 false => Ok(()),
             },
-            Check::SerializableRead => self.read_here().map_err(text),
-            Check::LinearizableRead => self.read_anywhere().await.map_err(text),
+            Check::SerializableRead => self.read_serializable().map_err(text),
+            Check::LinearizableRead => self.read_linearizable().await.map_err(text),
             Check::NonLearner if self.member.status().is_learner => {
                 Err("not supported for learner".to_owned())
             }
@@ -219,7 +222,7 @@ impl Edge {
             .inc();
     }
 
-    fn read_here(&self) -> Result<(), StoreError> {
+    fn read_serializable(&self) -> Result<(), StoreError> {
         let request = pb::RangeRequest {
             key: "a".into(),
             limit: 1,
@@ -229,9 +232,9 @@ impl Edge {
         self.member.reader().range(&request).map(drop)
     }
 
-    async fn read_anywhere(&self) -> Result<(), StoreError> {
+    async fn read_linearizable(&self) -> Result<(), StoreError> {
         self.member.read_barrier().await?;
-        self.read_here()
+        self.read_serializable()
     }
 }
 

@@ -61,6 +61,7 @@ pub(super) fn client_routes(edge: Edge, grpc: Router) -> Router {
                 .fallback(method_not_allowed)
                 .with_state(edge.clone()),
         );
+
     if has_gateway {
         let message_bytes_max = edge.config.max_request_bytes + limits::REQUEST_OVERHEAD_BYTES;
         router = router.merge(gateway::routes(
@@ -69,6 +70,7 @@ pub(super) fn client_routes(edge: Edge, grpc: Router) -> Router {
             edge.config.concurrent_streams_max,
         ));
     }
+
     router
         .fallback(not_found)
         .layer(from_fn_with_state(edge, admit))
@@ -129,6 +131,7 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
     if edge.ignores_certificate_name(&request) {
         return plain(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED.to_owned());
     }
+
     if request.extensions().get::<OverTls>().is_none() {
         let host = host_name(authority(&request));
         if !allows(&config.host_whitelist, &host) && !config.host_whitelist.is_empty() {
@@ -139,6 +142,7 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
             return plain(StatusCode::MISDIRECTED_REQUEST, unknown_host(&host));
         }
     }
+
     let origin = match allows(&config.cors, "*") {
         true => Some(HeaderValue::from_static("*")),
         false => {
@@ -150,10 +154,12 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
             })
         }
     };
+
     let mut response = match *request.method() {
         Method::OPTIONS => StatusCode::OK.into_response(),
         _ => next.run(request).await,
     };
+
     if let Some(origin) = origin {
         let mut allow =
             |name: HeaderName, value: HeaderValue| response.headers_mut().insert(name, value);

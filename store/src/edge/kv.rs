@@ -35,7 +35,9 @@ impl Edge {
         if !reader.is_heavy_range(request) {
             return Ok((reader.range(request)?, None));
         }
-        let (reader, request) = (reader.clone(), request.clone());
+
+        let reader = reader.clone();
+        let request = request.clone();
         in_turn(sender, move || reader.range(&request))
             .boxed()
             .await
@@ -50,7 +52,9 @@ impl Edge {
         if !reader.is_heavy_txn(request) {
             return Ok((reader.txn(request)?, None));
         }
-        let (reader, request) = (reader.clone(), request.clone());
+
+        let reader = reader.clone();
+        let request = request.clone();
         in_turn(sender, move || reader.txn(&request)).boxed().await
     }
 
@@ -93,6 +97,7 @@ impl Kv for Edge {
         let (sender, request) = split(request);
         check::range(&request)?;
 
+        // These futures are lazy: the barrier runs first, then the permission check, then the read.
         let read = self.read_range(&sender, &request);
         let may = |auth: &AuthState, caller: &Caller| {
             auth.may_read(caller, &request.key, &request.range_end)
@@ -166,7 +171,8 @@ impl Kv for Edge {
         self.check_size(request.encoded_len())?;
 
         let (mut answer, turn) = if check::is_read_only(&request) {
-            let (reader, serializable) = (self.member.reader(), check::is_serializable(&request));
+            let reader = self.member.reader();
+            let serializable = check::is_serializable(&request);
             let may = |auth: &AuthState, caller: &Caller| reader.may_txn(auth, caller, &request);
             let read = self.read_as(&sender, may, self.read_txn(&sender, &request));
             self.read_settled(RequestKind::ReadonlyTxn, serializable, read)
@@ -192,7 +198,8 @@ impl Kv for Edge {
     ) -> Result<Response<pb::CompactionResponse>, Status> {
         self.refuse_limited()?;
         let (sender, request) = split(request);
-        let (revision, physical) = (Revision(request.revision), request.physical);
+        let revision = Revision(request.revision);
+        let physical = request.physical;
 
         let caller = self.caller(&sender).await?;
         let mut answer = response!(

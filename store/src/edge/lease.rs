@@ -84,11 +84,14 @@ impl Lease for Edge {
         if request.ttl > limits::LEASE_TTL_MAX_S {
             return Err(StoreError::LeaseTtlTooLarge.into());
         }
+
+        // Settled before the proposal, so that all members apply the same TTL and id.
         request.ttl = request.ttl.max(self.config.lease_ttl_min_s);
         while request.id == 0 {
             // Clients expect positive ids.
             request.id = i64::try_from(SystemRandom.next_u64() >> 1).expect("63 bits fit");
         }
+
         let caller = self.caller(&sender).await?;
         let command = Command::LeaseGrant(request);
         let mut answer = response!(self.member.propose_as(&caller, command).await, LeaseGrant);
@@ -102,6 +105,7 @@ impl Lease for Edge {
     ) -> Result<Response<pb::LeaseRevokeResponse>, Status> {
         self.refuse_limited()?;
         let (sender, request) = split(request);
+
         let caller = self.caller(&sender).await?;
         let command = Command::LeaseRevoke(request);
         let mut answer = response!(self.member.propose_as(&caller, command).await, LeaseRevoke);
@@ -130,10 +134,13 @@ impl Lease for Edge {
                 () = edge.member.stopped() => Err(StoreError::Stopped.into()),
                 request = requests.next() => request?,
             };
+
             let request = match request {
                 Ok(request) => request,
                 Err(status) => return Some((Err(status), (edge, sender, requests, true))),
             };
+
+            // Taken before the renewal, so that the lease was still alive at the header's revision.
             let header = Some(edge.header_now());
             match edge.keep_alive(&sender, LeaseId(request.id)).await {
                 Ok(ttl) => {
@@ -157,6 +164,7 @@ impl Lease for Edge {
         self.refuse_limited()?;
         let (sender, request) = split(request);
         self.identify_user(&sender).await?;
+
         let times = self.member.time_to_live(LeaseId(request.id)).await?;
         let mut answer = pb::LeaseTimeToLiveResponse {
             header: Some(self.header_now()),
@@ -165,13 +173,13 @@ impl Lease for Edge {
             granted_ttl: times.map_or(0, |times| times.granted_s),
             keys: Vec::new(),
         };
+
         if request.keys && times.is_some() {
+            // The times came from the leader, but the keys are read here.
             self.member.read_barrier().await?;
-            let (caller, reader, lease) = (
-                self.caller(&sender).await?,
-                self.member.reader().clone(),
-                LeaseId(request.id),
-            );
+            let caller = self.caller(&sender).await?;
+            let reader = self.member.reader().clone();
+            let lease = LeaseId(request.id);
             answer.keys = offload_if(reader.is_heavy_lease(lease), async move {
                 keys(&reader, &caller, lease)
             })
@@ -186,9 +194,12 @@ impl Lease for Edge {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         self.refuse_limited()?;
         let (sender, _) = split(request);
-        let (caller, reader) = (self.caller(&sender).await?, self.member.reader().clone());
+        let caller = self.caller(&sender).await?;
+        let reader = self.member.reader().clone();
+        // With authentication, the keys of every lease are checked.
         let is_heavy = reader.has_many_leases() || reader.auth_enabled();
         let leases = offload_if(is_heavy, async move { leases(&reader, &caller) }).await?;
+
         Ok(respond(
             pb::LeaseLeasesResponse {
                 header: Some(self.header_now()),

@@ -24,6 +24,7 @@ impl Lock for Edge {
         let lease = session.lease(request.lease).await?;
         let prefix = prefix_of(&request.name);
         let key = key_of(&prefix, lease);
+
         let owner = || Operation::RequestRange(by_creation(&prefix));
         let claim = if_created_at(
             &key,
@@ -32,6 +33,8 @@ impl Lock for Edge {
             vec![get(&key), owner()],
         );
         let claimed = session.txn(claim).await?;
+
+        // A repeated call with the same lease keeps its place in the queue.
         let revision = match claimed.succeeded {
             true => claimed.header.as_ref().map_or(0, |header| header.revision),
             false => ranged(&claimed, 0)
@@ -47,8 +50,11 @@ impl Lock for Edge {
                 key,
             }));
         }
+
         let withdraw = Withdraw::new(&session, &key);
         session.await_predecessors(&prefix, revision - 1).await?;
+
+        // The lease may have expired during the wait.
         let mine = session
             .range(pb::RangeRequest {
                 key: key.clone(),
@@ -58,6 +64,7 @@ impl Lock for Edge {
         if mine.kvs.is_empty() {
             return Err(Status::unknown("mutex: session is expired"));
         }
+
         withdraw.keep();
         Ok(Response::new(LockResponse {
             header: mine.header,

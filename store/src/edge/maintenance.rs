@@ -29,15 +29,18 @@ impl Maintenance for Edge {
         let status = self.member.status();
         let size = self.member.reader().size();
         let agreed = self.member.agreed();
+
         let mut errors = Vec::new();
         if status.leader.is_none() {
             errors.push(StoreError::NoLeader.to_string());
         }
         errors.extend(self.member.alarms().iter().map(alarms::text));
+
         // During a downgrade, the data is used as the older release would use it.
         let storage_version = agreed
             .downgrade
             .map_or_else(|| STORAGE_VERSION.to_owned(), |target| target.to_string());
+
         Ok(Response::new(pb::StatusResponse {
             header: Some(self.header_now()),
             version: ETCD_VERSION.to_owned(),
@@ -62,6 +65,7 @@ impl Maintenance for Edge {
         self.refuse_learner()?;
         let (sender, request) = split(request);
         self.may_alarm(&sender, request.action()).await?;
+
         let mut answer = if request.action() == AlarmAction::Get {
             self.member.read_barrier().await?;
             let alarms = self
@@ -82,6 +86,7 @@ impl Maintenance for Edge {
                 Alarm
             )
         };
+
         answer.header = Some(self.header_now());
         Ok(Response::new(answer))
     }
@@ -164,6 +169,7 @@ impl Maintenance for Edge {
             },
             Err(_) => return Err(Status::unknown("etcdserver: unknown method")),
         };
+
         let version = version.map_err(|refusal| match refusal {
             DowngradeRefusal::Rule(error) => Status::from(error),
             DowngradeRefusal::Store(error) => error.into(),

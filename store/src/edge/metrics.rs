@@ -36,7 +36,8 @@ impl Edge {
     /// Sets the gauges to the current values.
     fn refresh(&self, metrics: &Metrics) {
         let whole = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-        let (status, reader) = (self.member.status(), self.member.reader());
+        let status = self.member.status();
+        let reader = self.member.reader();
         let server = &metrics.server;
         server.has_leader.set(status.leader.is_some().into());
         server
@@ -49,11 +50,13 @@ impl Edge {
         server
             .pending
             .set(whole(self.member.proposals_pending() as u64));
+
         server
             .id
             .with_label_values(&[&status.id.to_string()])
             .set(1);
         server.version.with_label_values(&[ETCD_VERSION]).set(1);
+        // Drops the label of an earlier version.
         server.cluster_version.reset();
         if let Some(cluster) = self.member.cluster_version() {
             let minor = cluster
@@ -61,6 +64,7 @@ impl Edge {
                 .map_or(cluster.as_str(), |(minor, _)| minor);
             server.cluster_version.with_label_values(&[minor]).set(1);
         }
+
         let promoted = metrics
             .rpc
             .handled("/etcdserverpb.Cluster/MemberPromote", Code::Ok);
@@ -68,13 +72,15 @@ impl Edge {
             .learners_promoted
             .inc_by(promoted.saturating_sub(server.learners_promoted.get()));
 
-        let (state, size) = (&metrics.state, reader.size());
+        let state = &metrics.state;
+        let size = reader.size();
         state.size.set(whole(size.total));
         state.size_in_use.set(whole(size.in_use));
         state.keys.set(whole(reader.keys() as u64));
         state.revision.set(reader.revision().0);
         state.compact_revision.set(reader.compact_revision().0);
         state.auth_revision.set(whole(reader.auth().revision()));
+
         self.member.update_peer_metrics();
         refresh_process(metrics);
     }
@@ -82,7 +88,9 @@ impl Edge {
 
 fn refresh_process(metrics: &Metrics) {
     let whole = |number: u64| i64::try_from(number).unwrap_or(i64::MAX);
-    let (process, usage) = (&metrics.process, Usage::now());
+    let process = &metrics.process;
+    let usage = Usage::now();
+    // A counter cannot be set, so it gets the difference.
     process
         .cpu_seconds
         .inc_by((usage.cpu_seconds - process.cpu_seconds.get()).max(0.0));
@@ -92,6 +100,7 @@ fn refresh_process(metrics: &Metrics) {
         .virtual_max_bytes
         .set(usage.virtual_max_bytes as f64);
     process.start_time_s.set(usage.start_time_s);
+
     process.received_bytes.inc_by(
         usage
             .received_bytes
@@ -100,6 +109,7 @@ fn refresh_process(metrics: &Metrics) {
     process
         .sent_bytes
         .inc_by(usage.sent_bytes.saturating_sub(process.sent_bytes.get()));
+
     for used in [&process.open_fds, &process.fds_used] {
         used.set(whole(usage.open_fds));
     }

@@ -62,6 +62,7 @@ pub(super) async fn in_turn<T: Send + 'static>(
             ),
         });
     }
+
     // The turn outlasts a caller that gives up.
     offload(async move { Ok((read()?, turn)) }).await
 }
@@ -160,6 +161,7 @@ where
                 call: self.0.call(request),
             };
         }
+
         let mut service = self.0.clone();
         let call = async move {
             let (is_large, request) = peek(request).await;
@@ -189,6 +191,7 @@ async fn peek(request: http::Request<Body>) -> (bool, http::Request<Body>) {
         }
         _ => false,
     };
+
     let body = Body::new(StreamBody::new(
         stream::iter(first).chain(BodyStream::new(rest)),
     ));
@@ -215,6 +218,7 @@ impl<F: Future<Output = Answer>> Future for Call<F> {
         if response.extensions().get::<Heavy>().is_none() {
             return Poll::Ready(Ok(response));
         }
+
         self.set(Self::Boxed {
             call: offload(encode(response)).boxed(),
         });

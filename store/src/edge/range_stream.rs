@@ -36,6 +36,8 @@ pub(super) async fn start(
     if !request.serializable {
         edge.member.read_barrier().await?;
     }
+
+    // Counting first also fixes the revision of all chunks.
     let count = pb::RangeRequest {
         count_only: true,
         limit: 0,
@@ -50,6 +52,7 @@ pub(super) async fn start(
         };
         return Ok(Box::pin(tokio_stream::once(Ok(part(answer)))));
     }
+
     let revision = if request.revision > 0 {
         request.revision
     } else {
@@ -69,6 +72,7 @@ pub(super) async fn start(
         sender,
         request,
     };
+
     Ok(Box::pin(unfold(Some(range), |range| async move {
         let mut range = range?;
         match range.read().await {
@@ -83,12 +87,14 @@ pub(super) async fn start(
 /// target without an order means ascending, as in Range; etcd then sorts each chunk by itself, and
 /// loses keys.
 fn is_streamable(request: &pb::RangeRequest) -> Result<(), Status> {
-    let (order, target) = (request.sort_order(), request.sort_target());
+    let order = request.sort_order();
+    let target = request.sort_target();
     if order == SortOrder::Descend || target != SortTarget::Key {
         return Err(Status::unimplemented(
             "RangeStream does not support custom sort orders",
         ));
     }
+
     let bounds = [
         request.min_mod_revision,
         request.max_mod_revision,
@@ -140,14 +146,17 @@ impl Progress {
             .edge
             .read_for(&self.sender, &self.request, &page)
             .await?;
+
         self.adapt(&kvs);
         if let Some(left) = &mut self.keys_left {
             *left -= kvs.len();
         }
         let is_last = !more || self.keys_left == Some(0);
         if let Some(last) = kvs.last() {
+            // The next key in byte order.
             self.next = [&last.key[..], &[0]].concat().into();
         }
+
         let answer = match is_last {
             true => pb::RangeResponse {
                 header: Some(self.edge.header(self.current)),
@@ -189,7 +198,8 @@ impl Edge {
     ) -> Result<pb::RangeResponse, StoreError> {
         let may =
             |auth: &AuthState, caller: &Caller| auth.may_read(caller, &whole.key, &whole.range_end);
-        let (reader, page) = (self.member.reader().clone(), page.clone());
+        let reader = self.member.reader().clone();
+        let page = page.clone();
         let read = async {
             offload_if(
                 reader.is_heavy_range(&page),

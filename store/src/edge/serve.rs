@@ -3,7 +3,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "listens on sockets")]
 
-mod placed;
+mod accounted;
 
 use std::convert::Infallible;
 use std::io;
@@ -23,7 +23,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 use tower::{Service, ServiceExt};
 
-use self::placed::Placed;
+use self::accounted::Accounted;
 use super::Surface;
 pub use crate::io::network::Socket;
 use crate::io::network::Stream;
@@ -263,7 +263,7 @@ where
 {
     let account = place.account().clone();
     let stream = account.below_http(super::authority::UrlAuthority::new(stream));
-    let service = account.above_http(TowerToHyperService::new(Placed { service, place }));
+    let service = account.above_http(TowerToHyperService::new(Accounted { service, place }));
     Connection::new(&builder(options), stream, service)
 }
 

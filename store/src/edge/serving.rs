@@ -34,8 +34,10 @@ impl Edge {
     /// The current status and every change. Ends when the member stops.
     fn serving_statuses(self) -> impl Stream<Item = Result<HealthCheckResponse, Status>> {
         stream! {
-            let (mut leadership, mut quarantine) = (self.member.leadership(), self.member.quarantine());
-            let (mut last, mut stops) = (None, false);
+            let mut leadership = self.member.leadership();
+            let mut quarantine = self.member.quarantine();
+            let mut last = None;
+            let mut stops = false;
             loop {
                 leadership.mark_unchanged();
                 quarantine.mark_unchanged();

@@ -34,6 +34,7 @@ impl Edge {
             .checkpoint()
             .await
             .map_err(|error| failed(&error))?;
+
         let (sender, receiver) = mpsc::channel(SNAPSHOT_BLOBS_WAITING);
         let metrics = self.member.metrics().clone();
         tokio::task::spawn_blocking(move || {
@@ -62,14 +63,16 @@ fn failed(error: &dyn std::fmt::Display) -> Status {
 fn send(checkpoint: &CheckpointDir, sender: &Sender) -> Result<(), OpenError> {
     let start = Stopwatch::start();
     let export = Export::open(checkpoint.path())?;
-    let layout = export.measure(Listening(sender))?;
-    let (bytes, revision) = (layout.size(), export.revision());
+    let layout = export.measure(DiscardWhileConnected(sender))?;
+    let bytes = layout.size();
+    let revision = export.revision();
     tracing::info!(
         bytes,
         revision,
         storage_version = STORAGE_VERSION,
         "sending database snapshot to client"
     );
+
     let blobs = Blobs {
         sender,
         blob: BytesMut::with_capacity(SNAPSHOT_BLOB_BYTES),
@@ -78,6 +81,8 @@ fn send(checkpoint: &CheckpointDir, sender: &Sender) -> Result<(), OpenError> {
     };
     let mut blobs = export.write(blobs, layout)?;
     blobs.send_blob()?;
+
+    // The last message is the checksum, which the client appends to the file.
     let sum = blobs.sum.finalize().to_vec().into();
     send_message(sender, sum, 0)?;
     tracing::info!(bytes, revision, took = ?start.elapsed(), "successfully sent database snapshot to client");
@@ -97,9 +102,9 @@ fn send_message(sender: &Sender, blob: Bytes, remaining_bytes: u64) -> io::Resul
 }
 
 /// Discards all bytes until the client disconnects.
-struct Listening<'a>(&'a Sender);
+struct DiscardWhileConnected<'a>(&'a Sender);
 
-impl Write for Listening<'_> {
+impl Write for DiscardWhileConnected<'_> {
     fn write(&mut self, bytes: &[u8]) -> io::Result<usize> {
         match self.0.is_closed() {
             true => Err(io::ErrorKind::BrokenPipe.into()),

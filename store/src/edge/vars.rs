@@ -9,12 +9,14 @@ use super::Edge;
 use crate::io::process::{Usage, command_line};
 
 pub(super) async fn page(State(edge): State<Edge>) -> Response {
-    let (usage, status) = (Usage::now(), edge.member.status());
+    let usage = Usage::now();
+    let status = edge.member.status();
     let state = match status.leader {
         Some(leader) if leader == status.id => "StateLeader",
         Some(_) => "StateFollower",
         None => "StateCandidate",
     };
+
     let vars = json!({
         "cmdline": command_line(),
         "file_descriptor_limit": usage.max_fds,

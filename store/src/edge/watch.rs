@@ -84,6 +84,7 @@ impl Edge {
         let request = Request::from_http(
             request.map(|body| Streaming::new_request(decoder, body, encoding, Some(size_max))),
         );
+
         self.refuse_limited()?;
         let options = WatchStreamOptions {
             progress_interval: self.config.progress_interval,
@@ -94,6 +95,7 @@ impl Edge {
             wants_leader(request.metadata().as_ref()),
         )
         .boxed();
+
         let (sender, requests) = split(request);
         let session = Session {
             edge: self.clone(),
@@ -103,6 +105,7 @@ impl Edge {
             half_closed: false,
             ended: OnWake::new(ended),
         };
+
         let mut response = http::Response::new(Body::new(Frames {
             chunks: Some(Box::pin(session.responses())),
         }));
@@ -154,6 +157,7 @@ impl<S: Stream<Item = Result<Bytes, Status>>> http_body::Body for Frames<S> {
             Some(Err(status)) => status,
             None => Status::ok(""),
         };
+
         self.chunks = None;
         let mut trailers = HeaderMap::new();
         Poll::Ready(Some(
@@ -177,11 +181,14 @@ impl Edge {
         sender: &Sender,
         create: &pb::WatchCreateRequest,
     ) -> Result<(), String> {
+        // The same substitution as in `WatchStream::create`, so that the checked range is the
+        // watched one.
         let key: &[u8] = if create.key.is_empty() {
             &[0]
         } else {
             &create.key
         };
+
         let may = match self.caller(sender).await {
             Ok(caller) => self
                 .member
@@ -241,16 +248,19 @@ impl Session {
         let alike = first.shared_bytes();
         let room = (alike * (1 + self.watch.waiting())).min(limits::WATCH_CHUNK_BYTES + alike);
         let mut chunk = BytesMut::with_capacity(room);
+
         let mut ready = Some(first);
         while let Some(answer) = ready {
             answer.put_frame(&mut header, &mut chunk);
             let has_room = chunk.len() < limits::WATCH_CHUNK_BYTES;
             ready = if has_room {
+                // A heavy response stays queued, and starts the next chunk.
                 self.watch.ready_within(budget).unwrap_or(None)
             } else {
                 None
             };
         }
+
         self.watch.sent();
         chunk.freeze()
     }
@@ -313,6 +323,7 @@ async fn leaderless(mut leadership: tokio::sync::watch::Receiver<Leadership>) {
                 Err(_) => return,
             },
         };
+
         if changed.is_err() {
             // The member has stopped, which `ended` reports.
             std::future::pending::<()>().await;

@@ -38,7 +38,6 @@ impl Batch {
     }
 
     /// About as much as a database needs for it.
-    #[must_use]
     pub fn size_in_bytes(&self) -> usize {
         const FRAMING: usize = 12;
         self.bytes.len() + FRAMING * (self.writes.len() + 1)

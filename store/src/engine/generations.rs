@@ -33,7 +33,6 @@ pub fn current_generation(dir: &Path) -> io::Result<Option<u64>> {
 }
 
 /// The directory of generation `number`.
-#[must_use]
 pub fn generation_path(dir: &Path, number: u64) -> PathBuf {
     dir.join(format!("{GENERATION}{number}"))
 }
@@ -52,11 +51,14 @@ pub fn switch_generation(dir: &Path, number: u64) -> io::Result<()> {
 /// When an I/O error occurs.
 pub fn adopt(dir: &Path, checkpoint_dir: &Path) -> io::Result<()> {
     disk().create_dir(dir)?;
+    // The file `current` may be what is damaged.
     let number = current_generation(dir).ok().flatten().unwrap_or(0) + 1;
     let path = generation_path(dir, number);
+
     disk().remove_tree(&path)?;
     disk().rename(checkpoint_dir, &path)?;
     switch_generation(dir, number)?;
+
     match disk().remove(&dir.join(DAMAGED)) {
         Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
         _ => Ok(()),
@@ -84,7 +86,6 @@ pub fn mark_damaged(dir: &Path, reason: &str) -> io::Result<()> {
 }
 
 /// The reason why the database must not be used again, if it is marked as damaged.
-#[must_use]
 pub fn damage(dir: &Path) -> Option<String> {
     disk().read_text(&dir.join(DAMAGED)).ok()
 }

@@ -59,6 +59,7 @@ impl Database for Memory {
         state
             .failure
             .map_or(Ok(()), |kind| Err(io::Error::from(kind)))?;
+
         for (family, key, value) in batch.writes() {
             let table = &mut state.tables[family as usize];
             match value {
@@ -68,6 +69,7 @@ impl Database for Memory {
                 None => table.remove(key),
             };
         }
+
         state.unflushed_bytes += batch.size_in_bytes();
         if state.unflushed_bytes > self.write_buffer_bytes {
             drop(state);
@@ -158,6 +160,7 @@ fn encode(tables: &Tables) -> Vec<u8> {
             }
         }
     }
+    // Inverted, so that a file of zeros does not pass.
     bytes.put_u32(!crc32c::crc32c(&bytes));
     bytes
 }
@@ -170,6 +173,7 @@ fn decode(mut bytes: Bytes) -> io::Result<Tables> {
             "checksum mismatch",
         ));
     }
+
     let mut tables = Tables::default();
     while bytes.has_remaining() {
         let family = usize::from(bytes.get_u8());

@@ -56,6 +56,7 @@ impl Rocks {
             };
             ColumnFamilyDescriptor::new(family.name(), family_options(&cache, buffer))
         });
+
         let db =
             DB::open_cf_descriptors(&database_options(options), path, families).map_err(failure)?;
         Ok(Self {
@@ -90,6 +91,7 @@ impl Database for Rocks {
                 None => native.delete_cf(self.family(family), key),
             }
         }
+
         let mut options = WriteOptions::default();
         options.disable_wal(true);
         self.unchecked_bytes
@@ -101,6 +103,7 @@ impl Database for Rocks {
         if self.unchecked_bytes.load(Ordering::Relaxed) < STALL_CHECK_BYTES {
             return false;
         }
+
         let property = |name: &str| {
             self.db
                 .property_int_value_cf(self.family(Family::Records), name)
@@ -110,6 +113,8 @@ impl Database for Rocks {
         let is_last_memtable =
             property("rocksdb.num-immutable-mem-table") >= Some(u64::from(MEMTABLES - 1));
         let may_stall = is_last_memtable || property("rocksdb.actual-delayed-write-rate") > Some(0);
+
+        // After a yes, every call asks again until RocksDB has caught up.
         if !may_stall {
             self.unchecked_bytes.store(0, Ordering::Relaxed);
         }
@@ -141,6 +146,7 @@ impl Database for Rocks {
                 .get(Family::Records, &stamp.to_bytes())?
                 .map(|record| vec![record]));
         }
+
         let keys: Vec<_> = stamps.iter().map(|stamp| stamp.to_bytes()).collect();
         let found = self
             .db
@@ -162,6 +168,7 @@ impl Database for Rocks {
         visit: &mut dyn FnMut(&[u8], &[u8]) -> Step,
     ) -> io::Result<()> {
         let mut options = ReadOptions::default();
+        // A scan would evict the blocks that point reads need.
         options.fill_cache(false);
         let mut pairs = self.db.raw_iterator_cf_opt(self.family(family), options);
         pairs.seek(from);
@@ -190,16 +197,15 @@ impl Database for Rocks {
         ) else {
             return;
         };
+
         let mut options = CompactOptions::default();
         options.set_exclusive_manual_compaction(false);
         // In slices, so that it can stop early.
         let slice = (last - first) / COMPACT_SLICES + 1;
         let mut from = first;
         while from <= last && !stop() {
-            let (start, end) = (
-                Stamp::first(from).to_bytes(),
-                Stamp::first(from + slice).to_bytes(),
-            );
+            let start = Stamp::first(from).to_bytes();
+            let end = Stamp::first(from + slice).to_bytes();
             self.db
                 .compact_range_cf_opt(family, Some(start), Some(end), &options);
             from += slice;
@@ -224,13 +230,16 @@ fn database_options(options: EngineOptions) -> Options {
     database.create_missing_column_families(true);
     database.set_atomic_flush(true);
     database.set_db_write_buffer_size(2 * options.write_buffer_bytes);
+
     database.set_max_background_jobs(2);
     database.set_max_open_files(256);
     database.set_bytes_per_sync(1 << 20);
+
     // There is only one writer, so concurrent memtable writes are pure overhead.
     database.set_allow_concurrent_memtable_write(false);
     database.set_enable_write_thread_adaptive_yield(false);
     database.set_max_manifest_file_size(4 << 20);
+
     database.set_log_level(LogLevel::Warn);
     database.set_keep_log_file_num(2);
     database.set_max_log_file_size(1 << 20);
@@ -244,13 +253,16 @@ fn family_options(cache: &Cache, write_buffer_bytes: usize) -> Options {
     blocks.set_block_cache(cache);
     blocks.set_block_size(8 << 10);
     blocks.set_cache_index_and_filter_blocks(true);
+
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
     family.set_write_buffer_size(write_buffer_bytes);
     family.set_max_write_buffer_number(MEMTABLES.into());
     family.set_arena_block_size((write_buffer_bytes / 16).clamp(64 << 10, 1 << 20));
+
     // Young data is soon rewritten or removed, so compressing it is wasted effort.
-    let (plain, lz4) = (DBCompressionType::None, DBCompressionType::Lz4);
+    let plain = DBCompressionType::None;
+    let lz4 = DBCompressionType::Lz4;
     family.set_compression_per_level(&[plain, plain, lz4, lz4, lz4, lz4, lz4]);
     // Compact files with many deletions early, so that space is reclaimed.
     family.add_compact_on_deletion_collector_factory(1024, 512, 0.5);

@@ -75,7 +75,6 @@ const ALL: [AuthError; 20] = [
 
 impl AuthError {
     /// The gRPC code that etcd sends with this text.
-    #[must_use]
     pub fn code(self) -> Code {
         match self {
             Self::UserEmpty
@@ -100,7 +99,6 @@ impl AuthError {
     }
 
     /// The status as printed by grpc-go, which watch clients compare with `cancel_reason`.
-    #[must_use]
     pub fn as_cancel_reason(self) -> String {
         let code = match self.code() {
             Code::InvalidArgument => "InvalidArgument",
@@ -113,11 +111,11 @@ impl AuthError {
     }
 
     pub(crate) fn number(self) -> u8 {
-        let place = ALL
+        let index = ALL
             .iter()
             .position(|error| *error == self)
             .expect("every error is listed");
-        u8::try_from(place).expect("fewer than 128 errors")
+        u8::try_from(index).expect("fewer than 128 errors")
     }
 
     pub(crate) fn from_number(number: u8) -> Option<Self> {

@@ -59,7 +59,6 @@ pub struct CheckpointDir {
 }
 
 impl CheckpointDir {
-    #[must_use]
     pub fn path(&self) -> &Path {
         &self.path
     }

@@ -14,7 +14,6 @@ pub trait Clock: Send + Sync + 'static {
 }
 
 /// Seconds since 1970, or 0 if the machine's clock is set to an earlier time.
-#[must_use]
 pub fn unix_seconds() -> u64 {
     #[cfg(test)]
     if crate::simulation::is_running() {
@@ -50,12 +49,10 @@ impl Clock for SystemClock {
 pub struct Stopwatch(Instant);
 
 impl Stopwatch {
-    #[must_use]
     pub fn start() -> Self {
         Self(Instant::now())
     }
 
-    #[must_use]
     pub fn elapsed(&self) -> Duration {
         self.0.elapsed()
     }
@@ -76,7 +73,6 @@ pub struct Breaks {
 
 impl Breaks {
     /// Each pause lasts `factor` times as long as the work before it.
-    #[must_use]
     pub fn new(factor: u32) -> Self {
         Self {
             factor,

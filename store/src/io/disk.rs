@@ -17,7 +17,6 @@ use kontiki_data_dir::durable;
 pub mod simulated;
 
 /// The disk of this machine.
-#[must_use]
 pub fn disk() -> Arc<dyn Disk> {
     #[cfg(test)]
     if crate::simulation::is_running() {

@@ -12,7 +12,6 @@ use std::os::unix::fs::MetadataExt;
 use std::path::{Path, PathBuf};
 
 /// Whether `error` means that the disk or quota is full.
-#[must_use]
 pub fn is_full(error: &io::Error) -> bool {
     matches!(
         error.kind(),
@@ -32,7 +31,6 @@ pub fn exit_if_full(error: &io::Error, dir: &Path, what: &str) {
 }
 
 /// `no space left on /dev/vda1, mounted at /var: /var/lib/kontiki`.
-#[must_use]
 pub fn describe(dir: &Path) -> String {
     let mounts = fs::read_to_string("/proc/self/mountinfo").unwrap_or_default();
     let device = fs::metadata(dir).map(|found| found.dev()).ok();
@@ -58,14 +56,17 @@ fn disk(mounts: &str, device: u64, dir: &Path) -> Option<(String, PathBuf)> {
         rustix::fs::minor(device)
     );
     let dir = fs::canonicalize(dir).unwrap_or_else(|_| dir.to_owned());
+
     let mount = |line: &str| {
-        let (place, system) = line.split_once(" - ")?;
-        let mut place = place.split(' ').skip(2);
-        let same_device = place.next()? == device;
-        let mounted = PathBuf::from(place.nth(1)?.replace("\\040", " "));
+        // `id parent major:minor root mount-point … - type source …`
+        let (mount, system) = line.split_once(" - ")?;
+        let mut fields = mount.split(' ').skip(2);
+        let same_device = fields.next()? == device;
+        let mounted = PathBuf::from(fields.nth(1)?.replace("\\040", " "));
         let source = system.split(' ').nth(1)?.to_owned();
         (same_device && dir.starts_with(&mounted)).then_some((source, mounted))
     };
+
     mounts
         .lines()
         .filter_map(mount)

@@ -48,7 +48,6 @@ pub trait Listener: Send + Sync + 'static {
 pub struct Tcp;
 
 impl Tcp {
-    #[must_use]
     pub fn shared() -> Arc<dyn Network> {
         Arc::new(Self)
     }
@@ -65,6 +64,7 @@ impl Network for Tcp {
         if let Some(path) = url.strip_prefix("unix://") {
             return Ok(Box::new(UnixStream::connect(path).await?));
         }
+
         let stream = TcpStream::connect(host_port(url)).await?;
         stream.set_nodelay(true)?;
         Ok(Box::new(stream))
@@ -172,6 +172,7 @@ impl Socket {
     /// The path is in use or cannot be created.
     pub fn unix(path: &Path) -> io::Result<Self> {
         use std::os::unix::fs::FileTypeExt;
+
         let is_socket =
             std::fs::symlink_metadata(path).is_ok_and(|file| file.file_type().is_socket());
         if is_socket {
@@ -180,6 +181,7 @@ impl Socket {
                 Err(_) => std::fs::remove_file(path)?,
             }
         }
+
         UnixListener::bind(path).map(Self::Unix)
     }
 }

@@ -38,6 +38,7 @@ where
         blocking(|| ()).await;
         return future.await;
     }
+
     // In a task of its own: the caller may not be polled for long, as with a slow client, and would
     // keep its permit.
     let task = tokio::spawn(poll_elsewhere(future.map(erase).boxed()));
@@ -59,6 +60,7 @@ async fn poll_elsewhere(mut future: BoxFuture<'static, Erased>) -> Erased {
                 Poll::Pending => Err(future),
             }
         });
+
         match polled.await {
             Ok(output) => return output,
             Err(pending) => future = pending,

@@ -23,7 +23,6 @@ pub struct Usage {
 }
 
 /// The program and its arguments.
-#[must_use]
 pub fn command_line() -> Vec<String> {
     std::env::args_os()
         .map(|word| word.to_string_lossy().into_owned())
@@ -35,14 +34,14 @@ pub fn command_line() -> Vec<String> {
 const TICKS_PER_SECOND: f64 = 100.0;
 
 impl Usage {
-    #[must_use]
     pub fn now() -> Self {
         let cpu = clock_gettime(ClockId::ProcessCPUTime);
         let status = fs::read_to_string("/proc/self/status").unwrap_or_default();
-        // One of them is the directory handle of this read.
         let network = fs::read_to_string("/proc/self/net/netstat").unwrap_or_default();
+        // One of them is the directory handle of this read.
         let open_fds =
             fs::read_dir("/proc/self/fd").map_or(0, |fds| fds.count().saturating_sub(1) as u64);
+
         Self {
             cpu_seconds: cpu.tv_sec as f64 + cpu.tv_nsec as f64 / 1e9,
             resident_bytes: status_bytes(&status, "VmRSS:"),
@@ -70,16 +69,19 @@ fn ip_extended(netstat: &str, name: &str) -> Option<u64> {
     let mut lines = netstat
         .lines()
         .filter_map(|line| line.strip_prefix("IpExt:"));
-    let (names, numbers) = (lines.next()?, lines.next()?);
-    let place = names.split_whitespace().position(|known| known == name)?;
-    numbers.split_whitespace().nth(place)?.parse().ok()
+    let names = lines.next()?;
+    let numbers = lines.next()?;
+    let column = names.split_whitespace().position(|known| known == name)?;
+    numbers.split_whitespace().nth(column)?.parse().ok()
 }
 
 fn start_time() -> Option<f64> {
     let stat = fs::read_to_string("/proc/self/stat").ok()?;
     // The program name is in parentheses and can contain anything.
     let (_, fields) = stat.rsplit_once(')')?;
+    // `starttime` is field 22, and the first one after the name is field 3.
     let ticks: f64 = fields.split_whitespace().nth(19)?.parse().ok()?;
+
     let system = fs::read_to_string("/proc/stat").ok()?;
     let boot: f64 = system
         .lines()

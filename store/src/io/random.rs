@@ -6,6 +6,7 @@ pub trait Random: Send + Sync + 'static {
 
     /// Uniform in `0.0..1.0`.
     fn fraction(&self) -> f64 {
+        // An f64 has 53 bits of precision.
         (self.next_u64() >> 11) as f64 / (1_u64 << 53) as f64
     }
 }
@@ -29,7 +30,6 @@ impl Random for SystemRandom {
 pub struct SeededRandom(std::sync::atomic::AtomicU64);
 
 impl SeededRandom {
-    #[must_use]
     pub fn new(seed: u64) -> Self {
         Self(std::sync::atomic::AtomicU64::new(seed))
     }

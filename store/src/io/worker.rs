@@ -69,6 +69,7 @@ impl Signal {
                 }
             }
         }
+
         flags.is_woken = false;
         Some(if flags.is_stopped { Cause::Stop } else { cause })
     }
@@ -90,6 +91,7 @@ impl Worker {
                 name, signal, step,
             ))));
         }
+
         let followed = signal.clone();
         let run = move || {
             let mut next = Next::Step;
@@ -100,6 +102,7 @@ impl Worker {
         let thread = std::thread::Builder::new()
             .name(name.to_owned())
             .spawn(super::essential::thread(name, run))?;
+
         Ok(Self(Some(Box::new(move || {
             signal.flags.lock().is_stopped = true;
             signal.changed.notify_one();

@@ -69,13 +69,13 @@ impl Lessor {
         if lease.expiring || lease.deadline <= now {
             return Some(Renewal::Expiring);
         }
+
         self.remove(id);
         self.insert(id, lease.ttl_s, now + ttl(lease.ttl_s));
         Some(Renewal::Renewed { ttl_s: lease.ttl_s })
     }
 
     /// Remaining and granted TTL, in whole seconds.
-    #[must_use]
     pub fn remaining(&self, id: LeaseId, now: Duration) -> Option<(i64, i64)> {
         let lease = self.leases.get(&id)?;
         if lease.expiring {
@@ -96,6 +96,7 @@ impl Lessor {
             .take(limits::LEASE_EXPIRE_BATCH)
             .map(|(_, id)| *id)
             .collect();
+
         for id in &due {
             let ttl_s = self.remove(*id).expect("every queued deadline has a lease");
             self.insert(*id, ttl_s, now + limits::LEASE_REVOKE_RETRY);
@@ -105,7 +106,6 @@ impl Lessor {
     }
 
     /// When [`Lessor::expired`] returns something next.
-    #[must_use]
     pub fn next_deadline(&self) -> Option<Duration> {
         self.deadlines.first().map(|(deadline, _)| *deadline)
     }

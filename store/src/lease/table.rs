@@ -22,7 +22,6 @@ pub struct LeaseTable {
 }
 
 impl LeaseTable {
-    #[must_use]
     pub fn contains(&self, id: LeaseId) -> bool {
         self.leases.contains_key(&id)
     }
@@ -56,19 +55,18 @@ impl LeaseTable {
     }
 
     pub fn detach(&mut self, id: LeaseId, key: &[u8]) {
+        // During a load, an old version may name a lease that no longer exists.
         if let Some(lease) = self.leases.get_mut(&id) {
             lease.keys.remove(key);
         }
     }
 
     /// Every lease with its TTL in seconds, ordered by id.
-    #[must_use]
     pub fn list(&self) -> Vec<(LeaseId, i64)> {
         self.list_after(None).collect()
     }
 
     /// TTL in seconds, and the attached keys in order.
-    #[must_use]
     pub fn keys(&self, id: LeaseId) -> Option<(i64, Vec<Bytes>)> {
         let lease = self.leases.get(&id)?;
         Some((lease.ttl_s, lease.keys.iter().cloned().collect()))
@@ -139,7 +137,6 @@ impl Default for ChangeLog {
 }
 
 impl ChangeLog {
-    #[must_use]
     pub fn version(&self) -> u64 {
         self.version
     }
@@ -159,7 +156,6 @@ impl ChangeLog {
     }
 
     /// The changes after `version`; `None` if some have been dropped.
-    #[must_use]
     pub fn since(&self, version: u64) -> Option<Vec<LeaseChange>> {
         let missed = usize::try_from(self.version.checked_sub(version)?).ok()?;
         let known = self.changes.len();

@@ -25,7 +25,6 @@ pub enum Cause {
 }
 
 impl Cause {
-    #[must_use]
     pub fn number(self) -> u8 {
         match self {
             Self::Asked => 0,
@@ -33,7 +32,6 @@ impl Cause {
         }
     }
 
-    #[must_use]
     pub fn from_number(number: u8) -> Option<Self> {
         match number {
             0 => Some(Self::Asked),
@@ -51,7 +49,6 @@ pub struct Alarm {
 }
 
 impl Alarm {
-    #[must_use]
     pub fn new(kind: AlarmType, member: MemberId) -> Self {
         Self {
             kind: kind as i32,
@@ -59,7 +56,6 @@ impl Alarm {
         }
     }
 
-    #[must_use]
     pub fn to_message(self) -> pb::AlarmMember {
         pb::AlarmMember {
             member_id: self.member.0,
@@ -70,7 +66,6 @@ impl Alarm {
 
 /// etcd's text for an alarm in `Status.errors`: Go's rendering of the message, including the
 /// trailing space.
-#[must_use]
 pub fn text(alarm: &pb::AlarmMember) -> String {
     let member = if alarm.member_id == 0 {
         String::new()
@@ -96,13 +91,11 @@ impl Alarms {
         self.raised.remove(&alarm).is_some()
     }
 
-    #[must_use]
     pub fn cause(&self, alarm: Alarm) -> Option<Cause> {
         self.raised.get(&alarm).copied()
     }
 
     /// The alarms of a type (`NONE`: all) and a member (0: all), in a fixed order.
-    #[must_use]
     pub fn matching(&self, kind: i32, member: MemberId) -> Vec<Alarm> {
         let wanted = |alarm: &&Alarm| {
             (kind == AlarmType::None as i32 || alarm.kind == kind)
@@ -112,7 +105,6 @@ impl Alarms {
     }
 
     /// Whether `member` must reject requests until it is rebuilt.
-    #[must_use]
     pub fn quarantines(&self, member: MemberId) -> bool {
         member.0 != 0 && self.cause(Alarm::new(AlarmType::Corrupt, member)) == Some(Cause::Differs)
     }
@@ -142,7 +134,6 @@ impl AlarmFlags {
     }
 
     /// The error with which `command` must fail, if any. Depends only on the replicated alarms.
-    #[must_use]
     pub fn refusal(&self, command: &Command) -> Option<StoreError> {
         let bits = self.0.load(Ordering::Acquire);
         if bits == 0 {

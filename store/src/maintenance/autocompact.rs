@@ -45,7 +45,6 @@ enum Mode {
 
 impl Schedule {
     /// `None` if automatic compaction is off. `revision` is the current one.
-    #[must_use]
     pub fn new(setting: AutoCompaction, now: Duration, revision: i64) -> Option<Self> {
         let mode = match setting {
             AutoCompaction::Off => return None,
@@ -72,7 +71,6 @@ impl Schedule {
     }
 
     /// The interval at which to call [`Schedule::tick`].
-    #[must_use]
     pub fn interval(&self) -> Duration {
         match &self.mode {
             Mode::Periodic {
@@ -103,6 +101,7 @@ impl Schedule {
                 if samples.len() > *samples_max {
                     samples.pop_front();
                 }
+
                 let target = oldest.filter(|oldest| *oldest != last)?;
                 if !leads || now.saturating_sub(*last_at) < *due_after {
                     return None;

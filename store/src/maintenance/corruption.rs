@@ -19,12 +19,12 @@ pub enum Verdict {
 
 /// Compares the hashes available in a cluster of `size` members, all taken at the same revision and
 /// compaction floor.
-#[must_use]
 pub fn compare(size: usize, digests: &[(MemberId, u32)]) -> Verdict {
     let mut votes: BTreeMap<u32, usize> = BTreeMap::new();
     for (_, digest) in digests {
         *votes.entry(*digest).or_default() += 1;
     }
+
     if votes.len() <= 1 {
         return Verdict::Consistent;
     }
@@ -60,7 +60,6 @@ pub struct LastCheck {
 
 impl CheckSchedule {
     /// Whether a check is due, given the current compaction floor.
-    #[must_use]
     pub fn is_due(&self, now: Duration, floor: i64, last: LastCheck) -> bool {
         let idle = now.saturating_sub(last.ended);
         let default =

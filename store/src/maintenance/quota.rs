@@ -22,7 +22,6 @@ pub struct Quota(Option<u64>);
 
 impl Quota {
     /// Parses etcd's setting: 0 is the default, negative disables the quota.
-    #[must_use]
     pub fn of(setting: i64) -> Self {
         Self(match setting {
             0 => Some(limits::QUOTA_BYTES),
@@ -31,20 +30,17 @@ impl Quota {
     }
 
     /// Whether adding `cost` to a store of `size` exceeds the quota.
-    #[must_use]
     pub fn is_exceeded(self, size: u64, cost: u64) -> bool {
         self.0
             .is_some_and(|quota| size.saturating_add(cost) >= quota)
     }
 
-    #[must_use]
     pub fn bytes(self) -> Option<u64> {
         self.0
     }
 }
 
 /// The most that a command can add to the store.
-#[must_use]
 pub fn cost(command: &Command) -> u64 {
     match command {
         Command::Put(request) => put(request),

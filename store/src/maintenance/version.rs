@@ -16,7 +16,6 @@ pub struct Version {
 
 impl Version {
     /// Parses `3.6` or `3.6.14`.
-    #[must_use]
     pub fn parse(text: &str) -> Option<Self> {
         let core = text.split(['-', '+']).next()?;
         let numbers: Vec<u32> = core
@@ -93,7 +92,6 @@ pub fn validate(
 
 /// The new cluster version: the target of a downgrade, or the lowest version of all members. If a
 /// member's version is unknown, the cluster version stays as it is.
-#[must_use]
 pub fn decide(
     members: &[Option<Version>],
     target: Option<Version>,

@@ -38,6 +38,7 @@ impl Quarantine {
                 () = self.replica.stop.cancelled() => return,
                 changed = version.changed() => if changed.is_err() { return },
             }
+
             let now = self.replica.reader.agreed();
             self.is_raised
                 .send_replace(now.alarms.quarantines(self.replica.config.id));
@@ -87,17 +88,19 @@ fn report(known: &Agreed, now: &Agreed) {
             .alarms
             .matching(pb::AlarmType::None as i32, MemberId(0))
     };
-    let (before, after) = (all(known), all(now));
+    let before = all(known);
+    let after = all(now);
     let name = |alarm: &Alarm| alarm.to_message().alarm().as_str_name();
+
     for alarm in after.iter().filter(|alarm| !before.contains(alarm)) {
         tracing::warn!(alarm = name(alarm), member = %alarm.member, "alarm raised");
     }
     for alarm in before.iter().filter(|alarm| !after.contains(alarm)) {
         tracing::info!(alarm = name(alarm), member = %alarm.member, "alarm disarmed");
     }
-    if let Some(to) = now
-        .cluster_version
-        .filter(|_| known.cluster_version != now.cluster_version)
+
+    if known.cluster_version != now.cluster_version
+        && let Some(to) = now.cluster_version
     {
         let from = known
             .cluster_version

@@ -52,6 +52,7 @@ impl ClusterVersions {
             if !self.replica.pause(length).await {
                 return;
             }
+
             if self.replica.leader().is_some_and(|leader| leader.is_self) {
                 self.update_version().await;
             }
@@ -72,7 +73,9 @@ impl ClusterVersions {
         }
 
         let decided = version::decide(&members, agreed.downgrade, agreed.cluster_version);
-        if let Some(decided) = decided.filter(|_| decided != agreed.cluster_version) {
+        if decided != agreed.cluster_version
+            && let Some(decided) = decided
+        {
             self.propose_version(Command::SetClusterVersion(ClusterVersion {
                 version: decided.to_string(),
             }))
@@ -91,6 +94,7 @@ impl ClusterVersions {
             if member == self.replica.config.id {
                 return Version::parse(ETCD_VERSION);
             }
+
             let client = self.replica.client(member, Lane::Control)?;
             let answer = client
                 .call(
@@ -114,6 +118,7 @@ impl ClusterVersions {
             .decided_version()
             .await
             .ok_or(DowngradeRefusal::Rule(DowngradeError::VersionUnknown))?;
+
         let target = version::validate(
             target,
             Some(now),
@@ -124,10 +129,8 @@ impl ClusterVersions {
 
     /// The cluster version. Right after the first start, waits until it is decided.
     async fn decided_version(&self) -> Option<Version> {
-        let (mut changes, deadline) = (
-            self.replica.reader.agreed_version(),
-            self.replica.deadline(),
-        );
+        let mut changes = self.replica.reader.agreed_version();
+        let deadline = self.replica.deadline();
         loop {
             changes.mark_unchanged();
             if let Some(version) = self.replica.reader.agreed().cluster_version {
@@ -154,6 +157,7 @@ impl ClusterVersions {
         if agreed.downgrade.is_none() {
             return Err(DowngradeRefusal::Rule(DowngradeError::NoneInFlight));
         }
+
         self.proposer
             .propose(&Command::SetDowngrade(pb::DowngradeInfo::default()))
             .await?;

@@ -130,7 +130,6 @@ impl MemberConfig {
     }
 
     /// The configuration of a member of a new cluster, with defaults for everything else.
-    #[must_use]
     pub fn new(
         id: MemberId,
         cluster_id: ClusterId,

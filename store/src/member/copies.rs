@@ -18,7 +18,7 @@ use crate::io::time::Instant;
 use crate::transport::Lane;
 
 /// The first may have been under way when an earlier incarnation died.
-const ANSWERS_OF_THE_LIVING: u64 = 2;
+const LIVE_HOLDER_ANSWERS: u64 = 2;
 
 pub(super) struct Copies {
     replica: Arc<Replica>,
@@ -61,7 +61,7 @@ impl Copies {
             return;
         };
 
-        if holder.answers >= first.answers + ANSWERS_OF_THE_LIVING {
+        if holder.answers >= first.answers + LIVE_HOLDER_ANSWERS {
             exit(&format!(
                 "this member is already running on another machine: member {from} reaches another process with the id \
                  {}. Was this machine or its disk copied? Stop one of the two, or empty the copy's data directory and \

@@ -116,7 +116,8 @@ impl CorruptionCheck {
             "compared hashes"
         );
 
-        let (HashPoint { revision, floor }, verdict) = (point, compare(members.len(), &digests));
+        let HashPoint { revision, floor } = point;
+        let verdict = compare(members.len(), &digests);
         if verdict != Verdict::Consistent {
             let digests: Vec<String> = digests
                 .iter()
@@ -135,6 +136,7 @@ impl CorruptionCheck {
             Verdict::Consistent if digests.len() == members.len() => {
                 self.clear_unattributed_alarm().await
             }
+            // A member that has not answered may be the one that differed.
             Verdict::Consistent => {}
             Verdict::Differ(members) => {
                 for member in members {
@@ -161,6 +163,7 @@ impl CorruptionCheck {
             if member == self.replica.config.id {
                 return Some((member, self.digest(point).await.ok()?));
             }
+
             let client = self.replica.client(member, Lane::Control)?;
             let answer = client
                 .call(Kind::HashKv, encode(point), DIGEST_TIMEOUT)
@@ -173,6 +176,7 @@ impl CorruptionCheck {
                 }
             }
         };
+
         futures::future::join_all(members.iter().copied().map(fetch))
             .await
             .into_iter()
@@ -187,16 +191,16 @@ impl CorruptionCheck {
         }
 
         let mut progress = self.replica.progress.clone();
-
         let reader = self.replica.reader.clone();
-        let there = |reader: &crate::state::Reader| {
+        let has_reached = |reader: &crate::state::Reader| {
             reader.revision().0 >= point.revision && reader.compact_revision().0 >= point.floor
         };
-        let reached = progress.wait_for(|_| there(&reader));
+        let reached = progress.wait_for(|_| has_reached(&reader));
         timeout(DIGEST_TIMEOUT, reached)
             .await
             .map_err(|_| "the member lags behind".to_owned())?
             .map_err(|_| "stopping".to_owned())?;
+
         let reader = self.replica.reader.clone();
         let digest = blocking(move || {
             let mut breaks = Breaks::new(DIGEST_REST_FACTOR);
@@ -223,6 +227,7 @@ impl CorruptionCheck {
     ) -> Result<pb::HashKvResponse, StoreError> {
         let reader = self.replica.reader.clone();
         let hashed = blocking(move || reader.hash_kv(revision)).await;
+
         let mut kept = self.compaction_hashes.lock();
         let mut answer = match (hashed, kept.get(&revision)) {
             (Err(StoreError::Compacted), Some(kept)) => {

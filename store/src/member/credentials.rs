@@ -22,10 +22,8 @@ pub fn load(options: &JwtOptions) -> Result<Jwt, AuthOptionsError> {
         reason,
     };
     let read = |path: &Option<std::path::PathBuf>| path.as_deref().map(read).transpose();
-    let (private, public) = (
-        read(&options.priv_key).map_err(wrong)?,
-        read(&options.pub_key).map_err(wrong)?,
-    );
+    let private = read(&options.priv_key).map_err(wrong)?;
+    let public = read(&options.pub_key).map_err(wrong)?;
     Jwt::new(
         options.method,
         private.as_deref(),
@@ -42,7 +40,6 @@ fn read(path: &Path) -> Result<Vec<u8>, String> {
 }
 
 /// Generates the letters of a simple token, with 91 bits of entropy.
-#[must_use]
 pub fn token_letters(random: &dyn Random) -> String {
     const LETTERS: &[u8; 52] = b"abcdefghijklmnopqrstuvwxyzABCDEFGHIJKLMNOPQRSTUVWXYZ";
     let letter = |number: u64| char::from(LETTERS[usize::try_from(number % 52).expect("below 52")]);
@@ -59,7 +56,6 @@ pub struct PasswordWork {
 }
 
 impl PasswordWork {
-    #[must_use]
     pub fn new(cost: u32) -> Self {
         Self {
             running: Semaphore::new(limits::PASSWORDS_RUNNING),
@@ -76,6 +72,7 @@ impl PasswordWork {
         if password.len() > limits::PASSWORD_BYTES_MAX {
             return Err(AuthError::PasswordTooLong.into());
         }
+
         let cost = self.cost;
         let hashed = self
             .run(move || bcrypt::hash_with_result(password, cost))
@@ -101,7 +98,7 @@ impl PasswordWork {
         &self,
         work: impl FnOnce() -> T + Send + 'static,
     ) -> Result<T, StoreError> {
-        let _place = self
+        let _queued = self
             .waiting
             .try_acquire()
             .map_err(|_| StoreError::TooManyRequests)?;
@@ -110,6 +107,7 @@ impl PasswordWork {
             .acquire()
             .await
             .map_err(|_| StoreError::Stopped)?;
+
         tokio::task::spawn_blocking(work)
             .await
             .map_err(|_| StoreError::Stopped)

@@ -33,7 +33,8 @@ impl Defragmenter {
             return;
         }
 
-        let (storage, stop) = (self.replica.storage.clone(), self.replica.stop.clone());
+        let storage = self.replica.storage.clone();
+        let stop = self.replica.stop.clone();
         let is_running = self.is_running.clone();
         self.replica.tasks.spawn(async move {
             let reclaimed = blocking(move || storage.reclaim(&|| stop.is_cancelled()));

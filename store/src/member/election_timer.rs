@@ -78,8 +78,10 @@ impl ElectionTimer {
         } else {
             0
         };
-        (self.role, self.silence, self.retry_at, self.jitter) =
-            (role, Duration::ZERO, Duration::ZERO, jitter);
+        self.role = role;
+        self.silence = Duration::ZERO;
+        self.retry_at = Duration::ZERO;
+        self.jitter = jitter;
     }
 
     /// On a follower, the round trip to its leader; otherwise that to the farthest member.
@@ -108,7 +110,7 @@ impl ElectionTimer {
     ///
     /// That one refuses this member, and needs a whole timeout to catch up with its term. Without a
     /// pre-vote, this member would have raised the term again by then.
-    pub(super) fn stand_back(&mut self) {
+    pub(super) fn defer_campaign(&mut self) {
         let longest = self.factor() * self.timing.election_max + 3 * self.round_trip;
         self.retry_at = self.retry_at.max(self.silence + 2 * longest);
     }
@@ -135,6 +137,7 @@ impl ElectionTimer {
         // Timers are always a little late.
         let ran = elapsed.min(step + self.timing.heartbeat / 4);
         self.calm += ran;
+        // The rest is time in which this process did not run: a hiccup of its own.
         self.widen(elapsed - ran);
         self.silence += ran;
 
@@ -148,13 +151,18 @@ impl ElectionTimer {
             if self.failures == 0 {
                 self.hiccup((self.silence - heard_ago).saturating_sub(self.allowance()));
             }
-            (self.silence, self.retry_at, self.failures) = (heard_ago, Duration::ZERO, 0);
+            self.silence = heard_ago;
+            self.retry_at = Duration::ZERO;
+            self.failures = 0;
         }
+
         if self.role == Role::Leader && self.silence >= PROBE_CYCLE * self.probe() {
-            (self.silence, self.failures) = (Duration::ZERO, self.failures.saturating_add(1));
+            self.silence = Duration::ZERO;
+            self.failures = self.failures.saturating_add(1);
         }
         if self.calm >= ELECTION_CALM {
-            (self.width, self.calm) = (self.width.div_ceil(2), Duration::ZERO);
+            self.width = self.width.div_ceil(2);
+            self.calm = Duration::ZERO;
         }
     }
 
@@ -170,10 +178,13 @@ impl ElectionTimer {
         if length >= self.hiccup_max() {
             return;
         }
+
+        // With a third to spare.
         let needed = (length * 4 / 3).div_duration_f64(self.earliest()).ceil() as u32;
         let needed = self.capped(needed.next_power_of_two());
         if needed >= self.width {
-            (self.width, self.calm) = (needed, Duration::ZERO);
+            self.width = needed;
+            self.calm = Duration::ZERO;
         }
     }
 
@@ -297,7 +308,7 @@ mod tests {
                 timer.restart(Role::Undecided, jitter);
                 timer
             });
-            behind.stand_back();
+            behind.defer_campaign();
 
             // The refusal travels there, and the next request back.
             let next_request = silent_until(&mut ahead, ElectionTimer::is_due) + round_trip;

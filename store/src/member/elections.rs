@@ -48,7 +48,9 @@ impl Elections {
         let mut idle = Idle::new(self.replica.config.timing);
         let mut changes = self.replica.raft.changes();
         let mut suspicion = std::pin::pin!(Fuse::terminated());
-        let (mut known, mut woke, mut is_beat) = (None, Instant::now(), false);
+        let mut known = None;
+        let mut woke = Instant::now();
+        let mut is_beat = false;
         // When the leader was last heard before the silence that `suspicion` measures.
         let mut suspected = None;
 
@@ -59,6 +61,7 @@ impl Elections {
             } else {
                 timer.step()
             };
+            // The first round does not wait: it only learns the role.
             if known.is_some() {
                 tokio::select! {
                     biased;
@@ -106,10 +109,11 @@ impl Elections {
             // A leader that has yielded for its links has the longest log, and would win again.
             let is_unfit = has_changed && self.replica.links.are_mostly_degraded();
             if self.saw_longer_log.swap(false, Ordering::Relaxed) || is_unfit {
-                timer.stand_back();
+                timer.defer_campaign();
             }
 
             if timer.is_due() {
+                // Once per silence, find out whether the leader is only slow.
                 if role == Role::Follower
                     && suspected.replace((raft.vote, heard)) != Some((raft.vote, heard))
                 {
@@ -118,6 +122,7 @@ impl Elections {
                         .saturating_sub(timer.allowance() + round_trip);
                     suspicion.set(self.silence_of(leader, so_far, timer.hiccup_max()).fuse());
                 }
+
                 if self
                     .replica
                     .raft
@@ -139,6 +144,7 @@ impl Elections {
             {
                 self.replica.raft.send_heartbeat().await;
             }
+
             self.contact
                 .note(timer.silence(), timer.width(), timer.allowance());
             if timer.width() != width {
@@ -165,6 +171,7 @@ impl Elections {
         };
         // Not widened by hiccups: one wide member would delay every election.
         let lease = self.replica.config.timing.election_max + self.contact.allowance();
+        // `started` stands for "never heard".
         let has_leader =
             heard.is_some_and(|heard| heard != self.replica.started && heard.elapsed() < lease);
 
@@ -202,10 +209,11 @@ impl Elections {
         longest: Duration,
     ) -> Option<Duration> {
         let asked = Instant::now();
-        let client = self
-            .replica
-            .client(leader, Lane::Control)
-            .filter(|_| self.replica.clients.connected().contains(&leader))?;
+        let client = self.replica.client(leader, Lane::Control)?;
+        if !self.replica.clients.connected().contains(&leader) {
+            return None;
+        }
+
         client
             .call(Kind::Version, Bytes::new(), longest.saturating_sub(so_far))
             .await

@@ -63,6 +63,7 @@ impl Failover {
             {
                 tracing::info!(%member, "the leader's process has died");
                 self.replace(member).await;
+                // Each of the dead leader's lanes has reported a disconnect.
                 while disconnects.try_recv().is_ok() {}
             }
         }
@@ -133,6 +134,7 @@ impl Failover {
         if !vote.committed || vote.leader_id.node_id != dead {
             return true;
         }
+
         let request = TransferLeaderRequest::new(vote, self.replica.config.id, None);
         match self.replica.raft.handle_transfer_leader(request).await {
             Ok(Ok(())) => true,

@@ -63,7 +63,8 @@ pub(super) async fn append_configuration(
         payload: Payload::Membership(membership),
     };
 
-    let (voted, appended) = (oneshot::channel(), oneshot::channel());
+    let voted = oneshot::channel();
+    let appended = oneshot::channel();
     let vote = codec::encode(&Vote::new(term, config.id)).into();
     wal.save_vote(vote, Box::new(move || voted.0.send(()).unwrap_or_default()));
     wal.append(
@@ -98,6 +99,7 @@ pub(super) async fn remove_other_members(
     proposer: &Proposer,
 ) -> Result<(), StoreError> {
     let me = replica.config.id;
+    // The table refuses to remove its last voter.
     if replica.is_learner() {
         let promotion = ChangeMember {
             id: me.0,

@@ -28,7 +28,8 @@ impl DataFormat {
 
     pub(super) async fn run(&self) {
         let dialer = self.replica.clients.dialer();
-        let (mut requested, mut is_retry) = (self.requested.subscribe(), false);
+        let mut requested = self.requested.subscribe();
+        let mut is_retry = false;
         while dialer.versions().format < self.replica.config.format_max {
             if std::mem::replace(&mut is_retry, true)
                 && !self
@@ -53,6 +54,7 @@ impl DataFormat {
             if self.reads.barrier().await.is_err() {
                 continue;
             }
+
             let others = self
                 .replica
                 .member_ids()
@@ -65,6 +67,7 @@ impl DataFormat {
                     .await
                     .ok()
             });
+
             let next = dialer
                 .versions()
                 .next_format(&futures::future::join_all(others).await)

@@ -73,7 +73,6 @@ impl Member {
     }
 
     /// Whether clients are being served.
-    #[must_use]
     pub fn serves_clients(&self) -> bool {
         self.parts.serving.is_active()
     }
@@ -141,7 +140,6 @@ impl Member {
     }
 
     /// Reads from the state that this member has applied.
-    #[must_use]
     pub fn reader(&self) -> &Arc<Reader> {
         &self.parts.replica.reader
     }
@@ -190,7 +188,6 @@ impl Member {
 /// Leadership.
 impl Member {
     /// Notifies of a new leader or term.
-    #[must_use]
     pub fn leadership(&self) -> watch::Receiver<Leadership> {
         self.parts.replica.leadership.clone()
     }
@@ -223,7 +220,6 @@ impl Member {
 /// Membership.
 impl Member {
     /// The members of the cluster, ordered by id.
-    #[must_use]
     pub fn members(&self) -> Vec<pb::Member> {
         self.parts
             .replica
@@ -247,13 +243,11 @@ impl Member {
     }
 
     /// Whether this member is a learner, which rejects most requests.
-    #[must_use]
     pub fn is_learner(&self) -> bool {
         self.parts.replica.is_learner()
     }
 
     /// This member's peer URLs, as the cluster knows them.
-    #[must_use]
     pub fn peer_urls(&self) -> Vec<String> {
         self.parts.moves.listed_urls(self.parts.replica.config.id)
     }
@@ -325,25 +319,21 @@ impl Member {
 /// Maintenance.
 impl Member {
     /// The replicated alarms, cluster version and downgrade.
-    #[must_use]
     pub fn agreed(&self) -> Agreed {
         self.parts.replica.reader.agreed()
     }
 
     /// All raised alarms.
-    #[must_use]
     pub fn alarms(&self) -> Vec<pb::AlarmMember> {
         alarms::raised(&self.agreed())
     }
 
     /// Whether this member rejects requests because its data differs from the majority's.
-    #[must_use]
     pub fn is_quarantined(&self) -> bool {
         self.parts.quarantine.is_raised()
     }
 
     /// Notifies of changes to [`Member::is_quarantined`].
-    #[must_use]
     pub fn quarantine(&self) -> watch::Receiver<bool> {
         self.parts.quarantine.subscribe()
     }
@@ -368,7 +358,6 @@ impl Member {
     }
 
     /// The configured quota, or the default.
-    #[must_use]
     pub fn quota_bytes(&self) -> i64 {
         quota::reported_bytes(&self.parts.replica.config)
     }
@@ -390,7 +379,6 @@ impl Member {
 /// Versions.
 impl Member {
     /// The cluster version, like `3.7.0`; `None` until it is decided.
-    #[must_use]
     pub fn cluster_version(&self) -> Option<String> {
         self.agreed()
             .cluster_version
@@ -425,7 +413,6 @@ impl Member {
     }
 
     /// The newest data format that this member may write or propose.
-    #[must_use]
     pub fn format(&self) -> u16 {
         self.parts.replica.format()
     }
@@ -438,13 +425,11 @@ impl Member {
 
 /// Status and metrics.
 impl Member {
-    #[must_use]
     pub fn name(&self) -> &str {
         &self.parts.replica.config.name
     }
 
     /// Cluster id, member id and term, for the header of every response.
-    #[must_use]
     pub fn place(&self) -> (ClusterId, MemberId, Term) {
         let config = &self.parts.replica.config;
         (
@@ -454,12 +439,10 @@ impl Member {
         )
     }
 
-    #[must_use]
     pub fn status(&self) -> MemberStatus {
         self.parts.replica.status()
     }
 
-    #[must_use]
     pub fn overview(&self) -> Overview {
         self.parts.pages.overview()
     }
@@ -469,13 +452,11 @@ impl Member {
         self.parts.pages.set_note(note);
     }
 
-    #[must_use]
     pub fn metrics(&self) -> &Arc<Metrics> {
         &self.parts.replica.metrics
     }
 
     /// Number of proposals in flight.
-    #[must_use]
     pub fn proposals_pending(&self) -> usize {
         self.parts.proposer.pending()
     }
@@ -490,6 +471,7 @@ impl Member {
             .known
             .with_label_values(&[&me])
             .set(i64::try_from(known).unwrap_or(i64::MAX));
+
         peers.active.reset();
         for member in replica.clients.connected() {
             peers

@@ -41,11 +41,14 @@ pub(super) async fn identify(
         dir,
         reason: error.to_string(),
     })?;
+
     if let Some(owner) = owner {
-        let (id, cluster) = (MemberId(owner.member), ClusterId(owner.cluster));
+        let id = MemberId(owner.member);
+        let cluster = ClusterId(owner.cluster);
         let as_configured = (id, cluster) == (config.id, config.cluster_id) && !config.existing;
         // The flags may be those of the first start: the data takes precedence.
-        (config.id, config.cluster_id) = (id, cluster);
+        config.id = id;
+        config.cluster_id = cluster;
         if let Some(peers) = load_peers(config).await {
             config.peers = peers;
         }
@@ -55,9 +58,11 @@ pub(super) async fn identify(
             StartMode::Join
         });
     }
+
     if !config.existing {
         return Ok(StartMode::NewCluster);
     }
+
     let list = fetch_member_list(config, dialer).await?;
     let listed: Vec<Vec<String>> = config
         .peers
@@ -75,11 +80,13 @@ pub(super) async fn identify(
             StartError::Config(format!("joining cluster {}: {error}", list.cluster))
         })?;
     config.cluster_id = list.cluster;
+
     if !planted!(JoinerForgetsMembers) {
         // Before the log exists: a restart with a log does not ask again, and could not verify the
         // leader without it.
         save_peers(config, list.clone()).await?;
     }
+
     config.peers = peers(list);
     tracing::info!(member_id = %config.id, cluster_id = %config.cluster_id, "joining an existing cluster");
     Ok(StartMode::Join)
@@ -92,12 +99,14 @@ async fn find_resolving(
     own: &[String],
 ) -> Result<MemberId, JoinError> {
     let deadline = Instant::now() + JOIN_RESOLVE_TIME;
-    let (mut names, mut known) = (host_names(list, initial_cluster), Addresses::new());
+    let mut names = host_names(list, initial_cluster);
+    let mut known = Addresses::new();
     loop {
         let mismatch = match find(list, initial_cluster, own, &known) {
             Err(mismatch @ JoinError::Unmatched(..)) if !names.is_empty() => mismatch,
             found => return found,
         };
+
         let mut reasons = Vec::new();
         for name in std::mem::take(&mut names) {
             let reason = match timeout_at(deadline, resolve(&name)).await {
@@ -111,12 +120,15 @@ async fn find_resolving(
             reasons.push(format!("{name} ({reason})"));
             names.insert(name);
         }
+
+        // All names are resolved, so the next comparison is final.
         if names.is_empty() {
             continue;
         }
         if Instant::now() >= deadline {
             return Err(JoinError::Unresolved(Box::new(mismatch), reasons));
         }
+
         tracing::warn!(
             names = reasons.join(", "),
             "cannot resolve host names of peer URLs, retrying"
@@ -142,7 +154,8 @@ async fn fetch_member_list(
                 call_url(dialer, JOINER, url, Kind::MemberList, PEER_CONNECT_TIMEOUT).await,
             )
         };
-        let mut answers = FuturesUnordered::from_iter(urls.iter().map(|url| fetch(url.as_str())));
+        let mut answers: FuturesUnordered<_> = urls.iter().map(|url| fetch(url.as_str())).collect();
+
         while let Some((url, answer)) = answers.next().await {
             let answer = answer.map_err(|error| error.to_string());
             match answer
@@ -152,6 +165,7 @@ async fn fetch_member_list(
                 Err(error) => reason = format!("{url}: {error}"),
             }
         }
+
         if urls.is_empty() || Instant::now() >= deadline {
             return Err(StartError::Config(format!(
                 "cannot fetch cluster info from peer urls: {reason}"

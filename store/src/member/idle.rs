@@ -27,6 +27,7 @@ pub(super) struct Idle {
 
 impl Idle {
     pub(super) fn new(timing: Timing) -> Self {
+        // A configured heartbeat interval is kept, also when idle.
         let is_default = Timing::default()
             == Timing {
                 request: Timing::default().request,
@@ -45,7 +46,7 @@ impl Idle {
         }
     }
 
-    /// Records a heartbeat, sent or received `elapsed` after the last look. Silence is not
+    /// Records a heartbeat, sent or received `elapsed` after the last step. Silence is not
     /// recorded, or a follower would take a dead leader for an idle one.
     pub(super) fn beat(&mut self, committed: Option<u64>, elapsed: Duration) {
         self.quiet = match std::mem::replace(&mut self.committed, committed) == committed {

@@ -71,6 +71,7 @@ impl Contact {
         if *vote < self.replica.raft.vote() {
             return;
         }
+
         self.heard
             .store(millis(self.replica.started.elapsed()), Ordering::Relaxed);
         if self.replica.leadership.borrow().leader.is_none() {
@@ -109,6 +110,7 @@ impl Contact {
             true => self
                 .last_acknowledged(raft)
                 .map_or(Duration::ZERO, |heard| heard.max(since).elapsed()),
+            // On a follower it does not: the heartbeats may be waiting in its socket.
             false => self.last_heard().max(since).elapsed().min(self.silence()),
         };
 
@@ -145,13 +147,15 @@ impl Contact {
     /// Publishes [`Leadership`], and aborts the process if Raft fails.
     pub(super) async fn follow(&self, leading: watch::Sender<Leadership>) {
         let mut changes = self.replica.raft.changes();
-        let (mut elected, mut since) = (None, Instant::now());
+        let mut elected = None;
+        let mut since = Instant::now();
         loop {
             let (now, left) = {
                 let raft = self.replica.raft.state();
                 let current = Some((raft.leader, raft.vote));
                 if elected != current {
-                    (elected, since) = (current, Instant::now());
+                    elected = current;
+                    since = Instant::now();
                 }
                 self.current_leadership(&raft, since)
             };

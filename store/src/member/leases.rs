@@ -63,10 +63,13 @@ impl Deadlines {
     }
 
     async fn promote(&self, term: Term, extend: std::time::Duration) {
-        let (reader, clock) = (self.reader.clone(), self.clock.clone());
+        let reader = self.reader.clone();
+        let clock = self.clock.clone();
         let load = async move {
+            // The version first: a change in between is then applied twice, and not lost.
             let (_, version) = reader.lease_changes(0);
-            let (leases, mut lessor) = (reader.leases(), Lessor::default());
+            let leases = reader.leases();
+            let mut lessor = Lessor::default();
             let leases = leases.into_iter().map(|(id, ttl_s)| {
                 (
                     id,
@@ -84,6 +87,7 @@ impl Deadlines {
                 primary: Some(term),
             }
         };
+
         let timed = offload_if(self.reader.has_many_leases(), load).await;
         *self.timed.lock() = timed;
     }
@@ -130,6 +134,7 @@ impl Deadlines {
         if timed.primary != Some(term) {
             return Lease::NotPrimary;
         }
+
         self.catch_up(&mut timed);
         match operation(&mut timed.lessor, self.clock.now()) {
             Some(result) => Lease::Found(result),
@@ -154,6 +159,7 @@ impl Deadlines {
         let now = self.clock.now();
         let (changes, version) = self.reader.lease_changes(timed.version);
         timed.version = version;
+
         match changes {
             LeaseChanges::Changes(changes) => {
                 for change in changes {
@@ -163,6 +169,7 @@ impl Deadlines {
                     }
                 }
             }
+            // Some changes were missed. Restarting every lease ends none of them early.
             LeaseChanges::Table(leases) => {
                 timed.lessor.promote(now, leases, std::time::Duration::ZERO)
             }
@@ -224,7 +231,9 @@ impl Leases {
             return encode_times(Lease::NotPrimary);
         };
 
-        let (term, mut progress) = (Term(proof.leader_id.term), self.replica.progress.clone());
+        // A lease whose grant is committed but not applied yet would be reported as missing.
+        let term = Term(proof.leader_id.term);
+        let mut progress = self.replica.progress.clone();
         let applied = progress.wait_for(|progress| progress.next > proof.index);
         match timeout(self.replica.links.stretch(READ_INDEX_TIMEOUT), applied).await {
             Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.deadlines.renew(term, lease)),

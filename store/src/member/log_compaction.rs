@@ -36,6 +36,7 @@ pub(super) async fn run(replica: &Replica) {
             last = Instant::now();
             replica.raft.snapshot().await;
         }
+
         purge_log(replica).await;
     }
 }
@@ -49,6 +50,7 @@ async fn purge_log(replica: &Replica) {
             tracing::warn!(%error, "cannot read the size of the log");
             None
         });
+    // Only entries that a flush covers may go.
     let by_size = by_size.filter(|last| *last < replica.raft.snapshot_end());
     let last = by_size.max(replica.raft.last_surplus());
 

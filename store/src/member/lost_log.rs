@@ -82,6 +82,7 @@ impl Origin {
         if is_new && config.peers.len() > 1 && !planted!(LostLogTrusted) {
             disk().replace(&marker, b"")?;
         }
+
         Ok(Self {
             is_new,
             is_unconfirmed: AtomicBool::new(present(disk().stat(&marker))?.is_some()),
@@ -105,7 +106,7 @@ pub(super) async fn refuse_if_known(
     }
 }
 
-/// The gravest answer of the other members, or of `only` one; `None` if none answers.
+/// The worst standing in the answers of the other members, or of `only` one; `None` if none answers.
 async fn ask(
     config: &MemberConfig,
     clients: &Clients,
@@ -255,10 +256,8 @@ impl LostLog {
             || (self.origin.is_new && self.replica.started.elapsed() < DUPLICATE_CHECK_TIME);
         // Until then, the table may lack a member that was added just before a restart.
         if is_credible && self.serving.has_begun() {
-            let (marker, reason) = (
-                file(&self.replica.config, DUPLICATE),
-                duplicate(&self.replica.config),
-            );
+            let marker = file(&self.replica.config, DUPLICATE);
+            let reason = duplicate(&self.replica.config);
             self.replica.tasks.spawn(async move {
                 // If this fails, the next start is found out again.
                 let _ = blocking(move || disk().replace(&marker, b"")).await;

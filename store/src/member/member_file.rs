@@ -40,6 +40,7 @@ pub fn load(dir: &Path) -> io::Result<Option<MemberList>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
         read => read?,
     };
+
     let damaged = || io::Error::new(io::ErrorKind::InvalidData, "the member list is corrupt");
     let (header, body) = bytes.split_at_checked(HEADER).ok_or_else(damaged)?;
     let (magic, checksum) = header.split_at(MAGIC.len());
@@ -76,13 +77,14 @@ mod tests {
         }
         let path = dir.path().join(NAME);
         let whole = fs::read(&path).unwrap();
+        let failure = || load(dir.path()).err().map(|error| error.kind());
         for at in 0..whole.len() {
             let mut changed = whole.clone();
             changed[at] ^= 1;
             fs::write(&path, changed).unwrap();
-            assert!(load(dir.path()).is_err(), "byte {at}");
+            assert_eq!(failure(), Some(io::ErrorKind::InvalidData), "byte {at}");
             fs::write(&path, &whole[..at]).unwrap();
-            assert!(load(dir.path()).is_err(), "{at} bytes");
+            assert_eq!(failure(), Some(io::ErrorKind::InvalidData), "{at} bytes");
         }
     }
 }

@@ -66,7 +66,8 @@ pub(super) async fn fetch_peers(
             PEER_CONNECT_TIMEOUT,
         )
     });
-    let mut answers = FuturesUnordered::from_iter(calls);
+
+    let mut answers: FuturesUnordered<_> = calls.collect();
     while let Some(answer) = answers.next().await {
         let list = answer
             .ok()
@@ -153,8 +154,10 @@ pub(super) async fn save_changes(replica: &Replica) {
     loop {
         table.borrow_and_update();
         let list = applied(replica);
+        // A joiner's table is empty at first, and must not replace the list that it has saved.
         if !list.members.is_empty() && last_saved.as_ref() != Some(&list) {
-            let (dir, saved) = (directory(&replica.config), list.clone());
+            let dir = directory(&replica.config);
+            let saved = list.clone();
             let keys = replica.clients.dialer().keys().clone();
             let save = move || {
                 let joined = saved

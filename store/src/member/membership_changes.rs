@@ -78,6 +78,7 @@ impl MembershipChanges {
             }))
             .await?;
 
+        // A timeout is no failure: the member is in the table, and Raft follows later.
         self.await_configuration(|raft| raft.nodes.contains_key(&id))
             .await;
         Ok(member)
@@ -88,6 +89,7 @@ impl MembershipChanges {
         self.proposer
             .propose(&Command::MemberRemove(pb::MemberRemoveRequest { id: id.0 }))
             .await?;
+
         // The operator stops the member next, so it must no longer count for the quorum.
         match self
             .await_configuration(|raft| !raft.is_joint() && !raft.is_voter(id))
@@ -142,6 +144,7 @@ impl MembershipChanges {
             )) {
                 return true;
             }
+
             tokio::select! {
                 biased;
                 changed = timeout_at(deadline, changes.changed()) => if !matches!(changed, Ok(Ok(()))) { return false },
@@ -164,6 +167,7 @@ impl MembershipChanges {
                         .await
                 }
             };
+
             match verdict {
                 Some(verdict) => return verdict,
                 None => self.replica.wait_for_leader(leader, deadline).await?,

@@ -128,7 +128,8 @@ impl Moves {
 
         // Release 0.3.0 reads only the URLs.
         let body: Bytes = codec::encode(&(urls, self.copies.incarnation)).into();
-        let (dialer, me) = (self.replica.clients.dialer(), self.replica.clients.me());
+        let dialer = self.replica.clients.dialer();
+        let me = self.replica.clients.me();
         let timeout = self.replica.links.stretch(MOVE_ANNOUNCE_INTERVAL);
         let call = |url| call_url_with(dialer, me, url, (Kind::Moved, body.clone()), timeout);
         // Those that fail are called again in the next round.
@@ -148,6 +149,7 @@ impl Moves {
             return Err("not another member of this cluster".to_owned());
         }
 
+        // Release 0.3.0 sends no incarnation.
         let caller = codec::decode::<(Vec<String>, Incarnation)>(body).ok();
         if let Some(holder) = self.copies.holder_of(member)
             && caller.is_none_or(|(_, incarnation)| incarnation != holder.incarnation)

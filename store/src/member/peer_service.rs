@@ -40,8 +40,9 @@ impl Service for PeerService {
         let Some(parts) = self.0.upgrade() else {
             return futures::future::ready(Some(Err("stopped".to_owned()))).boxed();
         };
+
         let is_admitted = || !parts.lost_log.is_unconfirmed() && parts.rollback.admits(from);
-        if !is_of_raft(kind) || is_admitted() {
+        if !is_raft_message(kind) || is_admitted() {
             return dispatch(parts, from, kind, body, deferred);
         }
 
@@ -203,6 +204,7 @@ async fn heartbeat(parts: &Parts, body: Bytes) -> Answer {
     if !request.entries.is_empty() {
         return Err("a heartbeat has no entries".to_owned());
     }
+
     parts.contact.heard_from(&request.vote);
     parts.contact.heartbeat.notify_one();
     let response = parts
@@ -235,7 +237,7 @@ fn is_in_raft(replica: &Replica, member: MemberId) -> bool {
 }
 
 /// Whether the answer counts for a quorum, or the call changes the log.
-fn is_of_raft(kind: Kind) -> bool {
+fn is_raft_message(kind: Kind) -> bool {
     matches!(
         kind,
         Kind::Vote | Kind::PreVote | Kind::Heartbeat | Kind::Append | Kind::SnapshotBegin

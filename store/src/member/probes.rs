@@ -127,6 +127,7 @@ impl Probes {
                 continue;
             };
             let probe = Check::Probe(member, lane);
+            // A probe that is still unanswered from an earlier round.
             is_suspect |= running.checks.contains(&probe);
 
             // A handshake with certificates is a large message too.

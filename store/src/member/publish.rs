@@ -17,28 +17,29 @@ pub(super) async fn run(
     proposer: &Proposer,
     lost_log: &LostLog,
 ) {
-    let me = (
-        replica.config.name.clone(),
-        replica.config.client_urls.clone(),
-    );
+    let name = &replica.config.name;
+    let client_urls = &replica.config.client_urls;
     // A command that runs a stopped member has neither, and leaves the server's in place.
-    if me.0.is_empty() && me.1.is_empty() {
+    if name.is_empty() && client_urls.is_empty() {
         return;
     }
+
     loop {
         if reads.barrier().await.is_ok() && confirm_or_pause(replica, lost_log).await {
-            if replica.reader.member_attributes(replica.config.id).as_ref() == Some(&me) {
+            let published = replica.reader.member_attributes(replica.config.id);
+            if published == Some((name.clone(), client_urls.clone())) {
                 return;
             }
+
             let peer_urls = replica
                 .address(replica.config.id)
                 .map(|address| address.peer_urls)
                 .unwrap_or_default();
             let member = pb::Member {
                 id: replica.config.id.0,
-                name: me.0.clone(),
+                name: name.clone(),
                 peer_ur_ls: peer_urls,
-                client_ur_ls: me.1.clone(),
+                client_ur_ls: client_urls.clone(),
                 is_learner: false,
             };
             match proposer.propose(&Command::PublishMember(member)).await {
@@ -48,6 +49,7 @@ pub(super) async fn run(
                 }
             }
         }
+
         if replica.stop.is_cancelled() {
             return;
         }

@@ -62,6 +62,7 @@ impl SpaceQuota {
         {
             return Ok(());
         }
+
         self.raise_no_space().await;
         Err(StoreError::NoSpace)
     }
@@ -103,6 +104,8 @@ impl SpaceQuota {
                 self.raise_no_space().await;
             }
             was_exceeded = is_exceeded;
+
+            // Unrelated to the quota: it only shares this timer.
             snapshots.expire_copies();
         }
     }

@@ -181,6 +181,7 @@ impl Reconfiguration {
             if caught_up != Some(now) && self.reads.barrier().await.is_ok() {
                 caught_up = Some(now);
             }
+            // After `--force-new-cluster`, following the table would add the old members back.
             if caught_up == Some(now) && forced {
                 forced = remove_other_members(&self.replica, &self.proposer)
                     .await
@@ -244,6 +245,7 @@ impl Reconfiguration {
     async fn take(&self, step: Step, view: &View) -> Result<(), String> {
         let address = |peer_urls| Address { peer_urls };
         let changes = match step {
+            // An empty change only completes the joint configuration.
             Step::LeaveJoint => MembershipChange::AddVoterIds(BTreeSet::new()),
             Step::AddLearner(id, urls) => {
                 MembershipChange::AddNodes(BTreeMap::from([(id, address(urls))]))
@@ -266,6 +268,7 @@ impl Reconfiguration {
                     .map_err(|error| error.to_string());
             }
         };
+
         self.replica
             .raft
             .change_membership(changes, view.configured)

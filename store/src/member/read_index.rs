@@ -89,20 +89,18 @@ impl Reads {
             if read_index.is_none() && Instant::now() >= attempt {
                 self.replica.metrics.server.slow_read_indexes.inc();
             }
+
             if let Some(index) = read_index {
-                return match timeout_at(
-                    deadline,
-                    progress.wait_for(|progress| {
-                        progress.next + u64::from(planted!(ReadBeforeApply)) > index
-                    }),
-                )
-                .await
-                {
+                let applied = progress.wait_for(|progress| {
+                    progress.next + u64::from(planted!(ReadBeforeApply)) > index
+                });
+                return match timeout_at(deadline, applied).await {
                     Ok(Ok(_)) => Ok(()),
                     Ok(Err(_)) => Err(StoreError::Stopped),
                     Err(_) => Err(StoreError::Timeout),
                 };
             }
+
             self.replica.wait_for_leader(leader, deadline).await?;
         }
     }
@@ -117,6 +115,7 @@ impl Reads {
             .ok()
             .flatten();
         }
+
         let client = self.replica.client(leader.member, Lane::Control)?;
         let answer = client.call(Kind::ReadIndex, Bytes::new(), until(attempt));
         decode_index(

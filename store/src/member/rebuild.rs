@@ -3,7 +3,6 @@
 //! Only the state is replaced. Log and vote stay, because other members rely on them.
 
 use std::sync::Arc;
-use std::time::Duration;
 
 use super::alarms::Quarantine;
 use super::replica::Replica;
@@ -58,6 +57,7 @@ impl Rebuild {
                 }
                 continue;
             }
+
             tokio::select! {
                 biased;
                 () = self.replica.stop.cancelled() => return,
@@ -111,7 +111,7 @@ impl Rebuild {
         // The copy is brought up to date from this member's log, so it must not be ahead.
         let mut progress = self.replica.progress.clone();
         let reached = progress.wait_for(|progress| progress.next > upto.0);
-        let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT.max(Duration::from_secs(1));
+        let deadline = Instant::now() + SNAPSHOT_CALL_TIMEOUT;
         timeout_at(deadline, reached)
             .await
             .map_err(|_| format!("this member has not applied entry {upto} in time"))?

@@ -43,6 +43,7 @@ pub(super) async fn recover(
                 checkpoints,
             } => (reason, checkpoints),
         };
+
         if logged.replace(reason.clone()).as_ref() != Some(&reason) {
             tracing::error!(reason, "the state is corrupt; fetching another member's");
         }
@@ -118,7 +119,8 @@ async fn fetch_from_any(
 }
 
 async fn adopt(state_dir: &Path, copy: &Path) -> std::io::Result<()> {
-    let (state_dir, copy) = (state_dir.to_owned(), copy.to_owned());
+    let state_dir = state_dir.to_owned();
+    let copy = copy.to_owned();
     blocking(move || engine::adopt(&state_dir, &copy)).await
 }
 
@@ -150,6 +152,7 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         cache_bytes: config.tuning.log_cache_bytes,
         fsync: config.fsync,
     };
+
     let state_options = StateOptions {
         metrics: metrics.state.clone(),
         compaction_pace: config.maintenance.compaction_pace,
@@ -162,6 +165,7 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
         ..StateOptions::default()
     };
     let wal_metrics = metrics.wal.clone();
+
     let open = move || -> Result<Opened, (PathBuf, String)> {
         let at = |dir: &Path, error: &dyn std::fmt::Display| (dir.to_owned(), error.to_string());
         // Open the state first: its lock also protects the log from a second process.
@@ -173,7 +177,9 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
                 checkpoints,
             })
         };
-        if let Some(reason) = engine::damage(&state_dir).filter(|_| has_others) {
+
+        // A single member has nobody to fetch from, and so tries its state despite the marker.
+        if has_others && let Some(reason) = engine::damage(&state_dir) {
             return damaged(reason);
         }
         let state = match State::open(&state_dir, state_options) {
@@ -186,6 +192,7 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
                 return Err(at(&state_dir, &error));
             }
         };
+
         let wal = Wal::open_measured(disk(), &SystemRandom, options.clone(), wal_metrics);
         let wal = wal.map_err(|error| {
             if let wal::OpenError::Io(error) = &error {
@@ -193,6 +200,9 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
             }
             at(&options.dir, &error)
         })?;
+
+        // Entries between the state and the log are gone, so no replay can bring the state up to
+        // date.
         let (purged, _) = wal.reader().bounds();
         if let Some(purged) =
             purged.filter(|purged| has_others && purged.index > state.applied().index.0)
@@ -204,12 +214,14 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
             );
             return damaged(reason);
         }
+
         if let Some(applied) = Mark::decode(state.applied())
             .map_err(|e| at(&state_dir, &e))?
             .last
         {
             drop_superseded(&wal, applied);
         }
+
         let checkpoints = Checkpoints::open(dir.join("snapshots")).map_err(|e| at(&dir, &e))?;
         Ok(Opened::Whole(Box::new(Recovered {
             wal,
@@ -217,6 +229,7 @@ async fn open(config: &MemberConfig, metrics: &Metrics) -> Result<Opened, StartE
             checkpoints,
         })))
     };
+
     let opened = blocking(open).await;
     opened.map_err(|(dir, reason)| StartError::Data { dir, reason })
 }

@@ -60,7 +60,7 @@ pub(super) struct Leader {
 
 impl Replica {
     pub(super) fn leader(&self) -> Option<Leader> {
-        named(&self.leadership.borrow())
+        leader_of(&self.leadership.borrow())
     }
 
     /// Deadline of a request that starts now.
@@ -118,11 +118,12 @@ impl Replica {
         if Instant::now() >= deadline {
             return Err(StoreError::Timeout);
         }
+
         let mut leadership = self.leadership.clone();
         tokio::select! {
             biased;
             // Checks the current leader first, which may have changed since the attempt.
-            changed = leadership.wait_for(|now| named(now) != tried) => match changed {
+            changed = leadership.wait_for(|now| leader_of(now) != tried) => match changed {
                 Ok(_) => Ok(()),
                 Err(_) => Err(StoreError::Stopped),
             },
@@ -183,11 +184,10 @@ impl Replica {
     }
 
     pub(super) async fn connect_to(&self, member: MemberId) {
-        let clients = Vec::from_iter(
-            LANES
-                .into_iter()
-                .filter_map(|lane| self.client(member, lane)),
-        );
+        let clients: Vec<_> = LANES
+            .into_iter()
+            .filter_map(|lane| self.client(member, lane))
+            .collect();
         // On failure, a connection is opened when the member comes back or is called.
         let opened = futures::future::join_all(clients.iter().map(|client| client.open_ahead()));
         self.stop.run_until_cancelled(opened).await;
@@ -212,7 +212,7 @@ impl Replica {
     }
 }
 
-fn named(leadership: &Leadership) -> Option<Leader> {
+fn leader_of(leadership: &Leadership) -> Option<Leader> {
     let Leadership {
         leader,
         term,

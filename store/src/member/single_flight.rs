@@ -38,6 +38,7 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
             state.waiting.push(sender);
             !std::mem::replace(&mut state.running, true)
         };
+
         if start {
             tasks.spawn(crate::io::essential::task(
                 "read index",
@@ -61,6 +62,7 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
                 }
                 std::mem::take(&mut state.waiting)
             };
+
             let result = work().await;
             if planted!(ReadJoinsRunningRound) {
                 waiting.append(&mut self.0.lock().waiting);

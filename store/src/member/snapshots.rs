@@ -54,14 +54,15 @@ impl Snapshots {
         });
         let received = received.await;
         if received.as_ref().is_err_and(disk_full::is_full) {
-            let place = disk_full::describe(&self.replica.config.data_dir);
-            tracing::warn!(%from, "{place} has no space for a snapshot; rejecting it");
+            let disk = disk_full::describe(&self.replica.config.data_dir);
+            tracing::warn!(%from, "{disk} has no space for a snapshot; rejecting it");
         }
 
         let Some(Received { vote, meta, dir }) = received.map_err(|error| error.to_string())?
         else {
             return Ok(Bytes::new());
         };
+
         tracing::info!(%from, %meta, "installing a snapshot");
         self.replica.metrics.server.snapshots_applying.inc();
         let installed = self.replica.raft.install_snapshot(vote, meta, dir).await;
@@ -80,6 +81,7 @@ impl Snapshots {
         if self.quarantine.is_raised() {
             return Err("this member's state is corrupt".to_owned());
         }
+        // A quorum confirms it, because a deposed leader may not know yet.
         if kind == Kind::FetchBegin
             && *body == *ONLY_LEADER
             && self.reads.read_index().await.is_none()
@@ -104,7 +106,8 @@ impl Snapshots {
     }
 
     pub(super) async fn checkpoint(&self) -> io::Result<CheckpointDir> {
-        let (storage, dir) = (self.replica.storage.clone(), self.checkpoints.outgoing());
+        let storage = self.replica.storage.clone();
+        let dir = self.checkpoints.outgoing();
         blocking(move || storage.checkpoint(dir.path()).map(|_| dir)).await
     }
 }

@@ -65,11 +65,9 @@ pub(super) async fn start_on(
     // Listen first: other members call back to verify this member's key.
     let listeners = listen(&config, &*network).await?;
     let dialer = Dialer::new(network, keyring(&config).await?).with_versions(versions);
-    let (admission, stop, tasks) = (
-        Admission::new(dialer.clone()),
-        CancellationToken::new(),
-        Tasks::default(),
-    );
+    let admission = Admission::new(dialer.clone());
+    let stop = CancellationToken::new();
+    let tasks = Tasks::default();
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {
         tasks.spawn(essential::task(
@@ -188,6 +186,7 @@ fn check(config: &MemberConfig) -> Result<(), StartError> {
             config.id
         )));
     }
+
     for (id, peer) in &config.peers {
         let is_known = |url: &String| {
             ["http://", "https://", "unix://"]
@@ -207,7 +206,8 @@ fn check(config: &MemberConfig) -> Result<(), StartError> {
 
 /// Checks and records the format of the data directory, before anything else is written to it.
 async fn open_format(config: &MemberConfig) -> Result<Versions, StartError> {
-    let (dir, format_max) = (config.data_dir.clone(), config.format_max);
+    let dir = config.data_dir.clone();
+    let format_max = config.format_max;
     let opened = blocking(move || kontiki_data_dir::format::open_up_to(&dir, format_max));
     Ok(Versions {
         format: opened.await?,
@@ -221,6 +221,7 @@ fn peer_network(config: &MemberConfig) -> Result<Arc<dyn PeerNetwork>, StartErro
     let Some(settings) = &config.peer_tls else {
         return Ok(Tcp::shared());
     };
+
     let host = |address: &ListenAddress| match address {
         ListenAddress::Tcp(address) => Some(address.ip().to_string()),
         ListenAddress::Unix(_) => None,
@@ -258,6 +259,7 @@ fn refuse_etcd_data(dir: &Path) -> Result<(), StartError> {
     if !database.exists() && !dir.join("member/wal").exists() {
         return Ok(());
     }
+
     let reason = format!(
         "it was created by etcd or etcdutl. To migrate its data, stop etcd, run `kontiki snapshot restore {} \
          --skip-hash-check --data-dir NEW` on every member with its --name, --initial-cluster and \

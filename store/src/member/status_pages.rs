@@ -77,6 +77,7 @@ impl StatusPages {
             OVERVIEW_PATH => serde_json::to_string(&self.overview()).ok()?,
             _ => return None,
         });
+
         let headers = page.headers_mut();
         headers.insert(CONTENT_TYPE, HeaderValue::from_static("application/json"));
         if path == "/members" {
@@ -95,10 +96,12 @@ impl StatusPages {
     }
 
     pub(super) fn overview(&self) -> Overview {
-        let (replica, status) = (&self.replica, self.replica.status());
+        let replica = &self.replica;
+        let status = self.replica.status();
         let own_alarms = alarms::raised(&replica.reader.agreed())
             .into_iter()
             .filter(|alarm| alarm.member_id == status.id.0);
+
         Overview {
             id: status.id,
             cluster: status.cluster_id,

@@ -9,6 +9,7 @@ use crate::consensus::Storage;
 use crate::io::offload::blocking;
 
 pub(super) async fn shutdown(replica: &Replica, serving: &Serving) {
+    // A second caller only waits for the first.
     if replica.stopping.swap(true, Ordering::SeqCst) {
         return replica.tasks.wait().await;
     }

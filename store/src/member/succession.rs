@@ -144,6 +144,7 @@ impl<'a> Succession<'a> {
         let matched = |voter: &MemberId| raft.followers.get(voter)?.matched;
         let mut candidates: Vec<MemberId> = committed.voter_ids().collect();
         candidates.retain(|voter| *voter != me && voters.contains(voter));
+        // The last one wins a tie, so that is the longest log.
         candidates.sort_by_key(matched);
 
         // A leader that serves nobody cannot wait for its successor to catch up.

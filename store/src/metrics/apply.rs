@@ -34,7 +34,6 @@ impl Default for ApplyMetrics {
 }
 
 impl ApplyMetrics {
-    #[must_use]
     pub fn new(registry: &Registry) -> Self {
         let outcomes = |op: &str| {
             let outcome = |success: &str| {
@@ -51,6 +50,7 @@ impl ApplyMetrics {
                 refused: outcome("false"),
             }
         };
+
         Self {
             put: outcomes("Put"),
             delete_range: outcomes("DeleteRange"),
@@ -79,12 +79,14 @@ impl ApplyMetrics {
             // Rare commands share a label: membership, users, alarms.
             _ => ("Other", &self.other),
         };
+
         let outcome = if succeeded {
             &outcomes.applied
         } else {
             &outcomes.refused
         };
         outcome.observe(took.as_secs_f64());
+
         if took > warning {
             self.slow.inc();
             tracing::warn!(

@@ -27,7 +27,7 @@ pub struct PeerTraffic {
     pub received_bytes: IntCounter,
     pub sent_failures: IntCounter,
     pub received_failures: IntCounter,
-    /// Round-trip time of heartbeats.
+    /// Round-trip time of probes.
     pub round_trip: Histogram,
     pub heartbeat_failures: IntCounter,
 }
@@ -47,13 +47,13 @@ impl Default for PeerTraffic {
 }
 
 impl PeerMetrics {
-    #[must_use]
     pub fn new(registry: &Registry) -> Self {
         let r = registry;
         let round_trip = HistogramOpts::new(
             "etcd_network_peer_round_trip_time_seconds",
             "Round-Trip-Time histogram between peers.",
         );
+
         Self {
             sent_bytes: counters(
                 r,
@@ -104,7 +104,6 @@ impl PeerMetrics {
         }
     }
 
-    #[must_use]
     pub fn peer(&self, member: MemberId) -> PeerTraffic {
         let label: &[&str] = &[&member.to_string()];
         PeerTraffic {

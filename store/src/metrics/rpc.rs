@@ -84,13 +84,11 @@ pub struct Method {
 }
 
 impl Method {
-    #[must_use]
     pub fn is_unary(&self) -> bool {
         self.kind == UNARY
     }
 
     /// `/package.Service/Method`.
-    #[must_use]
     pub fn path(&self) -> &str {
         &self.path
     }
@@ -151,6 +149,7 @@ impl Method {
         ];
         labels.extend(code.map(|code| label("grpc_code", code)));
         labels.sort();
+
         let mut metric = Metric::from_label(labels);
         let mut counter = Counter::default();
         counter.set_value(value as f64);
@@ -187,16 +186,19 @@ impl RpcMetrics {
             timed: timed(registry, service, method),
             ..Method::default()
         };
+
         let mut methods: Vec<Method> = DECLARED
             .iter()
             .map(|(service, method, kind)| named(service, method, kind))
             .chain(OTHERS.map(|(service, method, kind)| named(service, method, kind)))
             .collect();
         methods.sort_by(|a, b| a.path.cmp(&b.path));
+
         let methods = Arc::new(methods);
         registry
             .register(Box::new(Families::new(methods.clone())))
             .expect(WELL_FORMED);
+
         Arc::new(Self {
             methods,
             sent_bytes: counter(
@@ -227,23 +229,20 @@ impl RpcMetrics {
     }
 
     /// The index of a method for [`RpcMetrics::method`].
-    #[must_use]
     pub fn find(&self, path: &str) -> Option<usize> {
         self.methods
             .binary_search_by(|method| method.path.as_str().cmp(path))
             .ok()
     }
 
-    #[must_use]
-    pub fn method(&self, place: usize) -> &Method {
-        &self.methods[place]
+    pub fn method(&self, index: usize) -> &Method {
+        &self.methods[index]
     }
 
     /// The number of calls of a method that ended with `code`; 0 for an unknown method.
-    #[must_use]
     pub fn handled(&self, path: &str, code: Code) -> u64 {
         self.find(path)
-            .map_or(0, |place| self.methods[place].handled(code))
+            .map_or(0, |index| self.methods[index].handled(code))
     }
 
     /// Counts a request by the version that the client reports.
@@ -261,6 +260,7 @@ impl RpcMetrics {
             counters[kind].inc();
             return Ok(());
         }
+
         let text = std::str::from_utf8(version)?;
         let mut versions = self.versions.write();
         // Limits the memory that invented versions can use.
@@ -269,6 +269,7 @@ impl RpcMetrics {
         } else {
             "other"
         };
+
         let counters = [UNARY, "stream"].map(|kind| self.requests.with_label_values(&[kind, text]));
         counters[kind].inc();
         if text != "other" {
@@ -290,6 +291,7 @@ fn kind(method: &MethodDescriptor) -> &'static str {
 /// The dedicated histograms that etcd has for some methods.
 fn timed(registry: &Registry, service: &str, method: &str) -> Option<[Histogram; 2]> {
     let one = |name: &str, help: &str, buckets| {
+        // These have no label for success, so both outcomes share one histogram.
         let histogram = histogram(registry, name, help, buckets);
         Some([histogram.clone(), histogram])
     };
@@ -351,6 +353,7 @@ impl Families {
             )
             .expect(WELL_FORMED)
         };
+
         let names = [
             "grpc_server_started_total",
             "grpc_server_handled_total",
@@ -396,6 +399,7 @@ impl Collector for Families {
                 .map(|(code, name)| method.metric(Some(name), method.handled(*code)))
                 .collect()
         };
+
         let mut families = vec![
             self.counters(
                 "grpc_server_started_total",
@@ -418,6 +422,7 @@ impl Collector for Families {
                 one(|method| &method.sent),
             ),
         ];
+
         let handling = self
             .methods
             .iter()
@@ -430,6 +435,7 @@ impl Collector for Families {
                     .flat_map(|mut family| family.take_metric())
             })
             .collect();
+
         if !metrics.is_empty() {
             let mut family = MetricFamily::default();
             family.set_name(HANDLING.to_owned());

@@ -28,7 +28,6 @@ impl Default for SnapshotMetrics {
 }
 
 impl SnapshotMetrics {
-    #[must_use]
     pub fn new(registry: &Registry) -> Self {
         let seconds = |name: &str, help: &str| histogram(registry, name, help, doubling(0.001, 14));
         Self {

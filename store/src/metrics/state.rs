@@ -18,7 +18,6 @@ pub struct Counts {
 
 impl Counts {
     /// The number of operations of any kind.
-    #[must_use]
     pub fn operations(&self) -> u64 {
         self.puts + self.deletes + self.ranges
     }
@@ -70,7 +69,6 @@ impl std::fmt::Debug for StateMetrics {
 }
 
 impl StateMetrics {
-    #[must_use]
     pub fn new(registry: &Registry) -> Self {
         let r = registry;
         Self {
@@ -182,6 +180,7 @@ impl StateMetrics {
             ranges,
             txns,
         } = *counts;
+
         let add = |counter: &IntCounter, by: u64| {
             if by > 0 {
                 counter.inc_by(by);
@@ -191,6 +190,7 @@ impl StateMetrics {
         add(&self.deletes, deletes);
         add(&self.ranges, ranges);
         add(&self.txns, txns);
+
         if put_bytes > 0 {
             self.put_bytes
                 .add(i64::try_from(put_bytes).unwrap_or(i64::MAX));

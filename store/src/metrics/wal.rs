@@ -21,7 +21,6 @@ impl Default for WalMetrics {
 }
 
 impl WalMetrics {
-    #[must_use]
     pub fn new(registry: &Registry) -> Self {
         let buckets = || doubling(0.001, 14);
         Self {

@@ -39,6 +39,7 @@ impl WatchMetrics {
             "etcd_debugging_mvcc_pending_events_total",
             "Total number of pending events to be sent.",
         );
+
         let seconds = |name: &str, help: &str| {
             histogram(
                 r,
@@ -96,6 +97,7 @@ impl WatchMetrics {
                 Carries::Reply => None,
             })
         };
+
         let replies = responses
             .iter()
             .filter(|carries| **carries == Carries::Reply);
@@ -118,6 +120,7 @@ fn observe_all(histogram: &Histogram, mut values: impl Iterator<Item = f64>) {
     let Some(second) = values.next() else {
         return histogram.observe(first);
     };
+    // Flushed when it is dropped.
     let aside = histogram.local();
     [first, second]
         .into_iter()

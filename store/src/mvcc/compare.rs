@@ -29,6 +29,7 @@ pub fn path(view: View, at: At, txn: &pb::TxnRequest) -> Result<Path, Gone> {
             break;
         }
     }
+
     let mut nested = Vec::new();
     for op in branch(txn, succeeded) {
         if let Some(Request::RequestTxn(inner)) = &op.request {
@@ -39,7 +40,6 @@ pub fn path(view: View, at: At, txn: &pb::TxnRequest) -> Result<Path, Gone> {
 }
 
 /// The operations of the branch taken.
-#[must_use]
 pub fn branch(txn: &pb::TxnRequest, succeeded: bool) -> &[pb::RequestOp] {
     if succeeded {
         &txn.success
@@ -85,6 +85,7 @@ fn holds_for(compare: &pb::Compare, kv: &KeyValue) -> bool {
             _ => kv.value.as_ref().cmp(&[]),
         },
     };
+
     match compare.result() {
         CompareResult::Equal => order == Ordering::Equal,
         CompareResult::NotEqual => order != Ordering::Equal,

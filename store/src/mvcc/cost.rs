@@ -65,12 +65,14 @@ impl Estimate<'_> {
         } else {
             self.current
         };
+
         // Unless the index knows the count, all keys are visited whatever the limit.
         let keys_max = match self.index.knows_count(at) {
             true if request.count_only => return self.budget.spend(1, 0),
             true => range::fetched_max(request),
             false => usize::MAX,
         };
+
         let bare =
             request.count_only || (request.keys_only && request.sort_target() != SortTarget::Value);
         self.index.charge(
@@ -104,6 +106,7 @@ impl Estimate<'_> {
                 compare.target() == CompareTarget::Value,
             )?;
         }
+
         let mut operations = request
             .success
             .iter()
@@ -127,6 +130,7 @@ impl Estimate<'_> {
             // Most writes, which need no lookup.
             return self.budget.spend(1, 0);
         }
+
         self.index.charge(
             &Interval::of(key, range_end),
             self.current,

@@ -36,12 +36,10 @@ fn pack(version: &Version) -> u32 {
 }
 
 impl Past {
-    #[must_use]
     pub fn live(&self) -> bool {
         self.packed & 1 == 1
     }
 
-    #[must_use]
     pub fn size(&self) -> u32 {
         self.packed >> 1
     }
@@ -68,7 +66,6 @@ pub struct Entry {
 }
 
 impl Entry {
-    #[must_use]
     pub fn new(key: &[u8], newest: Version, cached: Option<Bytes>) -> Self {
         let Version {
             stamp: Stamp { main, sub },
@@ -77,7 +74,8 @@ impl Entry {
             lease,
             ..
         } = newest;
-        let (packed, cached) = (pack(&newest), cached.map(Box::new));
+        let packed = pack(&newest);
+        let cached = cached.map(Box::new);
         Self {
             key: key.into(),
             main,
@@ -91,10 +89,10 @@ impl Entry {
         }
     }
 
-    #[must_use]
     pub fn newest(&self) -> Version {
         let Past { stamp, packed } = self.newest_past();
-        let (live, size) = (packed & 1 == 1, packed >> 1);
+        let live = packed & 1 == 1;
+        let size = packed >> 1;
         let Self {
             create_revision,
             version,
@@ -112,12 +110,10 @@ impl Entry {
     }
 
     /// Whether the newest version is not a tombstone.
-    #[must_use]
     pub fn is_live(&self) -> bool {
         self.packed & 1 == 1
     }
 
-    #[must_use]
     pub fn cached(&self) -> Option<&Bytes> {
         self.cached.as_deref()
     }
@@ -143,6 +139,7 @@ impl Entry {
             newest.stamp > past.stamp,
             "versions of a key are recorded in order"
         );
+
         self.older.get_or_insert_default().0.push(past);
         let Version {
             stamp: Stamp { main, sub },
@@ -151,13 +148,16 @@ impl Entry {
             lease,
             ..
         } = newest;
-        (self.main, self.sub, self.packed) = (main, sub, pack(&newest));
-        (self.create_revision, self.version, self.lease) = (create_revision, version, lease);
+        self.main = main;
+        self.sub = sub;
+        self.packed = pack(&newest);
+        self.create_revision = create_revision;
+        self.version = version;
+        self.lease = lease;
         mem::replace(&mut self.cached, cached.map(Box::new)).map(|cached| *cached)
     }
 
     /// The version that was current at `revision`, tombstones included.
-    #[must_use]
     pub fn at(&self, revision: i64) -> Option<Past> {
         if self.main <= revision {
             return Some(self.newest_past());
@@ -175,7 +175,6 @@ impl Entry {
         older[first..].iter().copied().chain(newest)
     }
 
-    #[must_use]
     pub fn live_at(&self, revision: i64) -> bool {
         self.at(revision).is_some_and(|past| past.live())
     }
@@ -193,6 +192,7 @@ impl Entry {
             let keep_last = !newest_visible
                 && visible > 0
                 && (history[visible - 1].live() || history[visible - 1].stamp.main == floor);
+
             removed.extend(history.drain(..visible - usize::from(keep_last)));
             if history.is_empty() {
                 self.older = None;
@@ -200,6 +200,7 @@ impl Entry {
                 history.shrink_to_fit();
             }
         }
+
         let dead = !self.is_live() && self.main < floor;
         if dead {
             assert!(

@@ -23,6 +23,7 @@ impl Heads {
         let Some(last) = count.checked_sub(1) else {
             return Self::default();
         };
+
         // The keys are sorted, so the prefix of the first and last is common to all.
         let prefix = &key(0)[..shared(key(0), key(last))];
         let mut heads = Vec::with_capacity(count);
@@ -40,7 +41,8 @@ impl Heads {
         at: impl Fn(usize) -> &'k [u8],
     ) -> Result<usize, usize> {
         let known = self.candidates(key);
-        let (mut low, mut high) = (known.start, known.end);
+        let mut low = known.start;
+        let mut high = known.end;
         while low < high {
             let middle = low.midpoint(high);
             match at(middle).cmp(key) {
@@ -80,10 +82,12 @@ impl Heads {
         at: impl Fn(usize) -> &'k [u8],
     ) {
         let key = at(index);
+        // A key outside the common prefix shortens it, which changes every head.
         if self.heads.is_empty() || !key.starts_with(&self.prefix) {
             *self = Self::of(count, at);
             return;
         }
+
         if self.heads.len() == self.heads.capacity() {
             self.heads.reserve_exact(growth);
         }

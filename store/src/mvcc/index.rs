@@ -70,7 +70,6 @@ pub struct Index {
 }
 
 impl Index {
-    #[must_use]
     pub fn new(revision: i64, floor: i64, cache_bytes_max: usize) -> Self {
         Self {
             tree: Tree::default(),
@@ -85,24 +84,20 @@ impl Index {
     }
 
     /// The newest published revision.
-    #[must_use]
     pub fn revision(&self) -> i64 {
         self.revision
     }
 
     /// The published compaction floor; -1 before the first compaction.
-    #[must_use]
     pub fn floor(&self) -> i64 {
         self.floor
     }
 
     /// Total size of all stored records.
-    #[must_use]
     pub fn record_bytes(&self) -> u64 {
         self.record_bytes
     }
 
-    #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
         self.tree.get(key)
     }
@@ -115,10 +110,12 @@ impl Index {
             && self.cache_bytes_max > 0;
         let version = version(stamp, kind, kv, record.len());
         let cached = cacheable.then_some(record);
+
         self.cached_bytes += cached.as_ref().map_or(0, Bytes::len);
         let previous = self.tree.record(&kv.key, version, cached);
         self.cached_bytes -= previous.cached.as_ref().map_or(0, Bytes::len);
         self.record_bytes += u64::from(version.size);
+
         if self.cached_bytes > self.cache_bytes_max {
             self.evict();
         }
@@ -152,14 +149,12 @@ impl Index {
 
     /// Whether [`Index::count`] has an answer: at the newest revision, and at the published one
     /// unless very many changes are unpublished.
-    #[must_use]
     pub fn knows_count(&self, at: At) -> bool {
         at == At::Newest
             || (at == At::Revision(self.revision) && self.staged.len() <= limits::INDEX_SLICE_KEYS)
     }
 
     /// The number of live keys in a range, if it can be determined without a walk.
-    #[must_use]
     pub fn count(&self, interval: &Interval, at: At) -> Option<usize> {
         let Some((start, end)) = interval.bounds() else {
             return Some(0);
@@ -167,13 +162,15 @@ impl Index {
         match at {
             At::Newest => Some(self.tree.count(start, end)),
             At::Revision(revision) if self.knows_count(at) => {
+                // The tree counts the newest versions, so take back the unpublished changes.
                 let staged: BTreeSet<&Bytes> = self
                     .staged
                     .iter()
                     .filter(|key| interval.contains(key))
                     .collect();
                 let entries = staged.into_iter().filter_map(|key| self.tree.get(key));
-                let (mut now, mut then) = (0, 0);
+                let mut now = 0;
+                let mut then = 0;
                 for entry in entries {
                     now += usize::from(entry.is_live());
                     then += usize::from(entry.live_at(revision));
@@ -194,6 +191,7 @@ impl Index {
                 return ControlFlow::Break(());
             }
             left -= 1;
+
             let full = found.located.len() >= walk.limit;
             if full && !walk.count_all {
                 return ControlFlow::Break(());
@@ -221,15 +219,18 @@ impl Index {
         (keys_max, bare): (usize, bool),
         budget: &mut Budget,
     ) -> Result<(), Heavy> {
-        let mut charged = budget.spend(1, 0);
-        let Some((start, end)) = interval.bounds().filter(|_| charged.is_ok()) else {
-            return charged;
+        budget.spend(1, 0)?;
+        let Some((start, end)) = interval.bounds() else {
+            return Ok(());
         };
+
         let revision = if let At::Revision(revision) = at {
             revision
         } else {
             i64::MAX
         };
+
+        let mut charged = Ok(());
         let mut live = 0;
         let _ = self.tree.scan(start, end, &mut |entry| {
             let version = entry.at(revision).filter(Past::live);
@@ -253,7 +254,6 @@ impl Index {
     /// The changes of a range's keys at the revisions `from` to `newest`, in order; `None` if the
     /// range holds more than `keys_max` keys. The result is complete up to the revision of the
     /// `count`-th change; later changes may be missing.
-    #[must_use]
     pub fn changes(
         &self,
         interval: &Interval,
@@ -262,12 +262,14 @@ impl Index {
         count: usize,
     ) -> Option<Vec<Past>> {
         let (start, end) = interval.bounds()?;
-        let (mut keys, mut changes) = (0, Vec::new());
+        let mut keys = 0;
+        let mut changes = Vec::new();
         let _ = self.tree.scan(start, end, &mut |entry| {
             keys += 1;
             if keys > keys_max {
                 return ControlFlow::Break(());
             }
+
             let mut last = None;
             for (taken, past) in entry
                 .since(from)
@@ -284,6 +286,7 @@ impl Index {
             }
             ControlFlow::Continue(())
         });
+
         if keys > keys_max {
             return None;
         }
@@ -303,6 +306,7 @@ impl Index {
             floor <= self.floor,
             "only versions below the published floor are pruned"
         );
+
         let first = removed.len();
         let next = self
             .tree
@@ -316,6 +320,7 @@ impl Index {
 
     /// Evicts cached values leaf by leaf, round robin, until the cache is within its budget.
     fn evict(&mut self) {
+        // A little below the budget, so that the next put does not evict again.
         let target = self.cache_bytes_max - self.cache_bytes_max / 16;
         while self.cached_bytes > target {
             let cached_bytes = &mut self.cached_bytes;
@@ -347,7 +352,6 @@ fn locate(entry: &Entry, at: At, bare: bool) -> Option<Located> {
 }
 
 /// A version as a `KeyValue` without its value.
-#[must_use]
 pub fn bare_kv(key: &[u8], version: &Version) -> KeyValue {
     KeyValue {
         key: Bytes::copy_from_slice(key),

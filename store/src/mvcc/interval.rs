@@ -22,7 +22,6 @@ enum End {
 }
 
 impl Interval {
-    #[must_use]
     pub fn of(key: &Bytes, range_end: &Bytes) -> Self {
         let end = match range_end.as_ref() {
             [] => End::Single,
@@ -37,7 +36,6 @@ impl Interval {
         }
     }
 
-    #[must_use]
     pub fn single(key: Bytes) -> Self {
         Self {
             start: key,
@@ -46,22 +44,18 @@ impl Interval {
     }
 
     /// The key, if this is a single one.
-    #[must_use]
     pub fn as_single(&self) -> Option<&Bytes> {
         matches!(self.end, End::Single).then_some(&self.start)
     }
 
-    #[must_use]
     pub fn start(&self) -> &Bytes {
         &self.start
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         matches!(&self.end, End::Before(end) if *end <= self.start)
     }
 
-    #[must_use]
     pub fn contains(&self, key: &[u8]) -> bool {
         match &self.end {
             End::Single => key == self.start.as_ref(),
@@ -71,7 +65,6 @@ impl Interval {
     }
 
     /// The first key and the upper bound; `None` if the range is empty.
-    #[must_use]
     pub fn bounds(&self) -> Option<(&[u8], Bound<&[u8]>)> {
         if self.is_empty() {
             return None;

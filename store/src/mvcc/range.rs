@@ -49,6 +49,8 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
     let Some((start, end)) = interval.bounds() else {
         return Ok(Ranged::default());
     };
+
+    // A negative limit is none, like 0.
     let limit = usize::try_from(request.limit).unwrap_or(0);
     let shape = Shape::of(request);
     let counted = view.index.read().count(&interval, at);
@@ -60,6 +62,7 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
             ..Ranged::default()
         });
     }
+
     let walk = Walk {
         end,
         at,
@@ -73,6 +76,7 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
     };
     let found = walk_all(view, start, walk);
     let count = as_i64(counted.unwrap_or(found.count));
+
     let mut kvs = load(view, found.located)?;
     kvs.retain(|kv| shape.keeps(kv));
     shape.sort(&mut kvs);
@@ -80,6 +84,7 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
     if more {
         kvs.truncate(limit);
     }
+
     if request.keys_only {
         kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
         // As in etcd 3.7, which serves such requests from its index alone.
@@ -87,6 +92,7 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
             kvs.iter_mut().for_each(|kv| kv.lease = 0);
         }
     }
+
     Ok(Ranged {
         kvs,
         more: more && !(planted!(LastPageLost) && count == request.limit + 1),
@@ -111,21 +117,14 @@ pub fn all(view: View, at: At, interval: &Interval, bare: bool) -> Result<Vec<Ke
     let Some((start, end)) = interval.bounds() else {
         return Ok(Vec::new());
     };
-    load(
-        view,
-        walk_all(
-            view,
-            start,
-            Walk {
-                end,
-                at,
-                bare,
-                limit: usize::MAX,
-                count_all: false,
-            },
-        )
-        .located,
-    )
+    let walk = Walk {
+        end,
+        at,
+        bare,
+        limit: usize::MAX,
+        count_all: false,
+    };
+    load(view, walk_all(view, start, walk).located)
 }
 
 /// Reads a single key.
@@ -146,6 +145,7 @@ fn walk_all(view: View, start: &[u8], walk: Walk) -> Found {
 }
 
 fn load(view: View, located: Vec<Located>) -> Result<Vec<KeyValue>, Gone> {
+    // One batched read for all records that the index does not have.
     let stamps: Vec<Stamp> = located
         .iter()
         .filter_map(|located| match located {
@@ -158,6 +158,7 @@ fn load(view: View, located: Vec<Located>) -> Result<Vec<KeyValue>, Gone> {
     } else {
         view.records.load(&stamps).ok_or(Gone)?
     };
+
     let mut stored = stored.into_iter();
     let kvs = located.into_iter().map(|located| match located {
         Located::Cached(record) => record::decode_own(record),

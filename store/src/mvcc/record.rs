@@ -42,12 +42,10 @@ pub enum RecordError {
 
 impl Stamp {
     /// The first stamp of a revision.
-    #[must_use]
     pub fn first(main: i64) -> Self {
         Self { main, sub: 0 }
     }
 
-    #[must_use]
     pub fn to_bytes(self) -> [u8; STAMP_BYTES] {
         let mut bytes = [0; STAMP_BYTES];
         bytes[..8].copy_from_slice(&self.main.to_be_bytes());
@@ -70,7 +68,6 @@ impl Stamp {
 }
 
 /// Encodes a change. A tombstone carries only the key and `mod_revision`.
-#[must_use]
 pub fn encode(kind: Kind, kv: &KeyValue) -> Bytes {
     let mut buffer = BytesMut::with_capacity(1 + kv.encoded_len());
     buffer.put_u8(match kind {
@@ -156,6 +153,7 @@ pub fn peek(record: &[u8]) -> Result<(Kind, Cow<'_, [u8]>), RecordError> {
     {
         return Ok((kind, Cow::Borrowed(key)));
     }
+
     let (kind, kv) = decode(Bytes::copy_from_slice(record))?;
     Ok((kind, Cow::Owned(kv.key.into())))
 }
@@ -164,7 +162,6 @@ pub fn peek(record: &[u8]) -> Result<(Kind, Cow<'_, [u8]>), RecordError> {
 const KEY_TAG: u8 = 0x0a;
 
 /// Decodes a record that this process has encoded or decoded before.
-#[must_use]
 pub fn decode_own(record: Bytes) -> KeyValue {
     decode(record)
         .expect("invariant: a record in the state can be decoded")

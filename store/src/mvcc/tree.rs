@@ -76,7 +76,6 @@ impl Default for Tree {
 }
 
 impl Tree {
-    #[must_use]
     pub fn get(&self, key: &[u8]) -> Option<&Entry> {
         let mut node = &self.root;
         loop {
@@ -91,6 +90,7 @@ impl Tree {
     pub fn record(&mut self, key: &[u8], version: Version, cached: Option<Bytes>) -> Previous {
         let Recorded { previous, split } = self.root.record(key, version, cached);
         self.live = adjusted(self.live, &previous, &version);
+
         if let Some((separator, right)) = split {
             let left = std::mem::replace(&mut self.root, Node::empty());
             let children = [left, right].map(|node| Child {
@@ -103,7 +103,6 @@ impl Tree {
     }
 
     /// The number of live keys from `start` to `end`.
-    #[must_use]
     pub fn count(&self, start: &[u8], end: Bound<&[u8]>) -> usize {
         let below_end = match end {
             Bound::Unbounded => self.live,
@@ -132,6 +131,7 @@ impl Tree {
         keep: &mut dyn FnMut(&mut Entry) -> bool,
     ) -> Option<Box<[u8]>> {
         let next = self.root.retain_leaf(from, keep);
+        // Pruning may have left the root with one child, or none.
         while let Node::Inner(inner) = &mut self.root {
             match inner.children.len() {
                 0 => self.root = Node::empty(),
@@ -202,11 +202,13 @@ impl Leaf {
         if len <= LEAF_ENTRIES_MAX {
             return None;
         }
+
         let at = match inserted {
             last if last + 1 == len => last,
             late if late > len * 3 / 4 => len * 7 / 8,
             _ => len / 2,
         };
+
         let mut left = std::mem::take(&mut self.entries);
         let right = Leaf::new(left.split_off(at));
         left.shrink_to_fit();
@@ -237,6 +239,7 @@ impl Inner {
         let child = &mut self.children[index];
         let Recorded { previous, split } = child.node.record(key, version, cached);
         child.live = adjusted(child.live, &previous, &version);
+
         if let Some((separator, right)) = split {
             let live = right.live();
             child.live -= live;
@@ -254,6 +257,7 @@ impl Inner {
                 },
             );
         }
+
         Recorded {
             previous,
             split: self.split_if_full(index + 1),
@@ -265,11 +269,13 @@ impl Inner {
         if self.children.len() <= INNER_CHILDREN_MAX {
             return None;
         }
+
         let at = if inserted + 1 >= self.children.len() {
             self.children.len() - 2
         } else {
             self.children.len() / 2
         };
+
         let Self {
             mut separators,
             mut children,
@@ -296,6 +302,7 @@ impl Inner {
         if index + 1 >= self.children.len() {
             return;
         }
+
         let fits = match (&*self.children[index].node, &*self.children[index + 1].node) {
             (Node::Leaf(left), Node::Leaf(right)) => {
                 left.entries.len() + right.entries.len() <= LEAF_ENTRIES_MAX / 2
@@ -308,6 +315,7 @@ impl Inner {
         if !fits {
             return;
         }
+
         let right = self.children.remove(index + 1);
         let separator = self.separators.remove(index);
         self.heads.remove(index);
@@ -435,7 +443,9 @@ impl Node {
             Self::Inner(inner) => {
                 let index = inner.child_of(from);
                 let next = inner.children[index].node.retain_leaf(from, keep);
+                // Taken before a merge can remove that separator.
                 let next = next.or_else(|| inner.separators.get(index).cloned());
+
                 if inner.children[index].node.is_empty() {
                     inner.remove(index);
                 } else {

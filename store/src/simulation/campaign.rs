@@ -45,7 +45,8 @@ const RARE_PATHS: &[&str] = &[
 #[test]
 fn the_store_keeps_its_promises() {
     let arguments = std::env::var(ARGUMENTS).unwrap_or_default();
-    match *Vec::from_iter(arguments.split_whitespace()) {
+    let words: Vec<&str> = arguments.split_whitespace().collect();
+    match *words {
         [] => explore(FIXED_SEEDS, Duration::MAX),
         ["--seed", seed] => {
             let seed = seed.parse().unwrap();
@@ -61,7 +62,7 @@ fn the_store_keeps_its_promises() {
             );
         }
         ["--planted"] => {
-            let missed = Vec::from_iter(BUGS.iter().filter(|bug| !is_found(**bug)));
+            let missed: Vec<_> = BUGS.iter().filter(|bug| !is_found(**bug)).collect();
             assert!(missed.is_empty(), "not found: {missed:?}");
         }
         _ => panic!("{ARGUMENTS} holds unknown arguments: {arguments}"),
@@ -265,28 +266,34 @@ fn short(seed: u64) -> Plan {
 }
 
 fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
-    let (started, mut simulated, mut runs) = (Instant::now(), Duration::ZERO, 0);
+    let started = Instant::now();
+    let mut simulated = Duration::ZERO;
+    let mut runs = 0;
     let mut counts: BTreeMap<String, u64> = BTreeMap::new();
     for seed in seeds.take_while(|_| started.elapsed() < limit) {
         let run = simulate(Plan::draw(seed), None);
         assert!(run.failure.is_none(), "{}", report(seed, &run));
-        (simulated, runs) = (simulated + run.simulated, runs + 1);
+        simulated += run.simulated;
+        runs += 1;
         run.timeline
             .counts
             .into_iter()
             .for_each(|(what, count)| *counts.entry(what).or_default() += count);
     }
+
     counts
         .iter()
         .for_each(|(what, count)| println!("{count:9} {what}"));
+
     let faults = FAULTS.iter().map(|fault| format!("{fault:?}"));
     let faults = faults.chain(LASTING.iter().map(|lasting| format!("{lasting:?}")));
     let expected = faults.chain(RARE_PATHS.iter().map(|path| (*path).to_owned()));
-    let missed = Vec::from_iter(expected.filter(|what| !counts.contains_key(what)));
+    let missed: Vec<_> = expected.filter(|what| !counts.contains_key(what)).collect();
     assert!(
         missed.is_empty() || runs < SEEDS_FOR_COVERAGE,
         "{runs} seeds never reached {missed:?}"
     );
+
     let pace = simulated.div_duration_f64(started.elapsed());
     println!(
         "{runs} seeds passed: {simulated:.0?} simulated, {pace:.0} times as fast as real time"

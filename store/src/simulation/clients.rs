@@ -27,8 +27,10 @@ pub(super) fn start(cluster: &Rc<Cluster>, record: &Record) {
     for client in 0..cluster.plan.clients {
         spawn_local(send_requests(cluster.clone(), record.clone(), client));
     }
-    for number in (1..=cluster.plan.holders).filter(|_| cluster.plan.has_leases()) {
-        spawn_local(hold_leases(cluster.clone(), record.clone(), number));
+    if cluster.plan.has_leases() {
+        for number in 1..=cluster.plan.holders {
+            spawn_local(hold_leases(cluster.clone(), record.clone(), number));
+        }
     }
     for client in 0..WATCHERS {
         spawn_local(keep_watching(cluster.clone(), record.clone(), client));
@@ -45,7 +47,8 @@ pub(super) fn no_op(size: usize) -> Command {
 
 async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
     let plan = &cluster.plan;
-    let (mut workload, mut machine) = (Workload::new(client, plan.keys, draw()), cluster.any());
+    let mut workload = Workload::new(client, plan.keys, draw());
+    let mut machine = cluster.any();
     loop {
         // Bursts, so that requests meet in the same batch and race each other.
         let pause = if one_in(2) {
@@ -58,10 +61,12 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
             cluster.rush.notified(),
         )
         .await;
+
         let request = workload.next_request();
         if matches!(request, Request::Grant { .. }) && !plan.has_leases() {
             continue;
         }
+
         let outcome = send_with_deadline(&machine, &record, client, &request).await;
         if let Some(outcome) = &outcome {
             workload.observe(&request, outcome);
@@ -72,6 +77,7 @@ async fn send_requests(cluster: Rc<Cluster>, record: Record, client: usize) {
         ) {
             cluster.written.notify_waiters();
         }
+
         if !matches!(outcome, Some(Outcome::Done(_))) || one_in(4) {
             machine = cluster.any();
         }
@@ -115,11 +121,13 @@ async fn hold_lease(
     holder: Holder,
 ) {
     let ttl_s = 2;
-    let mut machine = cluster
-        .leader()
-        .filter(|_| holder != Holder::Roaming)
-        .unwrap_or_else(|| cluster.any());
-    let (mut request, mut is_gone) = (Request::Grant { lease, ttl_s }, false);
+    let mut machine = match cluster.leader() {
+        Some(leader) if holder != Holder::Roaming => leader,
+        _ => cluster.any(),
+    };
+    let mut request = Request::Grant { lease, ttl_s };
+    let mut is_gone = false;
+
     while !machine.is_retired.get() {
         let mut pause = millis(100, 600);
         match send_with_deadline(&machine, record, client, &request).await {
@@ -140,6 +148,7 @@ async fn hold_lease(
             _ if holder == Holder::Loyal => {}
             _ => machine = cluster.any(),
         }
+
         sleep(pause).await;
         request = Request::KeepAlive { lease };
         // Otherwise the first holder could last for the whole run.
@@ -157,7 +166,9 @@ async fn send_with_deadline(
     client: usize,
     request: &Request,
 ) -> Option<Outcome> {
-    let (machine, record, request) = (machine.clone(), record.clone(), request.clone());
+    let machine = machine.clone();
+    let record = record.clone();
+    let request = request.clone();
     let time_limit = if one_in(2) {
         millis(200, 8000)
     } else {
@@ -177,10 +188,13 @@ pub(super) async fn send(
     time_limit: Duration,
 ) -> Option<Outcome> {
     let mut call = machine.call(|serving| serving.client.send(request))?;
+
     // Recorded before the answer, because the run may end first.
     let unknown = Outcome::Unknown("no answer".to_owned());
-    let (invoked, index) = (now(), record.borrow().operations.len());
-    let (request, outcome) = (request.clone(), unknown.clone());
+    let invoked = now();
+    let index = record.borrow().operations.len();
+    let request = request.clone();
+    let outcome = unknown.clone();
     let operation = Operation {
         client,
         member: machine.number,
@@ -190,6 +204,7 @@ pub(super) async fn send(
         outcome,
     };
     record.borrow_mut().operations.push(operation);
+
     let outcome = timeout(time_limit, &mut call)
         .await
         .ok()
@@ -199,13 +214,15 @@ pub(super) async fn send(
     if one_in(2) {
         call.abort();
     }
+
     count(if outcome.is_unknown() {
         "unknown outcomes"
     } else {
         "known outcomes"
     });
     let operation = &mut record.borrow_mut().operations[index];
-    (operation.completed, operation.outcome) = (now(), outcome.clone());
+    operation.completed = now();
+    operation.outcome = outcome.clone();
     Some(outcome)
 }
 
@@ -219,7 +236,9 @@ async fn keep_watching(cluster: Rc<Cluster>, record: Record, client: usize) {
         } else {
             from
         };
-        let (machine, is_slow) = (cluster.any(), one_in(3));
+
+        let machine = cluster.any();
+        let is_slow = one_in(3);
         let Some((index, mut watching)) = watch(&machine, &record, client, start, is_slow) else {
             continue;
         };
@@ -237,7 +256,8 @@ fn watch(
     from: Revision,
     is_slow: bool,
 ) -> Option<(usize, super::task::JoinHandle<()>)> {
-    let (index, shared) = (record.borrow().watches.len(), record.clone());
+    let index = record.borrow().watches.len();
+    let shared = record.clone();
     let watching = machine.call(|serving| async move {
         let Ok(mut watching) = serving.client.previous_values(one_in(2)).watch(from).await else {
             return;
@@ -257,6 +277,7 @@ fn watch(
             }
         }
     })?;
+
     record.borrow_mut().watches.push(Watch {
         client,
         member: machine.number,
@@ -273,6 +294,7 @@ pub(super) async fn read_all_members(cluster: &Cluster, record: &Record) {
     let mut workload = Workload::new(client, cluster.plan.keys, draw());
     let mut puts = std::iter::repeat_with(|| workload.next_request())
         .filter(|next| matches!(next, Request::Put { .. }));
+
     for machine in cluster.machines() {
         while serves(&machine, record, client, &puts.next().unwrap())
             .await
@@ -290,12 +312,14 @@ async fn serves(machine: &Machine, record: &Record, client: usize, put: &Request
     send(machine, record, client, &Request::List, TIMEOUT_MAX)
         .await?
         .revision()?;
+
     let replica = machine
         .call(|serving| serving.client.replica(machine.number))?
         .await
         .ok()?
         .ok()?;
     record.borrow_mut().replicas.push(replica);
+
     let (index, _) = watch(machine, record, client, written, false)?;
     sleep(5 * POLL).await;
     (record.borrow().watches[index].resume_from() > written).then_some(())

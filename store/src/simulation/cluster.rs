@@ -1,7 +1,6 @@
 //! The simulated machines, each with a disk and a supervisor that restarts its member.
 
 use std::cell::{Cell, RefCell};
-use std::collections::BTreeMap;
 use std::rc::Rc;
 use std::time::Duration;
 
@@ -67,6 +66,7 @@ impl Cluster {
             lease_gone,
             machines,
         });
+
         for _ in &founders {
             cluster.add_machine(&founders, false);
         }
@@ -79,8 +79,10 @@ impl Cluster {
 
     /// `listed` is its `--initial-cluster`.
     pub(super) fn add_machine(self: &Rc<Self>, listed: &[usize], existing: bool) -> Rc<Machine> {
-        let (number, disk) = (self.next_number(), SimulatedDisk::default());
+        let number = self.next_number();
+        let disk = SimulatedDisk::default();
         disk.set(|faults| faults.sync_time = self.plan.sync_time);
+
         // As on the command line, a member that joins does not know the real ids.
         let id = |number: usize| MemberId(number as u64 + if existing { 0x100 } else { 0 });
         let peer = |number: &usize| {
@@ -92,6 +94,7 @@ impl Cluster {
                 },
             )
         };
+
         let mut config = MemberConfig {
             peer_listen: vec![Address::Tcp(network::address(number))],
             timing: self.plan.timing,
@@ -101,13 +104,14 @@ impl Cluster {
                 id(number),
                 ClusterId(1),
                 "/data".into(),
-                BTreeMap::from_iter(listed.iter().map(peer)),
+                listed.iter().map(peer).collect(),
             )
         };
         config.maintenance.corrupt_check_time = Some(Duration::from_secs(1));
         config.maintenance.compaction_pace.batch = 10;
         // Otherwise changes are refused for as long as the faults last.
         config.membership.strict_reconfig_check = false;
+
         let machine = Rc::new(Machine {
             number,
             process: RefCell::new(Process::new(String::new(), &SimulatedDisk::default())),
@@ -118,6 +122,7 @@ impl Cluster {
             is_damaged: Cell::new(false),
             is_retired: Cell::new(false),
         });
+
         self.machines.borrow_mut().push(machine.clone());
         spawn_local(machine.clone().supervise(self.switch.clone()));
         machine
@@ -218,6 +223,7 @@ impl Machine {
                 drop(self.0.serving.take());
             }
         }
+
         let _withdraw = Withdraw(self.clone());
         note("starts");
         match Member::start_on(self.config.clone(), switch.port(self.number)).await {

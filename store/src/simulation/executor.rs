@@ -94,10 +94,12 @@ pub(super) fn run(seed: u64, main: impl Future<Output = ()> + 'static) -> Durati
         timers: RefCell::default(),
     });
     EXECUTOR.set(Some(executor.clone()));
+
     let main = current().spawn(Box::pin(main));
     while executor.tasks.borrow().contains_key(&main) && !timeline::has_failed() {
         executor.step();
     }
+
     // The newest first, so that members end before what watches them.
     while let Some(process) = {
         executor
@@ -109,6 +111,7 @@ pub(super) fn run(seed: u64, main: impl Future<Output = ()> + 'static) -> Durati
     } {
         process.kill();
     }
+
     EXECUTOR.take();
     executor.now.get()
 }
@@ -120,10 +123,12 @@ impl Executor {
 
     fn step(&self) {
         let mut timers = self.timers.borrow_mut();
+        // Nothing can run, so the clock jumps to the next timer.
         if self.ready.lock().is_empty() {
             let (next, _) = *timers.keys().next().expect("the story has a timeout");
             self.now.set(self.now.get().max(next));
         }
+
         while let Some(due) = timers
             .first_entry()
             .filter(|timer| timer.key().0 <= self.now.get())
@@ -131,6 +136,7 @@ impl Executor {
             due.remove().wake();
         }
         drop(timers);
+
         let mut ready = self.ready.lock();
         let Some(&id) = ready
             .iter()
@@ -153,6 +159,7 @@ impl Executor {
             self.tasks.borrow_mut().insert(id, task);
             return;
         }
+
         self.now.set(self.now.get() + POLL_TIME);
         self.current.replace(process.clone());
         process.charge(self.now.get());
@@ -169,6 +176,7 @@ impl Executor {
             }
             _ => drop(task),
         }
+
         if process.is_dead() {
             process.kill();
         }

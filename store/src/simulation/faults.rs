@@ -67,7 +67,8 @@ listed! {
 
 /// Returns when the last fault has ended.
 pub(super) async fn inject(cluster: &Rc<Cluster>) {
-    let (plan, mut running) = (&cluster.plan, Vec::new());
+    let plan = &cluster.plan;
+    let mut running = Vec::new();
     let end = now() + plan.length;
     while now() < end {
         sleep(between(Duration::ZERO, plan.calm)).await;
@@ -77,16 +78,18 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
             4 * plan.latency + 2 * plan.sync_time,
         ))
         .await;
+
         let fault = plan.faults[below(plan.faults.len() as u64) as usize];
-        let target = cluster
-            .leader()
-            .filter(|_| one_in(2))
-            .unwrap_or_else(|| cluster.any());
+        let target = match cluster.leader() {
+            Some(leader) if one_in(2) => leader,
+            _ => cluster.any(),
+        };
         let length = if one_in(3) {
             millis(1000, 6000)
         } else {
             millis(10, 1000)
         };
+
         note(format_args!(
             "{fault:?} of m{} for {length:.0?}",
             target.number
@@ -94,9 +97,11 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
         count(&format!("{fault:?}"));
         running.push(spawn_local(strike(cluster.clone(), fault, target, length)));
     }
+
     for fault in running {
         fault.await.unwrap();
     }
+
     // What a failed operation has left on a disk may show only at the next start.
     for machine in cluster
         .machines()
@@ -108,7 +113,9 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
 }
 
 async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length: Duration) {
-    let (switch, process, disk) = (&cluster.switch, machine.process(), &machine.disk);
+    let switch = &cluster.switch;
+    let process = machine.process();
+    let disk = &machine.disk;
     let links = machine.links();
     match fault {
         Fault::Kill => machine.hold(sleep(length)).await,
@@ -167,7 +174,8 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         Fault::FailedRetirement => disk.set(|faults| faults.fails_next_retirement = true),
         Fault::FullDisk => during(length, |is_on| disk.set(|faults| faults.is_full = is_on)).await,
         Fault::SlowDisk => {
-            let (slow, usual) = (millis(10, 500), cluster.plan.sync_time);
+            let slow = millis(10, 500);
+            let usual = cluster.plan.sync_time;
             during(length, |is_on| {
                 disk.set(|faults| faults.sync_time = if is_on { slow } else { usual })
             })
@@ -199,7 +207,8 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
         Fault::Firewall => switch.filter(&links[below(2) as usize], length).await,
         Fault::SilentConnections => switch.silence(&links.concat()),
         Fault::Delay => {
-            let (links, delay) = (&links[below(2) as usize], millis(5, 400));
+            let links = &links[below(2) as usize];
+            let delay = millis(5, 400);
             during(length, |is_on| {
                 switch.delay(links, if is_on { delay } else { Duration::ZERO })
             })
@@ -235,14 +244,12 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
             process.set_clock(clock);
         }
         Fault::LeaderStall => {
-            let (stall, leader) = (
-                if one_in(2) {
-                    Fault::Pause
-                } else {
-                    Fault::Suspend
-                },
-                cluster.leader(),
-            );
+            let stall = if one_in(2) {
+                Fault::Pause
+            } else {
+                Fault::Suspend
+            };
+            let leader = cluster.leader();
             Box::pin(strike(
                 cluster.clone(),
                 stall,

@@ -20,10 +20,12 @@ fn a_write_after_a_failed_flush_ends_the_member_with_the_cause() {
             assert!(harness.state.flush().is_err());
             write(&mut harness);
         };
+
         let story = async {
             Process::new("m1".to_owned(), &SimulatedDisk::default()).spawn(Box::pin(member));
             time::reach(Duration::from_secs(1)).await;
         };
+
         let (_, timeline) = timeline::record(|| executor::run(0, story));
         assert_eq!(timeline.failure, None, "{:#?}", timeline.lines);
         assert_eq!(

@@ -125,11 +125,10 @@ impl Switch {
             .iter()
             .for_each(|link| *self.0.lock().firewalls.entry(*link).or_default() -= 1);
 
-        let both_ways = Vec::from_iter(
-            links
-                .iter()
-                .flat_map(|&(from, to)| [(from, to), (to, from)]),
-        );
+        let both_ways: Vec<_> = links
+            .iter()
+            .flat_map(|&(from, to)| [(from, to), (to, from)])
+            .collect();
         self.pipes(&both_ways, Pipe::wake);
     }
 
@@ -224,6 +223,7 @@ impl Switch {
             .lock()
             .pipes
             .extend([&out, &back].map(Arc::downgrade));
+
         let near = Socket {
             switch: self.clone(),
             outgoing: out.clone(),
@@ -253,9 +253,11 @@ impl Network for Port {
             .expect("the URL of a machine");
         let dialed = (self.machine, to);
         self.switch.cross(dialed, dialed).await;
+
         let listener = self.switch.0.lock().listeners.get(&to).cloned();
         let (near, far) = self.switch.pair(dialed);
         let is_accepted = listener.is_some_and(|listener| listener.send(far).is_ok());
+
         self.switch.cross((to, self.machine), dialed).await;
         if is_accepted {
             Ok(Box::new(near))
@@ -304,6 +306,7 @@ impl Socket {
         if pipe.is_reset {
             return Err(io::ErrorKind::BrokenPipe.into());
         }
+
         pipe.busy_until = self.switch.departure(&pipe, bytes.len());
         let arrival = pipe.busy_until + self.switch.travel_time(pipe.link);
         pipe.segments.push_back((arrival, bytes));
@@ -332,7 +335,13 @@ impl AsyncRead for Socket {
         if is_open && pipe.is_reset {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
-        match pipe.segments.front_mut().filter(|_| is_open) {
+
+        let next = if is_open {
+            pipe.segments.front_mut()
+        } else {
+            None
+        };
+        match next {
             Some((arrival, _)) if *arrival > now() => {
                 wake_at(*arrival, context.waker().clone());
             }
@@ -340,6 +349,7 @@ impl AsyncRead for Socket {
                 let length = bytes.len().min(buffer.remaining());
                 buffer.put_slice(&bytes[..length]);
                 bytes.advance(length);
+                // The empty segment stays, so every later read sees the end.
                 if length > 0 && bytes.is_empty() {
                     pipe.segments.pop_front();
                 }

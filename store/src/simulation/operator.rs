@@ -26,9 +26,11 @@ pub(super) async fn run(cluster: Rc<Cluster>) {
     let plan = &cluster.plan;
     let end = now() + plan.length;
     await_founders(&cluster).await;
+
     while now() < end && (plan.changes_members || plan.damages_files) {
         sleep(between(plan.calm, 4 * plan.calm)).await;
-        let (size, machine) = (cluster.machines().len(), cluster.any());
+        let size = cluster.machines().len();
+        let machine = cluster.any();
         if plan.damages_files && (!plan.changes_members || one_in(2)) {
             match below(4) {
                 0 => damage_state(&machine).await,
@@ -89,12 +91,14 @@ async fn join(cluster: &Rc<Cluster>, is_learner: bool) -> (MemberId, Rc<Machine>
         "adding m{number}{}",
         if is_learner { " as a learner" } else { "" }
     ));
+
     let added = until(cluster, move |member| async move {
         // An earlier attempt may have succeeded.
         let _ = member.add_member(&[url(number)], is_learner).await;
         find(&member, number).await
     });
     let id = MemberId(added.await.id);
+
     let all: Vec<usize> = cluster
         .machines()
         .iter()
@@ -113,12 +117,14 @@ pub(super) async fn add_learner(cluster: &Rc<Cluster>) {
 pub(super) async fn add(cluster: &Rc<Cluster>) {
     let (id, machine) = join(cluster, one_in(2)).await;
     let number = machine.number;
+
     // A join is too short for other faults to hit it often.
     if one_in(2) {
         sleep(millis(1, 200)).await;
         note(format_args!("killing m{number} while it joins"));
         machine.process().kill();
     }
+
     until(cluster, move |member| async move {
         let found = find(&member, number).await?;
         if found.is_learner {
@@ -141,6 +147,7 @@ async fn remove(cluster: &Cluster, machine: &Machine) {
         .await
         .id,
     );
+
     until(cluster, move |member| async move {
         let removed = member.remove_member(id).await;
         (matches!(removed, Ok(()) | Err(StoreError::MemberNotFound))
@@ -148,6 +155,7 @@ async fn remove(cluster: &Cluster, machine: &Machine) {
         .then_some(())
     })
     .await;
+
     machine.is_retired.set(true);
     machine.process().kill();
     count("member removed");
@@ -254,13 +262,14 @@ pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
 /// a voter. Returns whether it has taken its new log for good.
 pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
     let leader = cluster.leader().unwrap();
-    let followers = Vec::from_iter(
-        cluster
-            .machines()
-            .into_iter()
-            .filter(|other| other.number != leader.number),
-    );
-    let (lost, other, number) = (&followers[0], &followers[1], followers[0].number);
+    let followers: Vec<_> = cluster
+        .machines()
+        .into_iter()
+        .filter(|other| other.number != leader.number)
+        .collect();
+    let lost = &followers[0];
+    let other = &followers[1];
+    let number = followers[0].number;
     let id = MemberId(
         until(
             cluster,
@@ -286,7 +295,8 @@ pub(super) async fn lose_log_during_removal(cluster: &Rc<Cluster>) -> bool {
 
     // The other follower's silence holds up the demotion. The lost one gets no answer while it
     // starts.
-    let (others_links, own_links) = (other.links().concat(), lost.links().concat());
+    let others_links = other.links().concat();
+    let own_links = lost.links().concat();
     tokio::join!(
         cluster.switch.block(&others_links, 4 * TIMEOUT),
         cluster.switch.block(&own_links, TIMEOUT)

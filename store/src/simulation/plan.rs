@@ -49,6 +49,7 @@ impl Plan {
             .choose_multiple(&mut random, kinds)
             .copied()
             .collect();
+
         let mut any = |choices: &[u64]| *choices.choose(&mut random).unwrap();
         // Faults pile up in a short run. In a long one with as many, the cluster settles and its
         // slow timers fire.

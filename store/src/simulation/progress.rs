@@ -82,18 +82,21 @@ pub(super) async fn check(
         .map_err(|_| "the new cluster does not serve")?;
     sleep(trial.stretch(OBSERVED)).await;
 
-    let target = cluster
-        .leader()
-        .filter(|_| !one_in(4))
-        .unwrap_or_else(|| cluster.any());
+    let target = match cluster.leader() {
+        Some(leader) if !one_in(4) => leader,
+        _ => cluster.any(),
+    };
     note(format_args!("{lasting:?} of m{}", target.number));
     count(&format!("{lasting:?}"));
-    let (switch, links) = (&cluster.switch, target.links());
+
+    let switch = &cluster.switch;
+    let links = target.links();
     let all_links = cluster
         .machines()
         .iter()
         .flat_map(|machine| machine.links()[0].clone())
         .collect::<Vec<_>>();
+
     let failover_max = trial.stretch(match lasting {
         Lasting::BlackHole | Lasting::Trickle | Lasting::DiskHang => GRAY_FAILOVER_MAX,
         _ => FAILOVER_MAX,
@@ -272,7 +275,8 @@ impl Trial<'_> {
         length: Duration,
         limit: Duration,
     ) -> Result<(), String> {
-        let (end, machines) = (now() + length, self.cluster.machines());
+        let end = now() + length;
+        let machines = self.cluster.machines();
         loop {
             let next = now() + OBSERVED / 4;
             let served =
@@ -284,6 +288,7 @@ impl Trial<'_> {
                 .into_iter()
                 .filter(|served| matches!(served, Ok((true, true))))
                 .count();
+
             if serving < members {
                 return Err(format!(
                     "{serving} members serve within {limit:?}, but {members} should"

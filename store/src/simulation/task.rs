@@ -125,6 +125,7 @@ pub(crate) fn start_worker(
                 return;
             };
             await_disk(before).await;
+
             cause = Cause::Work;
             match next {
                 Next::Step => continue,
@@ -139,6 +140,7 @@ pub(crate) fn start_worker(
             scheduled().await;
         }
     }));
+
     Box::new(move || {
         thread.abort();
         while !current().is_dead() && step.lock()(Cause::Stop) != Next::Exit {}

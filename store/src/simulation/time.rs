@@ -88,7 +88,9 @@ impl Future for Alarm {
         if left.is_zero() {
             return Poll::Ready(());
         }
-        let (time, waker) = (now() + left, context.waker());
+
+        let time = now() + left;
+        let waker = context.waker();
         let is_set = self
             .timer
             .as_ref()

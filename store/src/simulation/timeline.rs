@@ -34,11 +34,14 @@ impl<S: Subscriber> Layer<S> for Recorder {
         if !is_running() || current().is_dead() {
             return;
         }
-        let (mut message, mut fields) = (String::new(), String::new());
+
+        let mut message = String::new();
+        let mut fields = String::new();
         event.record(&mut |field: &Field, value: &dyn Debug| match field.name() {
             "message" => message = format!("{value:?}"),
             name => write!(fields, " {name}={value:?}").unwrap(),
         });
+
         if *event.metadata().level() == Level::ERROR && !current().has_bad_disk() {
             return fail(format!("{}: {message}{fields}", current().name));
         }
@@ -74,6 +77,7 @@ pub(super) fn record<T>(run: impl FnOnce() -> T) -> (T, Timeline) {
             }
         }));
     });
+
     (
         tracing::dispatcher::with_default(&BOTH[0], run),
         TIMELINE.take(),

@@ -39,6 +39,7 @@ impl Agreed {
             alarms.raise(alarm, cause);
             Ok::<_, OpenError>(Step::Next)
         })?;
+
         let version = |key: &[u8]| -> Result<Option<Version>, OpenError> {
             let Some(bytes) = engine.get(Family::Meta, key)? else {
                 return Ok(None);
@@ -48,6 +49,7 @@ impl Agreed {
                 .map(Some)
                 .ok_or_else(|| OpenError::Damaged("unknown format of a version".to_owned()))
         };
+
         Ok(Self {
             alarms,
             cluster_version: version(VERSION_KEY)?,
@@ -56,7 +58,6 @@ impl Agreed {
     }
 
     /// As reported by `Status`.
-    #[must_use]
     pub fn downgrade_info(&self) -> pb::DowngradeInfo {
         pb::DowngradeInfo {
             enabled: self.downgrade.is_some(),
@@ -112,6 +113,7 @@ pub(crate) fn canonical(agreed: &Agreed) -> Vec<u8> {
     {
         bytes.extend_from_slice(&alarm.to_message().encode_to_vec());
     }
+
     bytes.extend_from_slice(&agreed.downgrade_info().encode_to_vec());
     let version = agreed
         .cluster_version

@@ -71,6 +71,7 @@ impl Records for StagedRecords<'_> {
         if self.staged.is_empty() {
             return self.engine.load(stamps);
         }
+
         let find = |stamp: &Stamp| {
             let staged = self.staged.binary_search_by_key(stamp, |(stamp, _)| *stamp);
             match staged {
@@ -134,6 +135,7 @@ impl<'a> Writer<'a> {
             Command::SetDowngrade(info) => Ok(self.set_downgrade(info)),
             Command::Quarantine(quarantine) => Ok(self.quarantine(*quarantine)),
         };
+        // For the metrics, a transaction is a command with more than one operation.
         self.stage.counts.txns += u64::from(self.stage.counts.operations() > before + 1);
 
         // All changes of one command share a revision, and a command without any gets none.
@@ -185,14 +187,11 @@ impl<'a> Writer<'a> {
 
     fn check_key(&self, request: &pb::PutRequest) -> Result<(), StoreError> {
         let needs_key = request.ignore_value || request.ignore_lease;
-        match needs_key
-            && !self
-                .core
-                .index
-                .read()
-                .get(&request.key)
-                .is_some_and(|entry| entry.is_live())
-        {
+        let is_live = || {
+            let index = self.core.index.read();
+            index.get(&request.key).is_some_and(|entry| entry.is_live())
+        };
+        match needs_key && !is_live() {
             true => Err(StoreError::KeyNotFound),
             false => Ok(()),
         }
@@ -217,12 +216,12 @@ impl<'a> Writer<'a> {
         };
 
         // Reading the previous record may need the disk, so it is done only if somebody wants it.
-        let load =
-            request.prev_kv || request.ignore_value || self.previous_wanted || cached.is_some();
-        let previous = current.filter(|_| load).map(|version| match cached {
-            Some(record) => record::decode_own(record),
-            None => self.record_at(version.stamp),
-        });
+        let is_wanted = request.prev_kv || request.ignore_value || self.previous_wanted;
+        let previous = match (current, cached) {
+            (Some(_), Some(record)) => Some(record::decode_own(record)),
+            (Some(version), None) if is_wanted => Some(self.record_at(version.stamp)),
+            _ => None,
+        };
 
         let value = match &previous {
             Some(previous) if request.ignore_value => previous.value.clone(),
@@ -251,12 +250,13 @@ impl<'a> Writer<'a> {
         self.record(Kind::Put, &kv, current.is_some(), previous.clone());
         pb::PutResponse {
             header: self.header(),
-            prev_kv: previous.filter(|_| request.prev_kv),
+            prev_kv: if request.prev_kv { previous } else { None },
         }
     }
 
     fn delete_range(&mut self, request: &pb::DeleteRangeRequest) -> pb::DeleteRangeResponse {
         self.stage.counts.deletes += 1;
+
         let interval = Interval::of(&request.key, &request.range_end);
         let bare = !(request.prev_kv || self.previous_wanted);
         let kvs = self.with_view(|view| range::all(view, At::Newest, &interval, bare));
@@ -264,6 +264,7 @@ impl<'a> Writer<'a> {
         for kv in &kvs[..kvs.len() - usize::from(planted!(RangeDeleteKeepsLast) && kvs.len() > 1)] {
             self.delete(kv, bare);
         }
+
         let prev_kvs = if request.prev_kv { kvs } else { Vec::new() };
         pb::DeleteRangeResponse {
             header: self.header(),
@@ -289,6 +290,7 @@ impl<'a> Writer<'a> {
     }
 
     fn txn(&mut self, request: &pb::TxnRequest) -> Result<pb::TxnResponse, StoreError> {
+        // All comparisons, nested ones included, see the state before the transaction.
         let path = self.with_view(|view| compare::path(view, At::Newest, request));
         self.check_txn(request, &path)?;
         let mut response = self.run_txn(request, &path);
@@ -370,6 +372,7 @@ impl<'a> Writer<'a> {
         if request.revision > self.stage.revision {
             return Err(StoreError::FutureRevision);
         }
+
         self.stage.floor = request.revision;
         Ok(pb::CompactionResponse {
             header: self.header(),
@@ -384,13 +387,16 @@ impl<'a> Writer<'a> {
         if self.core.leases.read().contains(id) {
             return Err(StoreError::LeaseExists);
         }
+
         self.core.leases.write().grant(id, request.ttl);
-        let (key, value) = (request.id.to_be_bytes(), request.ttl.to_be_bytes());
+        let key = request.id.to_be_bytes();
+        let value = request.ttl.to_be_bytes();
         self.stage.batch.put(Family::Leases, &key, &value);
         self.stage.lease_changes.push(LeaseChange::Granted {
             id,
             ttl_s: request.ttl,
         });
+
         Ok(pb::LeaseGrantResponse {
             header: self.header(),
             id: request.id,
@@ -410,6 +416,7 @@ impl<'a> Writer<'a> {
             .read()
             .keys(id)
             .ok_or(StoreError::LeaseNotFound)?;
+
         self.stage.counts.deletes += keys.len() as u64;
         for key in keys {
             let interval = Interval::single(key);
@@ -419,6 +426,7 @@ impl<'a> Writer<'a> {
                 .pop();
             self.delete(&current.expect("an attached key is live"), bare);
         }
+
         self.core.leases.write().remove(id);
         self.stage
             .batch
@@ -446,6 +454,7 @@ impl<'a> Writer<'a> {
         let (answer, mut effects) = next.apply(index, command)?;
         self.stage.token_changes.extend(effects.token.take());
 
+        // Enabling is the only change that leaves the revision as it is.
         if (next.revision(), next.is_enabled()) != (current.revision(), current.is_enabled()) {
             auth_records::put_changed(&mut self.stage.batch, &next, &effects);
             self.stage.auth = Arc::new(next);
@@ -486,10 +495,12 @@ impl<'a> Writer<'a> {
             main: self.stage.revision + 1,
             sub,
         };
+
         let record = record::encode(kind, kv);
         self.stage
             .batch
             .put(Family::Records, &stamp.to_bytes(), &record);
+
         // Continue with the record's copy: the request's bytes are slices that would keep a larger
         // buffer alive.
         let kv = record::decode_own(record.clone());

@@ -54,6 +54,7 @@ impl AuthRecords {
         if *self == Self::default() {
             return Ok(());
         }
+
         for user in &self.users {
             batch.put(
                 Family::Auth,
@@ -68,6 +69,7 @@ impl AuthRecords {
                 &role.encode_to_vec(),
             );
         }
+
         batch.put(
             Family::Auth,
             META,
@@ -84,6 +86,7 @@ pub(super) fn load(engine: &Engine) -> Result<AuthState, OpenError> {
         roles,
         users,
     } = AuthRecords::read(engine)?;
+
     let mut state = AuthState::default();
     for user in users {
         state.restore_user(text(&user.name)?, decode_user(user)?);
@@ -91,6 +94,7 @@ pub(super) fn load(engine: &Engine) -> Result<AuthState, OpenError> {
     for role in roles {
         state.restore_role(text(&role.name)?, decode_role(role));
     }
+    // Without a record, the revision reads as 0.
     state.restored(enabled, revision.max(state.revision()));
     Ok(state)
 }
@@ -101,6 +105,7 @@ pub(super) fn put_changed(batch: &mut Batch, state: &AuthState, effects: &Effect
         Some(value) => batch.put(Family::Auth, key, &value),
         None => batch.delete(Family::Auth, key),
     };
+
     for name in &effects.users {
         store(
             &key(USER, name),
@@ -113,6 +118,7 @@ pub(super) fn put_changed(batch: &mut Batch, state: &AuthState, effects: &Effect
             state.role(name).map(|role| encode_role(name, role)),
         );
     }
+
     store(
         META,
         Some(encode_meta(state.is_enabled(), state.revision())),

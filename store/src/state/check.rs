@@ -62,7 +62,6 @@ pub fn txn(request: &pb::TxnRequest, max_ops: usize) -> Result<(), StoreError> {
 
 /// Whether a transaction consists only of top-level ranges and can bypass the log. Like etcd, it
 /// treats any nested transaction as a write.
-#[must_use]
 pub fn is_read_only(request: &pb::TxnRequest) -> bool {
     request
         .success
@@ -72,7 +71,6 @@ pub fn is_read_only(request: &pb::TxnRequest) -> bool {
 }
 
 /// Whether all operations are serializable ranges, which any member can serve from its local state.
-#[must_use]
 pub fn is_serializable(request: &pb::TxnRequest) -> bool {
     request
         .success
@@ -93,6 +91,7 @@ fn txn_shape(request: &pb::TxnRequest, max_ops: usize) -> Result<(), StoreError>
     if request.compare.iter().any(|compare| compare.key.is_empty()) {
         return Err(StoreError::EmptyKey);
     }
+
     for op in request.success.iter().chain(&request.failure) {
         match &op.request {
             Some(Request::RequestRange(body)) => range(body)?,
@@ -165,6 +164,7 @@ fn duplicates(ops: &[pb::RequestOp]) -> Result<Changes, StoreError> {
             }
             Some(Request::RequestRange(_)) | None => {}
         }
+
         if all.conflicts(&own) {
             return Err(StoreError::DuplicateKey);
         }

@@ -99,6 +99,7 @@ impl Compactor {
             }
             *pass = Pass::at(floor, Some(Box::default()));
         }
+
         let metrics = &self.core.metrics.compaction;
         let mut removed = Vec::new();
         let mut watch;
@@ -111,6 +112,8 @@ impl Compactor {
             }
         }
         metrics.index_pause_ms.observe(milliseconds(watch.lap()));
+
+        // The index no longer leads to these records, so they are deleted without its lock.
         let engine = self.core.engine();
         let mut batch = Batch::default();
         for past in &removed {
@@ -122,6 +125,7 @@ impl Compactor {
             watermark::put_pruned(&mut batch, pass.floor);
         }
         engine.write_or_exit(batch);
+
         metrics.pause_ms.observe(milliseconds(watch.lap()));
         metrics.records.inc_by(removed.len() as u64);
         if done {
@@ -138,11 +142,11 @@ impl Compactor {
             .last_unix_s
             .set(i64::try_from(unix_seconds()).unwrap_or(i64::MAX));
         self.pruned.send_replace(pass.floor);
-        let (compact_revision, removed, took_ms) = (pass.floor, pass.removed, took.as_millis());
+
         tracing::info!(
-            compact_revision,
-            removed,
-            took_ms,
+            compact_revision = pass.floor,
+            removed = pass.removed,
+            took_ms = took.as_millis(),
             "finished scheduled compaction"
         );
     }

@@ -129,6 +129,7 @@ impl Core {
             *self.auth.write() = auth;
             self.auth_enabled.store(enabled, Ordering::Release);
         }
+
         if !changes.is_empty() {
             let mut tokens = self.tokens.lock();
             changes
@@ -158,6 +159,7 @@ impl Core {
         *self.agreed.write() = contents.agreed;
         let _old_index = mem::replace(&mut *index, contents.index);
         drop(index);
+
         self.set_applied(contents.applied);
         let version = {
             let mut changes = self.lease_changes.lock();

@@ -31,7 +31,8 @@ impl Reader {
     }
 
     fn is_heavy(&self, charge: impl FnOnce(&mut Estimate) -> Result<(), Heavy>) -> bool {
-        let (index, mut budget) = (self.core.index.read(), Budget::READ);
+        let index = self.core.index.read();
+        let mut budget = Budget::READ;
         let current = At::Revision(index.revision());
         let mut estimate = Estimate {
             index: &index,
@@ -55,8 +56,11 @@ impl State {
         if self.engine.may_stall() {
             return Err(Heavy);
         }
-        let (index, leases) = (self.core.index.read(), self.core.leases.read());
+
+        let index = self.core.index.read();
+        let leases = self.core.leases.read();
         let auth = &self.stage.auth;
+        // Other users than root need a permission for every key of a lease that they use.
         let checks_leases = auth.is_enabled() && auth.require_root(&context.caller).is_err();
         let lease_keys = |lease: i64| {
             if checks_leases {
@@ -65,6 +69,7 @@ impl State {
                 0
             }
         };
+
         let previous_wanted = self.hub.previous_wanted();
         let mut estimate = Estimate {
             index: &index,
@@ -73,6 +78,7 @@ impl State {
             lease_keys: &lease_keys,
             budget,
         };
+
         match command {
             Command::Put(request) => estimate.put(request),
             Command::DeleteRange(request) => estimate.delete_range(request),

@@ -27,16 +27,19 @@ pub fn digest(
     floor: i64,
     rest: &mut dyn FnMut(),
 ) -> io::Result<u32> {
-    let (mut crc, mut seen) = (0, 0);
+    let mut crc = 0;
+    let mut seen = 0;
     let mut visit = |key: &[u8], value: &[u8]| {
         let stamp = Stamp::from_bytes(key).map_err(damaged)?;
         if stamp.main > revision {
             return Ok(Step::Stop);
         }
+
         seen += 1;
         if seen % limits::DIGEST_SLICE_RECORDS == 0 {
             rest();
         }
+
         if stamp.main > floor || visible_at(index, stamp, floor, value)? {
             crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value);
         }

@@ -27,6 +27,7 @@ impl Contents {
             floor,
             applied,
         } = Watermark::read(engine)?;
+
         let mut leases = LeaseTable::default();
         engine.scan(Family::Leases, b"", &mut |key, value| {
             leases.grant(LeaseId(decode_i64(key)?), decode_i64(value)?);
@@ -34,6 +35,8 @@ impl Contents {
         })?;
         let members = members::load(engine)?;
         let agreed = Agreed::load(engine)?;
+
+        // After the leases, to which the records attach their keys.
         let mut index = Index::new(revision, floor, cache_bytes_max);
         load_records(engine, revision, &mut index, &mut leases)?;
         let pruned = watermark::read_pruned(engine)?;
@@ -75,6 +78,7 @@ fn load_records(
                 if batch.len() < BATCH_RECORDS {
                     return Ok(Step::Next);
                 }
+
                 let full = std::mem::replace(&mut batch, Vec::with_capacity(BATCH_RECORDS));
                 // Sending fails only if the indexing thread has panicked.
                 Ok::<_, OpenError>(if sender.send(full).is_ok() {
@@ -86,6 +90,7 @@ fn load_records(
             let _ = sender.send(batch);
             Ok(())
         };
+
         let reader = thread::Builder::new()
             .name("load".into())
             .spawn_scoped(scope, read)?;
@@ -107,6 +112,7 @@ fn decode_head(revision: i64, key: &[u8], value: &[u8]) -> Result<Head, OpenErro
             stamp.main
         )));
     }
+
     let (kind, kv) = record::decode_head(value).map_err(damaged)?;
     Ok(Head {
         stamp,
@@ -123,10 +129,12 @@ fn restore(index: &mut Index, leases: &mut LeaseTable, head: &Head) {
         kv,
         record_bytes,
     } = head;
+
     let previous = index.restore(*stamp, *kind, kv, *record_bytes).version;
     if let Some(previous) = previous.filter(|previous| previous.live && previous.lease != 0) {
         leases.detach(LeaseId(previous.lease), &kv.key);
     }
+    // An old version may name a lease that has been revoked since.
     if *kind == Kind::Put
         && kv.lease != 0
         && leases.contains(LeaseId(kv.lease))

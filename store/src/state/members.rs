@@ -25,6 +25,7 @@ pub(crate) fn load(engine: &Engine) -> Result<MemberTable, OpenError> {
     let mut table = MemberTable::default();
     engine.scan(Family::Members, b"", &mut |key, value| {
         match key.strip_prefix(REMOVED) {
+            // The prefix is as long as an id, so a member's id could spell it.
             Some(id) if key.len() > ID => {
                 let id = id.try_into().map_err(|_| {
                     OpenError::Damaged("malformed id of a removed member".to_owned())
@@ -49,8 +50,7 @@ impl State {
     /// Adds the members in Raft's configuration, since the initial members are not added by
     /// commands.
     pub fn adopt_members<'a>(&mut self, members: impl Iterator<Item = (MemberId, &'a [String])>) {
-        let (core, engine) = (self.core.clone(), self.engine.clone());
-        let mut writer = Writer::new(&core, &engine, &mut self.stage, false);
+        let mut writer = Writer::new(&self.core, &self.engine, &mut self.stage, false);
         for (id, peer_urls) in members {
             writer.adopt_member(id, peer_urls);
         }
@@ -119,7 +119,6 @@ impl Reader {
     }
 
     /// Bumped when the member table changes.
-    #[must_use]
     pub fn members_version(&self) -> tokio::sync::watch::Receiver<u64> {
         self.core.members_version.subscribe()
     }

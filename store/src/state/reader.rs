@@ -64,18 +64,15 @@ impl Reader {
         }
     }
 
-    #[must_use]
     pub fn revision(&self) -> Revision {
         Revision(self.core.index.read().revision())
     }
 
     /// The compaction floor; -1 before the first compaction.
-    #[must_use]
     pub fn compact_revision(&self) -> Revision {
         Revision(self.core.index.read().floor())
     }
 
-    #[must_use]
     pub fn applied_index(&self) -> LogIndex {
         self.core.applied_index()
     }
@@ -104,9 +101,11 @@ impl Reader {
             check::is_read_only(request),
             "transactions with writes must go through the log"
         );
+
         self.read(|point| {
             let view = self.core.view(&*self.core);
             let path = compare::path(view, At::Revision(point.revision), request)?;
+
             let mut responses = Vec::new();
             for op in compare::branch(request, path.succeeded) {
                 let Some(Request::RequestRange(body)) = &op.request else {
@@ -117,10 +116,12 @@ impl Reader {
                     0 => point.revision,
                     revision => checked(revision, point)?,
                 };
+                // Before the first compaction the floor is -1, which passes the check.
                 let at = if at <= 0 { point.revision } else { at };
                 let response = Some(Response::ResponseRange(self.range_at(body, at, point)?));
                 responses.push(pb::ResponseOp { response });
             }
+
             Ok(pb::TxnResponse {
                 header: header(point.revision),
                 succeeded: path.succeeded,
@@ -154,6 +155,7 @@ impl Reader {
             } else {
                 checked(revision.0, point)?
             };
+
             let engine = self.core.engine();
             let hash = hash::digest(
                 &self.core.index,
@@ -163,6 +165,7 @@ impl Reader {
                 &mut **rest.borrow_mut(),
             );
             let hash = hash.unwrap_or_else(|error| engine.abort_unreadable(&error));
+
             // If the floor has moved, the hash covers other records.
             if self.core.index.read().floor() != point.floor {
                 return Err(Failure::Overtaken);
@@ -177,7 +180,6 @@ impl Reader {
     }
 
     /// The number of keys.
-    #[must_use]
     pub fn keys(&self) -> usize {
         let index = self.core.index.read();
         let everything = Interval::of(&Bytes::from_static(&[0]), &Bytes::from_static(&[0]));
@@ -214,18 +216,15 @@ impl Reader {
     }
 
     /// Alarms, the cluster version and a downgrade in progress.
-    #[must_use]
     pub fn agreed(&self) -> Agreed {
         self.core.agreed.read().clone()
     }
 
     /// Bumped when [`Reader::agreed`] changes.
-    #[must_use]
     pub fn agreed_version(&self) -> tokio::sync::watch::Receiver<u64> {
         self.core.agreed_version.subscribe()
     }
 
-    #[must_use]
     pub fn size(&self) -> Size {
         let total = limits::EMPTY_STORE_BYTES + self.core.index.read().record_bytes();
         Size {
@@ -235,7 +234,6 @@ impl Reader {
     }
 
     /// All leases with their granted TTL in seconds, by id.
-    #[must_use]
     pub fn leases(&self) -> Vec<(LeaseId, i64)> {
         in_slices(|found: &mut Vec<(LeaseId, i64)>| {
             let last = found.last().map(|(id, _)| *id);
@@ -250,7 +248,6 @@ impl Reader {
     }
 
     /// The granted TTL in seconds and the attached keys in key order.
-    #[must_use]
     pub fn lease_keys(&self, lease: LeaseId) -> Option<(i64, Vec<Bytes>)> {
         let ttl_s = self.core.leases.read().ttl_s(lease)?;
         let keys = in_slices(|found: &mut Vec<Bytes>| {
@@ -269,7 +266,6 @@ impl Reader {
 
     /// The changes of the lease table after `version`, and the version to pass next time. 0
     /// requests the whole table.
-    #[must_use]
     pub fn lease_changes(&self, version: u64) -> (LeaseChanges, u64) {
         // The version is read first, so a concurrent change is reported twice rather than lost.
         let log = self.core.lease_changes.lock();
@@ -284,32 +280,27 @@ impl Reader {
     }
 
     /// The version of the lease table.
-    #[must_use]
     pub fn lease_version(&self) -> tokio::sync::watch::Receiver<u64> {
         self.core.lease_version.subscribe()
     }
 
     /// The name and client URLs that a member has published; `None` before that.
-    #[must_use]
     pub fn member_attributes(&self, member: MemberId) -> Option<(String, Vec<String>)> {
         let members = self.core.members.read();
         let joined = members.get(member).filter(|member| !member.name.is_empty());
         joined.map(|member| (member.name.clone(), member.client_ur_ls.clone()))
     }
 
-    #[must_use]
     pub fn auth_enabled(&self) -> bool {
         self.core.auth_enabled()
     }
 
-    #[must_use]
     pub fn auth(&self) -> Arc<AuthState> {
         self.core.auth()
     }
 
     /// The user of a simple token that is known to this member and was used within `ttl`. Extends
     /// the token's life.
-    #[must_use]
     pub fn token_user(&self, token: &str, ttl: Duration) -> Option<Arc<str>> {
         self.core
             .with_tokens(|tokens, now| tokens.user_of(token, now, ttl))
@@ -344,7 +335,6 @@ impl Reader {
         auth.may_txn(caller, request, &self.core.leases.read())
     }
 
-    #[must_use]
     pub fn watch(&self) -> WatchHub {
         WatchHub::new(self.hub.clone())
     }
@@ -372,9 +362,11 @@ impl Reader {
         point: ReadPoint,
     ) -> Result<pb::RangeResponse, Failure> {
         let ranged = range::range(self.core.view(&*self.core), At::Revision(at), request)?;
+        // Compaction may have pruned the index between two slices of the read.
         if self.core.index.read().floor() > at {
             return Err(Failure::Overtaken);
         }
+
         let header = header(point.revision);
         Ok(pb::RangeResponse {
             header,

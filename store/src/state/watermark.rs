@@ -42,6 +42,7 @@ impl Watermark {
             floor,
             applied: Applied { index, consensus },
         } = self;
+
         let mut bytes = BytesMut::with_capacity(FIXED_BYTES + consensus.len());
         bytes.put_u8(FORMAT);
         bytes.put_i64(*revision);
@@ -60,8 +61,10 @@ impl Watermark {
                 "unknown format of the watermark".to_owned(),
             ));
         }
-        let (revision, floor, index) =
-            (bytes.get_i64(), bytes.get_i64(), LogIndex(bytes.get_u64()));
+
+        let revision = bytes.get_i64();
+        let floor = bytes.get_i64();
+        let index = LogIndex(bytes.get_u64());
         // Copied, because a slice would keep the whole record alive.
         Ok(Self {
             revision,

@@ -24,7 +24,9 @@ pub fn self_signed(
     if !settings.auto_tls || settings.cert_file.is_some() {
         return Ok(settings.clone());
     }
-    let (cert, key) = (dir.join("cert.pem"), dir.join("key.pem"));
+
+    let cert = dir.join("cert.pem");
+    let key = dir.join("key.pem");
     if !cert.is_file() || !key.is_file() {
         make(&cert, &key, hosts, settings.self_signed_cert_validity_years)?;
         tracing::info!(cert = %cert.display(), "generated a self-signed certificate");
@@ -51,11 +53,14 @@ fn make(cert: &Path, key: &Path, hosts: &[String], years: u64) -> Result<(), Tls
         ExtendedKeyUsagePurpose::ServerAuth,
         ExtendedKeyUsagePurpose::ClientAuth,
     ];
+
     params.not_before = std::time::SystemTime::now().into();
     let years = u32::try_from(years).unwrap_or(u32::MAX).min(100);
     params.not_after = (std::time::SystemTime::now() + YEAR * years).into();
+
     let pair = KeyPair::generate().map_err(failed)?;
     let certificate = params.self_signed(&pair).map_err(failed)?;
+
     let dir = cert
         .parent()
         .expect("the certificate file is in a directory");
@@ -67,6 +72,7 @@ fn make(cert: &Path, key: &Path, hosts: &[String], years: u64) -> Result<(), Tls
 fn write_private(path: &Path, text: &str) -> Result<(), TlsError> {
     use std::io::Write;
     use std::os::unix::fs::OpenOptionsExt;
+
     let file = std::fs::OpenOptions::new()
         .write(true)
         .create(true)

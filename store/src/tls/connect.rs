@@ -56,7 +56,6 @@ pub struct SecureTcp {
 }
 
 impl SecureTcp {
-    #[must_use]
     pub fn shared(certificates: Arc<Certificates>) -> Arc<dyn Network> {
         Arc::new(Self { certificates })
     }
@@ -68,6 +67,7 @@ impl Network for SecureTcp {
         if !url.starts_with("https://") {
             return Tcp.connect(url).await;
         }
+
         let address = host_port(url);
         let host = address.rsplit_once(':').map_or(address, |(host, _)| host);
         let config = self.certificates.client().ok_or_else(|| {
@@ -75,6 +75,7 @@ impl Network for SecureTcp {
                 "connecting to an https member requires --peer-trusted-ca-file or --peer-auto-tls",
             )
         })?;
+
         let stream = TcpStream::connect(address).await?;
         stream.set_nodelay(true)?;
         let stream = kontiki_tls::connect(config, host.trim_matches(['[', ']']), stream);

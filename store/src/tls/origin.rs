@@ -48,6 +48,7 @@ pub(super) async fn check(owner: &Owner, from: IpAddr, dns: &impl Dns) -> io::Re
     if (addresses.is_empty() && dns_names.is_empty()) || addresses.contains(&from) {
         return Ok(());
     }
+
     for name in dns_names.iter().filter(|name| !name.starts_with("*.")) {
         if dns.has(name, from).await {
             return Ok(());
@@ -59,6 +60,7 @@ pub(super) async fn check(owner: &Owner, from: IpAddr, dns: &impl Dns) -> io::Re
     {
         return Ok(());
     }
+
     Err(io::Error::new(
         io::ErrorKind::PermissionDenied,
         format!("tls: {from:?} does not match any of DNSNames {dns_names:?} or {addresses:?}"),
@@ -67,10 +69,8 @@ pub(super) async fn check(owner: &Owner, from: IpAddr, dns: &impl Dns) -> io::Re
 
 /// As in etcd, a wildcard matches any number of labels here.
 fn covers(name: &str, found: &str) -> bool {
-    let (name, found) = (
-        name.to_ascii_lowercase(),
-        found.trim_end_matches('.').to_ascii_lowercase(),
-    );
+    let name = name.to_ascii_lowercase();
+    let found = found.trim_end_matches('.').to_ascii_lowercase();
     match name
         .strip_prefix('*')
         .filter(|domain| domain.starts_with('.'))

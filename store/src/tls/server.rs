@@ -23,6 +23,7 @@ pub(super) fn config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
         ));
     };
     let pair = files::pair(cert, key)?;
+
     let builder = ServerConfig::builder_with_provider(suites::provider(settings)?)
         .with_protocol_versions(&suites::versions(settings))
         .map_err(|error| TlsError::new(error.to_string()))?;
@@ -30,6 +31,7 @@ pub(super) fn config(settings: &TlsSettings) -> Result<ServerConfig, TlsError> {
         Some(verifier) => builder.with_client_cert_verifier(verifier),
         None => builder.with_no_client_auth(),
     };
+
     let mut config = builder.with_cert_resolver(pair);
     config.alpn_protocols = vec![b"h2".to_vec(), b"http/1.1".to_vec()];
     Ok(config)
@@ -58,7 +60,6 @@ pub struct OverTls {
 
 impl Acceptor {
     /// Accepts plaintext without inspecting the connection.
-    #[must_use]
     pub fn plaintext() -> Self {
         Self {
             plaintext: true,
@@ -75,6 +76,7 @@ impl Acceptor {
                 secure: None,
             });
         };
+
         let refused = |reason: &str| io::Error::new(io::ErrorKind::InvalidData, reason.to_owned());
         let accepting = async {
             // Later reads bypass a buffer that is this small.
@@ -104,8 +106,10 @@ async fn handshake(
     let stream = acceptor.accept(stream).await?;
 
     let owner = Owner::of_peer(stream.get_ref().1);
-    let owner = owner.filter(|_| certificates.settings.client_cert_auth);
-    let common_name = owner.map(|owner| owner.common_name);
+    let common_name = match owner {
+        Some(owner) if certificates.settings.client_cert_auth => Some(owner.common_name),
+        _ => None,
+    };
     Ok(Accepted {
         stream: Box::new(stream),
         secure: Some(OverTls { common_name }),

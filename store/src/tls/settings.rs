@@ -35,7 +35,6 @@ pub struct TlsSettings {
 
 impl TlsSettings {
     /// Whether a certificate exists or will be generated.
-    #[must_use]
     pub fn can_serve(&self) -> bool {
         self.cert_file.is_some() || self.auto_tls
     }

@@ -43,7 +43,6 @@ pub(super) struct Endpoint {
 }
 
 impl Admission {
-    #[must_use]
     pub fn new(dialer: Dialer) -> Arc<Self> {
         Arc::new(Self {
             dialer,
@@ -90,6 +89,7 @@ impl Admission {
         let endpoint = self.endpoint().ok_or(Refusal::Starting)?;
         let Endpoint { me, service } = endpoint;
         let Identity { cluster, member } = caller.identity;
+
         if caller.is_joiner() {
             let is_verified =
                 is_certified || self.is_key_at(&caller.key, service.peer_urls(None)).await;
@@ -99,6 +99,7 @@ impl Admission {
                 Err(Refusal::Unverified)
             };
         }
+
         if cluster != me.cluster {
             return Err(Refusal::OtherCluster);
         }
@@ -111,6 +112,7 @@ impl Admission {
         if service.is_of_duplicate_cluster(member, is_certified) {
             return Err(Refusal::OtherCluster);
         }
+
         if is_certified {
             return Ok(endpoint);
         }

@@ -49,13 +49,11 @@ pub struct Clients {
 }
 
 impl Clients {
-    #[must_use]
     pub fn new(dialer: Dialer, me: Identity) -> Arc<Self> {
         Self::measured(dialer, me, PeerMetrics::default())
     }
 
     /// [`Clients::new`] with metrics.
-    #[must_use]
     pub fn measured(dialer: Dialer, me: Identity, metrics: PeerMetrics) -> Arc<Self> {
         Arc::new(Self {
             dialer,
@@ -67,13 +65,11 @@ impl Clients {
         })
     }
 
-    #[must_use]
     pub fn dialer(&self) -> &Dialer {
         &self.dialer
     }
 
     /// Members with an open connection from this one.
-    #[must_use]
     pub fn connected(&self) -> BTreeSet<MemberId> {
         let peers = self.peers.lock();
         peers
@@ -91,26 +87,22 @@ impl Clients {
             .is_some_and(|client| client.open_connection().is_some())
     }
 
-    #[must_use]
     pub fn me(&self) -> Identity {
         self.me
     }
 
     /// Cancelled once a member has rejected this one because it was removed from the cluster.
-    #[must_use]
     pub fn removed(&self) -> &CancellationToken {
         &self.rejection.removed
     }
 
     /// Whether a member has rejected this one's key: its data directory is not the one it joined
     /// with.
-    #[must_use]
     pub fn has_other_key(&self) -> bool {
         self.rejection.has_other_key.load(Ordering::Relaxed)
     }
 
     /// Returns the client for `member` without connecting it.
-    #[must_use]
     pub fn get(&self, member: MemberId, address: &Address, lane: Lane) -> Arc<Client> {
         let mut peers = self.peers.lock();
         let client = peers.entry((member, lane)).or_insert_with(|| {
@@ -140,9 +132,11 @@ impl Clients {
     }
 
     fn set_urls(&self, client: &Client, address: &Address) {
-        let (mut announced, mut urls) = (self.announced.lock(), client.urls.lock());
+        let mut announced = self.announced.lock();
+        let mut urls = client.urls.lock();
         match announced.get(&client.member) {
             None => urls.clone_from(&address.peer_urls),
+            // Raft's configuration has caught up with the move.
             Some(moved) if *moved == address.peer_urls => {
                 urls.clone_from(moved);
                 announced.remove(&client.member);
@@ -162,6 +156,7 @@ impl Clients {
         {
             return false;
         }
+
         for (_, client) in self
             .peers
             .lock()
@@ -220,12 +215,10 @@ pub struct Client {
 }
 
 impl Client {
-    #[must_use]
     pub fn member(&self) -> MemberId {
         self.member
     }
 
-    #[must_use]
     pub fn traffic(&self) -> &PeerTraffic {
         &self.traffic
     }
@@ -244,6 +237,7 @@ impl Client {
         let connected = timeout_at(deadline, self.connect()).await;
         let connection =
             connected.map_err(|_| PeerError::NotSent("connecting timed out".to_owned()))??;
+
         let call = connection
             .call(kind, body)
             .inspect_err(|_| self.traffic.sent_failures.inc())?;
@@ -311,7 +305,8 @@ impl Client {
         tokio::select! {
             biased;
             answer = call => {
-                let (answer, round_trip) = (answer?, sent.elapsed());
+                let answer = answer?;
+                let round_trip = sent.elapsed();
                 self.traffic.round_trip.observe(round_trip.as_secs_f64());
                 Ok((answer, round_trip))
             }
@@ -374,15 +369,18 @@ impl Client {
 
     async fn reconnect(&self) -> Result<Arc<Connection>, PeerError> {
         let mut failed = self.failed.lock().await;
+        // Another call may have connected while this one waited for the lock.
         if let Some(live) = self.open_connection() {
             return Ok(live);
         }
+
         if let Some((when, reason)) = &*failed
             // A removed member is rejected for good.
             && (when.elapsed() < PEER_RECONNECT_PAUSE || self.rejection.removed.is_cancelled())
         {
             return Err(PeerError::NotSent(reason.clone()));
         }
+
         match self.open().await {
             Ok(connection) => {
                 if self.down.swap(false, Ordering::Relaxed) {
@@ -470,12 +468,14 @@ pub(crate) async fn call_url_with(
         let (stream, versions) = dialer.connect(url, (me, ANY_MEMBER, Lane::Bulk)).await?;
         Ok::<_, io::Error>(Connection::start(stream, versions, PeerTraffic::default()))
     };
+
     let deadline = Instant::now() + timeout;
     let not_sent = |error: &dyn std::fmt::Display| PeerError::NotSent(error.to_string());
     let connection = timeout_at(deadline, connect)
         .await
         .map_err(|error| not_sent(&error))?;
     let connection = connection.map_err(|error| not_sent(&error))?;
+
     let call = connection.call(kind, body)?;
     timeout_at(deadline, call)
         .await

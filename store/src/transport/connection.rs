@@ -59,12 +59,14 @@ impl Connection {
         let (out, queue) = mpsc::channel(PEER_CALLS_WAITING);
         let waiting = Arc::new(Mutex::new(Waiting::default()));
         let (read, write) = tokio::io::split(stream);
+
         let from_writer = waiting.clone();
         let writer = spawn(async move {
             if let Err(error) = write_frames(write, queue).await {
                 close(&from_writer, &error.to_string());
             }
         });
+
         let from_reader = waiting.clone();
         let received = traffic.received_bytes.clone();
         let (reader, abortion) = AbortHandle::new_pair();
@@ -81,6 +83,7 @@ impl Connection {
             );
             writer.abort();
         });
+
         Self {
             out,
             waiting,
@@ -138,6 +141,7 @@ impl Connection {
             }
             waiting.calls.insert(number, sender);
         }
+
         let call = Call {
             number,
             answer,

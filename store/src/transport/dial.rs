@@ -21,7 +21,6 @@ pub struct Dialer {
 }
 
 impl Dialer {
-    #[must_use]
     pub fn new(network: Arc<dyn Network>, keys: Arc<Keyring>) -> Self {
         Self {
             network,
@@ -39,7 +38,6 @@ impl Dialer {
     }
 
     /// What this member announces to others.
-    #[must_use]
     pub fn versions(&self) -> Versions {
         *self.versions.lock()
     }
@@ -49,12 +47,10 @@ impl Dialer {
         self.versions.lock().format = format;
     }
 
-    #[must_use]
     pub fn network(&self) -> &dyn Network {
         &*self.network
     }
 
-    #[must_use]
     pub fn keys(&self) -> &Arc<Keyring> {
         &self.keys
     }
@@ -69,6 +65,7 @@ impl Dialer {
     ) -> io::Result<(Box<dyn Stream>, Versions)> {
         let mut stream = self.network.connect(url).await?;
         let greeting = greet(&mut stream, self.versions()).await?;
+
         let is_by_key = to != ANY_MEMBER && !self.network.is_certified(url);
         if is_by_key && self.keys.check(to, &greeting.key) == KeyStatus::Mismatch {
             // If it is that member after the loss of its data, this is how it learns of its
@@ -77,6 +74,7 @@ impl Dialer {
             let reason = format!("the process at {url} does not have the key of member {to}");
             return Err(io::Error::new(io::ErrorKind::PermissionDenied, reason));
         }
+
         handshake::negotiate(self.versions(), greeting.versions())?;
         handshake::introduce(&mut stream, &greeting, &self.keys, (me, to, lane)).await?;
         if is_by_key {

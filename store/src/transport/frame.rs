@@ -52,6 +52,7 @@ impl<R: AsyncRead + Unpin> FrameReader<R> {
             if let Some(frame) = take(&mut self.buffer)? {
                 return Ok(Some(frame));
             }
+
             if self.buffer.capacity() - self.buffer.len() < READ_LEAST {
                 self.buffer.reserve(READ_CHUNK);
             }
@@ -69,6 +70,7 @@ fn take(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     if buffer.len() < HEADER {
         return Ok(None);
     }
+
     let length = u32::from_le_bytes(buffer[..4].try_into().expect("four bytes")) as usize;
     if !(HEADER - 4..=PEER_FRAME_BYTES_MAX).contains(&length) {
         return Err(io::Error::new(
@@ -76,10 +78,12 @@ fn take(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
             format!("invalid frame length {length}"),
         ));
     }
+
     if buffer.len() < 4 + length {
         buffer.reserve(4 + length - buffer.len());
         return Ok(None);
     }
+
     let mut frame = buffer.split_to(4 + length).freeze();
     frame.advance(4);
     Ok(Some(Frame {
@@ -100,6 +104,7 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
             out.put_u32_le((HEADER - 4 + frame.body.len()) as u32);
             out.put_u8(frame.tag);
             out.put_u64_le(frame.number);
+
             if frame.body.len() <= GATHER_MAX {
                 out.extend_from_slice(&frame.body);
             } else {
@@ -117,6 +122,7 @@ pub(super) async fn write_frames<W: AsyncWrite + Unpin>(
                 Err(_) => break,
             }
         }
+
         stream.write_all(&out).await?;
         out.clear();
         // TLS keeps what the socket has no room for until the next write, which may wait for the

@@ -87,11 +87,13 @@ impl Greeting {
         announced(&self.nonces[1])
     }
 
-    fn shown(&self) -> Vec<u8> {
+    /// The message that the receiver signs.
+    fn receiver_transcript(&self) -> Vec<u8> {
         [b"kontiki peer receives", self.nonces.as_flattened()].concat()
     }
 
-    fn claimed(&self, claim: &[u8]) -> Vec<u8> {
+    /// The message that the caller signs.
+    fn caller_transcript(&self, claim: &[u8]) -> Vec<u8> {
         [
             b"kontiki peer calls",
             self.nonces.as_flattened(),
@@ -109,6 +111,7 @@ fn announce(own: Versions) -> io::Result<[u8; KEY]> {
         format,
         format_max,
     } = own;
+
     let mut nonce: [u8; KEY] = random()?;
     let mut start = &mut nonce[..];
     start.put_slice(SENTINEL);
@@ -154,15 +157,19 @@ pub(super) async fn greet<S: AsyncRead + AsyncWrite + Unpin>(
     hello.put_u16_le(VERSION);
     hello.extend_from_slice(&nonce);
     stream.write_all(&hello).await?;
-    let (mut key, mut answer, mut signature) = ([0; KEY], [0; KEY], [0; SIGNATURE]);
+
+    let mut key = [0; KEY];
+    let mut answer = [0; KEY];
+    let mut signature = [0; SIGNATURE];
     stream.read_exact(&mut key).await?;
     stream.read_exact(&mut answer).await?;
     stream.read_exact(&mut signature).await?;
+
     let greeting = Greeting {
         key,
         nonces: [nonce, answer],
     };
-    match is_signed(&key, &greeting.shown(), &signature) {
+    match is_signed(&key, &greeting.receiver_transcript(), &signature) {
         true => Ok(greeting),
         false => Err(invalid(
             "the process there does not speak the peer protocol",
@@ -186,9 +193,11 @@ pub(super) async fn introduce<S: AsyncRead + AsyncWrite + Unpin>(
     claim.put_u64_le(to.0);
     claim.put_u8(lane as u8);
     claim.extend_from_slice(&keys.public());
-    let signature = keys.sign(&greeting.claimed(&claim));
+
+    let signature = keys.sign(&greeting.caller_transcript(&claim));
     claim.extend_from_slice(&signature);
     stream.write_all(&claim).await?;
+
     let verdict = stream.read_u8().await?;
     if verdict == ADMITTED {
         return Ok(());
@@ -245,19 +254,21 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
             "not the peer protocol: is this meant for the client port?",
         ));
     }
+
     let version = stream.read_u16_le().await?;
     if version != VERSION {
         return Err(invalid(&format!(
             "unsupported protocol version {version}: this member speaks version {VERSION}"
         )));
     }
+
     let mut nonce = [0; KEY];
     stream.read_exact(&mut nonce).await?;
     let greeting = Greeting {
         key: keys.public(),
         nonces: [nonce, announce(own)?],
     };
-    let signature = keys.sign(&greeting.shown());
+    let signature = keys.sign(&greeting.receiver_transcript());
     stream
         .write_all(&[&greeting.key[..], &greeting.nonces[1], &signature].concat())
         .await?;
@@ -266,6 +277,7 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
     let mut signature = [0; SIGNATURE];
     stream.read_exact(&mut claim).await?;
     stream.read_exact(&mut signature).await?;
+
     let mut rest = &claim[..];
     let identity = Identity {
         cluster: ClusterId(rest.get_u64_le()),
@@ -278,7 +290,8 @@ pub(super) async fn accept<S: AsyncRead + AsyncWrite + Unpin>(
         _ => Lane::Bulk,
     };
     let key = rest.try_into().expect("the key is the rest of the claim");
-    if !is_signed(&key, &greeting.claimed(&claim), &signature) {
+
+    if !is_signed(&key, &greeting.caller_transcript(&claim), &signature) {
         return Err(invalid("invalid signature"));
     }
     negotiate(own, announced(&nonce))?;

@@ -73,10 +73,12 @@ impl Keyring {
             }
             Err(error) => return Err(error),
         };
+
         let known = match disk().read_text(&dir.join(KNOWN)) {
             Err(error) if error.kind() == io::ErrorKind::NotFound => BTreeMap::new(),
             read => read?.lines().filter_map(known).collect(),
         };
+
         Ok(Self {
             own: pair(&seed)?,
             dir: Some(dir.to_owned()),
@@ -153,11 +155,13 @@ impl Keyring {
             if *known == before {
                 return Ok(());
             }
+
             let pinned = known.iter().filter(|(_, known)| known.is_pinned);
             pinned
                 .map(|(id, known)| format!("{id} {}\n", hex(&known.key)))
                 .collect::<String>()
         };
+
         self.dir.as_ref().map_or(Ok(()), |dir| {
             disk().replace(&dir.join(KNOWN), text.as_bytes())
         })

@@ -42,6 +42,7 @@ pub async fn serve(
             () = stop.cancelled() => return,
             accepted = listener.accept() => accepted,
         };
+
         match accepted {
             Ok((stream, from)) => {
                 let close = stop.child_token();
@@ -52,6 +53,7 @@ pub async fn serve(
                     );
                     continue;
                 };
+
                 let admission = admission.clone();
                 let strangers = strangers.clone();
                 spawn(async move {
@@ -95,6 +97,7 @@ async fn receive(
             }
         }
     };
+
     let caller = match timeout(PEER_HANDSHAKE_TIMEOUT, introduction).await {
         Ok(Ok(Protocol::Peer(caller))) => caller,
         Ok(Ok(Protocol::Http(opening))) => {
@@ -116,15 +119,19 @@ async fn receive(
         Ok(Err(error)) => return tracing::warn!(from, %error, "peer connection rejected"),
         Err(_) => return tracing::warn!(from, "peer connection rejected: handshake timed out"),
     };
+
     let admitted = admission.admit(&caller, is_certified).await;
     let answered = handshake::answer(
         &mut stream,
         admitted.as_ref().map(drop).map_err(|refusal| *refusal),
     )
     .await;
-    let (member, lane) = (caller.identity.member, caller.lane);
+
+    let member = caller.identity.member;
+    let lane = caller.lane;
     let service = match admitted {
         Ok(endpoint) => endpoint.service.clone(),
+        // Expected while a cluster starts, so it is not logged.
         Err(handshake::Refusal::Starting) => return,
         Err(refusal) => {
             let cluster = caller.identity.cluster;
@@ -134,12 +141,14 @@ async fn receive(
     if answered.is_err() {
         return;
     }
+
     drop(handshake_slot);
     tracing::debug!(%member, ?lane, from, "member connected");
     let is_joiner = caller.is_joiner();
     if !is_joiner {
         service.connected(member);
     }
+
     let traffic = service.traffic(member);
     match run_calls(stream, member, &*service, &traffic).await {
         Ok(()) => tracing::debug!(%member, ?lane, "member disconnected"),
@@ -148,6 +157,7 @@ async fn receive(
             tracing::debug!(%member, ?lane, %error, "member connection failed");
         }
     }
+
     if !is_joiner {
         service.disconnected(member);
     }
@@ -218,6 +228,7 @@ async fn run_calls(
     tokio::pin!(writer);
     let mut running: FuturesUnordered<Running> = FuturesUnordered::new();
     let sent = &traffic.sent_bytes;
+
     loop {
         tokio::select! {
             biased;

@@ -85,12 +85,14 @@ fn answer(
             .insert(ALLOW, HeaderValue::from_static("GET"));
         return refusal;
     }
+
     if !is_certified && matches!(request.uri().path(), "/members" | "/status") {
         return text(
             StatusCode::FORBIDDEN,
             "the member list requires mutual TLS\n",
         );
     }
+
     service
         .page(request.uri().path())
         .unwrap_or_else(|| text(StatusCode::NOT_FOUND, "404 page not found\n"))

@@ -32,7 +32,6 @@ const SPARE: &str = ".spare";
 const UNFINISHED: &str = ".tmp";
 
 /// Whether the log has written the file of this name.
-#[must_use]
 pub fn is_log_file(name: &str) -> bool {
     let number = [SEGMENT, SPARE, UNFINISHED]
         .iter()
@@ -69,6 +68,7 @@ pub(super) fn list(disk: &dyn Disk, dir: &Path) -> io::Result<Listing> {
             disk.remove(&dir.join(name))?;
         }
     }
+
     listing.segments.sort_unstable();
     Ok(listing)
 }
@@ -114,7 +114,9 @@ impl Files {
             chores: Mutex::default(),
             overdue: Mutex::default(),
         });
-        let (signal, worked) = (Arc::<Signal>::default(), pool.clone());
+
+        let signal = Arc::<Signal>::default();
+        let worked = pool.clone();
         let worker = Worker::start("wal-files", signal.clone(), move |cause| worked.step(cause))?;
         Ok(Self {
             pool,
@@ -134,9 +136,11 @@ impl Files {
                 if file.size()? == pool.segment_bytes {
                     return Ok((path, file, pool.segment_bytes));
                 }
+                // A spare of another size is left from a run with other options.
                 pool.disk.remove(&path)?;
             }
         }
+
         let size = size.max(pool.segment_bytes);
         let path = pool.unused_name(UNFINISHED);
         let file = pool.disk.create(&path, size)?;
@@ -211,6 +215,7 @@ impl Pool {
                 Next::Wait(None)
             };
         };
+
         if let Err(error) = self.run(chore) {
             // Not fatal: the log creates its next segment itself, or keeps an old one longer.
             tracing::warn!(%error, "cannot prepare or remove a log segment");

@@ -31,15 +31,17 @@ pub fn owner(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Owner>> {
     if disk.stat(dir).is_err() {
         return Ok(None);
     }
+
     // Read-only, because another process may be using the log; that is detected when it is opened.
     let names = disk.list(dir)?;
-    let mut sequences = Vec::from_iter(
-        names
-            .iter()
-            .filter_map(|name| u64::from_str_radix(name.strip_suffix(SEGMENT)?, 16).ok()),
-    );
+    let mut sequences: Vec<_> = names
+        .iter()
+        .filter_map(|name| u64::from_str_radix(name.strip_suffix(SEGMENT)?, 16).ok())
+        .collect();
     sequences.sort_unstable();
+
     let mut header = None;
+    // Newest first, so that the oldest header is the one that is kept.
     for sequence in sequences.into_iter().rev() {
         let mut bytes = vec![0; SEGMENT_HEADER];
         disk.open(&segment_path(dir, sequence))?
@@ -69,18 +71,22 @@ pub(super) fn open(
         // The last process may have died between naming a segment and syncing that name.
         disk.sync_dir(&options.dir)?;
     }
+
     let files = Files::start(
         disk.clone(),
         options.dir.clone(),
         options.segment_bytes,
         listing.spares,
     )?;
+
     let segments = load_headers(&*disk, &options, &listing.segments)?;
+    // The oldest header stands in for the segments that have been removed.
     let (purged, vote) = match segments.first() {
         Some(first) => (first.header.purged, first.header.vote.clone()),
         None => (None, Bytes::new()),
     };
     let mut tail = Tail::new(purged, vote, options.cache_bytes);
+
     let mut closed = VecDeque::new();
     let mut active = None;
     for (index, segment) in segments.iter().enumerate() {
@@ -93,6 +99,7 @@ pub(super) fn open(
                 sequence: segment.header.sequence,
                 last_index,
             }),
+            // Only the last segment can have a torn tail. Writing continues in it.
             None => {
                 if options.fsync {
                     rewrite_tail(segment, &found)?;
@@ -110,6 +117,7 @@ pub(super) fn open(
         }
     }
     tail.confirm_commit();
+
     let live: BTreeMap<u32, Arc<dyn File>> = segments
         .iter()
         .map(|segment| (segment.header.sequence as u32, segment.file.clone()))
@@ -122,6 +130,7 @@ pub(super) fn open(
         segments: Mutex::new(live),
         metrics,
     });
+
     let writer = Writer::start(
         shared.clone(),
         options,
@@ -150,10 +159,12 @@ fn load_headers(
                 return Err(Damage::Missing { segment: expected }.into());
             }
         }
+
         let file = disk.open(&segment_path(&options.dir, *sequence))?;
         if options.fsync {
             file.sync()?;
         }
+
         let mut bytes = vec![0; SEGMENT_HEADER];
         file.read_at(&mut bytes, 0)?;
         let header = check_header(&bytes, options.owner, *sequence)?;
@@ -169,6 +180,7 @@ fn replay(
 ) -> Result<(Scan, Option<u64>), OpenError> {
     let mut bytes = vec![0; segment.file.size()? as usize];
     segment.file.read_at(&mut bytes, 0)?;
+
     let mut last_index = None;
     let found = scan(
         &Bytes::from(bytes),
@@ -176,6 +188,7 @@ fn replay(
         synced_end,
         |record, position| {
             if let Record::Entry(entry) = &record {
+                // After a truncation, a later record can have a lower index.
                 last_index = last_index.max(Some(entry.id.index));
             }
             tail.replay(record, position)
@@ -199,6 +212,7 @@ fn erase(segment: &Loaded, found: &Scan) -> Result<(), OpenError> {
     for at in &found.stale {
         segment.file.write_at(&HEADER_START, *at)?;
     }
+
     if !found.stale.is_empty() {
         tracing::warn!(
             segment = segment.header.sequence,

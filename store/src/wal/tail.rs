@@ -53,7 +53,6 @@ pub(crate) struct Tail {
 }
 
 impl Tail {
-    #[must_use]
     pub(crate) fn new(purged: Option<EntryId>, vote: Bytes, cache_bytes_max: usize) -> Self {
         Self {
             purged,
@@ -69,7 +68,6 @@ impl Tail {
         }
     }
 
-    #[must_use]
     pub(crate) fn vote(&self) -> Bytes {
         self.vote.clone()
     }
@@ -79,7 +77,6 @@ impl Tail {
     }
 
     /// The last entry known to be committed.
-    #[must_use]
     pub(crate) fn committed(&self) -> Option<EntryId> {
         self.committed
     }
@@ -88,13 +85,11 @@ impl Tail {
         self.committed = Some(id);
     }
 
-    #[must_use]
     pub(crate) fn purged(&self) -> Option<EntryId> {
         self.purged
     }
 
     /// The last entry, or the last purged one if the log is empty.
-    #[must_use]
     pub(crate) fn last(&self) -> Option<EntryId> {
         match self.positions.is_empty() {
             true => self.purged,
@@ -103,17 +98,16 @@ impl Tail {
     }
 
     /// The index after the last entry.
-    #[must_use]
     pub(crate) fn next(&self) -> u64 {
         self.first + self.positions.len() as u64
     }
 
     /// The id of the entry at `index`, if the log holds it.
-    #[must_use]
     pub(crate) fn id_at(&self, index: u64) -> Option<EntryId> {
         if index < self.first || index >= self.next() {
             return None;
         }
+
         let run = self
             .runs
             .partition_point(|run| run.first <= index)
@@ -147,10 +141,12 @@ impl Tail {
         if keep >= self.positions.len() {
             return;
         }
+
         self.positions.truncate(keep);
         while self.runs.back().is_some_and(|run| run.first >= from) {
             self.runs.pop_back();
         }
+
         while self
             .cache
             .back()
@@ -167,6 +163,7 @@ impl Tail {
         if self.purged.is_some_and(|purged| purged.index >= id.index) {
             return;
         }
+
         self.purged = Some(id);
         // During recovery, an old purge may refer to entries whose segments a later purge has
         // removed.
@@ -176,6 +173,7 @@ impl Tail {
         self.positions
             .drain(..(gone as usize).min(self.positions.len()));
         self.first = id.index + 1;
+
         if self.positions.is_empty() {
             self.runs.clear();
         }
@@ -185,6 +183,7 @@ impl Tail {
         if let Some(run) = self.runs.front_mut() {
             run.first = run.first.max(self.first);
         }
+
         while self
             .cache
             .front()
@@ -199,8 +198,8 @@ impl Tail {
         // The entry may have been truncated meanwhile, or replaced by another leader's, whose own
         // write follows.
         if self.id_at(id.index) == Some(id) {
-            let place = (id.index - self.first) as usize;
-            self.positions[place] = position;
+            let offset = (id.index - self.first) as usize;
+            self.positions[offset] = position;
         }
     }
 
@@ -219,11 +218,11 @@ impl Tail {
 
     /// The existing entries of `start..end`, at least one if there is any; ends early once
     /// `bytes_max` is exceeded.
-    #[must_use]
     pub(crate) fn slice(&self, start: u64, end: u64, bytes_max: usize) -> Slice {
         let start = start.max(self.first);
         let end = end.min(self.next());
         let cached_from = self.next() - self.cache.len() as u64;
+
         let mut slice = Slice::default();
         let mut bytes = 0;
         for index in start..end {
@@ -247,7 +246,6 @@ impl Tail {
     }
 
     /// The last entry in the segments before `segment`.
-    #[must_use]
     pub(crate) fn last_before_segment(&self, segment: u32) -> Option<u64> {
         let before = self
             .positions
@@ -303,6 +301,7 @@ impl Tail {
         if id.index != self.next() {
             return false;
         }
+
         if self
             .runs
             .back()

@@ -65,6 +65,7 @@ pub(super) struct Writer {
     /// State of the nonce generator, seeded randomly.
     nonces: u64,
     builder: FrameBuilder,
+    /// The entries of the frame being built, each with its offset and length in the frame.
     placed: Vec<(EntryId, usize, usize)>,
     done: Vec<Done>,
 }
@@ -79,16 +80,13 @@ impl Writer {
         closed: VecDeque<Closed>,
         nonce_seed: u64,
     ) -> io::Result<Worker> {
-        let (written, marked) = {
-            let tail = shared.tail.lock();
-            (
-                Carried {
-                    vote: tail.vote(),
-                    purged: tail.purged(),
-                },
-                tail.committed(),
-            )
+        let tail = shared.tail.lock();
+        let written = Carried {
+            vote: tail.vote(),
+            purged: tail.purged(),
         };
+        let marked = tail.committed();
+        drop(tail);
 
         let mut nonces = nonce_seed;
         let active = match active {
@@ -200,7 +198,7 @@ impl Writer {
     fn add_commit(&mut self) -> bool {
         let committed = self.shared.tail.lock().committed();
         let advanced = committed > self.marked;
-        if let Some(id) = committed.filter(|_| advanced) {
+        if advanced && let Some(id) = committed {
             self.builder.push(&Record::Commit(id));
             self.marked = committed;
         }
@@ -242,6 +240,7 @@ impl Writer {
             self.add_commit();
             self.write(self.options.fsync && !planted!(LogNotSynced));
             self.retire();
+            // Early enough for the spare to be ready when this segment is full.
             if self.active.end > self.active.size / 2 {
                 self.files.prepare();
             }
@@ -253,6 +252,7 @@ impl Writer {
         if self.active.end + length > self.active.size {
             self.rotate(length);
         }
+
         self.write_frame(sync);
         self.publish_positions(length);
         if sync {
@@ -305,6 +305,7 @@ impl Writer {
         }
         tail.evict();
         drop(tail);
+
         self.active.end += length;
         self.builder.clear();
     }
@@ -327,6 +328,7 @@ impl Writer {
                 segment: self.active.sequence,
                 byte: self.active.end,
             },
+            // Not `pending`: the frame being built follows this header, and may never be written.
             purged: self.written.purged,
             vote: self.written.vote.clone(),
         };
@@ -353,6 +355,7 @@ impl Writer {
         let Some(purged) = self.written.purged else {
             return;
         };
+
         while self
             .closed
             .front()
@@ -382,6 +385,7 @@ fn create(
         file.sync()?;
     }
     files.publish(&path, header.sequence)?;
+
     Ok(Active {
         file,
         sequence: header.sequence,

@@ -52,13 +52,11 @@ impl FrameBuilder {
         self.records = 0;
     }
 
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.records == 0
     }
 
     /// The frame's current length, including padding.
-    #[must_use]
     pub fn length(&self) -> usize {
         self.buffer.len().next_multiple_of(ALIGNMENT)
     }
@@ -73,8 +71,10 @@ impl FrameBuilder {
             Record::Purge(_) => (PURGE, 0),
             Record::Commit(_) => (COMMIT, 0),
         };
+        // The checksum and the length are filled in once the body is there.
         self.buffer
             .extend_from_slice(&[0, 0, 0, 0, 0, 0, 0, 0, kind, payload_kind, 0, 0]);
+
         match record {
             Record::Entry(entry) => {
                 put_id(&mut self.buffer, entry.id);
@@ -84,11 +84,13 @@ impl FrameBuilder {
             Record::Truncate { from } => self.buffer.extend_from_slice(&from.to_le_bytes()),
             Record::Purge(id) | Record::Commit(id) => put_id(&mut self.buffer, *id),
         }
+
         let length = self.buffer.len() - start;
         let body = u32::try_from(length - RECORD_HEADER).expect("a record is far below 4 GiB");
         self.buffer[start + 4..start + 8].copy_from_slice(&body.to_le_bytes());
         let crc = crc32c::crc32c(&self.buffer[start + 4..]);
         self.buffer[start..start + 4].copy_from_slice(&crc.to_le_bytes());
+
         self.records += 1;
         (start, length)
     }
@@ -103,6 +105,7 @@ impl FrameBuilder {
         self.buffer[12..16].copy_from_slice(&self.records.to_le_bytes());
         self.buffer[16..24].copy_from_slice(&durable.segment.to_le_bytes());
         self.buffer[24..32].copy_from_slice(&durable.byte.to_le_bytes());
+
         let crc = crc32c::crc32c_append(seed(nonce, offset), &self.buffer[8..]);
         self.buffer[4..8].copy_from_slice(&crc.to_le_bytes());
         &self.buffer
@@ -120,20 +123,22 @@ pub struct Frame {
 
 impl Frame {
     /// The frame at `offset` of a segment's `bytes`, if a complete and valid one is there.
-    #[must_use]
     pub fn parse(bytes: &Bytes, nonce: u64, offset: usize) -> Option<Self> {
         let header = bytes.get(offset..offset + FRAME_HEADER)?;
         if get_u32(header, 0) != magic(nonce) {
             return None;
         }
+
         let length = get_u32(header, 8) as usize;
         if length < FRAME_HEADER || !length.is_multiple_of(ALIGNMENT) {
             return None;
         }
+
         let frame = bytes.get(offset..offset.checked_add(length)?)?;
         if crc32c::crc32c_append(seed(nonce, offset as u64), &frame[8..]) != get_u32(header, 4) {
             return None;
         }
+
         Some(Self {
             length,
             durable: Offset {
@@ -162,7 +167,6 @@ impl Frame {
 }
 
 /// Decodes a record that fills `bytes` exactly; `None` if it is damaged.
-#[must_use]
 pub fn decode_record(bytes: &Bytes) -> Option<Record> {
     let header = bytes.get(..RECORD_HEADER)?;
     if get_u32(header, 4) as usize != bytes.len() - RECORD_HEADER
@@ -170,6 +174,7 @@ pub fn decode_record(bytes: &Bytes) -> Option<Record> {
     {
         return None;
     }
+
     let body = bytes.slice(RECORD_HEADER..);
     match header[8] {
         ENTRY if body.len() >= 24 => Some(Record::Entry(Entry {

@@ -87,6 +87,7 @@ pub fn check_version(header: &[u8], sequence: u64) -> Result<(), Damage> {
 pub fn check_header(bytes: &[u8], owner: Owner, sequence: u64) -> Result<SegmentHeader, Damage> {
     check_version(bytes, sequence)?;
     let header = SegmentHeader::decode(bytes).ok_or(Damage::Header { segment: sequence })?;
+
     if header.owner != owner {
         return Err(Damage::Foreign {
             found_cluster: header.owner.cluster,
@@ -113,7 +114,8 @@ pub fn scan(
     mut replay: impl FnMut(Record, Position) -> Result<(), Damage>,
 ) -> Result<Scan, Damage> {
     let segment = header.sequence;
-    let (mut end, mut synced) = (SEGMENT_HEADER, SEGMENT_HEADER as u64);
+    let mut end = SEGMENT_HEADER;
+    let mut synced = SEGMENT_HEADER as u64;
     while synced_end.is_none_or(|synced_end| (end as u64) < synced_end) {
         let Some(frame) = Frame::parse(bytes, header.nonce, end) else {
             break;
@@ -125,11 +127,13 @@ pub fn scan(
             })?;
             replay(record, position(segment, end + offset, length))?;
         }
+
         if frame.durable.segment == segment {
             synced = frame.durable.byte.min(end as u64);
         }
         end += frame.length;
     }
+
     let end_offset = Offset {
         segment,
         byte: end as u64,
@@ -140,6 +144,7 @@ pub fn scan(
         durable_segment: durable.segment,
         durable_byte: durable.byte,
     };
+
     if let Some(synced_end) = synced_end {
         return match end_offset.byte == synced_end {
             true => Ok(Scan {
@@ -153,6 +158,8 @@ pub fn scan(
             })),
         };
     }
+
+    // The last segment: a valid frame beyond the end shows whether the bad one had been synced.
     let mut stale = Vec::new();
     for at in candidates(bytes, header.nonce, end) {
         let Some(frame) = Frame::parse(bytes, header.nonce, at) else {
@@ -163,6 +170,7 @@ pub fn scan(
         }
         stale.push(at as u64);
     }
+
     Ok(Scan {
         end: end_offset.byte,
         synced,
@@ -171,7 +179,6 @@ pub fn scan(
 }
 
 /// The position of a record. Segments are numbered from 1 and at most 4 GiB long.
-#[must_use]
 pub fn position(segment: u64, offset: usize, length: usize) -> Position {
     Position {
         segment: u32::try_from(segment).expect("fewer than 2^32 segments"),

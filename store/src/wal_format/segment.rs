@@ -36,7 +36,6 @@ pub struct SegmentHeader {
 }
 
 impl SegmentHeader {
-    #[must_use]
     pub fn encode(&self) -> Vec<u8> {
         assert!(self.vote.len() <= VOTE_MAX, "a vote is a few dozen bytes");
         let Self {
@@ -48,8 +47,10 @@ impl SegmentHeader {
             vote,
         } = self;
         let id = purged.unwrap_or_default();
+
         let mut bytes = Vec::with_capacity(SEGMENT_HEADER);
         bytes.extend_from_slice(MAGIC);
+        // Room for the checksum, and padding.
         bytes.extend_from_slice(&[0; 8]);
         for number in [
             owner.cluster,
@@ -69,6 +70,7 @@ impl SegmentHeader {
         debug_assert_eq!(bytes.len(), VOTE_AT);
         bytes.extend_from_slice(vote);
         bytes.resize(SEGMENT_HEADER, 0);
+
         let crc = crc32c::crc32c(&bytes[12..]);
         bytes[8..12].copy_from_slice(&crc.to_le_bytes());
         bytes
@@ -76,7 +78,6 @@ impl SegmentHeader {
 
     /// The version of the layout, if it is newer than this one. Nothing else can be read then, not
     /// even the checksum.
-    #[must_use]
     pub fn newer_version(bytes: &[u8]) -> Option<u8> {
         let (known, name) = MAGIC.split_last()?;
         bytes
@@ -87,13 +88,13 @@ impl SegmentHeader {
     }
 
     /// `None` if the header is missing or damaged.
-    #[must_use]
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let bytes = bytes.get(..SEGMENT_HEADER)?;
         if &bytes[..8] != MAGIC || crc32c::crc32c(&bytes[12..]) != get_u32(bytes, 8) {
             return None;
         }
-        let word = |place: usize| get_u64(bytes, 16 + 8 * place);
+
+        let word = |index: usize| get_u64(bytes, 16 + 8 * index);
         let purged = EntryId {
             term: word(6),
             leader: word(7),

@@ -164,6 +164,7 @@ impl Hub {
         if blocks.is_empty() {
             return;
         }
+
         let mut wakes = Vec::new();
         let mut inner = self.inner.lock();
         self.newest
@@ -175,6 +176,8 @@ impl Hub {
             }
             inner.ring.push(block);
         }
+
+        // The streams need this lock as soon as they wake.
         drop(inner);
         wakes.iter().for_each(|signal| signal.notify.notify_one());
     }
@@ -190,6 +193,7 @@ impl Hub {
             inner.ring.revision()
         };
         inner.ring.reset(revision);
+
         for group in inner.groups.values_mut() {
             group.matched.clear();
             group.complete_from = revision + 1;
@@ -218,6 +222,7 @@ impl Hub {
         } else {
             start
         };
+
         let group = inner.group(interval, start);
         inner.next_id += 1;
         let id = inner.next_id;
@@ -227,6 +232,7 @@ impl Hub {
             .expect("found or created above")
             .watchers;
         watchers.insert(id, slot);
+
         self.source.metrics().watch.watchers.inc();
         if prev_kv {
             self.previous_wanted.fetch_add(1, Ordering::Relaxed);
@@ -248,6 +254,7 @@ impl Hub {
         if registration.prev_kv {
             self.previous_wanted.fetch_sub(1, Ordering::Relaxed);
         }
+
         let group = inner
             .groups
             .get_mut(&registration.group)
@@ -272,6 +279,7 @@ impl Hub {
         let inner = self.inner.lock();
         let newest = inner.ring.revision();
         let group = &inner.groups[&registration.group];
+
         if next < group.complete_from {
             return if next > newest {
                 Lookup::Synced(newest)
@@ -279,6 +287,7 @@ impl Hub {
                 Lookup::Behind { from: next, newest }
             };
         }
+
         let first = group.first_matched(next);
         let Some(&from) = group.matched.get(first) else {
             return Lookup::Synced(newest);
@@ -286,6 +295,7 @@ impl Hub {
         if from < inner.ring.first() {
             return Lookup::Behind { from, newest };
         }
+
         let mut blocks = Blocks::new();
         let mut bytes = 0;
         for revision in group.matched.range(first..) {
@@ -317,6 +327,8 @@ impl Inner {
         if self.groups.is_empty() {
             return groups;
         }
+
+        // Iterate over the groups or the changes, whichever are fewer.
         if block.is_large() && self.groups.len() < block.changes.len() {
             return self
                 .groups
@@ -325,6 +337,7 @@ impl Inner {
                 .map(|(id, _)| *id)
                 .collect();
         }
+
         for change in &block.changes {
             groups.extend(self.by_key.get(change.key()));
             self.by_range.containing(change.key(), &mut |id| {
@@ -339,8 +352,10 @@ impl Inner {
         if let Some(id) = self.by_interval.get(interval) {
             return *id;
         }
+
         self.next_id += 1;
         let id = GroupId(self.next_id);
+
         let next = self.ring.revision() + 1;
         let is_recent =
             start >= self.ring.first() && next - start <= limits::WATCH_BACKFILL_REVISIONS;
@@ -352,6 +367,7 @@ impl Inner {
                 .touches(interval)
         };
         let matched = (complete_from..next).filter(matches).collect();
+
         let group = Group {
             interval: interval.clone(),
             watchers: BTreeMap::new(),
@@ -402,6 +418,7 @@ impl Group {
                 .expect("the queue exceeds its limit");
             self.complete_from = forgotten + 1;
         }
+
         self.watchers
             .values()
             .for_each(|slot| slot.enqueue_quietly(wakes));

@@ -64,6 +64,7 @@ impl<T> Intervals<T> {
             left: None,
             right: None,
         };
+
         let root = self.root.take();
         self.root = Some(inserted(root, Box::new(node)));
     }
@@ -128,6 +129,7 @@ fn inserted<T>(link: Link<T>, node: Box<Node<T>>) -> Box<Node<T>> {
         }
         Ordering::Equal => unreachable!("no range is inserted twice"),
     }
+
     root.update();
     root
 }
@@ -167,6 +169,7 @@ fn joined<T>(left: Link<T>, right: Link<T>) -> Link<T> {
         (Some(left), Some(right)) => (left, right),
         (one, other) => return one.or(other),
     };
+
     if left.priority > right.priority {
         left.right = joined(left.right.take(), Some(right));
         left.update();
@@ -183,6 +186,7 @@ fn visit_containing<T>(link: &Link<T>, key: &[u8], visit: &mut dyn FnMut(&T)) {
     if matches!(&node.end_max, End::Before(end) if end.as_ref() <= key) {
         return;
     }
+
     visit_containing(&node.left, key, visit);
     if node.interval.start().as_ref() <= key {
         if node.interval.contains(key) {

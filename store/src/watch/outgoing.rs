@@ -38,7 +38,6 @@ pub struct HeaderCache {
 
 impl HeaderCache {
     /// `header` identifies the member; its revision is ignored.
-    #[must_use]
     pub fn new(header: pb::ResponseHeader) -> Self {
         Self {
             header,
@@ -90,11 +89,14 @@ impl Outgoing {
                 return response.encode(to).expect("the buffer grows as needed");
             }
         };
+
         let header = header.encoded(revision);
         let id_bytes = match watch_id {
+            // Protobuf omits a field that has its default.
             0 => 0,
             id => int64::encoded_len(WATCH_ID, &id),
         };
+
         put_prefix(header.len() + id_bytes + events.len(), to);
         to.extend_from_slice(header);
         if id_bytes > 0 {
@@ -105,7 +107,6 @@ impl Outgoing {
 
     /// The approximate size of this message, and of those of other watchers with the same events; 0
     /// if the events are not shared.
-    #[must_use]
     pub fn shared_bytes(&self) -> usize {
         match self {
             Self::Whole(_) => 0,
@@ -117,7 +118,6 @@ impl Outgoing {
     ///
     /// # Panics
     /// Never: it decodes what this module has encoded.
-    #[must_use]
     pub fn decoded(self) -> pb::WatchResponse {
         match self {
             Self::Whole(response) => *response,
@@ -169,7 +169,7 @@ impl SharedEvents {
         newest: i64,
         events: Vec<Event>,
     ) -> Self {
-        let (group, filter, count) = (watcher.registration.group, watcher.filter, events.len());
+        let count = events.len();
         let events = pb::WatchResponse {
             events,
             ..Default::default()
@@ -180,8 +180,8 @@ impl SharedEvents {
             from: watcher.next,
             newest,
             block,
-            group,
-            filter,
+            group: watcher.registration.group,
+            filter: watcher.filter,
             count,
             events,
         }

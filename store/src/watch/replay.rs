@@ -85,17 +85,19 @@ impl ReplayCache {
     fn find_or(&self, from: i64, read: impl FnOnce() -> Chunk) -> Arc<Chunk> {
         let generation = {
             let mut cached = self.0.lock();
-            if let Some(place) = cached
+            if let Some(index) = cached
                 .chunks
                 .iter()
                 .position(|chunk| (chunk.from..chunk.next).contains(&from))
             {
-                let found = cached.chunks.remove(place).expect("the position is valid");
+                let found = cached.chunks.remove(index).expect("the position is valid");
                 cached.chunks.push_back(found.clone());
                 return found;
             }
             cached.generation
         };
+
+        // Read without the lock, so two watchers may read the same chunk.
         let chunk = Arc::new(read());
         let mut cached = self.0.lock();
         if cached.generation == generation && cached.replays > 0 {
@@ -127,12 +129,14 @@ pub(crate) fn slice(
             .replay_cache
             .find_or(from, || scanned(source, (from, newest))),
     };
+
     // Compaction may have removed records during the read, but none from `from` on if the floor is
     // not above it.
     let floor = source.index().read().floor();
     if from < floor && !planted!(ReplayIgnoresCompaction) {
         return Err(Compacted(floor));
     }
+
     let seen = chunk.blocks.partition_point(|block| block.revision < from);
     Ok(Slice { chunk, seen })
 }
@@ -183,6 +187,7 @@ fn indexed(
         keys_max,
         limits::WATCH_REPLAY_RECORDS,
     )?;
+
     let mut bytes = 0;
     let rest = changes.iter().enumerate().position(|(index, past)| {
         // A revision must not be split.
@@ -192,6 +197,7 @@ fn indexed(
     });
     let next = rest.map_or(newest + 1, |rest| changes[rest].stamp.main);
     changes.truncate(rest.unwrap_or(changes.len()));
+
     let stamps: Vec<Stamp> = changes.iter().map(|past| past.stamp).collect();
     let engine = source.engine();
     let mut revisions = Revisions::default();
@@ -206,7 +212,10 @@ fn indexed(
 fn scanned(source: &dyn Source, (from, newest): (i64, i64)) -> Chunk {
     let mut revisions = Revisions::default();
     let mut next = newest + 1;
-    let (mut records, mut bytes, mut last) = (0, 0, 0);
+    let mut records = 0;
+    let mut bytes = 0;
+    let mut last = 0;
+
     let mut visit = |key: &[u8], value: &[u8]| {
         let stamp = Stamp::from_bytes(key).map_err(std::io::Error::other)?;
         // A revision must not be split.
@@ -214,6 +223,7 @@ fn scanned(source: &dyn Source, (from, newest): (i64, i64)) -> Chunk {
             next = next.min(stamp.main);
             return Ok(Step::Stop);
         }
+
         last = stamp.main;
         records += 1;
         let (kind, kv) =
@@ -222,6 +232,7 @@ fn scanned(source: &dyn Source, (from, newest): (i64, i64)) -> Chunk {
         revisions.push(stamp.main, kind, kv);
         Ok::<_, std::io::Error>(Step::Next)
     };
+
     let engine = source.engine();
     let scanned = engine.scan(Family::Records, &Stamp::first(from).to_bytes(), &mut visit);
     scanned.unwrap_or_else(|error| engine.abort_unreadable(&error));
@@ -235,6 +246,7 @@ pub(crate) fn previous(source: &dyn Source, key: &Bytes, revision: i64) -> Optio
     if before < source.index().read().floor() {
         return None;
     }
+
     range::get(
         View {
             index: source.index(),

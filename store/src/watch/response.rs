@@ -84,6 +84,7 @@ pub(crate) fn fragments(
             parts.push_back(response(revision, watch_id));
             bytes = 0;
         }
+
         bytes += size;
         parts.back_mut().expect("never empty").events.push(event);
     }

@@ -20,7 +20,6 @@ pub struct Change {
 }
 
 impl Change {
-    #[must_use]
     pub fn new(kind: Kind, kv: KeyValue, replaces: bool, previous: Option<KeyValue>) -> Self {
         let kind = match kind {
             Kind::Put => EventType::Put,
@@ -37,12 +36,10 @@ impl Change {
         }
     }
 
-    #[must_use]
     pub fn key(&self) -> &[u8] {
         &self.kv().key
     }
 
-    #[must_use]
     pub fn kv(&self) -> &KeyValue {
         self.event.kv.as_ref().expect("every event has its key")
     }
@@ -53,7 +50,6 @@ impl Change {
 }
 
 /// The approximate size of an event, in memory and on the wire.
-#[must_use]
 pub fn event_bytes(event: &Event) -> usize {
     let kvs = [&event.kv, &event.prev_kv];
     64 + kvs
@@ -74,7 +70,6 @@ pub struct Block {
 }
 
 impl Block {
-    #[must_use]
     pub fn new(revision: i64, mut changes: Vec<Change>) -> Self {
         // Most revisions have one change, and room for three more would double the ring's memory.
         changes.shrink_to_fit();
@@ -85,6 +80,7 @@ impl Block {
             by_key.extend(0..changes.len());
             by_key.sort_unstable_by_key(|position| changes[*position].key());
         }
+
         Self {
             revision,
             changes,
@@ -106,6 +102,7 @@ impl Block {
                 .iter()
                 .any(|change| interval.contains(change.key()));
         }
+
         let key = |position: &usize| self.changes[*position].key();
         let first = self
             .by_key
@@ -115,7 +112,6 @@ impl Block {
             .is_some_and(|position| interval.contains(key(position)))
     }
 
-    #[must_use]
     pub fn bytes(&self) -> usize {
         self.bytes
     }
@@ -140,7 +136,6 @@ pub struct Ring {
 }
 
 impl Ring {
-    #[must_use]
     pub fn new(revision: i64, bytes_max: usize) -> Self {
         Self {
             blocks: VecDeque::new(),
@@ -151,20 +146,17 @@ impl Ring {
     }
 
     /// The newest revision, even if the ring is empty.
-    #[must_use]
     pub fn revision(&self) -> i64 {
         self.next - 1
     }
 
     /// The oldest revision in the ring; the next one if it is empty.
-    #[must_use]
     pub fn first(&self) -> i64 {
         self.blocks
             .front()
             .map_or(self.next, |block| block.revision)
     }
 
-    #[must_use]
     pub fn get(&self, revision: i64) -> Option<&Arc<Block>> {
         self.blocks
             .get(usize::try_from(revision - self.first()).ok()?)
@@ -175,9 +167,11 @@ impl Ring {
             block.revision, self.next,
             "every revision is published once, in order"
         );
+
         self.next += 1;
         self.bytes += block.bytes;
         self.blocks.push_back(Arc::new(block));
+
         while self.bytes > self.bytes_max && self.blocks.len() > 1 {
             let oldest = self.blocks.pop_front().expect("more than one block");
             self.bytes -= oldest.bytes;

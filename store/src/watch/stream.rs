@@ -100,12 +100,10 @@ impl WatchHub {
         &self.hub
     }
 
-    #[must_use]
     pub fn stream(&self) -> WatchStream {
         self.stream_with(WatchStreamOptions::default())
     }
 
-    #[must_use]
     pub fn stream_with(&self, options: WatchStreamOptions) -> WatchStream {
         self.hub.source.metrics().watch.streams.inc();
         WatchStream {
@@ -152,7 +150,6 @@ impl WatchStream {
 
     /// The number of replies waiting to be sent. Above [`crate::limits::WATCH_REPLIES_WAITING`],
     /// the caller should stop reading requests.
-    #[must_use]
     pub fn replies_waiting(&self) -> usize {
         self.replies.len() + self.progress_requests
     }
@@ -175,6 +172,7 @@ impl WatchStream {
                 .replies
                 .push_back(response::progress(revision, response::NO_WATCH_ID));
         }
+
         let synced = self
             .watchers
             .values()
@@ -275,7 +273,6 @@ impl WatchStream {
     }
 
     /// The number of watchers in the current batch that may still have events.
-    #[must_use]
     pub fn waiting(&self) -> usize {
         self.batch.len()
     }
@@ -301,6 +298,7 @@ impl WatchStream {
             let Some(watcher) = self.watchers.get_mut(&watch_id) else {
                 continue;
             };
+            // Cleared before the lookup, so that a revision published meanwhile queues it again.
             watcher.slot.queued.store(false, Ordering::SeqCst);
 
             let (outgoing, count) = match serve(&self.hub, watcher, &mut self.shared, budget) {
@@ -316,7 +314,8 @@ impl WatchStream {
                     )
                 }
                 Served::Events(events, revision) => {
-                    let (count, fragment) = (events.len(), watcher.fragment);
+                    let count = events.len();
+                    let fragment = watcher.fragment;
                     (
                         self.respond(watch_id, revision, events, fragment).into(),
                         count,
@@ -363,6 +362,7 @@ impl WatchStream {
             return Err("etcdserver: mvcc: required revision has been compacted");
         }
 
+        // No key is empty, so this is the smallest.
         let key = if request.key.is_empty() {
             Bytes::from_static(&[0])
         } else {
@@ -376,6 +376,7 @@ impl WatchStream {
         }
 
         let watch_id = request.watch_id;
+        // 0 asks for an id. The client may have chosen some of the next ones itself.
         if watch_id == 0 {
             while self.watchers.contains_key(&self.next_id) {
                 self.next_id += 1;
@@ -407,6 +408,7 @@ impl WatchStream {
         self.replies
             .push_back(response::created(revision, watch_id));
 
+        // Apply queues a watcher only for new revisions, not for history.
         if start <= revision {
             slot.enqueue();
         }
@@ -460,6 +462,7 @@ impl WatchStream {
         if !self.all_served() {
             return None;
         }
+
         if self.watchers.is_empty()
             || self
                 .watchers
@@ -469,6 +472,7 @@ impl WatchStream {
             self.progress_requests = 0;
             return None;
         }
+
         self.progress_requests -= 1;
         Some(response::progress(revision, response::NO_WATCH_ID))
     }
@@ -485,6 +489,7 @@ impl WatchStream {
                     .push_back(response::progress(revision, *watch_id));
             }
         }
+
         self.hub
             .source
             .metrics()
@@ -504,6 +509,7 @@ fn serve(
     watcher.next = watcher
         .next
         .max(watcher.slot.synced_before.load(Ordering::Acquire));
+
     // Fast path: consecutive watchers are usually at the same position and get the same events,
     // unless a new revision was published meanwhile.
     if let Some(shared) = shared
@@ -518,12 +524,14 @@ fn serve(
             share(watcher, shared)
         };
     }
+
     match hub.lookup(watcher.registration, watcher.next) {
         Lookup::Blocks { blocks, .. }
             if budget.is_some_and(|budget| watcher.charge(&blocks, budget).is_err()) =>
         {
             Served::Heavy
         }
+        // A replay reads the disk.
         Lookup::Behind { .. } if budget.is_some() => Served::Heavy,
         Lookup::Synced(newest) => {
             watcher.next = watcher.next.max(newest + 1);
@@ -540,7 +548,11 @@ fn serve(
             if more {
                 watcher.slot.enqueue();
             }
-            if let ([block], false, false, true) = (&blocks[..], catches_up, more, watcher.shares())
+
+            let is_live = !catches_up && !more;
+            if is_live
+                && watcher.shares()
+                && let [block] = &blocks[..]
             {
                 let events = match shared.take() {
                     Some(known) if known.is_of(block, watcher) => known.at(watcher.next, newest),
@@ -551,6 +563,7 @@ fn serve(
                 };
                 return share(watcher, shared.insert(events));
             }
+
             let last = blocks.last().expect("at least one block").revision;
             watcher.next = last + 1;
             // As in etcd, history is reported with the current revision in the header, new events

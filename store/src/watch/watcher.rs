@@ -135,6 +135,7 @@ impl Watcher {
             kv,
             prev_kv,
         } = &change.event;
+
         let prev_kv = match (self.filter.prev_kv, change.previous_on_disk) {
             (false, _) => None,
             (true, false) => prev_kv.clone(),

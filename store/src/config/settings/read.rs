@@ -35,8 +35,10 @@ impl StoreSettings {
     /// # Errors
     /// The first invalid setting, in etcd's words where it has some.
     pub fn from_values(mut values: Values, notices: &mut Vec<Notice>) -> Result<Self, ConfigError> {
-        say_what_has_no_effect(&values, notices)?;
+        // Before the aliases are resolved, which forgets their deprecated names.
+        check_unserved_flags(&values, notices)?;
         values.resolve_aliases();
+
         let logs = LogSettings::from_values(&values)?;
         let client_tls = TlsSettings::client(&values)?;
         let bound = Bound::from_values(&values, &client_tls)?;
@@ -71,6 +73,7 @@ impl StoreSettings {
             given: given(&values),
             values,
         };
+
         settings.check()?;
         settings.warn(notices);
         Ok(settings)
@@ -85,6 +88,7 @@ impl StoreSettings {
         let forms =
             "in the format \"host:port\", \"unix:/path/to/socket\" or \"unixs:/path/to/socket\"";
         has_hosts("advertise-client-urls", &self.advertise_client_urls, forms)?;
+
         if self
             .peer_listen_urls
             .iter()
@@ -97,6 +101,7 @@ impl StoreSettings {
                     .into(),
             ));
         }
+
         if self.wal_dir.as_ref() == Some(&self.data_dir) {
             return Err(ConfigError(
                 "--wal-dir must not be the same directory as --data-dir".into(),
@@ -113,6 +118,7 @@ impl StoreSettings {
                 &[("name", "default")],
             ));
         }
+
         let has_certificate = self.client_tls.cert_file.is_some();
         if has_certificate && self.client_listeners.iter().any(|listener| !listener.tls) {
             notices.push(Notice::warn(
@@ -120,6 +126,7 @@ impl StoreSettings {
                 &[],
             ));
         }
+
         notices.extend(exposure::warnings(
             &self.client_listeners,
             &self.peer_listen_urls,
@@ -145,13 +152,14 @@ fn given(values: &Values) -> BTreeSet<&'static str> {
 }
 
 /// Warns about deprecated flags and flags without effect; refuses those that are unsafe to ignore.
-fn say_what_has_no_effect(values: &Values, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
+fn check_unserved_flags(values: &Values, notices: &mut Vec<Notice>) -> Result<(), ConfigError> {
     let deprecated = |flag: &Flag, instead: String| {
         Notice::warn(
             format!("--{} is deprecated, use --{instead} instead", flag.name),
             &[("flag", flag.name)],
         )
     };
+
     for (flag, given) in values.given() {
         match flag.class {
             Class::Served | Class::Silent | Class::FileOnly => {}
@@ -175,6 +183,7 @@ fn say_what_has_no_effect(values: &Values, notices: &mut Vec<Notice>) -> Result<
             }
         }
     }
+
     match values.text("logger") {
         "zap" => Ok(()),
         "capnslog" => Err(ConfigError("--logger=capnslog is removed in v3.5".into())),
@@ -191,7 +200,7 @@ struct Bound {
 
 impl Bound {
     fn from_values(values: &Values, tls: &TlsSettings) -> Result<Self, ConfigError> {
-        let peers = some(values, "listen-peer-urls")?;
+        let peers = required_urls(values, "listen-peer-urls")?;
         for url in &peers {
             url.bind().map_err(ConfigError)?;
             if url.scheme() == Scheme::Unixs {
@@ -200,7 +209,8 @@ impl Bound {
                 )));
             }
         }
-        let clients = some(values, "listen-client-urls")?;
+
+        let clients = required_urls(values, "listen-client-urls")?;
         Ok(Self {
             peers,
             clients: listen::clients(&clients, &values.urls("listen-client-http-urls"), tls)?,
@@ -209,7 +219,7 @@ impl Bound {
     }
 }
 
-fn some(values: &Values, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
+fn required_urls(values: &Values, flag: &'static str) -> Result<Vec<Url>, ConfigError> {
     let urls = values.urls(flag);
     if urls.is_empty() {
         Err(ConfigError(format!("--{flag}: no valid URLs given")))
@@ -252,6 +262,7 @@ fn has_hosts(flag: &str, urls: &[Url], forms: &str) -> Result<(), ConfigError> {
 fn cluster(values: &Values) -> ClusterSettings {
     let given = values.is_given("initial-cluster");
     ClusterSettings {
+        // The table's default names the member `default`, which would be wrong with `--name`.
         initial_cluster: if given {
             values.text("initial-cluster").to_owned()
         } else {
@@ -269,10 +280,9 @@ fn cluster(values: &Values) -> ClusterSettings {
 }
 
 fn raft(values: &Values) -> Result<RaftSettings, ConfigError> {
-    let (heartbeat_ms, election_ms) = (
-        values.unsigned("heartbeat-interval"),
-        values.unsigned("election-timeout"),
-    );
+    let heartbeat_ms = values.unsigned("heartbeat-interval");
+    let election_ms = values.unsigned("election-timeout");
+
     let error = |text: String| Err(ConfigError(text));
     if heartbeat_ms == 0 {
         return error("--heartbeat-interval must be >0 (set to 0ms)".into());
@@ -290,6 +300,7 @@ fn raft(values: &Values) -> Result<RaftSettings, ConfigError> {
             "--election-timeout[{election_ms}ms] is too long, and should be set less than {ELECTION_MS_MAX}ms"
         ));
     }
+
     Ok(RaftSettings {
         heartbeat_ms,
         election_ms,
@@ -306,6 +317,7 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
         usize::try_from(values.unsigned(flag))
             .map_err(|_| ConfigError(format!("--{flag} is too large for this machine")))
     };
+
     let quota_backend_bytes = values.signed("quota-backend-bytes");
     if quota_backend_bytes > QUOTA_BYTES_RECOMMENDED {
         let fields = [("quota-size-bytes", &*quota_backend_bytes.to_string())];
@@ -318,6 +330,7 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
         let fields = [("max-request-bytes", values.text("max-request-bytes"))];
         notices.push(Notice::warn("exceeded recommended request limit", &fields));
     }
+
     let mut progress = values.duration("watch-progress-notify-interval");
     if progress < PROGRESS_INTERVAL_MIN {
         let fields = [(
@@ -330,6 +343,7 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
         ));
         progress = PROGRESS_INTERVAL_MIN;
     }
+
     Ok(RequestSettings {
         quota_backend_bytes,
         txn_ops_max: size("max-txn-ops")?,
@@ -352,15 +366,14 @@ fn keep_alive(values: &Values) -> KeepAliveSettings {
 }
 
 fn compaction(values: &Values) -> Result<CompactionSettings, ConfigError> {
-    let (mode, retention) = (
-        values.text("auto-compaction-mode"),
-        values.text("auto-compaction-retention"),
-    );
+    let mode = values.text("auto-compaction-mode");
+    let retention = values.text("auto-compaction-retention");
     let number: Option<u32> = if retention.is_empty() {
         Some(0)
     } else {
         retention.parse().ok()
     };
+
     let auto = match (mode, number) {
         ("periodic" | "revision", Some(0)) => AutoCompaction::Off,
         ("periodic", Some(hours)) => {
@@ -388,6 +401,7 @@ fn compaction(values: &Values) -> Result<CompactionSettings, ConfigError> {
             )));
         }
     };
+
     Ok(CompactionSettings {
         auto,
         pace: CompactionPace {
@@ -423,6 +437,7 @@ fn auth(values: &Values, notices: &mut Vec<Notice>) -> Result<AuthSettings, Conf
             "auth: invalid auth options (--auth-token {token:?})"
         )));
     }
+
     let cost = values.unsigned("bcrypt-cost");
     let bcrypt_cost = match u32::try_from(cost) {
         Ok(fits) if BCRYPT_COSTS.contains(&cost) => fits,
@@ -435,6 +450,7 @@ fn auth(values: &Values, notices: &mut Vec<Notice>) -> Result<AuthSettings, Conf
             BCRYPT_COST_DEFAULT
         }
     };
+
     Ok(AuthSettings {
         token: token.to_owned(),
         token_ttl_s: values.unsigned("auth-token-ttl"),

@@ -138,16 +138,21 @@ fn decode_huffman(bytes: &[u8]) -> Option<Vec<u8>> {
     let mut text = Vec::new();
 
     // `rank` is the code's distance from the first one of its length.
-    let (mut length, mut rank) = (0, 0);
+    let mut length = 0;
+    let mut rank = 0;
     for bit in bits {
         let symbols = SYMBOLS_BY_LENGTH.get(length)?;
         rank = 2 * rank + bit;
         match symbols.get(rank) {
             Some(symbol) => {
                 text.push(*symbol);
-                (length, rank) = (0, 0);
+                length = 0;
+                rank = 0;
             }
-            None => (length, rank) = (length + 1, rank - symbols.len()),
+            None => {
+                length += 1;
+                rank -= symbols.len();
+            }
         }
     }
     Some(text)

@@ -22,7 +22,8 @@ pub(super) async fn to_protobuf(
     descriptor: &MessageDescriptor,
     text: Bytes,
 ) -> Result<Bytes, Status> {
-    let (descriptor, is_large) = (descriptor.clone(), text.len() > INLINE_MESSAGE_BYTES);
+    let descriptor = descriptor.clone();
+    let is_large = text.len() > INLINE_MESSAGE_BYTES;
     offload_if(is_large, async move {
         Ok(parse(&descriptor, &text)?.encode_to_vec().into())
     })
@@ -35,7 +36,8 @@ pub(super) async fn from_protobuf(
     encoded: Bytes,
     frame: [&'static str; 2],
 ) -> Result<Bytes, Status> {
-    let (descriptor, is_large) = (descriptor.clone(), encoded.len() > INLINE_MESSAGE_BYTES);
+    let descriptor = descriptor.clone();
+    let is_large = encoded.len() > INLINE_MESSAGE_BYTES;
     let translate = async move {
         let message = DynamicMessage::decode(descriptor, encoded)
             .map_err(|error| Status::internal(error.to_string()))?;
@@ -117,6 +119,7 @@ impl Splitter {
                 }
             }
         }
+
         while self.seen < self.buffer.len() {
             let byte = self.buffer[self.seen];
             self.seen += 1;
@@ -126,6 +129,7 @@ impl Splitter {
                 return Ok(Some(value));
             }
         }
+
         if self.buffer.len() > self.bytes_max {
             let max = self.bytes_max;
             return Err(Status::resource_exhausted(format!(
@@ -157,6 +161,7 @@ impl Splitter {
             }
             return false;
         }
+
         match byte {
             b'"' => self.in_string = true,
             b'{' | b'[' => self.depth += 1,

@@ -35,12 +35,14 @@ pub(super) async fn over_http(
         Ok(answers) => answers,
         Err(status) => return Ok(failed(&status)),
     };
+
     // The HTTP status depends on the first response.
     let first = match answers.next().await {
         None => return Ok(answer::response(StatusCode::OK, Body::empty())),
         Some(Err(status)) => return Ok(failed(&status)),
         Some(Ok(first)) => first,
     };
+
     let lines = unfold(Some((Some(first), answers)), |state| async move {
         let (first, mut answers) = state?;
         if let Some(first) = first {
@@ -75,6 +77,7 @@ pub(super) async fn open(
         call: call.clone(),
     };
     let first = requests.next().await?;
+
     let permit = gateway.streams.clone().acquire_owned().await;
     let permit = permit.map_err(|error| Status::unavailable(error.to_string()))?;
     let mut client = gateway.client();
@@ -82,6 +85,7 @@ pub(super) async fn open(
         .ready()
         .await
         .map_err(|error| Status::unknown(error.to_string()))?;
+
     let (broken, failure) = oneshot::channel();
     let path = call.path.clone();
     let stream = if call.streams_in {
@@ -94,6 +98,7 @@ pub(super) async fn open(
             .await?
             .into_inner()
     };
+
     Ok(Answers {
         stream,
         output: call.output.clone(),

@@ -153,6 +153,7 @@ pub(super) fn calls() -> HashMap<&'static str, Call> {
             .and_then(|found| found.methods().find(|m| m.name() == *method));
         let found =
             found.unwrap_or_else(|| panic!("{service}/{method} is not in the .proto files"));
+
         let call = Call {
             path: format!("/{service}/{method}")
                 .parse()

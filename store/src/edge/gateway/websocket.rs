@@ -35,6 +35,7 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, call: Call, request: Request)
             .max_message_size(gateway.request_bytes_max),
         Err(rejection) => return rejection.into_response(),
     };
+
     // Browsers cannot set headers on a WebSocket and send `Sec-WebSocket-Protocol: Bearer, <token>`
     // instead.
     let token = parts
@@ -62,6 +63,7 @@ pub(super) async fn upgrade(gateway: Arc<Gateway>, call: Call, request: Request)
 async fn run(gateway: Arc<Gateway>, call: Call, head: Parts, socket: WebSocket) {
     let (mut sink, source) = socket.split();
     let (requests, pieces) = mpsc::channel(1);
+
     let serving = async {
         let pieces = ReceiverStream::new(pieces).map(Ok).boxed();
         let mut answers = match stream::open(&gateway, &call, &head, pieces).await {
@@ -76,6 +78,7 @@ async fn run(gateway: Arc<Gateway>, call: Call, head: Parts, socket: WebSocket) 
         }
         sink.close().await
     };
+
     tokio::select! {
         served = serving => {
             if let Err(error) = served {

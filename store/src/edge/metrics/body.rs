@@ -24,15 +24,18 @@ struct Meter {
 impl Meter {
     /// Returns the number of messages that start in `data`, and their total length.
     fn feed(&mut self, mut data: &[u8]) -> (u64, u64) {
-        let (mut messages, mut bytes) = (0, 0);
+        let mut messages = 0;
+        let mut bytes = 0;
         while !data.is_empty() {
             let skipped = self.left.min(data.len());
             self.left -= skipped;
             data = &data[skipped..];
+
             let taken = data.len().min(self.prefix.len() - self.have);
             self.prefix[self.have..self.have + taken].copy_from_slice(&data[..taken]);
             self.have += taken;
             data = &data[taken..];
+
             if self.have == self.prefix.len() {
                 let [_, length @ ..] = self.prefix;
                 self.left = u32::from_be_bytes(length) as usize;
@@ -92,6 +95,7 @@ where
         let Some(side) = &mut this.side else {
             return Poll::Ready(frame);
         };
+
         match &frame {
             Some(Ok(frame)) => {
                 if let Some(data) = frame.data_ref() {
@@ -121,13 +125,13 @@ where
 /// The client's messages.
 pub struct Requests {
     pub(super) metrics: Arc<RpcMetrics>,
-    pub(super) place: usize,
+    pub(super) method_index: usize,
     pub(super) broken: Option<Arc<AtomicBool>>,
 }
 
 impl Side for Requests {
     fn messages(&mut self, messages: u64, bytes: u64) {
-        self.metrics.method(self.place).receive(messages);
+        self.metrics.method(self.method_index).receive(messages);
         self.metrics.received_bytes.inc_by(bytes);
     }
 

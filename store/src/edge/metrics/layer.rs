@@ -63,14 +63,15 @@ where
     }
 
     fn call(&mut self, request: Request<B>) -> Self::Future {
-        let Some(place) = self.counting.metrics.find(request.uri().path()) else {
+        let Some(method_index) = self.counting.metrics.find(request.uri().path()) else {
             return Calling::Counted(
                 self.inner
                     .call(request.map(|body| Metered::new(body, None))),
                 None,
             );
         };
-        let call = Call::start(&self.counting, place);
+
+        let call = Call::start(&self.counting, method_index);
         let version = request
             .headers()
             .get("client-api-version")
@@ -84,9 +85,10 @@ where
             let status = Status::invalid_argument("etcdserver: invalid client api version");
             return Calling::Refused(Some((status, call)));
         }
+
         let requests = Requests {
             metrics: self.counting.metrics.clone(),
-            place,
+            method_index,
             broken: call.broken.clone(),
         };
         let request = request.map(|body| Metered::new(body, Some(requests)));
@@ -115,7 +117,8 @@ where
                 let Some(mut call) = call.take() else {
                     return Poll::Ready(Ok(response.map(|body| Metered::new(body, None))));
                 };
-                let response = in_gos_words(response);
+
+                let response = translate_size_error(response);
                 let call = match code(response.headers()) {
                     Some(code) => {
                         call.finish(code);
@@ -147,7 +150,7 @@ pub(super) fn code(headers: &HeaderMap) -> Option<Code> {
 
 /// tonic refuses messages above the size limit before our code runs. Translates its status into
 /// grpc-go's, which clients know.
-fn in_gos_words<R: Default>(response: Response<R>) -> Response<R> {
+fn translate_size_error<R: Default>(response: Response<R>) -> Response<R> {
     if code(response.headers()) != Some(Code::OutOfRange) {
         return response;
     }
@@ -160,6 +163,7 @@ fn in_gos_words<R: Default>(response: Response<R>) -> Response<R> {
     else {
         return response;
     };
+
     let mut sizes = sizes
         .split(|c: char| !c.is_ascii_digit())
         .filter(|number| !number.is_empty());
@@ -175,7 +179,7 @@ fn in_gos_words<R: Default>(response: Response<R>) -> Response<R> {
 /// An RPC in flight; counts as cancelled if dropped before it finishes.
 pub struct Call {
     metrics: Arc<RpcMetrics>,
-    place: usize,
+    method_index: usize,
     extensive: bool,
     warn_unary: Duration,
     since: Stopwatch,
@@ -186,14 +190,15 @@ pub struct Call {
 }
 
 impl Call {
-    fn start(counting: &Counting, place: usize) -> Self {
+    fn start(counting: &Counting, method_index: usize) -> Self {
         let metrics = counting.metrics.clone();
-        let method = metrics.method(place);
+        let method = metrics.method(method_index);
         method.start();
         let broken = (!method.is_unary()).then(Arc::default);
         if method.path() == DEFRAGMENT {
             metrics.defragmenting.inc();
         }
+
         let Counting {
             extensive,
             warn_unary,
@@ -201,7 +206,7 @@ impl Call {
         } = *counting;
         Self {
             metrics,
-            place,
+            method_index,
             extensive,
             warn_unary,
             since: Stopwatch::start(),
@@ -211,7 +216,7 @@ impl Call {
     }
 
     fn method(&self) -> &Method {
-        self.metrics.method(self.place)
+        self.metrics.method(self.method_index)
     }
 
     pub(super) fn sent(&self, messages: u64, bytes: u64) {
@@ -223,6 +228,7 @@ impl Call {
         if std::mem::replace(&mut self.finished, true) {
             return;
         }
+
         let broken = self
             .broken
             .as_ref()
@@ -234,6 +240,7 @@ impl Call {
         if method.path() == DEFRAGMENT {
             self.metrics.defragmenting.dec();
         }
+
         if method.is_unary()
             && took > self.warn_unary
             && let Some(skipped) = self.metrics.admit_slow_request()

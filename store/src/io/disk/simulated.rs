@@ -83,6 +83,7 @@ impl Device {
         if is_sync && self.faults.lies {
             return;
         }
+
         if simulation::is_running() {
             let sync_time = self.faults.sync_time;
             let took = if is_sync {
@@ -92,6 +93,7 @@ impl Device {
             };
             self.busy_until = self.busy_until.max(now()) + took;
         }
+
         if let Some(wire) = self
             .faults
             .tripwire
@@ -110,6 +112,7 @@ impl Device {
                 ),
             }
         }
+
         self.journal.cached.apply(&operation);
         self.journal.pending.push((self.busy_until, operation));
         self.journal.settle(now());
@@ -179,7 +182,8 @@ impl SimulatedDisk {
     pub fn kill(&self) {
         let mut device = self.device.lock();
         device.journal.interrupt(now());
-        (device.mount, device.busy_until) = (device.mount + 1, now());
+        device.mount += 1;
+        device.busy_until = now();
     }
 
     /// Each unsynced write is lost, kept or torn, and the last changes of names are lost. Returns
@@ -191,6 +195,7 @@ impl SimulatedDisk {
                 issued.into_iter().partition(Operation::changes_names);
             kept.truncate(below(kept.len() as u64 + 1) as usize);
             unsynced = writes.len();
+
             for write in writes {
                 let Operation::Write {
                     file,
@@ -200,6 +205,8 @@ impl SimulatedDisk {
                 else {
                     continue;
                 };
+
+                // 0 keeps the write, 1 tears it, and 2 loses it.
                 let fate = below(3);
                 for (number, sector) in bytes.chunks(SECTOR).enumerate() {
                     if fate == 0 || (fate == 1 && one_in(2)) {
@@ -247,6 +254,7 @@ impl SimulatedDisk {
             }
             last.into_values().collect()
         });
+
         Self {
             device: Arc::new(Mutex::new(Device {
                 journal,
@@ -313,7 +321,7 @@ impl SimulatedDisk {
 
 impl Disk for SimulatedDisk {
     fn create_dir(&self, dir: &Path) -> io::Result<()> {
-        let Some(parent) = dir.parent().filter(|_| self.stat(dir).is_err()) else {
+        let (Some(parent), Err(_)) = (dir.parent(), self.stat(dir)) else {
             return Ok(());
         };
         self.create_dir(parent)?;
@@ -354,6 +362,7 @@ impl Disk for SimulatedDisk {
         if device.faults.is_full && size > 0 {
             return device.fail(io::ErrorKind::StorageFull);
         }
+
         let inode = device.journal.cached.files.len();
         device.journal.cached.files.push(vec![0; size as usize]);
         device.journal.durable.files.push(vec![0; size as usize]);
@@ -427,7 +436,8 @@ impl File for SimulatedFile {
     }
 
     fn read_at(&self, buffer: &mut [u8], offset: u64) -> io::Result<()> {
-        let (device, start) = (self.disk.device()?, offset as usize);
+        let device = self.disk.device()?;
+        let start = offset as usize;
         let found = device.journal.cached.files[self.inode].get(start..start + buffer.len());
         buffer.copy_from_slice(found.ok_or(io::ErrorKind::UnexpectedEof)?);
         Ok(())
@@ -457,6 +467,7 @@ impl File for SimulatedFile {
                 .for_each(drop);
             return device.fail(io::ErrorKind::Other);
         }
+
         device.run(Operation::Sync { file: self.inode });
         Ok(())
     }

@@ -290,7 +290,10 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
             "{too_far:?}"
         );
         assert_eq!(member.cluster_version().as_deref(), Some("3.7.0"));
-        assert!(within(member.enable_downgrade("3.5")).await.is_err());
+        assert!(matches!(
+            within(member.enable_downgrade("3.5")).await,
+            Err(DowngradeRefusal::Rule(DowngradeError::InvalidTarget))
+        ));
         assert_eq!(
             within(member.enable_downgrade("3.6"))
                 .await

@@ -21,6 +21,7 @@ impl Writer<'_> {
             header: self.header(),
             alarms: Vec::new(),
         };
+
         match request.action() {
             AlarmAction::Get => {
                 let alarms = self
@@ -77,7 +78,11 @@ impl Writer<'_> {
     }
 
     pub(super) fn set_downgrade(&mut self, info: &pb::DowngradeInfo) -> Response {
-        let target = Version::parse(&info.target_version).filter(|_| info.enabled);
+        let target = if info.enabled {
+            Version::parse(&info.target_version)
+        } else {
+            None
+        };
         self.core.agreed.write().downgrade = target;
         agreed::put_downgrade(&mut self.stage.batch, target);
         self.stage.agreed = true;

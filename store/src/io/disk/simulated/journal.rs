@@ -111,6 +111,7 @@ impl Journal {
                     Operation::Sync { .. } | Operation::SyncDir { .. }
                 )
         };
+
         while let Some(at) = self.pending.iter().position(is_due) {
             let synced: Vec<_> = match self.pending.remove(at).1 {
                 Operation::Sync { file } => self
@@ -128,6 +129,7 @@ impl Journal {
                 }
                 _ => unreachable!("only syncs are due"),
             };
+
             synced
                 .iter()
                 .for_each(|(_, operation)| self.durable.apply(operation));

@@ -21,14 +21,14 @@ use tower::Service;
 
 /// Wraps the service of one connection.
 #[derive(Clone)]
-pub(super) struct Placed<S> {
+pub(super) struct Accounted<S> {
     pub(super) service: S,
     pub(super) place: Arc<Place>,
 }
 
 type Refusal = axum::body::Body;
 
-impl<S, R, B> Service<Request<R>> for Placed<S>
+impl<S, R, B> Service<Request<R>> for Accounted<S>
 where
     S: Service<Request<RequestBody<R>>, Response = Response<B>, Error = Infallible>,
     B: Body<Data = Bytes> + Unpin,
@@ -44,6 +44,7 @@ where
     fn call(&mut self, request: Request<R>) -> Self::Future {
         let kind = request.headers().get(header::CONTENT_TYPE);
         let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+
         // Count first, so that a busy connection is not evicted to make room for itself.
         let counted = self.place.request();
         if !is_probe(request.uri().path()) && !self.place.may_work() {
@@ -53,6 +54,7 @@ where
                 is_grpc,
             };
         }
+
         let request = request.map(|body| RequestBody::new(body, &counted, is_grpc));
         Answering {
             call: Some(self.service.call(request)),
@@ -101,11 +103,13 @@ where
             let full = Status::unavailable("too many connections");
             return Poll::Ready(Ok(refusal(*this.is_grpc, full).map(Either::Right)));
         };
+
         let Ok(response) = ready!(call.poll(context));
         let counted = this
             .counted
             .take()
             .expect("a future is not polled after it completed");
+
         let (parts, body) = response.into_parts();
         Poll::Ready(Ok(match ResponseBody::new(body, counted, context) {
             Ok(body) => Response::from_parts(parts, Either::Left(body)),
