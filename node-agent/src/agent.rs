@@ -124,6 +124,7 @@ pub fn run(
             restart,
         };
 
+        // Dropping `serve` ends all features, so none restarts the pods that are then stopped.
         let leaving = tokio::select! {
             served = Box::pin(agent.serve(restored, shutdown)) => return served,
             Ok(lock_out) = locked_out.wait_for(Option::is_some) => {
@@ -149,6 +150,7 @@ async fn recover(runtime: &Runtime, files: Files) -> Result<HashMap<String, Rest
             .flat_map(|pod| &pod.containers)
             .all(|container| container.plan.id != *id)
     });
+
     tokio::task::spawn_blocking(move || {
         for id in orphans {
             if let Err(error) = files.remove_writable_layer(&id) {
@@ -185,6 +187,7 @@ pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
             source,
         })?;
     }
+
     runtime.tear_down().await?;
     Ok(())
 }
@@ -237,7 +240,8 @@ impl Agent {
         let files = config.files();
 
         // The port is bound first, because the Node reports it.
-        let (access, sessions) = (config.cluster.clone(), Arc::new(self.runtime.clone()));
+        let access = config.cluster.clone();
+        let sessions = Arc::new(self.runtime.clone());
         let usage = UsageMonitor::new(
             &config.node_name,
             Arc::new(self.runtime.clone()),
@@ -288,9 +292,11 @@ impl Agent {
             Box::pin(self.await_vacancy(!restored.is_empty())).await;
             let node = reporter.register().await;
             recorder.record_node(&config.node_name, starting());
-            let (client, runtime) = (self.client.clone(), self.runtime.clone());
+            let client = self.client.clone();
+            let runtime = self.runtime.clone();
             let lease =
                 NodeLease::acquire(client, node.clone(), runtime, recorder.clone(), config).await;
+
             let pods = async {
                 let disabled = disabled::fetch(&self.client).await;
                 let (host, damage) = Host::watch(config, self.runtime.clone());
@@ -321,6 +327,7 @@ impl Agent {
                     ),
                 );
             };
+
             let reporting = async {
                 let why = reporter.keep_reporting().await;
                 self.restart(Restart::KeepPods(why)).await;
@@ -392,6 +399,7 @@ impl Agent {
             what: files.csi_records().display().to_string(),
             source,
         })?;
+
         Ok(Arc::new(Context {
             api,
             images: self.images.clone(),
@@ -442,10 +450,21 @@ impl Agent {
         (host_ports, damage, disabled): (mpsc::Receiver<PodPorts>, Damage, &Disabled),
         recorder: &Recorder,
     ) {
-        let (config, client) = (&self.config, || self.client.clone());
+        let config = &self.config;
+        let client = || self.client.clone();
         let (dns, view) = self.listen_for_dns(disabled).await;
         let has_ingress = !disabled.contains(Part::Ingress);
-        let routed = ranges.filter(|_| config.network != Mode::Cni);
+        // A CNI plugin routes between nodes itself.
+        let routed = if config.network == Mode::Cni {
+            None
+        } else {
+            ranges
+        };
+        let gateway_address = if has_ingress {
+            self.runtime.gateway()
+        } else {
+            None
+        };
 
         let gateways =
             |address| ingress::driver::gateways::serve(client(), address, services.clone());
@@ -479,7 +498,7 @@ impl Agent {
                 recorder.clone(),
                 has_ingress
             )),
-            OptionFuture::from(self.runtime.gateway().filter(|_| has_ingress).map(gateways)),
+            OptionFuture::from(gateway_address.map(gateways)),
             OptionFuture::from(dns.map(resolve)),
             OptionFuture::from(routed.map(route)),
         );
@@ -520,17 +539,19 @@ impl Agent {
         }
     }
 
-    /// Opens the node's DNS server, to which the rules of Services then lead.
+    /// Opens the node's DNS server, to which the Service rules then DNAT queries.
     async fn listen_for_dns(&self, disabled: &Disabled) -> (Option<DnsListener>, NodeView) {
-        let address = self.runtime.gateway();
-        let listener = match address.filter(|_| !disabled.contains(Part::Dns)) {
-            Some(address) => DnsListener::bind(address).await.map(Some),
-            None => Ok(None),
+        let listener = match self.runtime.gateway() {
+            Some(address) if !disabled.contains(Part::Dns) => {
+                DnsListener::bind(address).await.map(Some)
+            }
+            _ => Ok(None),
         };
         let listener = listener.unwrap_or_else(|error| {
             tracing::error!(%error, "cannot serve DNS to pods");
             None
         });
+
         let dns = listener
             .as_ref()
             .and_then(|listener| listener.backends().ok());
@@ -563,6 +584,7 @@ impl Agent {
                 range
             }
         };
+
         let set_up = async {
             let ranges = range
                 .parse()
@@ -586,6 +608,7 @@ impl Agent {
             if let Some(range) = node.as_ref().and_then(assigned_range) {
                 return range;
             }
+
             let nodes = Api::<Node>::all(self.client.clone());
             let is_assigned = |node: Option<&Node>| node.and_then(assigned_range).is_some();
             let found = await_condition(nodes, &self.config.node_name, is_assigned);
@@ -607,7 +630,11 @@ impl Agent {
 }
 
 fn chosen_range(ranges: Networks, node: &Node) -> String {
-    let chosen = Vec::from_iter(ranges.iter().map(|range| range.to_string())).join(",");
+    let chosen = ranges
+        .iter()
+        .map(|range| range.to_string())
+        .collect::<Vec<_>>()
+        .join(",");
     if assigned_range(node).as_ref() != Some(&chosen) {
         tracing::warn!(
             "--pod-cidr {chosen} is not the Node's spec.podCIDR, so other machines have no route to its pods: choose \

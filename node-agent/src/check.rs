@@ -44,13 +44,11 @@ pub type Report = Vec<(&'static str, Vec<Finding>)>;
 
 /// For a machine on which Kontiki is yet to start. It leaves nothing behind, but the kernel may
 /// load modules.
-#[must_use]
 pub fn examine(data_dir: &Path, bridge: &str) -> Report {
     examine_running(data_dir, bridge, &|_| false)
 }
 
 /// [`examine`] for a machine on which Kontiki may have its ports already.
-#[must_use]
 pub fn examine_running(data_dir: &Path, bridge: &str, is_own_port: &dyn Fn(u16) -> bool) -> Report {
     let mut facts = Facts::read(data_dir).with_probes(bridge);
     facts.taken_ports.retain(|(port, ..)| !is_own_port(*port));
@@ -77,14 +75,16 @@ fn judge(facts: &Facts) -> Report {
         ("kernel", kernel(facts)),
         (
             "cgroups",
-            Vec::from_iter(
-                facts
-                    .missing_controllers
-                    .iter()
-                    .map(|name| controller(name)),
-            ),
+            facts
+                .missing_controllers
+                .iter()
+                .map(|name| controller(name))
+                .collect::<Vec<_>>(),
         ),
-        ("ports", Vec::from_iter(facts.taken_ports.iter().map(port))),
+        (
+            "ports",
+            facts.taken_ports.iter().map(port).collect::<Vec<_>>(),
+        ),
         ("firewall", firewall(facts)),
         ("file system", Vec::from_iter(file_system(facts))),
         (
@@ -109,16 +109,19 @@ fn warning(text: impl Into<String>) -> Finding {
 }
 
 fn kernel(facts: &Facts) -> Vec<Finding> {
-    let (release, (major, minor)) = (&facts.kernel_release, KERNEL_MIN);
+    let release = &facts.kernel_release;
+    let (major, minor) = KERNEL_MIN;
     let is_old = kernel_version(release).is_some_and(|version| version < KERNEL_MIN);
     let old = is_old.then(|| {
         warning(format!(
             "Linux {release} is not supported. Install Linux {major}.{minor} or later"
         ))
     });
+
     let missing = facts.missing_modules.iter().map(|(modules, why)| {
         let text =
             format!("{why}. Install the kernel's extra modules, and run: modprobe --all {modules}");
+        // Only nodes behind a router need the tunnel.
         if *modules == "vxlan" {
             warning(text)
         } else {
@@ -142,7 +145,8 @@ fn port(&(port, user, flag): &(u16, &str, &str)) -> Finding {
 }
 
 fn firewall(facts: &Facts) -> Vec<Finding> {
-    let (tcp, udp) = ("6443,2380,10250", format!("{VXLAN_PORT},{WIREGUARD_PORT}"));
+    let tcp = "6443,2380,10250";
+    let udp = format!("{VXLAN_PORT},{WIREGUARD_PORT}");
     let remedy = facts.closed_firewall.map(|firewall| match firewall {
         Firewall::Ufw => format!("Run: ufw allow {tcp}/tcp; ufw allow {udp}/udp"),
         Firewall::Firewalld => {
@@ -152,6 +156,7 @@ fn firewall(facts: &Facts) -> Vec<Finding> {
         }
         Firewall::Other => format!("Allow TCP {tcp} and UDP {udp} from them"),
     });
+
     let closed = remedy.map(|remedy| {
         warning(format!(
             "the firewall may keep out the cluster's other machines. {remedy}"
@@ -161,7 +166,8 @@ fn firewall(facts: &Facts) -> Vec<Finding> {
 }
 
 fn file_system(facts: &Facts) -> Option<Finding> {
-    let (directory, kind) = (facts.data_dir.display(), facts.file_system?);
+    let directory = facts.data_dir.display();
+    let kind = facts.file_system?;
     let remedy = "Choose a --data-dir on a local disk, such as ext4 or XFS";
     Some(match kind {
         "tmpfs" => warning(format!(

@@ -170,16 +170,14 @@ impl AgentConfig {
     }
 
     pub fn files(&self) -> Files {
-        let files = Files::new(self.data_dir.clone(), self.run_dir.clone());
-        let files = self
-            .log_dir
-            .as_deref()
-            .into_iter()
-            .fold(files, Files::with_logs_in);
-        self.kubelet_dir
-            .as_deref()
-            .into_iter()
-            .fold(files, Files::with_kubelet_dir)
+        let mut files = Files::new(self.data_dir.clone(), self.run_dir.clone());
+        if let Some(dir) = &self.log_dir {
+            files = files.with_logs_in(dir);
+        }
+        if let Some(dir) = &self.kubelet_dir {
+            files = files.with_kubelet_dir(dir);
+        }
+        files
     }
 }
 

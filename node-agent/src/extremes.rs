@@ -124,6 +124,7 @@ fn a_policy_becomes_no_more_rules_than_it_has_entries() {
         let pod = typed(
             json!({"metadata": {"namespace": "n"}, "spec": {"containers": [{"name": "c", "ports": named}]}}),
         );
+
         let mut table = policies::table::Table::default();
         let policy = typed(json!({"metadata": {"namespace": "n"}, "spec": spec}));
         table.set_policy("n/p", Some(policies::objects::Policy::new(&policy)));
@@ -132,6 +133,7 @@ fn a_policy_becomes_no_more_rules_than_it_has_entries() {
             policies::objects::Pod::with_addresses(&pod, vec![address(0)]),
             true,
         );
+
         let changes = table.update();
         assert!(
             changes
@@ -164,10 +166,12 @@ fn the_routes_of_a_service_stay_within_the_limits() {
             |dice, n| json!({"addresses": [address(n)], "nodeName": dice.pick(&["", "other"])}),
         );
         let slice = typed(json!({"addressType": "IPv4", "ports": ports, "endpoints": endpoints}));
+
         let name = ServiceName {
             namespace: "n".to_owned(),
             name: "s".to_owned(),
         };
+
         let routes = routes(&name, &service, [&slice].into_iter(), &NodeView::default());
         assert!(routes.len() <= 5 * SERVICE_FRONTENDS_MAX);
         assert!(
@@ -204,7 +208,9 @@ fn any_ingress_answers_any_request() {
         let spec = json!({"rules": rules, "defaultBackend": backend});
         let all = ["a", "b"]
             .map(|namespace| typed(json!({"metadata": {"namespace": namespace}, "spec": spec})));
+
         let table = ingress::table::Table::new(&all, &HostOwners::new(&all, [dice.text()]));
+
         for host in ["a.1.org", "1.org", dice.text()] {
             let target = table.find(host, dice.text()).unwrap().unwrap();
             let ingress::Backend::Service { name, .. } = &target.backend else {
@@ -231,6 +237,7 @@ fn pod(dice: &mut Dice) -> Pod {
         "terminationGracePeriodSeconds": dice.pick(&[i64::MIN, 0, i64::MAX]),
         "activeDeadlineSeconds": dice.pick(&[1, i32::MAX]),
     });
+
     let metadata = json!({
         "name": "p", "namespace": "n", "deletionGracePeriodSeconds": dice.pick(&[0, i64::MAX]),
         "deletionTimestamp": dice.pick(&[None, Some("0001-01-01T00:00:00Z"), Some("9999-12-01T00:00:00Z")]),
@@ -241,13 +248,16 @@ fn pod(dice: &mut Dice) -> Pod {
 #[test]
 fn any_pod_is_admitted_or_rejected_and_gets_plain_files() {
     for_each_seed(|dice| {
-        let (pod, now) = (Arc::new(pod(dice)), Timestamp::UNIX_EPOCH);
-        let (spec, node) = (spec_of(&pod), NodeNames::default());
+        let pod = Arc::new(pod(dice));
+        let now = Timestamp::UNIX_EPOCH;
+        let spec = spec_of(&pod);
+        let node = NodeNames::default();
         rejection(
             Usage::of(&pod),
             Usage::of(&pod),
             &resources::Allocatable::default(),
         );
+
         let _ = (
             resources::pod_limits(spec),
             resources::ephemeral_storage(spec),
@@ -257,6 +267,7 @@ fn any_pod_is_admitted_or_rejected_and_gets_plain_files() {
             &resources::pod_amounts(spec),
             dice.pick(&[1, u64::MAX]),
         );
+
         assert!(host_ports::host_ports(&pod, address(0)).len() <= 2 * LONG);
         assert!(is_plain(&name_resolution::names(spec, "p", "n", &node).0));
         assert!(is_plain(
@@ -264,6 +275,7 @@ fn any_pod_is_admitted_or_rejected_and_gets_plain_files() {
                 .0
                 .trim_end()
         ));
+
         let mut machine = Machine::new(pod.clone(), now);
         for input in [
             Input::Pod(pod.clone()),

@@ -19,7 +19,7 @@ use crate::image::reference::Reference;
 use crate::image::registry::challenge::Challenge;
 use crate::io::removal::remove_tree;
 use crate::kubelet_api::streaming::spdy::Codec;
-use crate::network::dns::message::{self, Code, Foreign, Query, Sections};
+use crate::network::dns::message::{self, Code, Query, Sections, UpstreamAnswer};
 use crate::network::ingress::passwords::{Hash, UserLists};
 use crate::network::ingress::path;
 use crate::network::ingress::request_lines::{self, Scanner};
@@ -30,10 +30,8 @@ pub type Target = (fn(&[u8]) -> bool, fn() -> Vec<Vec<u8>>);
 
 pub const DNS: Target = (dns, || {
     let question = b"\x01a\x04test\0\0\x01\0\x01";
-    let (extended, address) = (
-        b"\0\0\x29\x10\0\0\0\0\0\0\0",
-        b"\xc0\x0c\0\x01\0\x01\0\0\0\x1e\0\x04\x0a\0\0\x01",
-    );
+    let extended = b"\0\0\x29\x10\0\0\0\0\0\0\0";
+    let address = b"\xc0\x0c\0\x01\0\x01\0\0\0\x1e\0\x04\x0a\0\0\x01";
     vec![
         [&b"\0\x07\x01\0\0\x01\0\0\0\0\0\x01"[..], question, extended].concat(),
         [
@@ -48,10 +46,8 @@ pub const SPDY: Target = (spdy, || {
     // One header, in an uncompressed block of a zlib stream.
     let headers = b"\x78\x01\0\x0e\0\xf1\xff\0\0\0\x01\0\0\0\x01k\0\0\0\x01v";
     let open = b"\x80\x03\0\x01\0\0\0\x1f\0\0\0\x01\0\0\0\0\0\0";
-    let (data, ping) = (
-        b"\0\0\0\x01\x01\0\0\x02hi",
-        b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x01",
-    );
+    let data = b"\0\0\0\x01\x01\0\0\x02hi";
+    let ping = b"\x80\x03\0\x06\0\0\0\x04\0\0\0\x01";
     vec![[&open[..], headers, data, ping].concat()]
 });
 pub const LAYER: Target = (layer, || {
@@ -61,6 +57,7 @@ pub const LAYER: Target = (layer, || {
         (EntryType::Regular, "s/f", None),
         (EntryType::Link, "h", Some("d/f")),
     ];
+
     let mut archive = tar::Builder::new(Vec::new());
     for (kind, path, target) in entries {
         let mut header = Header::new_gnu();
@@ -143,7 +140,7 @@ fn dns(data: &[u8]) -> bool {
         Ok(query) => {
             let answer = query.answer(Code::Success, &Sections::default(), query.datagram_size());
             assert!(
-                Foreign::parse(answer, data).is_some(),
+                UpstreamAnswer::parse(answer, data).is_some(),
                 "an answer repeats its question"
             );
             let _ = query.about(&query.name);
@@ -151,7 +148,8 @@ fn dns(data: &[u8]) -> bool {
         Err(Some(code)) => drop(message::refusal(data, *code)),
         Err(None) => {}
     }
-    let foreign = Foreign::parse(data.to_vec(), data);
+
+    let foreign = UpstreamAnswer::parse(data.to_vec(), data);
     if let Some(answer) = &foreign {
         let _ = (
             answer.code(),
@@ -164,7 +162,8 @@ fn dns(data: &[u8]) -> bool {
 }
 
 fn spdy(data: &[u8]) -> bool {
-    let (mut codec, mut buffer) = (Codec::default(), BytesMut::new());
+    let mut codec = Codec::default();
+    let mut buffer = BytesMut::new();
     // In pieces, as a socket delivers them.
     for piece in data.chunks(7) {
         buffer.extend_from_slice(piece);
@@ -191,9 +190,11 @@ fn layer(data: &[u8]) -> bool {
         header.set_cksum();
         block.copy_from_slice(header.as_bytes());
     }
+
     let parent = tempfile::tempdir().expect("a temporary directory can be made");
     let target = parent.path().join("layer");
     std::fs::create_dir(&target).expect("the temporary directory is writable");
+
     let unpacked = unpack(&archive[..], &target);
     remove_tree(&target).expect("whatever is unpacked can be removed");
     std::fs::remove_dir(parent.path()).expect("nothing is written beside the layer");
@@ -346,10 +347,9 @@ fn claim(file: &[u8], credentials: &[u8]) -> Option<(Hash, Vec<u8>)> {
 fn request(data: &[u8]) -> bool {
     let escape_reads = |size: usize| {
         let mut scanner = Scanner::default();
-        Vec::from_iter(
-            data.chunks(size)
-                .flat_map(|read| request_lines::escape(read, &scanner.scan(read))),
-        )
+        data.chunks(size)
+            .flat_map(|read| request_lines::escape(read, &scanner.scan(read)))
+            .collect::<Vec<_>>()
     };
     let escaped = escape_reads(data.len().max(1));
     assert!(

@@ -30,7 +30,7 @@ use axum::routing::{any, delete, get};
 use hyper_util::service::TowerToHyperService;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_connections::strangers::{Account, MeteredIo};
-use kontiki_connections::{Connection, Gate, Place, Timeouts};
+use kontiki_connections::{Connection, Gate, Permit, Timeouts};
 use kontiki_tls::verifier::{ClientAuth, of_clients};
 use kontiki_tls::{Roots, key_pair_from_pem};
 use rustls::ServerConfig;
@@ -42,7 +42,7 @@ use tokio_rustls::TlsAcceptor;
 use tokio_rustls::server::TlsStream;
 use tokio_util::either::Either;
 
-use self::access::{Guest, Reviewer};
+use self::access::{ClientConnection, Reviewer};
 use self::session::Sessions;
 use crate::client::access::ClusterAccess;
 use crate::error::AgentError;
@@ -87,9 +87,11 @@ impl KubeletApi {
         };
         let listener = TcpListener::bind(listen).await.map_err(io)?;
         let address = listener.local_addr().map_err(io)?;
+
         let tls = tls(&access.borrow_and_update()).map_err(|what| AgentError::Config {
             what: format!("cannot use the certificates of the agent's server: {what}"),
         })?;
+
         let router = Router::new()
             .route("/healthz", get(|| async { "ok" }))
             .route("/pods", get(pods))
@@ -118,6 +120,7 @@ impl KubeletApi {
                 usage,
                 access: access.clone(),
             });
+
         Ok(Self {
             listener,
             access,
@@ -133,18 +136,18 @@ impl KubeletApi {
 
     /// Serves until dropped, with one task per connection.
     pub(crate) async fn serve(mut self, reviewer: Reviewer) {
-        let (reviewer, handshakes, guests) = (
-            Arc::new(reviewer),
-            Gate::new(HANDSHAKES),
-            Gate::new(GUEST_CONNECTIONS),
-        );
+        let reviewer = Arc::new(reviewer);
+        let handshakes = Gate::new(HANDSHAKES);
+        let clients = Gate::new(GUEST_CONNECTIONS);
         let mut connections = tokio::task::JoinSet::new();
+
         loop {
             tokio::select! {
-                (stream, peer, place) = handshakes.accept(&self.listener, |_| false) => {
+                (stream, peer, permit) = handshakes.accept(&self.listener, |_| false) => {
                     self.renew();
-                    let (acceptor, router) = (self.acceptor.clone(), self.router.clone());
-                    connections.spawn(serve_one(stream, peer, place, acceptor, router, reviewer.clone(), guests.clone()));
+                    let acceptor = self.acceptor.clone();
+                    let router = self.router.clone();
+                    connections.spawn(serve_one(stream, peer, permit, acceptor, router, reviewer.clone(), clients.clone()));
                 }
                 Some(_) = connections.join_next(), if !connections.is_empty() => {}
             }
@@ -169,11 +172,11 @@ impl KubeletApi {
 async fn serve_one(
     stream: TcpStream,
     peer: SocketAddr,
-    handshake: Arc<Place>,
+    handshake: Arc<Permit>,
     acceptor: TlsAcceptor,
     router: Router,
     reviewer: Arc<Reviewer>,
-    guests: Arc<Gate>,
+    clients: Arc<Gate>,
 ) {
     let account = handshake.account().clone();
     let accepted = tokio::select! {
@@ -181,49 +184,58 @@ async fn serve_one(
         () = handshake.must_close(Timeouts { first_request: TLS_HANDSHAKE_TIMEOUT, idle: None, unread: None }) => return,
     };
     let Ok(stream) = accepted else { return };
+
     let certificate = stream
         .get_ref()
         .1
         .peer_certificates()
         .and_then(|chain| chain.first().cloned());
     let user = certificate.as_ref().and_then(access::user_of);
+
     // Anyone can connect, but nobody may crowd out the API servers.
     if user.as_ref().is_some_and(access::is_api_server) {
         account.trust();
         return serve_http(Either::Left(stream), router, &account, None).await;
     }
-    let Some(place) = guests.enter(Some(peer.ip().to_canonical())) else {
+
+    let Some(permit) = clients.enter(Some(peer.ip().to_canonical())) else {
         return;
     };
-    let guest = Arc::new(Guest::new(certificate.zip(user), reviewer, place.clone()));
-    let router = router.layer(from_fn_with_state(guest.clone(), access::check));
+    let client = Arc::new(ClientConnection::new(
+        certificate.zip(user),
+        reviewer,
+        permit.clone(),
+    ));
+    let router = router.layer(from_fn_with_state(client.clone(), access::check));
+
     // After an upgrade, a handler owns the stream that hyper has got. With a pipe in between, it
     // can still be cut.
     let (near, far) = tokio::io::duplex(GUEST_BUFFER_BYTES as usize);
     let serving = async {
         tokio::select! {
             () = serve_http(Either::Right(far), router, &account, Some(GUEST_BUFFER_BYTES)) => {}
-            () = place.clone().must_close(GUEST_TIMEOUTS) => return,
+            () = permit.clone().must_close(GUEST_TIMEOUTS) => return,
         }
         // Only a permitted upgrade goes on. Any other client has a moment to read the last
         // response.
-        let _active = place.request();
-        tokio::time::sleep(if guest.is_streaming() {
+        let _active = permit.request();
+        tokio::time::sleep(if client.is_streaming() {
             Duration::MAX
         } else {
             GUEST_TIMEOUTS.first_request
         })
         .await;
     };
+
     tokio::select! {
         () = serving => {}
         () = relay(stream, near) => {}
-        () = guest.revoked() => {}
+        () = client.revoked() => {}
         () = account.evicted() => {}
     }
 }
 
-/// `buffer_bytes` is a guest's.
+/// `buffer_bytes` limits the buffers of clients other than API servers.
 async fn serve_http(
     stream: Either<TlsStream<MeteredIo<TcpStream>>, DuplexStream>,
     router: Router,
@@ -231,7 +243,7 @@ async fn serve_http(
     buffer_bytes: Option<u32>,
 ) {
     let mut server = kontiki_connections::http_server();
-    // A guest has the timeouts of its place.
+    // The permit enforces the timeouts.
     server.http1().header_read_timeout(None);
     if let Some(bytes) = buffer_bytes {
         server.http1().max_buf_size(bytes as usize);
@@ -241,6 +253,7 @@ async fn serve_http(
             .max_concurrent_streams(GUEST_STREAMS_MAX)
             .initial_connection_window_size(bytes);
     }
+
     let stream = account.below_http(stream);
     let service = account.above_http(TowerToHyperService::new(router));
     let serving = Connection::new(&server, stream, service);
@@ -251,8 +264,9 @@ async fn serve_http(
 
 /// Copies both ways, until the server has closed its end and the client has all that it wrote.
 async fn relay(client: impl AsyncRead + AsyncWrite, server: DuplexStream) {
-    let ((mut from_client, mut to_client), (mut from_server, mut to_server)) =
-        (tokio::io::split(client), tokio::io::split(server));
+    let (mut from_client, mut to_client) = tokio::io::split(client);
+    let (mut from_server, mut to_server) = tokio::io::split(server);
+
     let inward = async {
         let _ = tokio::io::copy(&mut from_client, &mut to_server).await;
         let _ = to_server.shutdown().await;
@@ -262,6 +276,7 @@ async fn relay(client: impl AsyncRead + AsyncWrite, server: DuplexStream) {
         let _ = tokio::io::copy(&mut from_server, &mut to_client).await;
         let _ = to_client.shutdown().await;
     };
+
     tokio::select! {
         () = inward => {}
         () = outward => {}

@@ -120,7 +120,7 @@ pub(crate) const CNI_POLL_INTERVAL: Duration = Duration::from_secs(1);
 /// Connections to the agent's server that do not complete the handshake in time are dropped.
 pub const TLS_HANDSHAKE_TIMEOUT: Duration = Duration::from_secs(10);
 /// Such connections at once. More replace the oldest, or are closed. One address cannot take the
-/// places of all others.
+/// permits of all others.
 pub const HANDSHAKES: Limits = Limits {
     open_max: 512,
     per_source_max: 32,
@@ -378,8 +378,8 @@ pub const IMAGE_VOLUME_PATHS_MAX: usize = 64;
 /// An older token is renewed, however long it is valid.
 pub const TOKEN_AGE_MAX_S: i64 = 24 * 3600;
 
-/// Connections to the agent's port from others than API servers and administrators. More replace
-/// idle ones, or are closed.
+/// Connections to the agent's port from clients other than API servers. More replace idle ones, or
+/// are closed.
 pub const GUEST_CONNECTIONS: Limits = Limits {
     open_max: GUEST_CONNECTIONS_MAX,
     per_source_max: GUEST_CONNECTIONS_PER_SOURCE_MAX,

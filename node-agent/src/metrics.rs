@@ -70,6 +70,7 @@ pub(crate) async fn operation<T, E>(
 ) -> Result<T, E> {
     let started = Instant::now();
     let result = work.await;
+
     OPERATIONS.add([name], 1.0);
     OPERATION_ERRORS.add([name], f64::from(u8::from(result.is_err())));
     OPERATION_DURATION.observe([name], started.elapsed().as_secs_f64());
@@ -78,18 +79,19 @@ pub(crate) async fn operation<T, E>(
 
 /// `certificate` is the node's, as PEM.
 pub(crate) fn write(page: &mut Page, certificate: &[u8]) {
-    [
+    for metric in [
         &OPERATIONS,
         &OPERATION_ERRORS,
         &OPERATION_DURATION,
         &EVICTIONS,
-    ]
-    .iter()
-    .for_each(|metric| metric.write(page));
-    [&POD_START, &SERVICE_RULES, &RENEWAL_ERRORS]
-        .iter()
-        .for_each(|metric| metric.write(page));
+    ] {
+        metric.write(page);
+    }
+    for metric in [&POD_START, &SERVICE_RULES, &RENEWAL_ERRORS] {
+        metric.write(page);
+    }
     STORAGE.write(page);
+
     if let Some(expires_s) = expiry_s(certificate) {
         // One certificate has both uses.
         for usage in ["client", "server"] {
@@ -100,6 +102,7 @@ pub(crate) fn write(page: &mut Page, certificate: &[u8]) {
             page.add(&[], (expires_s - Timestamp::now().as_second()) as f64);
         }
     }
+
     let open_files = std::fs::read_dir("/proc/self/fd").map_or(0, Iterator::count);
     standard::write(
         page,

@@ -58,7 +58,13 @@ pub(crate) fn build_without_culprits<O: Clone, T>(
             let alone = contain(|| build(std::slice::from_ref(*object)));
             alone.map_err(|panic| report(object, panic)).is_ok()
         };
-        build(&Vec::from_iter(objects.iter().filter(is_harmless).cloned()))
+        build(
+            &objects
+                .iter()
+                .filter(is_harmless)
+                .cloned()
+                .collect::<Vec<_>>(),
+        )
     })
 }
 

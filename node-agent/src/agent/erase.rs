@@ -31,7 +31,8 @@ const KUBELET_ENTRIES: [&str; 5] = [
 /// The first failure, with its path.
 pub fn erase_pods(config: &AgentConfig, has_created_kubelet_dir: bool) -> io::Result<()> {
     let files = config.files();
-    let (pods, kubelet) = (config.data_dir.join("pods"), files.kubelet_dir());
+    let pods = config.data_dir.join("pods");
+    let kubelet = files.kubelet_dir();
     let uids = entries(&pods)
         .into_iter()
         .filter_map(|pod| Some(pod.file_name()?.to_str()?.to_owned()));
@@ -43,8 +44,11 @@ pub fn erase_pods(config: &AgentConfig, has_created_kubelet_dir: bool) -> io::Re
             .map(|uid| kubelet.join("pods").join(uid))
             .collect()
     };
+
+    // Unmount first: the files of a mounted volume must survive.
     unmount_below(own.iter().chain([&pods]))?;
     own.iter().try_for_each(|path| remove(path))?;
+
     if let Some(dir) = &config.log_dir {
         let is_ours = |path: &PathBuf| {
             uids.iter()
@@ -59,6 +63,7 @@ pub fn erase_pods(config: &AgentConfig, has_created_kubelet_dir: bool) -> io::Re
             .filter(|link| !link.exists());
         dangling.try_for_each(|link| remove(&link))?;
     }
+
     let logs = config
         .log_dir
         .iter()
@@ -88,16 +93,17 @@ pub fn remove(path: &Path) -> io::Result<()> {
     remove_tree(path).map_err(|error| at(path, &error))
 }
 
-/// Those of CSI drivers, whose files belong to another machine.
+/// Unmounts the volumes of CSI drivers, whose files may belong to another machine.
 fn unmount_below<'a>(dirs: impl Iterator<Item = &'a PathBuf>) -> io::Result<()> {
     let dirs: Vec<PathBuf> = dirs.filter_map(|dir| dir.canonicalize().ok()).collect();
     let is_below = |point: &PathBuf| {
         dirs.iter()
             .any(|dir| point.starts_with(dir) && point != dir)
     };
+
     for point in mount_points().into_iter().rev().filter(is_below) {
         match unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
-            // It has gone with one of its peers.
+            // Already unmounted through mount propagation.
             Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => {}
             Err(error) => return Err(at(&point, &error.into())),
         }

@@ -39,15 +39,17 @@ pub(super) async fn leave(config: &AgentConfig, lock_out: LockOut) -> AgentError
 
 pub(super) async fn stop_pods(config: &AgentConfig) -> Result<(), AgentError> {
     let runtime = Runtime::open(runtime_config(config)).await?;
+    // Subscribe first, so that no exit is missed.
     let mut events = runtime.events();
     let containers = runtime
         .recover()
         .await?
         .into_iter()
         .flat_map(|pod| pod.containers);
-    let running = Vec::from_iter(
-        containers.filter(|container| matches!(container.state, ContainerState::Running(_))),
-    );
+    let running: Vec<_> = containers
+        .filter(|container| matches!(container.state, ContainerState::Running(_)))
+        .collect();
+
     let stopping = async {
         join_all(
             running
@@ -55,8 +57,7 @@ pub(super) async fn stop_pods(config: &AgentConfig) -> Result<(), AgentError> {
                 .map(|each| runtime.stop(&each.key.pod_uid, &each.key.name, LOCK_OUT_GRACE)),
         )
         .await;
-        let mut left =
-            HashSet::<&String>::from_iter(running.iter().map(|container| &container.key.id));
+        let mut left: HashSet<_> = running.iter().map(|container| &container.key.id).collect();
         while !left.is_empty()
             && let Some(event) = events.recv().await
         {
@@ -65,6 +66,7 @@ pub(super) async fn stop_pods(config: &AgentConfig) -> Result<(), AgentError> {
             }
         }
     };
+
     // Whatever is left after that is killed with its pod.
     let _ = tokio::time::timeout(LOCK_OUT_GRACE, stopping).await;
     runtime.hand_over();

@@ -68,12 +68,14 @@ pub(super) struct Facts {
 
 impl Facts {
     pub(super) fn read(data_dir: &Path) -> Self {
+        // The directory may not exist yet.
         let status = data_dir
             .ancestors()
             .find_map(|directory| rustix::fs::statfs(directory).ok());
         let kind = FILE_SYSTEMS
             .iter()
             .find(|(magic, _)| status.is_some_and(|status| status.f_type as u32 == *magic));
+
         Self {
             is_root: rustix::process::geteuid().is_root(),
             kernel_release: rustix::system::uname()
@@ -87,7 +89,7 @@ impl Facts {
             closed_firewall: closed_firewall(&base_chains().unwrap_or_default()),
             data_dir: data_dir.to_owned(),
             file_system: kind.map(|(_, name)| *name),
-            // A sandbox may forbid the question.
+            // A sandbox may forbid the system call.
             is_clock_synchronised: is_clock_synchronised().unwrap_or(true),
             ..Self::default()
         }
@@ -103,9 +105,10 @@ impl Facts {
             .into_iter()
             .filter(|(port, ..)| is_taken(*port))
             .collect();
+
         if self.is_root {
             let mut chains = base_chains().unwrap_or_default();
-            // The agent opens those of iptables itself.
+            // The agent adds its own accept rules to the chains of iptables.
             chains.retain(|chain| chain.filter().is_none());
             self.obstacle = obstacle(&chains, bridge).unwrap_or_default();
             self.missing_modules = std::thread::spawn(missing_modules)
@@ -136,6 +139,7 @@ fn closed_firewall(chains: &[BaseChain]) -> Option<Firewall> {
             .all(|zone| !zone.contains("10250"))
             .then_some(Firewall::Firewalld);
     }
+
     let filters = Filter::all(chains)
         .into_iter()
         .filter(|filter| filter.family == Family::V4);
@@ -156,6 +160,7 @@ fn missing_modules() -> Vec<(&'static str, String)> {
         .map(drop)
         .map_err(io::Error::from);
     let mut probes = vec![("overlay", "containers get no root file system", overlay)];
+
     match unshare_network_of_thread().and_then(|()| Netlink::open()) {
         Ok(mut netlink) => {
             let veth = |netlink: &mut Netlink| {
@@ -165,12 +170,14 @@ fn missing_modules() -> Vec<(&'static str, String)> {
                 netlink.create_veth("node", bridge, "pod", namespace.as_fd())
             };
             probes.push(("bridge veth", "pods get no interface", veth(&mut netlink)));
+
             let rules = ServiceRules::new(BRIDGE, &[Family::V4]).replace(&[]);
             probes.push((
                 "nf_tables nft_chain_nat nft_masq nft_fib_ipv4 nft_reject_ipv4",
                 "Services do not work",
                 rules,
             ));
+
             let tunnel =
                 netlink.create_vxlan("tunnel", Tunnel::to(Network::LOOPBACK), None, VXLAN_PORT);
             probes.push(("vxlan", "pods behind a router cannot be reached", tunnel));
@@ -181,6 +188,7 @@ fn missing_modules() -> Vec<(&'static str, String)> {
             Err(error),
         )),
     }
+
     let failure = |(modules, effect, result): (_, &str, io::Result<()>)| {
         Some((modules, format!("{effect}: {}", result.err()?)))
     };

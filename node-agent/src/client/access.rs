@@ -29,6 +29,7 @@ impl ClusterAccess {
             what: format!("{}: {what}", path.display()),
         };
         let file = kontiki_kubeconfig::read(path).map_err(|error| invalid(error.to_string()))?;
+
         let context_name = file.current_context.clone();
         let context = file
             .contexts
@@ -38,6 +39,7 @@ impl ClusterAccess {
         let context = context
             .and_then(|context| context.context.clone())
             .ok_or_else(|| invalid("no context".to_owned()))?;
+
         let mut names: Vec<String> = file
             .clusters
             .iter()
@@ -45,6 +47,7 @@ impl ClusterAccess {
             .collect();
         // Clients start with the first server, which should be the current context's.
         names.sort_by_key(|name| *name != context.cluster);
+
         let mut servers = Vec::with_capacity(names.len());
         for name in names {
             let options = KubeConfigOptions {
@@ -58,6 +61,7 @@ impl ClusterAccess {
                     .map_err(|error| invalid(error.to_string()))?,
             );
         }
+
         let user = file
             .auth_infos
             .iter()
@@ -65,11 +69,13 @@ impl ClusterAccess {
             .and_then(|user| user.auth_info.clone());
         let user =
             user.ok_or_else(|| invalid("the context's user is not in the file".to_owned()))?;
+        // As JSON, the certificate and the key, whose data is a secret string, can be read alike.
         let fields = serde_json::to_value(&user).map_err(|error| invalid(error.to_string()))?;
         let client_authority = servers
             .first()
             .and_then(|server| server.root_cert.as_ref())
             .map(|chain| pem("CERTIFICATE", chain));
+
         Ok(Self {
             servers,
             certificate: pem_field(&fields, "client-certificate").map_err(invalid)?,
@@ -90,6 +96,7 @@ fn pem_field(user: &serde_json::Value, name: &str) -> Result<Vec<u8>, String> {
             .decode(data)
             .map_err(|error| format!("{name}-data: {error}"));
     }
+
     let path = user
         .get(name)
         .and_then(serde_json::Value::as_str)

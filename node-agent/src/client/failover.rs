@@ -87,7 +87,7 @@ struct State {
     access: watch::Receiver<ClusterAccess>,
     servers: Arc<[Server]>,
     current: usize,
-    /// While it is open which server becomes current.
+    /// The running race for the next server. Until it ends, `current` is provisional.
     search: Option<Search>,
     reads: Reads,
     outage: Outage,
@@ -218,6 +218,7 @@ impl Failover {
             let answer = tokio::select! {
                 biased;
                 answer = tokio::time::timeout(timeout, self.exchange(&server, request)) => answer,
+                // Another request has given up on this server. That costs this one no attempt.
                 () = end.cancelled(), if is_read => continue,
             };
             let end = is_watch.then_some(end);
@@ -267,6 +268,7 @@ impl Failover {
         if let Some(search) = search {
             let found = search.clone().await;
             let mut state = self.state.lock();
+            // A newer search may have replaced this one, and the list that `found` indexes.
             if state.search.take_if(|open| open.ptr_eq(&search)).is_some() {
                 state.current = found;
             }
@@ -291,6 +293,7 @@ impl Failover {
         if response.status() != StatusCode::UNAUTHORIZED {
             return Ok(response);
         }
+
         let (head, body) = response.into_parts();
         let body = body.collect_bytes().await?;
         if let Some(lock_out) = LockOut::read(&body) {
@@ -336,6 +339,7 @@ impl Failover {
             let clients = clients(&state.access.borrow_and_update());
             match clients {
                 Ok(servers) => {
+                    // Return to the first server, which is the preferred one, if it accepts.
                     let stays = state.search.is_none()
                         && servers[0].name == state.servers[state.current].name;
                     let candidates = if stays { 1 } else { servers.len() };

@@ -48,7 +48,7 @@ impl KnownCluster {
             return false;
         };
 
-        // It still holds for this process.
+        // Even if this fails, the identity holds until the process exits.
         if let Err(error) = server.write(&self.data_dir) {
             tracing::warn!(%error, "cannot record the identity of the cluster");
         }

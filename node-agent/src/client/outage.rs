@@ -60,6 +60,7 @@ impl Outage {
         {
             return None;
         }
+
         self.is_ongoing = is_ongoing;
         IS_ONGOING.store(is_ongoing, Ordering::Relaxed);
         Some(

@@ -40,16 +40,13 @@ impl Recorder {
 
     /// Records an Event about the Node, in the namespace `default`.
     pub(crate) fn record_node(&self, node_name: &str, note: Note) {
-        let (name, uid) = (Some(node_name.to_owned()), Some(node_name.to_owned()));
-        self.record_object(
-            ObjectReference {
-                kind: Some("Node".to_owned()),
-                name,
-                uid,
-                ..ObjectReference::default()
-            },
-            note,
-        );
+        let about = ObjectReference {
+            kind: Some("Node".to_owned()),
+            name: Some(node_name.to_owned()),
+            uid: Some(node_name.to_owned()),
+            ..ObjectReference::default()
+        };
+        self.record_object(about, note);
     }
 
     pub(crate) fn record_object(&self, about: ObjectReference, note: Note) {

@@ -29,13 +29,17 @@ const GONE: &str = concat!(
 
 /// A client for the lists and watches of a single watcher.
 pub(super) fn for_watcher(client: &Client) -> Client {
+    let client = client.clone();
     // When the last request that succeeded was sent.
-    let (client, last) = (client.clone(), Arc::new(Mutex::new(None::<Instant>)));
+    let last = Arc::new(Mutex::new(None::<Instant>));
+
     let send = move |request: Request<Body>| {
-        let (client, last) = (client.clone(), last.clone());
+        let client = client.clone();
+        let last = last.clone();
         async move {
             let sent = Instant::now();
             let response = client.send(request).await?;
+
             let silence = last.lock().map(|last| last.elapsed());
             if history_age(&response)
                 .zip(silence)
@@ -46,6 +50,7 @@ pub(super) fn for_watcher(client: &Client) -> Client {
                     gone.map_err(|never| match never {}).boxed_unsync(),
                 ));
             }
+
             if response.status().is_success() {
                 *last.lock() = Some(sent);
             }

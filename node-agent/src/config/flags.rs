@@ -38,6 +38,7 @@ pub fn taint(text: &str) -> Result<Taint, String> {
     else {
         return Err("it must end in :NoSchedule, :PreferNoSchedule or :NoExecute".to_owned());
     };
+
     let (key, value) = key_and_value(rest)?;
     Ok(Taint {
         key,
@@ -56,6 +57,7 @@ pub fn reserved(text: &str) -> Result<Reserved, String> {
         }
         _ => return Err("it must start with cpu=, memory=, ephemeral-storage= or pid=".to_owned()),
     };
+
     let amount = amount
         .filter(|amount| *amount >= 0)
         .ok_or("expected a quantity such as 500m or 1Gi")?;
@@ -111,8 +113,11 @@ mod tests {
         for text in ["a=b", "a:Never", ":NoSchedule"] {
             assert!(taint(text).is_err(), "{text}");
         }
-        for text in ["cpu", "cpu=-1", "memory=much", "gpu=1"] {
-            assert!(reserved(text).is_err(), "{text}");
+        for text in ["cpu", "gpu=1"] {
+            assert!(reserved(text).unwrap_err().contains("must start with"));
+        }
+        for text in ["cpu=-1", "memory=much"] {
+            assert!(reserved(text).unwrap_err().contains("expected a quantity"));
         }
     }
 

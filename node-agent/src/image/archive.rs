@@ -44,13 +44,8 @@ impl Allowance {
         let Budget {
             free_bytes, ratio, ..
         } = self.budget;
-        if expanded
-            <= self
-                .read
-                .get()
-                .saturating_mul(ratio)
-                .saturating_add(free_bytes)
-        {
+        let earned = self.read.get().saturating_mul(ratio);
+        if expanded <= earned.saturating_add(free_bytes) {
             return Ok(());
         }
         Err(io::Error::other(format!(
@@ -87,11 +82,14 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Re
     const ZSTD: &[u8] = &[0x28, 0xb5, 0x2f, 0xfd];
     const XZ: &[u8] = b"\xfd7zXZ";
     const BZIP2: &[u8] = b"BZh";
+
     let read = Rc::new(Cell::new(0));
     let mut source = Counted {
         inner: source,
         read: read.clone(),
     };
+
+    // The source cannot seek, so the bytes of the magic number are chained back in below.
     let mut start = [0; 5];
     let mut filled = 0;
     while filled < start.len() {
@@ -100,6 +98,7 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Re
             n => filled += n,
         }
     }
+
     // zstd may begin with a frame of metadata.
     let is_skippable_frame = matches!(start, [0x50..=0x5f, 0x2a, 0x4d, 0x18, _]);
     let whole = io::Cursor::new(start[..filled].to_vec()).chain(source);
@@ -116,6 +115,7 @@ pub(crate) fn decompressed<'a>(source: impl Read + 'a, budget: Budget) -> io::Re
     } else {
         Box::new(whole)
     };
+
     Ok(Plain {
         inner,
         bytes: 0,
@@ -142,6 +142,7 @@ pub(crate) fn check_room(on: impl AsFd, bytes: u64) -> io::Result<()> {
     let disk = rustix::fs::fstatvfs(on)?;
     let total = disk.f_blocks.saturating_mul(disk.f_frsize);
     let free = disk.f_bavail.saturating_mul(disk.f_frsize);
+
     // Small disks have a smaller reserve. Some in-memory file systems report neither blocks nor
     // files.
     if total > 0 && free < bytes.saturating_add(DISK_BYTES_RESERVE.min(total / 20)) {

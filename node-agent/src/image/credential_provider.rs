@@ -92,10 +92,13 @@ impl CredentialProvider {
         {
             return Ok(Vec::new());
         }
+
+        // Look at the cache only under the lock: the previous holder may have filled it.
         let _running = self.runs.lock(image.name()).await;
         if let Some(credentials) = self.cached(image) {
             return Ok(credentials);
         }
+
         let output = tokio::time::timeout(PROVIDER_TIMEOUT, self.run(image)).await;
         let output = output.unwrap_or_else(|_| Err(io::Error::other("timed out")));
         let credentials = output
@@ -105,8 +108,10 @@ impl CredentialProvider {
     }
 
     fn cached(&self, image: &Reference) -> Option<Vec<Credential>> {
-        let (mut cache, now) = (self.cache.lock(), Instant::now());
+        let mut cache = self.cache.lock();
+        let now = Instant::now();
         cache.retain(|_, (end, _)| now < *end);
+
         let scopes = [
             Scope::Image(image.name()),
             Scope::Registry(image.registry.clone()),
@@ -127,6 +132,7 @@ impl CredentialProvider {
             ..
         } = &self.settings;
         let request = json!({"kind": "CredentialProviderRequest", "apiVersion": api_version, "image": image.name()});
+
         let mut command = tokio::process::Command::new(&self.program);
         command
             .args(args)
@@ -136,15 +142,19 @@ impl CredentialProvider {
             .stdout(Stdio::piped())
             .stderr(Stdio::piped())
             .kill_on_drop(true);
+
         let mut child = command.spawn()?;
         let (Some(mut stdin), Some(stdout), Some(stderr)) =
             (child.stdin.take(), child.stdout.take(), child.stderr.take())
         else {
             unreachable!("invariant: all three streams are piped");
         };
+
         // Fails if the program exits without reading, which it may.
         let _ = stdin.write_all(format!("{request}\n").as_bytes()).await;
         drop(stdin);
+
+        // Read both pipes at once, or the program could block on the other.
         let (output, errors, status) =
             tokio::try_join!(read_all(stdout), read_all(stderr), child.wait())?;
         if !status.success() {
@@ -165,12 +175,14 @@ impl CredentialProvider {
         if response.api_version != self.settings.api_version {
             return Err(ProviderError::ApiVersion(self.settings.api_version.clone()));
         }
+
         let scope = match response.cache_key_type.as_str() {
             "Image" => Scope::Image(image.name()),
             "Registry" => Scope::Registry(image.registry.clone()),
             "Global" => Scope::Global,
             _ => return Err(ProviderError::CacheKeyType),
         };
+
         let lifetime = match response
             .cache_duration
             .as_deref()
@@ -185,6 +197,7 @@ impl CredentialProvider {
             ),
             None => self.settings.default_cache_duration,
         };
+
         let logins = response.auth.into_iter().flatten();
         let credentials: Vec<Credential> = logins
             .map(|(registry, Login { username, password })| Credential {
@@ -193,6 +206,7 @@ impl CredentialProvider {
                 password,
             })
             .collect();
+
         let mut cache = self.cache.lock();
         if cache.len() < PROVIDER_CACHE_ENTRIES_MAX {
             cache.insert(scope, (Instant::now() + lifetime, credentials.clone()));
@@ -203,12 +217,8 @@ impl CredentialProvider {
 
 async fn read_all(stream: impl AsyncRead + Unpin) -> io::Result<Vec<u8>> {
     let mut bytes = Vec::new();
-    if stream
-        .take(PROVIDER_OUTPUT_BYTES_MAX + 1)
-        .read_to_end(&mut bytes)
-        .await? as u64
-        > PROVIDER_OUTPUT_BYTES_MAX
-    {
+    let mut limited = stream.take(PROVIDER_OUTPUT_BYTES_MAX + 1);
+    if limited.read_to_end(&mut bytes).await? as u64 > PROVIDER_OUTPUT_BYTES_MAX {
         return Err(io::Error::other(format!(
             "it printed more than {PROVIDER_OUTPUT_BYTES_MAX} bytes"
         )));

@@ -44,11 +44,11 @@ pub(crate) fn matching<'a>(
     reference: &Reference,
     credentials: &'a [Credential],
 ) -> Vec<&'a Credential> {
-    let mut found = Vec::from_iter(
-        credentials
-            .iter()
-            .filter(|each| covers(&pattern(each), reference)),
-    );
+    let mut found: Vec<_> = credentials
+        .iter()
+        .filter(|each| covers(&pattern(each), reference))
+        .collect();
+    // A prefix sorts before its extensions, and `*` before letters and digits.
     found.sort_by_cached_key(|credential| std::cmp::Reverse(pattern(credential)));
     found
 }
@@ -64,6 +64,7 @@ fn pattern(credential: &Credential) -> String {
         ("v1" | "v2", rest) => rest,
         _ => path,
     };
+
     format!(
         "{}/{path}",
         if host == "index.docker.io" {
@@ -78,8 +79,9 @@ fn pattern(credential: &Credential) -> String {
 /// prefix of the text.
 pub(super) fn covers(pattern: &str, image: &Reference) -> bool {
     let (authority, path) = pattern.split_once('/').unwrap_or((pattern, ""));
-    let ((globs, port), (labels, image_port)) =
-        (split_port(authority), split_port(&image.registry));
+    let (globs, port) = split_port(authority);
+    let (labels, image_port) = split_port(&image.registry);
+
     port == image_port
         && image.repository.starts_with(path)
         && globs.split('.').count() == labels.split('.').count()
@@ -93,6 +95,7 @@ fn is_match(glob: &str, label: &str) -> bool {
     let Some((first, globs)) = glob.split_once('*') else {
         return glob == label;
     };
+
     let (middle, last) = globs.rsplit_once('*').unwrap_or(("", globs));
     let inner = label
         .strip_prefix(first)

@@ -73,7 +73,7 @@ impl Download {
             let Ok(rest) = self.session.blob(&self.digest, self.received).await else {
                 return Err(error);
             };
-            // A registry that knows no ranges starts over.
+            // A registry without support for ranges starts over.
             let is_partial = rest.status() == StatusCode::PARTIAL_CONTENT;
             self.repeated = if is_partial { 0 } else { self.received };
             self.body = BodyDataStream::new(rest.into_body());

@@ -34,9 +34,11 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
     let image = store
         .find(name)?
         .ok_or_else(|| io::Error::other(format!("no image named {name}")))?;
+
     let mut archive = Builder::new(out);
     let mut layers = Vec::new();
     for layer in &image.layers {
+        // A tar header needs the blob's digest and size before its data.
         let mut file = tempfile::tempfile_in(staging.path())?;
         pack(layer, &file)?;
         file.rewind()?;
@@ -44,6 +46,7 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
         file.rewind()?;
         layers.push(add_blob(&mut archive, "layer.v1.tar", &digest, size, file)?);
     }
+
     let config = add_document(
         &mut archive,
         "config.v1+json",
@@ -55,7 +58,8 @@ pub fn export(store: &ImageStore, name: &Reference, out: impl Write) -> io::Resu
     if let Some(tag) = tags.first() {
         manifest["annotations"] = json!({"org.opencontainers.image.ref.name": tag});
     }
-    let layers = Vec::from_iter(layers.iter().map(blob_path));
+
+    let layers: Vec<_> = layers.iter().map(blob_path).collect();
     for (path, document) in [
         ("oci-layout", json!({"imageLayoutVersion": "1.0.0"})),
         (
@@ -83,7 +87,10 @@ fn configuration(config: &ImageConfig, layers: &[Value]) -> Value {
         stop_signal,
         volumes,
     } = config;
-    let volumes = Map::from_iter(volumes.iter().map(|path| (path.clone(), json!({}))));
+    let volumes: Map<_, _> = volumes
+        .iter()
+        .map(|path| (path.clone(), json!({})))
+        .collect();
     json!({
         "os": "linux", "architecture": arch(),
         "config": {
@@ -147,6 +154,7 @@ fn pack(root: &Path, out: &File) -> io::Result<()> {
         archive: Builder::new(BufWriter::new(out)),
         inodes: HashMap::new(),
     };
+
     let mut pending = vec![PathBuf::from(".")];
     while let Some(name) = pending.pop() {
         let path = root.join(&name);
@@ -180,6 +188,7 @@ impl Packer<'_> {
                 io::empty(),
             );
         }
+
         let mut header = Header::new_gnu();
         header.set_metadata(metadata);
         if metadata.is_file() && metadata.nlink() > 1 {
@@ -197,12 +206,14 @@ impl Packer<'_> {
                 );
             }
         }
+
         let attributes = attributes(path)?;
         self.archive.append_pax_extensions(
             attributes
                 .iter()
                 .map(|(key, value)| (key.as_str(), &value[..])),
         )?;
+
         if metadata.is_symlink() {
             return self
                 .archive
@@ -213,6 +224,7 @@ impl Packer<'_> {
                 .archive
                 .append_data(&mut header, name, File::open(path)?);
         }
+
         self.archive.append_data(&mut header, name, io::empty())?;
         if rustix::fs::lgetxattr(path, opaque_xattr(), &mut [0_u8]).is_ok() {
             self.archive.append_data(

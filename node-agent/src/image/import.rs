@@ -68,14 +68,14 @@ pub fn import_with_warnings(
             what,
         });
     }
-    let _guard = store.protect_layers().map_err(|source| ImportError::Read {
-        path: path.to_owned(),
-        source,
-    })?;
+
     let read = |source| ImportError::Read {
         path: path.to_owned(),
         source,
     };
+    // No image refers to the new layers yet, so a concurrent removal would delete them.
+    let _guard = store.protect_layers().map_err(read)?;
+
     let spooled = spool(store, path).map_err(read)?;
     let file = spooled.as_ref().map_or(path, |(_, copy)| copy);
     let importer = Importer {
@@ -85,6 +85,7 @@ pub fn import_with_warnings(
         name,
         warn,
     };
+
     if path.is_dir() {
         check_format(path).map_err(read)?;
         return importer.layout(path);
@@ -182,7 +183,9 @@ impl Listed {
 
 impl Importer<'_> {
     fn detect_format(&self) -> Result<Format, ImportError> {
-        let (mut layout, mut docker, mut empty) = (false, false, true);
+        let mut layout = false;
+        let mut docker = false;
+        let mut empty = true;
         self.each_entry(|entry, _| {
             empty = false;
             match entry.path.strip_prefix(b"./").unwrap_or(&entry.path) {
@@ -191,13 +194,15 @@ impl Importer<'_> {
                 // Image archives have no such directories. A root filesystem may also contain a
                 // manifest.json.
                 b"etc/" | b"etc" | b"bin/" | b"bin" | b"usr/" | b"usr" => {
-                    (layout, docker) = (false, false);
+                    layout = false;
+                    docker = false;
                     return Ok(ControlFlow::Break(()));
                 }
                 _ => {}
             }
             Ok(ControlFlow::Continue(()))
         })?;
+
         if empty {
             return Err(self.content("the archive is empty"));
         }
@@ -251,11 +256,13 @@ impl Importer<'_> {
             .name
             .clone()
             .ok_or_else(|| self.content("a root filesystem needs a name"))?;
+
         let file = File::open(self.file).map_err(|source| self.read(source))?;
         let layer = self
             .store
             .add_layer(file, None)
             .map_err(|source| self.read(source))?;
+
         // Derived from the content, so that a repeated import yields the same image.
         let id = digest::of(format!("rootfs {}", layer.diff_id).as_bytes());
         let record = Record {
@@ -289,20 +296,18 @@ impl Importer<'_> {
                 .iter()
                 .map(|name| self.inside(root, name))
                 .collect();
-            let tags = image.repo_tags.unwrap_or_default();
+            let mut tags = image.repo_tags.unwrap_or_default();
 
             let id = digest::of(&config);
-            let same = Vec::from_iter(
-                listed
-                    .iter()
-                    .filter(|entry| entry.manifest.config.digest.as_str() == id),
-            );
-            // An image that was saved by its digest has no tag.
-            let untagged = same
+            let same: Vec<_> = listed
                 .iter()
-                .filter_map(|entry| entry.name.as_ref())
-                .filter(|_| tags.is_empty());
-            let names = self.names(single, tags.iter().chain(untagged).map(String::as_str))?;
+                .filter(|entry| entry.manifest.config.digest.as_str() == id)
+                .collect();
+            // An image that was saved by its digest has no tag.
+            if tags.is_empty() {
+                tags.extend(same.iter().filter_map(|entry| entry.name.clone()));
+            }
+            let names = self.names(single, tags.iter().map(String::as_str))?;
             let digests = same
                 .iter()
                 .flat_map(|entry| entry.repo_digests(&names))
@@ -321,7 +326,10 @@ impl Importer<'_> {
         let import = |entry: &Listed| {
             let Manifest { config, layers, .. } = &entry.manifest;
             let config = self.blob(root, &config.digest)?;
-            let layers = Vec::from_iter(layers.iter().map(|layer| blob_path(root, &layer.digest)));
+            let layers: Vec<_> = layers
+                .iter()
+                .map(|layer| blob_path(root, &layer.digest))
+                .collect();
             let names = self.names(listed.len() == 1, entry.name.as_deref().into_iter())?;
             self.image(&config, &layers, &names, entry.repo_digests(&names))
         };
@@ -369,6 +377,7 @@ impl Importer<'_> {
         if !descriptor.is_for_this_machine() {
             return Ok(None);
         }
+
         let digest = descriptor.digest.clone();
         let bytes = self.blob(root, &digest)?;
         let wrong = |error| self.content(&format!("{digest}: {error}"));
@@ -376,6 +385,7 @@ impl Importer<'_> {
         if document.get("manifests").is_none() {
             return Ok(Some((digest, bytes)));
         }
+
         let nested: Index = serde_json::from_slice(&bytes).map_err(wrong)?;
         match super::platform::Machine::this()
             .choose(nested.manifests)
@@ -400,11 +410,13 @@ impl Importer<'_> {
 
         let parsed = parse_config(config).map_err(|what| self.content(&what))?;
         if parsed.diff_ids.len() != layers.len() {
-            let (configured, listed) = (parsed.diff_ids.len(), layers.len());
+            let configured = parsed.diff_ids.len();
+            let listed = layers.len();
             let text =
                 format!("{configured} layers in the image configuration, {listed} in the manifest");
             return Err(self.content(&text));
         }
+
         for (diff_id, path) in parsed.diff_ids.iter().zip(layers) {
             if !self.store.has_layer(diff_id) {
                 let file = File::open(path).map_err(|source| self.read(source))?;
@@ -413,6 +425,7 @@ impl Importer<'_> {
                     .map_err(|source| self.read(source))?;
             }
         }
+
         let sizes = layers
             .iter()
             .filter_map(|path| fs::metadata(path).ok())
@@ -453,6 +466,7 @@ impl Importer<'_> {
             }
             None => {}
         }
+
         let names: Vec<Reference> = own.map(parse_name).collect::<Result<_, _>>()?;
         if names.is_empty() {
             return Err(self.content("the image has no name; specify one"));

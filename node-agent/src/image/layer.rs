@@ -61,6 +61,7 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
     let plain = decompressed(source, budget)?;
     let allowance = plain.allowance();
     let mut plain = HashingReader::new(plain, LAYER_BYTES_MAX);
+
     let root = rustix::fs::openat(
         CWD,
         target,
@@ -75,6 +76,7 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
         bytes: 0,
         allowance,
     };
+
     let mut archive = Reader::new(&mut plain);
     while let Some(entry) = archive.next_entry()? {
         unpacker.entry(&entry, &mut archive).map_err(|error| {
@@ -84,7 +86,9 @@ fn unpack_within(source: impl Read, target: &Path, budget: Budget) -> io::Result
             )
         })?;
     }
+
     unpacker.finish_directories()?;
+    // The diffID also covers the padding after the last entry.
     let (diff_id, bytes) = plain.finish()?;
     Ok(Unpacked { diff_id, bytes })
 }
@@ -112,6 +116,7 @@ impl Unpacker {
         if name.as_bytes() != OPAQUE_MARKER && path.components().any(is_aufs) {
             return Ok(());
         }
+
         let parent = self.directory(path.parent().unwrap_or(Path::new("")))?;
         if name.as_bytes() == OPAQUE_MARKER {
             return set_opaque(&parent, OsStr::new("."));
@@ -136,9 +141,13 @@ impl Unpacker {
             EntryType::Regular | EntryType::Continuous | EntryType::GNUSparse
         );
         check_room(&self.root, if is_file { entry.size } else { 0 })?;
+
+        // A later entry replaces an earlier one. But directories merge, and a hard link may name
+        // itself.
         if !matches!(kind, EntryType::Directory | EntryType::Link) {
             remove(parent, name)?;
         }
+
         match kind {
             EntryType::Directory => self.make_directory(entry, path, parent, name),
             _ if is_file => self.make_file(entry, data, parent, name),
@@ -176,8 +185,10 @@ impl Unpacker {
         if target == path {
             return Ok(());
         }
+
         remove(parent, name)?;
         rustix::fs::linkat(&target_parent, target_name, parent, name, AtFlags::empty())?;
+
         // As in containerd, the link's header has the last word. Not for a link to a symbolic link,
         // which `chmod` would follow (CVE-2021-32760), and not needlessly, because `chown` clears
         // the file's capabilities.
@@ -207,6 +218,7 @@ impl Unpacker {
                 "the layer is larger than {LAYER_BYTES_MAX} bytes"
             )));
         }
+
         let flags =
             OFlags::CREATE | OFlags::EXCL | OFlags::WRONLY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mut file = File::from(rustix::fs::openat(
@@ -215,8 +227,10 @@ impl Unpacker {
             flags,
             Mode::RUSR | Mode::WUSR,
         )?);
+
         let mut left = size;
         while left > 0 {
+            // Never zero: the reader fails on a truncated archive.
             let copied = io::copy(&mut data.by_ref().take(left.min(COPY_BYTES)), &mut file)?;
             left -= copied;
             self.bytes += copied;
@@ -246,6 +260,7 @@ impl Unpacker {
             }
             Err(error) => return Err(error.into()),
         }
+
         let left = self
             .path_bytes_left
             .checked_sub(path.as_os_str().len() + size_of::<(PathBuf, i64)>());
@@ -262,8 +277,10 @@ impl Unpacker {
             Err(error) if is_absent(&error) => {}
             result => return result,
         }
+
         let mut links_left = PARENT_LINKS_MAX;
-        let (mut current, mut so_far) = (self.existing(Path::new(""))?, PathBuf::new());
+        let mut current = self.existing(Path::new(""))?;
+        let mut so_far = PathBuf::new();
         // Remaining components, the next one last.
         let mut ahead = reversed(path);
         while let Some(name) = ahead.pop() {
@@ -277,6 +294,7 @@ impl Unpacker {
                         so_far.push(&name);
                         next
                     }
+                    // A dangling link: start again at the root, and create its target.
                     Err(error) if is_absent(&error) && links_left > 0 => {
                         links_left -= 1;
                         let link = rustix::fs::readlinkat(&current, &name, Vec::new())?;
@@ -381,6 +399,7 @@ fn whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
     if name.is_empty() || name == "." || name == ".." {
         return Err(io::Error::other("whiteout without a name"));
     }
+
     match rustix::fs::statat(parent, name, AtFlags::SYMLINK_NOFOLLOW) {
         Ok(stat) if file_type(&stat) == FileType::Directory => set_opaque(parent, name),
         Ok(_) => Ok(()),

@@ -36,6 +36,7 @@ impl FromStr for Mirror {
                 ));
             }
         }
+
         Ok(Self {
             registry: registry.to_owned(),
             prefix: prefix.to_owned(),
@@ -63,7 +64,8 @@ mod tests {
             "a.example=b",
             "=b.example",
         ] {
-            assert!(invalid.parse::<Mirror>().is_err(), "{invalid}");
+            let error = invalid.parse::<Mirror>().unwrap_err();
+            assert!(error.contains("HOST[:PORT][/PATH]"), "{invalid}: {error}");
         }
     }
 }

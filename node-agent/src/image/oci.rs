@@ -103,6 +103,7 @@ pub(super) fn parse_config(bytes: &[u8]) -> Result<ParsedConfig, String> {
         volumes: execution.volumes.unwrap_or_default().into_keys().collect(),
     };
     check_texts(&config)?;
+
     let diff_ids = document
         .rootfs
         .diff_ids
@@ -132,6 +133,7 @@ fn check_texts(config: &ImageConfig) -> Result<(), String> {
         ("StopSignal", stop_signal.as_slice()),
         ("Volumes", volumes),
     ];
+
     let mut left = CONFIG_TEXT_BYTES_MAX;
     for (field, texts) in fields {
         for text in texts {

@@ -40,6 +40,7 @@ impl Machine {
             .flat_map(|entry| &entry.platform)
             .map(Platform::to_string)
             .collect();
+
         let rank = |entry: &Descriptor| {
             entry
                 .platform
@@ -87,6 +88,7 @@ impl Machine {
             "arm64" => wanted.extend(["v8", "v7", "v6", "v5"].map(|variant| ("arm", variant))),
             _ => {}
         }
+
         let is_linux = platform.os.is_empty() || platform.os.eq_ignore_ascii_case("linux");
         let (architecture, variant) = platform.normalized();
         wanted
@@ -116,6 +118,7 @@ impl Platform {
             ("armel", _) => ("arm", "6"),
             other => other,
         };
+
         (
             architecture.to_owned(),
             if number.is_empty() {

@@ -130,6 +130,7 @@ impl PullingStore {
                 }
             }
         }
+
         // Where only the mirror is reachable, its error is the one that helps.
         let pulled = self
             .pull_from(reference, reference, credentials, pull)
@@ -147,6 +148,7 @@ impl PullingStore {
     ) -> Result<Image, PullError> {
         let (session, access, Resolved { digest, content }) =
             self.resolve_with(source, reference, credentials).await?;
+
         let keys = self.keys_for(reference);
         let is_verified =
             matches!(&content, Content::Stored { record, .. } if is_signed(&record.signers, &keys));
@@ -154,6 +156,8 @@ impl PullingStore {
         if !keys.is_empty() && !is_verified {
             signers.insert(signature::verify(&session, &digest, &keys).await?);
         }
+
+        // Until the image is in the index, nothing else keeps its layers from being removed.
         let store = self.store.clone();
         let _guard = blocking(move || store.protect_layers()).await?;
         let (id, record) = match content {
@@ -163,13 +167,15 @@ impl PullingStore {
                 self.fetch(&session, source, &manifest, pull).await?,
             ),
         };
+
         let record = Record {
             repo_digests: vec![format!("{}@{digest}", reference.name())],
             access,
             signers,
             ..record
         };
-        let (store, reference) = (self.store.clone(), reference.clone());
+        let store = self.store.clone();
+        let reference = reference.clone();
         blocking(move || store.insert(&id, record, &[reference])).await
     }
 
@@ -189,6 +195,8 @@ impl PullingStore {
         for credential in matching(source, &of_node) {
             attempts.push((Some(credential), Access::Everyone));
         }
+
+        // The pull is anonymous only if no credential matches.
         let mut left = attempts.into_iter();
         loop {
             let (credential, access) = left.next().unwrap_or((None, Access::Everyone));
@@ -204,7 +212,8 @@ impl PullingStore {
     /// Also returns the failures of providers, for an error message. They do not fail the pull: the
     /// image may be public.
     async fn node_credentials(&self, image: &Reference) -> (Vec<Credential>, String) {
-        let (mut credentials, mut failures) = (self.registries.credentials.clone(), String::new());
+        let mut credentials = self.registries.credentials.clone();
+        let mut failures = String::new();
         for provider in &self.providers {
             match provider.provide(image).await {
                 Ok(more) => credentials.extend(more),
@@ -230,11 +239,13 @@ impl PullingStore {
         let parsed = oci::parse_config(&config).map_err(PullError::Failed)?;
         let layers = &manifest.layers;
         if parsed.diff_ids.len() != layers.len() || layers.len() > LAYERS_MAX {
-            let (configured, listed) = (parsed.diff_ids.len(), layers.len());
+            let configured = parsed.diff_ids.len();
+            let listed = layers.len();
             let text =
                 format!("{configured} layers in the image configuration, {listed} in the manifest");
             return Err(PullError::Failed(text));
         }
+
         let size_bytes = layers
             .iter()
             .map(|layer| layer.size)
@@ -243,6 +254,7 @@ impl PullingStore {
             done: 0,
             total: size_bytes,
         };
+
         let wanted = parsed.diff_ids.iter().zip(layers);
         let fetches: Vec<_> = wanted
             .map(|(diff_id, layer)| {
@@ -253,6 +265,7 @@ impl PullingStore {
             .buffer_unordered(PARALLEL_LAYERS)
             .try_collect::<()>()
             .await?;
+
         Ok(Record {
             repo_digests: Vec::new(),
             diff_ids: parsed.diff_ids,
@@ -272,7 +285,8 @@ impl PullingStore {
         diff_id: String,
         pull: Arc<Pull>,
     ) -> Result<(), PullError> {
-        let (blob, size) = (layer.digest.to_string(), layer.size);
+        let blob = layer.digest.to_string();
+        let size = layer.size;
         let lock = self
             .layers
             .lock((reference.registry.clone(), diff_id.clone()))
@@ -281,6 +295,7 @@ impl PullingStore {
             pull.advance(size);
             return Ok(());
         }
+
         let frames = download(session.clone(), blob.clone()).await?;
         let frames = frames.inspect_ok(move |bytes| pull.advance(bytes.len() as u64));
         let reader = SyncIoBridge::new(StreamReader::new(Box::pin(frames)));
@@ -296,6 +311,7 @@ impl PullingStore {
             let mut hashing = HashingReader::new(reader, size.min(LAYER_BYTES_MAX));
             let unpacked = store.unpack(&mut hashing).map_err(at)?;
             let (got, bytes) = hashing.finish().map_err(at)?;
+
             if got != blob {
                 return Err(io::Error::other(format!("layer {blob} has digest {got}")));
             }
@@ -318,11 +334,13 @@ impl Images for PullingStore {
 
     async fn resolve(&self, reference: &str) -> Option<Image> {
         let reference = parse(reference).ok()?;
-        let (store, keys) = (self.store.clone(), self.keys_for(&reference));
+        let store = self.store.clone();
+        let keys = self.keys_for(&reference);
         let found = blocking(move || store.find(&reference)).await;
         let image = found
             .inspect_err(|error| tracing::error!(%error, "cannot read the image store"))
             .ok()??;
+
         // One that was pulled before the keys changed must be pulled, and so verified, again.
         (keys.is_empty() || is_signed(&image.signers, &keys) || image.origin == Origin::Imported)
             .then_some(image)
@@ -337,6 +355,8 @@ impl Images for PullingStore {
             .get_or_init(|| self.pull_now(&reference, credentials, &shared))
             .await
             .clone();
+
+        // Another caller may have removed the entry already, and a later pull have taken its key.
         let mut pulls = self.pulls.lock();
         if pulls
             .get(&key)

@@ -32,6 +32,7 @@ impl Reference {
             Some((rest, digest)) => (rest, Some(Digest::parse(digest)?)),
             None => (text, None),
         };
+
         // A colon before the last slash belongs to the registry's port.
         let path_start = rest.rfind('/').map_or(0, |slash| slash + 1);
         let (name, tag) = match rest[path_start..].rfind(':') {
@@ -41,6 +42,7 @@ impl Reference {
             ),
             None => (rest, None),
         };
+
         let (registry, path) = match name.split_once('/') {
             Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => {
                 (first, path.to_owned())
@@ -57,6 +59,7 @@ impl Reference {
         } else {
             path
         };
+
         check_registry(registry)?;
         check_repository(&repository)?;
         let tag = if tag.is_none() && digest.is_none() {
@@ -152,6 +155,7 @@ fn check_registry(registry: &str) -> Result<(), String> {
             .is_some_and(|ip| ip.parse::<std::net::Ipv6Addr>().is_ok()),
         None => host.split('.').all(label),
     };
+
     let is_port = port.is_none_or(|port| port.parse::<u16>().is_ok() && !port.starts_with('+'));
     if is_host && is_port {
         Ok(())

@@ -64,18 +64,18 @@ pub(crate) struct Session {
 }
 
 /// A request, apart from the URL and the authorization, which change with each redirect.
-struct Ask {
+struct RequestTemplate {
     method: Method,
     accept: &'static str,
     offset: u64,
 }
 
-const GET_MANIFEST: Ask = Ask {
+const GET_MANIFEST: RequestTemplate = RequestTemplate {
     method: Method::GET,
     accept: MANIFEST_TYPES,
     offset: 0,
 };
-const GET_ANY: Ask = Ask {
+const GET_ANY: RequestTemplate = RequestTemplate {
     method: Method::GET,
     accept: "*/*",
     offset: 0,
@@ -117,19 +117,16 @@ impl Session {
     /// Asks for the digest of a tag with HEAD, which Docker Hub does not count as a pull. `None` if
     /// the registry does not say. A GET then finds out why, since only its response has a message.
     pub(crate) async fn manifest_digest(&self, version: &str) -> Result<Option<Digest>, PullError> {
-        let response = self
-            .request(
-                &format!("manifests/{version}"),
-                Ask {
-                    method: Method::HEAD,
-                    ..GET_MANIFEST
-                },
-            )
-            .await?;
-        let header = response
-            .headers()
-            .get("docker-content-digest")
-            .filter(|_| response.status().is_success());
+        let head = RequestTemplate {
+            method: Method::HEAD,
+            ..GET_MANIFEST
+        };
+        let response = self.request(&format!("manifests/{version}"), head).await?;
+        if !response.status().is_success() {
+            return Ok(None);
+        }
+
+        let header = response.headers().get("docker-content-digest");
         Ok(header.and_then(|value| Digest::parse(value.to_str().ok()?).ok()))
     }
 
@@ -140,6 +137,7 @@ impl Session {
                 .await?,
         )
         .await?;
+
         let got = digest::of(&bytes);
         if version.starts_with("sha256:") && version != got {
             return Err(PullError::Failed(format!(
@@ -177,26 +175,32 @@ impl Session {
         blob_digest: &str,
         offset: u64,
     ) -> Result<Response<Incoming>, PullError> {
-        self.request(&format!("blobs/{blob_digest}"), Ask { offset, ..GET_ANY })
-            .await
+        self.request(
+            &format!("blobs/{blob_digest}"),
+            RequestTemplate { offset, ..GET_ANY },
+        )
+        .await
     }
 
     /// Repeats the request while the registry is busy. It waits for a short `Retry-After`. A long one
     /// is a failure, so that the pod's status shows the reason.
-    async fn request(&self, path: &str, ask: Ask) -> Result<Response<Incoming>, PullError> {
+    async fn request(
+        &self,
+        path: &str,
+        template: RequestTemplate,
+    ) -> Result<Response<Incoming>, PullError> {
         let text = format!("{}/{path}", self.base);
-        let (url, key) = (
-            parse(&text)?,
-            (ask.method.clone(), text, self.credential.clone()),
-        );
+        let url = parse(&text)?;
+        let key = (template.method.clone(), text, self.credential.clone());
         self.registry.throttled.lock().check(&key, Instant::now())?;
+
         let mut retries = 0;
         loop {
             let Failure {
                 error,
                 retry_after,
                 retries_max,
-            } = match self.follow(url.clone(), &ask).await {
+            } = match self.follow(url.clone(), &template).await {
                 Ok(response) => return Ok(response),
                 Err(failure) => failure,
             };
@@ -220,11 +224,15 @@ impl Session {
 
     /// Follows redirects, and answers the challenge of each host on the way. The response is
     /// successful, or that of a HEAD without `Retry-After`.
-    async fn follow(&self, mut url: Uri, ask: &Ask) -> Result<Response<Incoming>, Failure> {
+    async fn follow(
+        &self,
+        mut url: Uri,
+        template: &RequestTemplate,
+    ) -> Result<Response<Incoming>, Failure> {
         for _ in 0..=REDIRECTS_MAX {
             let endpoint = self.registry.transport.check_target(&self.home, &url)?;
             let known = self.authorizations.lock().get(&endpoint).cloned();
-            let mut response = self.send(&url, ask, known).await?;
+            let mut response = self.send(&url, template, known).await?;
             if response.status() == StatusCode::UNAUTHORIZED
                 && let Some(authorization) =
                     self.authorize(&url, &endpoint, response.headers()).await?
@@ -232,9 +240,10 @@ impl Session {
                 self.authorizations
                     .lock()
                     .insert(endpoint.clone(), authorization.clone());
-                response = self.send(&url, ask, Some(authorization)).await?;
+                response = self.send(&url, template, Some(authorization)).await?;
             }
-            let is_final_head = ask.method == Method::HEAD
+
+            let is_final_head = template.method == Method::HEAD
                 && !response.headers().contains_key(http::header::RETRY_AFTER);
             match redirect(&url, &response)? {
                 Some(target) => url = target,
@@ -249,13 +258,18 @@ impl Session {
     async fn authorize(
         &self,
         url: &Uri,
-        asker: &Endpoint,
+        challenger: &Endpoint,
         headers: &HeaderMap,
     ) -> Result<Option<String>, Failure> {
         // The target of a redirect must not get the credentials, nor choose who does
         // (CVE-2020-15157).
-        let credential = self.credential.as_ref().filter(|_| *asker == self.home);
+        let credential = if *challenger == self.home {
+            self.credential.as_ref()
+        } else {
+            None
+        };
         let login = credential.map(|credential| basic(&credential.username, &credential.password));
+
         let challenge = headers
             .get_all(WWW_AUTHENTICATE)
             .iter()
@@ -271,13 +285,14 @@ impl Session {
         let service = Endpoint::of(&url);
         for _ in 0..=REDIRECTS_MAX {
             let endpoint = Endpoint::of(&url);
-            let response = self
-                .send(
-                    &url,
-                    &GET_ANY,
-                    login.clone().filter(|_| endpoint == service),
-                )
-                .await?;
+            // The password does not follow a redirect to another host.
+            let login = if endpoint == service {
+                login.clone()
+            } else {
+                None
+            };
+            let response = self.send(&url, &GET_ANY, login).await?;
+
             if let Some(target) = redirect(&url, &response)? {
                 url = target;
                 continue;
@@ -285,6 +300,7 @@ impl Session {
             if !response.status().is_success() {
                 return Err(failure(&url, response, endpoint.as_ref() == Some(&self.home)).await);
             }
+
             // Omits the parser's error, which could quote the token.
             let body: Value =
                 serde_json::from_slice(&document(response).await?).unwrap_or_default();
@@ -306,14 +322,14 @@ impl Session {
     async fn send(
         &self,
         url: &Uri,
-        ask: &Ask,
+        template: &RequestTemplate,
         authorization: Option<String>,
     ) -> Result<Response<Incoming>, PullError> {
         let mut request = Request::builder()
-            .method(ask.method.clone())
-            .header(ACCEPT, ask.accept);
-        if ask.offset > 0 {
-            request = request.header(RANGE, format!("bytes={}-", ask.offset));
+            .method(template.method.clone())
+            .header(ACCEPT, template.accept);
+        if template.offset > 0 {
+            request = request.header(RANGE, format!("bytes={}-", template.offset));
         }
         if let Some(authorization) = authorization {
             request = request.header(AUTHORIZATION, authorization);

@@ -36,6 +36,7 @@ pub(super) async fn resolve(
     store: &Arc<ImageStore>,
     reference: &Reference,
 ) -> Result<Resolved, PullError> {
+    // HEAD can save a GET only if the image is stored.
     if stored(store, reference.clone()).await?.is_some()
         && let Some(digest) = session.manifest_digest(reference.version()).await?
         && reference
@@ -56,6 +57,7 @@ pub(super) async fn resolve(
             content,
         });
     }
+
     let mut current = session.manifest(reference.version()).await?;
     let digest = current.digest.clone();
     for _ in 0..=INDEX_DEPTH_MAX {
@@ -73,12 +75,14 @@ pub(super) async fn resolve(
                 current.digest
             )));
         }
+
         let index: Index = parse_json(&current)?;
         let chosen = Machine::this()
             .choose(index.manifests)
             .map_err(PullError::Refused)?;
         current = session.manifest(chosen.digest.as_str()).await?;
     }
+
     Err(PullError::Failed(format!(
         "more than {INDEX_DEPTH_MAX} nested indexes"
     )))

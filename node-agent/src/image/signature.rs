@@ -42,12 +42,14 @@ impl TrustedKey {
             .strip_prefix(P256)
             .ok_or("only ECDSA P-256 keys are supported")?
             .to_vec();
+
         if scope == "*" {
             return Ok(Self {
                 scope: String::new(),
                 point,
             });
         }
+
         // A scope that never matches would turn the check off unnoticed.
         let example = format!("{scope}/a/b");
         if !Reference::parse(&example).is_ok_and(|parsed| parsed.name() == example) {
@@ -116,6 +118,7 @@ async fn signature_layers(session: &Session, image: &str) -> Result<Vec<Descript
         None => found(session.manifest(&tag).await)?.map(|index| index.bytes),
     };
     let referrers = referrers.and_then(|bytes| serde_json::from_slice::<Index>(&bytes).ok());
+
     let mut versions = vec![format!("{tag}.sig")];
     versions.extend(
         referrers
@@ -124,6 +127,7 @@ async fn signature_layers(session: &Session, image: &str) -> Result<Vec<Descript
             .map(|each| each.digest.to_string()),
     );
     versions.truncate(SIGNATURES_MAX);
+
     let mut layers = Vec::new();
     for version in versions {
         let manifest = found(session.manifest(&version).await)?;
@@ -170,9 +174,11 @@ fn bundle(bytes: &[u8], image: &str) -> Option<Signed> {
         .decode(envelope["signatures"][0]["sig"].as_str()?)
         .ok()?;
     let statement: Value = serde_json::from_slice(&payload).ok()?;
+
     // Other statements, such as the report of a scanner, do not approve the image.
     let vouches = statement["predicateType"] == "https://sigstore.dev/cosign/sign/v1"
         && statement["subject"][0]["digest"]["sha256"] == image.strip_prefix("sha256:")?;
+    // DSSE signs the payload together with its type and both lengths.
     let header = format!("DSSEv1 {} {STATEMENT} {} ", STATEMENT.len(), payload.len());
     vouches.then(|| Signed {
         message: [header.as_bytes(), &payload].concat(),
@@ -214,6 +220,7 @@ mod tests {
             .map(covers),
             [true, true, false]
         );
-        assert!(TrustedKey::new("team", KEY).is_err());
+        let error = TrustedKey::new("team", KEY).unwrap_err();
+        assert!(error.contains("neither * nor REGISTRY"), "{error}");
     }
 }

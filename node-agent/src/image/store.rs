@@ -114,6 +114,8 @@ impl ImageStore {
         for dir in [store.dir.clone(), store.layers(), store.staging()] {
             make_private(&dir).map_err(|error| with_path(&dir, error))?;
         }
+
+        // Without the lock, another process is using the staging directory.
         if let Some(_lock) = store.try_lock_layers()? {
             store.clear_staging()?;
         }
@@ -163,13 +165,16 @@ impl ImageStore {
         {
             return Err(io::Error::other(format!("layer {missing} is missing")));
         }
-        let layers = Vec::from_iter(
-            stacked(&record.diff_ids).map(|diff_id| self.layer_dir(diff_id).join("fs")),
-        );
+
+        // The layer of parent directories counts against the limit too.
+        let layers: Vec<_> = stacked(&record.diff_ids)
+            .map(|diff_id| self.layer_dir(diff_id).join("fs"))
+            .collect();
         record
             .diff_ids
             .extend(layer::parents::add_layer(self, &layers)?);
         check_layer_count(&record)?;
+
         let names = names.iter().filter(|name| name.digest.is_none());
         let names: Vec<String> = names.map(Reference::to_string).collect();
         self.change(|index| {
@@ -180,6 +185,7 @@ impl ImageStore {
                 .images
                 .entry(id.to_owned())
                 .or_insert_with(|| record.clone());
+
             // An earlier release stored the image without the layer of its parent directories.
             if entry.diff_ids.len() < record.diff_ids.len() {
                 entry.diff_ids = record.diff_ids;
@@ -195,6 +201,7 @@ impl ImageStore {
             entry.access.extend(record.access);
             entry.signers.extend(record.signers);
         })?;
+
         let index = self.index()?;
         self.image(&index, id)
             .ok_or_else(|| io::Error::other("the image was removed concurrently"))
@@ -297,6 +304,7 @@ impl ImageStore {
                 "layer digest mismatch: expected {expected}, got {got}"
             )));
         }
+
         // The contents must be on disk before the rename makes them visible.
         rustix::fs::syncfs(&File::open(staging.path())?)?;
         let target = self.layer_dir(&unpacked.diff_id);
@@ -306,6 +314,7 @@ impl ImageStore {
             Err(_) if self.has_layer(&unpacked.diff_id) => {}
             Err(error) => return Err(with_path(&target, error)),
         }
+
         File::open(self.layers())?.sync_all()?;
         Ok(unpacked)
     }
@@ -369,6 +378,7 @@ impl ImageStore {
             }
             Err(error) => return Err(with_path(&path, error)),
         };
+
         if cached
             .file
             .as_ref()
@@ -380,6 +390,7 @@ impl ImageStore {
                 .map_err(|error| with_path(&path, error))?;
             let index =
                 serde_json::from_slice(&text).map_err(|error| with_path(&path, error.into()))?;
+            // Of the open file: the index may have been replaced since the check above.
             let inode = file.metadata()?.ino();
             *cached = Cached {
                 file: Some((file, inode)),
@@ -393,6 +404,7 @@ impl ImageStore {
         let _guard = self.protect_layers()?;
         let lock = File::create(self.dir.join("lock"))?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
+
         let mut index = self.index()?;
         let result = change(&mut index);
         kontiki_data_dir::durable::write(&self.index_path(), &serde_json::to_vec(&index)?)?;
@@ -436,6 +448,7 @@ impl Index {
         let Some((id, record)) = found else {
             return false;
         };
+
         record.repo_digests.retain(|known| known != digest);
         let id = id.clone();
         if self.images[&id].repo_digests.is_empty() {

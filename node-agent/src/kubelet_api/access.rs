@@ -1,8 +1,8 @@
 //! Who may use the agent's port.
 //!
-//! API servers are known by their certificates, and need nobody's word. For guests, such as
+//! API servers are known by their certificates, and need no review. For other clients, such as
 //! Prometheus or an administrator, an API server reviews the token or certificate, and the
-//! permission on a subresource of the Node. Answers are not cached: guests scrape a few times a
+//! permission on a subresource of the Node. Answers are not cached: clients scrape a few times a
 //! minute, and a revoked certificate or permission ends at once.
 
 use std::sync::Arc;
@@ -18,7 +18,7 @@ use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
 use k8s_openapi::api::authentication::v1::UserInfo;
-use kontiki_connections::Place;
+use kontiki_connections::Permit;
 use kontiki_connections::strangers::Account;
 use kontiki_tls::user::{self, User};
 use kontiki_tls::x509::Certificate;
@@ -36,28 +36,28 @@ type Refusal = (StatusCode, String);
 pub(crate) struct Reviewer {
     client: kube::Client,
     node_name: String,
-    turns: Semaphore,
+    in_flight: Semaphore,
 }
 
 /// A connection whose requests are reviewed.
-pub(super) struct Guest {
+pub(super) struct ClientConnection {
     certified: Option<(CertificateDer<'static>, UserInfo)>,
     reviewer: Arc<Reviewer>,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
     /// Cancelled by the first request whose response may go on for ever.
     streaming: CancellationToken,
 }
 
-impl Guest {
+impl ClientConnection {
     pub(super) fn new(
         certified: Option<(CertificateDer<'static>, UserInfo)>,
         reviewer: Arc<Reviewer>,
-        place: Arc<Place>,
+        permit: Arc<Permit>,
     ) -> Self {
         Self {
             certified,
             reviewer,
-            place,
+            permit,
             streaming: CancellationToken::new(),
         }
     }
@@ -66,7 +66,7 @@ impl Guest {
         self.streaming.is_cancelled()
     }
 
-    /// Waits until the certificate of a guest with a stream is revoked. An outage of the API ends
+    /// Waits until the certificate of a client with a stream is revoked. An outage of the API ends
     /// no stream.
     pub(super) async fn revoked(&self) {
         let Some((certificate, _)) = &self.certified else {
@@ -97,28 +97,30 @@ pub(super) fn is_api_server(user: &UserInfo) -> bool {
     user.username.as_deref().is_some_and(user::is_api_server)
 }
 
-/// Passes on a guest's request if it is permitted.
+/// Passes on a client's request if it is permitted.
 pub(super) async fn check(
-    State(guest): State<Arc<Guest>>,
+    State(client): State<Arc<ClientConnection>>,
     request: Request,
     next: Next,
 ) -> Response {
     let (head, body) = request.into_parts();
     let verdict = tokio::time::timeout(
         REVIEW_TIMEOUT,
-        guest.reviewer.decide(guest.certified.as_ref(), &head),
+        client.reviewer.decide(client.certified.as_ref(), &head),
     )
     .await;
     if let Err(refusal) = verdict.unwrap_or_else(|_| Err(unavailable())) {
         return refusal.into_response();
     }
+
     if let Some(account) = head.extensions.get::<Arc<Account>>() {
         account.trust();
     }
+    // Logs, exec, attach and port-forward are among the paths that only `proxy` permits.
     if permission(&head.method, head.uri.path()).1 == ["proxy"] {
-        guest.streaming.cancel();
+        client.streaming.cancel();
     }
-    let active = guest.place.request();
+    let active = client.permit.request();
     // The connection is not idle while it follows a log.
     let hold = move |frame| {
         let _active = &active;
@@ -134,7 +136,7 @@ impl Reviewer {
         Self {
             client,
             node_name: node_name.to_owned(),
-            turns: Semaphore::new(REVIEWS_AT_ONCE),
+            in_flight: Semaphore::new(REVIEWS_AT_ONCE),
         }
     }
 
@@ -155,6 +157,7 @@ impl Reviewer {
             }
             None => self.authenticate(request).await?,
         };
+
         let (verb, subresources) = permission(&request.method, request.uri.path());
         for subresource in subresources {
             let node = json!({"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node_name});
@@ -167,7 +170,9 @@ impl Reviewer {
                 return Ok(());
             }
         }
-        let (user, subresource) = (username.unwrap_or_default(), subresources[0]);
+
+        let user = username.unwrap_or_default();
+        let subresource = subresources[0];
         Err((
             StatusCode::FORBIDDEN,
             format!(
@@ -177,10 +182,11 @@ impl Reviewer {
     }
 
     async fn check_certificate(&self, certificate: &CertificateDer<'_>) -> Result<(), Refusal> {
-        let _turn = self.turns.acquire().await;
+        let _permit = self.in_flight.acquire().await;
         let review = json!({"certificate": STANDARD.encode(certificate)});
         let request =
             http::Request::post("/kontiki/v1/review").body(review.to_string().into_bytes());
+
         match self
             .client
             .request::<Value>(request.expect("invariant: the path is valid"))
@@ -205,17 +211,19 @@ impl Reviewer {
             scheme.eq_ignore_ascii_case("bearer") && token.len() <= TOKEN_BYTES_MAX
         });
         let (_, token) = bearer.ok_or_else(unauthorized)?;
+
         let status = self
             .review("authentication", "TokenReview", json!({"token": token}))
             .await?;
-        let user = serde_json::from_value(status["user"].clone()).ok();
-        user.filter(|_| status["authenticated"] == true)
-            .ok_or_else(unauthorized)
+        if status["authenticated"] != true {
+            return Err(unauthorized());
+        }
+        serde_json::from_value(status["user"].clone()).map_err(|_| unauthorized())
     }
 
     /// Returns the review's status.
     async fn review(&self, group: &str, kind: &str, spec: Value) -> Result<Value, Refusal> {
-        let _turn = self.turns.acquire().await;
+        let _permit = self.in_flight.acquire().await;
         let review =
             json!({"apiVersion": format!("{group}.k8s.io/v1"), "kind": kind, "spec": spec});
         let request =
@@ -223,6 +231,7 @@ impl Reviewer {
         let request = request
             .header(CONTENT_TYPE, "application/json")
             .body(review.to_string().into_bytes());
+
         let answer = self
             .client
             .request::<Value>(request.expect("invariant: the path is valid"))
@@ -239,7 +248,7 @@ fn unavailable() -> Refusal {
     )
 }
 
-/// The verb, and the subresources of which a guest needs one. A WebSocket starts with GET, but runs
+/// The verb, and the subresources of which a client needs one. A WebSocket starts with GET, but runs
 /// commands. So only paths that are known to be harmless count as `get`.
 fn permission(method: &Method, path: &str) -> (&'static str, &'static [&'static str]) {
     match (method.as_str(), path.split('/').nth(1).unwrap_or_default()) {

@@ -62,9 +62,10 @@ fn process(session: Session, options: StreamOptions) -> Process {
     } = session;
     let resizing = control.clone();
     Process {
-        stdin: stdin
-            .filter(|_| options.stdin)
-            .map(|stdin| Box::pin(stdin) as _),
+        stdin: match stdin {
+            Some(stdin) if options.stdin => Some(Box::pin(stdin)),
+            _ => None,
+        },
         stdout: Some(Box::pin(stdout)),
         stderr: stderr.map(|stderr| Box::pin(stderr) as _),
         resize: Box::new(move |columns, rows| resizing.resize(columns, rows)),

@@ -60,11 +60,10 @@ pub(crate) async fn over_websocket(
     start: impl Future<Output = Result<Process, String>>,
 ) {
     let (sink, messages) = socket.split();
-    let ((to, input), (output, from)) = (
-        mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
-        mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
-    );
+    let (to, input) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
+    let (output, from) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
     let activity = Activity::default();
+
     let working = async {
         tokio::join!(
             run(start, input, output),
@@ -72,6 +71,7 @@ pub(crate) async fn over_websocket(
         );
     };
     let receiving = receive(messages, protocol, to, &activity);
+
     tokio::pin!(working, receiving);
     tokio::select! {
         // The client answers the closing message. Until then, read what it is still sending.
@@ -95,6 +95,7 @@ async fn receive(
             // The library answers them during the next read, which ends the stream after a Close.
             Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
+
         let input = match channels::decode(protocol.encoding, protocol.has_end, data) {
             Some(channels::Message::Data {
                 channel: STDIN,
@@ -110,6 +111,7 @@ async fn receive(
             },
             _ => continue,
         };
+
         // Fails once the session has ended. The client may not know yet.
         let _ = to.send(input).await;
     }
@@ -131,6 +133,7 @@ async fn send(
             }
         }
     };
+
     // As in Kubernetes, an empty message tells the client that the connection works.
     let first = if options.stdout {
         STDOUT
@@ -140,6 +143,7 @@ async fn send(
         ERROR
     };
     let mut sent = to.send(message(first, &[])).await;
+
     while sent.is_ok()
         && let Some(output) = from.recv().await
     {
@@ -155,6 +159,7 @@ async fn send(
             }
         };
     }
+
     let normal = CloseFrame {
         code: close_code::NORMAL,
         reason: Utf8Bytes::default(),
@@ -190,7 +195,7 @@ impl Streams {
 
         while !is_complete(&streams) {
             let stream = opened.recv().await?;
-            let place = match stream.header("streamtype") {
+            let slot = match stream.header("streamtype") {
                 "error" => &mut streams.error,
                 "stdin" => &mut streams.stdin,
                 "stdout" => &mut streams.stdout,
@@ -198,7 +203,7 @@ impl Streams {
                 "resize" => &mut streams.resize,
                 _ => continue,
             };
-            *place = Some(stream);
+            *slot = Some(stream);
         }
         Some(streams)
     }
@@ -226,13 +231,13 @@ pub(crate) async fn over_spdy(
         else {
             return tracing::debug!("a client did not open the streams that it asked for");
         };
-        let ((to, input), (output, from)) = (
-            mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
-            mpsc::channel(STREAM_CHUNKS_IN_FLIGHT),
-        );
+
+        let (to, input) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
+        let (output, from) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
         let split =
             |stream: Option<Stream>| stream.map(|stream| (stream.data, stream.output)).unzip();
-        let ((stdin, stdin_output), (resize, resize_output)) = (split(stdin), split(resize));
+        let (stdin, stdin_output) = split(stdin);
+        let (resize, resize_output) = split(resize);
         let outputs = [stdout, stderr, error].map(|stream| stream.map(|stream| stream.output));
         let all: Vec<StreamOutput> = outputs
             .iter()
@@ -240,6 +245,7 @@ pub(crate) async fn over_spdy(
             .chain([stdin_output, resize_output])
             .flatten()
             .collect();
+
         let receiving = async {
             tokio::join!(read_stdin(stdin, &to), read_sizes(resize, &to));
             // No more streams are opened, so this is the end of the connection.
@@ -254,6 +260,7 @@ pub(crate) async fn over_spdy(
             () = &mut working => {}
             () = receiving => working.await,
         }
+
         // Clients wait for the end of each stream.
         for output in all {
             output.finish().await;
@@ -283,6 +290,7 @@ async fn read_sizes(resize: Option<mpsc::Receiver<Bytes>>, to: &mpsc::Sender<Fro
         }
         let read = sizes.byte_offset();
         let _ = buffer.split_to(read);
+
         if let Some(size) = last {
             let _ = to.send(size.into()).await;
         }

@@ -31,7 +31,7 @@ use crate::spec::all_containers;
 /// The WebSocket protocols.
 const BINARY: &str = "binary.k8s.io";
 const BASE64: &str = "base64.binary.k8s.io";
-/// Clients have nothing to say.
+/// Clients send no data, only control frames.
 const CLIENT_MESSAGE_BYTES_MAX: usize = 1024;
 
 type LogPath = (String, String, String);
@@ -49,6 +49,7 @@ pub(crate) async fn read(
         Ok(options) => options,
         Err(error) => return (StatusCode::BAD_REQUEST, error).into_response(),
     };
+
     let attempt = attempt(&status.borrow(), &name, &container, previous);
     let response = match attempt {
         Ok(attempt) => stream(
@@ -60,6 +61,7 @@ pub(crate) async fn read(
         ),
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
     };
+
     match upgrade {
         Ok(upgrade) if response.status() == StatusCode::OK => {
             let upgrade = upgrade
@@ -116,6 +118,7 @@ fn stream(
         );
         return (StatusCode::INTERNAL_SERVER_ERROR, text).into_response();
     }
+
     tokio::spawn(log_file::read(path, options, instance, status, sink));
     (
         [("content-type", "text/plain")],
@@ -145,11 +148,13 @@ fn parse_query(
             .map(parse)
             .transpose()
     };
+
     let since_time = query.get("sinceTime").map(|text| {
         text.parse::<Timestamp>()
             .map_err(|_| format!("invalid value for \"sinceTime\": {text:?}"))
     });
     let since = match (number("sinceSeconds")?, since_time.transpose()?) {
+        // A time before the earliest timestamp selects the whole log.
         (Some(seconds), _) => now
             .checked_sub(SignedDuration::from_secs(
                 i64::try_from(seconds).unwrap_or(i64::MAX),
@@ -157,6 +162,7 @@ fn parse_query(
             .ok(),
         (None, time) => time,
     };
+
     let options = LogOptions {
         follow: flag("follow"),
         tail_lines: number("tailLines")?,
@@ -174,6 +180,7 @@ fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Re
             "container \"{container}\" in pod \"{pod}\" is not available"
         ));
     };
+
     let has_last = own
         .last_state
         .as_ref()

@@ -45,6 +45,7 @@ async fn forward(
     client: &Client,
 ) -> Result<(), String> {
     let (mut read, mut write) = pod.sessions.connect(&pod.uid, port).await?.into_split();
+
     let to_pod = async {
         while let Some(data) = data.recv().await {
             if write.write_all(&data).await.is_err() {
@@ -53,6 +54,7 @@ async fn forward(
         }
         let _ = write.shutdown().await;
     };
+
     let from_pod = async {
         let mut buffer = BytesMut::new();
         loop {
@@ -65,6 +67,7 @@ async fn forward(
             }
         }
     };
+
     tokio::pin!(to_pod, from_pod);
     tokio::select! {
         // The pod may answer after the client has sent everything.
@@ -86,6 +89,7 @@ pub(crate) async fn over_spdy(io: impl AsyncRead + AsyncWrite, pod: Pod) {
             };
             let Some(stream) = stream else { return };
             let request = stream.header("requestid").to_owned();
+
             // Forget connections that the client gave up.
             waiting.retain(|_, stream| !stream.reset.is_cancelled());
             match waiting.remove(&request) {
@@ -109,6 +113,7 @@ async fn forward_stream(pod: Pod, data: Stream, error: Stream) {
         ..
     } = data;
     let client = Client::Stream(output.clone());
+
     let forwarding = async {
         let port = port?;
         forward(&pod, port, data, &client)
@@ -121,6 +126,7 @@ async fn forward_stream(pod: Pod, data: Stream, error: Stream) {
         },
         () = reset.cancelled() => {}
     }
+
     output.finish().await;
     error.output.finish().await;
 }
@@ -140,10 +146,9 @@ pub(crate) async fn over_tunnel(socket: WebSocket, pod: Pod) {
     let sink = sink
         .sink_map_err(io::Error::other)
         .with(async |data: Bytes| Ok::<_, io::Error>(Message::Binary(data)));
-    let (read, write) = (
-        StreamReader::new(Box::pin(bytes)),
-        SinkWriter::new(CopyToBytes::new(Box::pin(sink))),
-    );
+
+    let read = StreamReader::new(Box::pin(bytes));
+    let write = SinkWriter::new(CopyToBytes::new(Box::pin(sink)));
     over_spdy(tokio::io::join(read, write), pod).await;
 }
 
@@ -158,6 +163,7 @@ pub(crate) async fn over_channels(
     let (mut sink, messages) = socket.split();
     let (output, mut queue) = mpsc::channel::<(usize, Bytes)>(STREAM_CHUNKS_IN_FLIGHT);
     let activity = Activity::default();
+
     let (senders, receivers): (Vec<_>, Vec<_>) = ports
         .iter()
         .map(|_| mpsc::channel(STREAM_CHUNKS_IN_FLIGHT))
@@ -168,7 +174,9 @@ pub(crate) async fn over_channels(
         .enumerate()
         .map(|(at, (port, data))| forward_channels(pod.clone(), *port, at, data, output.clone()))
         .collect();
+    // The queue then ends with the last connection.
     drop(output);
+
     let sending = async {
         while let Some((channel, data)) = queue.recv().await {
             activity.seen();
@@ -181,12 +189,14 @@ pub(crate) async fn over_channels(
                 return;
             }
         }
+
         let normal = CloseFrame {
             code: close_code::NORMAL,
             reason: Utf8Bytes::default(),
         };
         let _ = sink.send(Message::Close(Some(normal))).await;
     };
+
     let receiving = receive(messages, encoding, senders, &activity);
     let working = async {
         tokio::join!(connections.collect::<()>(), sending);
@@ -211,10 +221,13 @@ async fn forward_channels(
         number,
         messages: messages.clone(),
     };
-    let (client, error) = (channel(2 * at), channel(2 * at + 1));
+    let client = channel(2 * at);
+    let error = channel(2 * at + 1);
+
     let number = Bytes::copy_from_slice(&port.to_le_bytes());
     client.send(number.clone()).await;
     error.send(number).await;
+
     if let Err(why) = forward(&pod, port, data, &client).await {
         error.send(failure(port, &pod, &why).into()).await;
     }
@@ -234,6 +247,7 @@ async fn receive(
             // The library answers them during the next read, which ends the stream after a Close.
             Message::Ping(_) | Message::Pong(_) | Message::Close(_) => continue,
         };
+
         if let Some(channels::Message::Data { channel, data }) =
             channels::decode(encoding, false, data)
             && channel % 2 == 0

@@ -152,6 +152,7 @@ async fn copy(
         has_ended.cancelled().await;
         tokio::time::sleep(OUTPUT_LINGER).await;
     };
+
     loop {
         buffer.reserve(STREAM_CHUNK_BYTES);
         tokio::select! {

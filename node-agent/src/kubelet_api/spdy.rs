@@ -79,6 +79,7 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
     let (frames, queue) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
     let (opened, streams) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
     let activity = Activity::default();
+
     let working = async {
         let handling = handle(streams);
         tokio::pin!(handling);
@@ -100,6 +101,7 @@ pub(crate) async fn serve<F: Future<Output = ()>>(
         working,
         write_frames(FramedWrite::new(write, Codec::default()), queue, &activity)
     );
+
     // Closing a socket with unread data would discard what the client has not received yet.
     let receiving = async {
         while let Some(Ok(_)) = received.next().await {
@@ -117,6 +119,7 @@ async fn write_frames(
     while let Some(frame) = queue.recv().await {
         activity.seen();
         let mut written = to.feed(frame).await;
+        // One flush for all queued frames.
         if queue.is_empty() && written.is_ok() {
             written = to.flush().await;
         }
@@ -124,6 +127,7 @@ async fn write_frames(
             return tracing::debug!(%error, "a streaming client is gone");
         }
     }
+
     let _ = to.send(Sent::GoAway { last_stream: 0 }).await;
     let _ = to.close().await;
 }
@@ -162,7 +166,7 @@ impl Reader {
     }
 
     /// Waits while a stream's reader is slow. As in Kubernetes, other streams of the connection
-    /// then wait, too: the clients know no flow control.
+    /// then wait, too: the clients have no flow control.
     async fn handle(&mut self, frame: Received) {
         match frame {
             Received::Opened {
@@ -195,6 +199,7 @@ impl Reader {
     }
 
     async fn open(&mut self, stream: u32, headers: Headers, ends: bool) {
+        // A client's stream ids are odd, and increase.
         let is_valid = stream % 2 == 1 && stream > self.last_stream;
         self.streams
             .retain(|_, open| open.in_use.strong_count() > 0);
@@ -202,16 +207,18 @@ impl Reader {
             let _ = self.frames.send(Sent::Refuse { stream }).await;
             return;
         }
+
         self.last_stream = stream;
         let (sender, data) = mpsc::channel(STREAM_CHUNKS_IN_FLIGHT);
         let reset = CancellationToken::new();
         let in_use = Arc::new(());
         let open = Open {
-            data: Some(sender).filter(|_| !ends),
+            data: (!ends).then_some(sender),
             reset: reset.clone(),
             in_use: Arc::downgrade(&in_use),
         };
         self.streams.insert(stream, open);
+
         let output = StreamOutput {
             stream,
             frames: self.frames.clone(),

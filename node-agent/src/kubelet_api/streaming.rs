@@ -2,7 +2,7 @@
 //!
 //! There are two ways to carry several streams in one upgraded connection: [`spdy`] for older
 //! clients, and [`channels`] in WebSocket messages for newer ones. [`protocol`] chooses,
-//! [`options`] says what a client asks for, and [`status`] is the last word of each session.
+//! [`options`] says what a client asks for, and [`status`] is the last message of each session.
 //! [`crate::kubelet_api`] moves the bytes.
 
 pub(crate) mod channels;

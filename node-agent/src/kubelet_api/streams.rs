@@ -36,6 +36,7 @@ pub(crate) async fn exec(
             "you must specify at least one command for the container".to_owned(),
         ));
     }
+
     let pod = served.running(&namespace, &name, &container)?;
     let start = async move { pod.sessions.exec(&pod.uid, &container, argv, options).await };
     session(request, options, start).await
@@ -156,8 +157,11 @@ async fn dial(status: &PodStatus, port: u16) -> Result<TcpStream, String> {
     let is_running =
         all_containers(status).any(|container| is_running(status, &container.name).is_ok());
     let mut failure = "the pod has no running container".to_owned();
+    if !is_running {
+        return Err(failure);
+    }
 
-    for address in status.pod_ips.iter().flatten().filter(|_| is_running) {
+    for address in status.pod_ips.iter().flatten() {
         let connecting = TcpStream::connect((address.ip.as_str(), port));
         let connected = tokio::time::timeout(POD_CONNECT_TIMEOUT, connecting).await;
 
@@ -184,6 +188,7 @@ impl Served {
             .ok_or((StatusCode::NOT_FOUND, "pod does not exist".to_owned()))?;
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let status = status.borrow().clone();
+
         Ok((
             Pod {
                 uid,
@@ -241,6 +246,7 @@ async fn websocket<F: Future<Output = ()> + Send + 'static>(
     if !protocol.is_empty() {
         upgrade.set_selected_protocol(HeaderValue::from_static(protocol));
     }
+
     let upgrade = upgrade
         .max_message_size(WEBSOCKET_MESSAGE_BYTES_MAX)
         .max_frame_size(WEBSOCKET_MESSAGE_BYTES_MAX)
@@ -274,6 +280,7 @@ fn upgrade<F: Future<Output = ()> + Send + 'static>(
             Err(error) => tracing::debug!(%error, to, "cannot upgrade a connection"),
         }
     });
+
     (
         StatusCode::SWITCHING_PROTOCOLS,
         [(CONNECTION, "Upgrade"), (UPGRADE, to)],

@@ -30,6 +30,7 @@ pub(super) async fn metrics(
         Some("probes") => metrics::probes(&pod_table.probe_counts()),
         Some(_) => return StatusCode::NOT_FOUND.into_response(),
     };
+
     (
         [(CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8")],
         text,

@@ -56,6 +56,8 @@ impl PodRules {
         answer
             .await
             .unwrap_or_else(|_| Err("the agent is stopping".to_owned()))?;
+
+        // Host ports open only once the policies protect the pod.
         self.open_ports(&pod, &addresses).await;
         Ok(())
     }
@@ -99,10 +101,8 @@ impl PodRules {
             .flat_map(|address| host_ports(pod, *address))
             .collect();
         if !routes.is_empty() {
-            let (owner, pod) = (
-                owner(&pod.uid().unwrap_or_default()),
-                Some(pod.object_ref(&())),
-            );
+            let owner = owner(&pod.uid().unwrap_or_default());
+            let pod = Some(pod.object_ref(&()));
             self.set_ports(HostPorts { owner, pod, routes }).await;
         }
     }

@@ -33,7 +33,9 @@ impl Problem {
 
     pub(crate) fn record(self, recorder: &Recorder, about: ObjectReference) {
         let Self { reason, message } = self;
-        let (kind, namespace, name) = (&about.kind, &about.namespace, &about.name);
+        let kind = &about.kind;
+        let namespace = &about.namespace;
+        let name = &about.name;
         tracing::warn!(
             kind,
             namespace,
@@ -41,6 +43,7 @@ impl Problem {
             problem = message,
             "an object is not served as written"
         );
+
         recorder.record_object(
             about,
             Note {

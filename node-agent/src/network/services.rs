@@ -46,7 +46,6 @@ pub enum Protocol {
 
 impl Protocol {
     /// Kubernetes' name; TCP if there is none.
-    #[must_use]
     pub fn parse(text: Option<&str>) -> Self {
         match text {
             Some("UDP") => Self::Udp,

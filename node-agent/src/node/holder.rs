@@ -34,10 +34,10 @@ pub(super) fn other_address(node: &Node, config: &AgentConfig) -> Option<IpAddr>
         .filter_map(|entry| entry.address.parse().ok())
         .collect();
 
-    listed
-        .first()
-        .copied()
-        .filter(|_| !listed.contains(&config.address))
+    if listed.contains(&config.address) {
+        return None;
+    }
+    listed.first().copied()
 }
 
 pub(super) fn record_address(config: &AgentConfig) {
@@ -116,6 +116,7 @@ impl Holder {
     /// `is_unreachable` is the finding of the node controller.
     fn observe(&mut self, lease: LeaseSpec, is_unreachable: bool, now: Instant) -> Verdict {
         if lease.renew_time != self.renew_time {
+            // The first observation is no renewal.
             self.renewals += u32::from(self.changed_at.take().is_some());
             self.renew_time = lease.renew_time;
         }

@@ -86,8 +86,10 @@ impl NodeLease {
     }
 
     async fn renew_forever(self) {
-        let (mut wait, mut timeout) = (self.renew_interval, LEASE_RESPONSE_TIMEOUT);
-        let (mut pacer, mut usual_timeout) = (Pacer::default(), LEASE_RESPONSE_TIMEOUT);
+        let mut wait = self.renew_interval;
+        let mut timeout = LEASE_RESPONSE_TIMEOUT;
+        let mut pacer = Pacer::default();
+        let mut usual_timeout = LEASE_RESPONSE_TIMEOUT;
         loop {
             tokio::time::sleep(wait).await;
             let sent = Instant::now();
@@ -97,10 +99,8 @@ impl NodeLease {
 
             (wait, timeout) = match renewed {
                 Ok(announced) => {
-                    let paced = pacer.answered(
-                        announced.as_deref().filter(|_| self.follows_pace),
-                        rand::random(),
-                    );
+                    let announced = if self.follows_pace { announced } else { None };
+                    let paced = pacer.answered(announced.as_deref(), rand::random());
                     match pacer.pace() {
                         // A far server must not slow the pace down.
                         Pace::FASTEST => (
@@ -137,11 +137,13 @@ impl NodeLease {
             pace.duration()
         };
         let (until, duration_s) = extension(lease::now(), duration, self.runtime.lease_end());
+
         let name = self.node.name_any();
         let mut lease = self.object(&name, duration_s);
         // Null removes what an earlier agent has stated.
         lease["metadata"]["annotations"][RENEW_SECONDS] =
             self.follows_pace.then(|| pace.to_string()).into();
+
         let announced = match self.patch(&name, &lease, timeout).await {
             Err(kube::Error::Api(status)) if status.code == 404 => {
                 if let Some(annotations) = lease["metadata"]["annotations"].as_object_mut() {
@@ -155,6 +157,7 @@ impl NodeLease {
             }
             other => other,
         }?;
+
         if let Err(error) = self.runtime.extend_lease(until) {
             tracing::error!(%error, "cannot extend the lease of the node's pods");
         }
@@ -179,6 +182,7 @@ impl NodeLease {
         );
         let mut patch = patch.map_err(kube::Error::BuildRequest)?;
         patch.extensions_mut().insert(FailOverAfter(timeout));
+
         let (head, body) = self
             .leases
             .clone()
@@ -187,6 +191,7 @@ impl NodeLease {
             .await?
             .into_parts();
         let body = body.collect_bytes().await?;
+
         if !head.status.is_success() {
             let unparsed =
                 |_| Status::failure(head.status.as_str(), "").with_code(head.status.as_u16());
@@ -216,6 +221,7 @@ impl NodeLease {
             name,
             "stopped a pod that asks for fencing, because the node lease had expired"
         );
+
         let message = format!(
             "Node {} stopped the pod so that it can run elsewhere: the node could not renew its Lease for longer than \
              the pod's tolerationSeconds allow",

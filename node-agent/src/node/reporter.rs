@@ -51,7 +51,8 @@ use crate::spec::resources::Allocatable;
 
 /// What pods can request without causing evictions.
 pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
-    let (all, thresholds) = (capacity(config), &config.eviction_hard);
+    let all = capacity(config);
+    let thresholds = &config.eviction_hard;
     let left = |resource: &str, usable: i64| {
         let reserved = config
             .reserved
@@ -214,6 +215,7 @@ impl NodeReporter {
             (WIREGUARD_KEY, key),
         ];
         let mut annotations = BTreeMap::from(annotations);
+
         let present = annotations
             .iter()
             .filter_map(|(name, value)| Some(((*name).to_owned(), value.clone()?)));
@@ -232,9 +234,11 @@ impl NodeReporter {
             spec: Some(spec),
             ..Node::default()
         };
+
         match nodes.create(&PostParams::default(), &node).await {
             Ok(_) => {}
             Err(kube::Error::Api(status)) if status.code == 409 => {
+                // Keep the result of the earlier link test.
                 if self.config.network == Mode::Auto && has_bad_link(&nodes.get(name).await?) {
                     annotations.remove(LINK);
                 }
@@ -257,14 +261,9 @@ impl NodeReporter {
             return;
         }
 
-        if !matches!(
-            tokio::time::timeout(
-                SHUTDOWN_REPORT_TIME,
-                self.report(&Api::all(self.client.clone()))
-            )
-            .await,
-            Ok(Ok(_))
-        ) {
+        let nodes = Api::all(self.client.clone());
+        let reported = tokio::time::timeout(SHUTDOWN_REPORT_TIME, self.report(&nodes)).await;
+        if !matches!(reported, Ok(Ok(_))) {
             tracing::warn!("cannot tell the cluster that the node is shutting down");
         }
     }
@@ -274,6 +273,7 @@ impl NodeReporter {
         loop {
             let existing = nodes.get(name).await?;
             if self.why_outdated(&existing).is_some() {
+                // Not this agent's to write any more. `keep_reporting` then ends.
                 return Ok(existing);
             }
 
@@ -300,9 +300,12 @@ impl NodeReporter {
     /// once the Node is no longer the one that this agent has registered.
     pub(crate) async fn keep_reporting(&self) -> String {
         let mut disk = self.disk_problem.subscribe();
-        let (mut network, mut firewall) = (self.network.clone(), self.firewall.clone());
-        let (mut pressures, mut devices) = (self.pressures.clone(), self.devices.clone());
+        let mut network = self.network.clone();
+        let mut firewall = self.firewall.clone();
+        let mut pressures = self.pressures.clone();
+        let mut devices = self.devices.clone();
         let nodes = Api::<Node>::all(self.client.clone());
+
         let updates = watch_node_or_absence(&self.client, &self.config.node_name);
         let mut needs_report = pin!(updates.filter(|node| {
             let Some(node) = node else {
@@ -317,6 +320,7 @@ impl NodeReporter {
             let is_unready = !is_ready(node) && self.why_not_ready().is_none();
             std::future::ready(is_unready || self.why_outdated(node).is_some())
         }));
+
         loop {
             tokio::select! {
                 () = tokio::time::sleep(self.config.status_interval) => {}
@@ -329,6 +333,7 @@ impl NodeReporter {
                 Ok(()) = disk.changed() => {}
                 () = self.cni_problem_changed() => {}
             }
+
             // Until it succeeds: nothing else would make the node ready again before the next
             // interval.
             let report = || async {
@@ -527,6 +532,7 @@ fn changes(old: &Node, new: &Node) -> impl Iterator<Item = Note> {
         message,
         field_path: None,
     };
+
     let boot = |node: &Node| {
         Some(node.status.as_ref()?.node_info.as_ref()?.boot_id.clone()).filter(|id| !id.is_empty())
     };
@@ -538,6 +544,7 @@ fn changes(old: &Node, new: &Node) -> impl Iterator<Item = Note> {
             format!("Node {name} has been rebooted, boot id: {id}"),
         )
     });
+
     let ready = (is_ready(new) && !is_ready(old)).then(|| {
         note(
             false,
@@ -564,6 +571,7 @@ fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
     } else {
         format!("{}m", allocatable.cpu_milli)
     };
+
     let amounts = [
         ("cpu", cpu),
         ("memory", format!("{}Ki", allocatable.memory_bytes / 1024)),
@@ -603,6 +611,7 @@ fn conditions(
         ),
         Err(why) => ("NetworkUnavailable", "True", "NoRouteCreated", why.as_str()),
     });
+
     let was_blocked = existing
         .iter()
         .any(|condition| condition.type_ == FIREWALL_CONDITION);
@@ -615,6 +624,7 @@ fn conditions(
             "the firewall lets pods pass",
         )),
     };
+
     let pressure = |pressure: Pressure| {
         let is_present = pressures.contains(&pressure);
         let Texts {
@@ -637,6 +647,7 @@ fn conditions(
             "kubelet is posting ready status",
         )
     };
+
     let own: Vec<_> = Pressure::ALL
         .map(pressure)
         .into_iter()
@@ -644,6 +655,7 @@ fn conditions(
         .chain(network)
         .chain(firewall)
         .collect();
+
     let condition = |(type_, status, reason, message): (&str, &str, &str, &str)| {
         let before = existing
             .iter()
@@ -659,6 +671,7 @@ fn conditions(
                 .or(Some(Time(now))),
         }
     };
+
     let mut out: Vec<NodeCondition> = own.iter().copied().map(condition).collect();
     let of_others =
         |condition: &NodeCondition| own.iter().all(|(type_, ..)| condition.type_ != *type_);

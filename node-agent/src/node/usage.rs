@@ -105,6 +105,7 @@ impl Report {
                 stats
             })
             .collect();
+
         let mut stats = self.stats(
             &pod.total.usage,
             Some(self.earlier(&pod.total, before.map(|pod| &pod.total))),
@@ -140,6 +141,7 @@ impl Report {
                 "rssBytes": usage.rss_bytes,
             },
         });
+
         let window = earlier.map(|earlier| {
             (
                 earlier,

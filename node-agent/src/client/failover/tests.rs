@@ -86,7 +86,9 @@ async fn reads_are_retried_and_writes_are_not() {
 async fn new_servers_are_used_for_the_next_request() {
     let (sender, receiver) = watch::channel(access(vec![config(free_port())]));
     let client = super::client(receiver, no_cluster(), watch::Sender::default()).unwrap();
-    assert!(send(&client, Method::GET).await.is_err());
+    let error = send(&client, Method::GET).await.unwrap_err().to_string();
+    assert!(error.contains("Connection refused"), "{error}");
+
     sender.send_replace(access(vec![config(free_port()), config(server(OK).await)]));
     assert_eq!(send(&client, Method::GET).await.unwrap(), StatusCode::OK);
 }

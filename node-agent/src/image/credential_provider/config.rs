@@ -58,6 +58,7 @@ impl CredentialProvider {
                 .map_err(Invalid::new)
                 .and_then(File::providers)
                 .map_err(in_file)?;
+
             for (at, settings) in providers.into_iter().enumerate() {
                 let in_entry = |invalid: Invalid| in_file(invalid.within_item("providers", at));
                 if all.iter().any(|other| other.settings.name == settings.name) {
@@ -66,6 +67,7 @@ impl CredentialProvider {
                         format!("{} is listed twice", settings.name),
                     )));
                 }
+
                 let program = settings.check(bin_dir).map_err(in_entry)?;
                 all.push(Self {
                     program,
@@ -83,6 +85,7 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
     if !path.is_dir() {
         return Ok(vec![path.to_owned()]);
     }
+
     let mut files = std::fs::read_dir(path)?
         .map(|entry| Ok(entry?.path()))
         .collect::<std::io::Result<Vec<_>>>()?;
@@ -91,6 +94,7 @@ fn files(path: &Path) -> std::io::Result<Vec<PathBuf>> {
             .is_some_and(|end| end == "json" || end == "yaml" || end == "yml")
     });
     files.sort();
+
     if files.is_empty() {
         Err(std::io::Error::other("no .json, .yaml or .yml file"))
     } else {
@@ -121,6 +125,7 @@ impl Provider {
                 "not supported; a provider gets no ServiceAccount token",
             ));
         }
+
         let is_invalid = |pattern: &String| {
             pattern.is_empty() || pattern.contains("://") || pattern.contains(' ')
         };
@@ -130,12 +135,14 @@ impl Provider {
                 "expected one or more of HOST[:PORT][/PATH], with * in HOST only",
             ));
         }
+
         if self.name.contains(['/', ' ']) {
             return Err(Invalid::at(
                 "name",
                 "expected a file name without slashes or spaces",
             ));
         }
+
         let program = bin_dir.join(&self.name);
         match program.metadata() {
             Ok(found) if found.is_file() && found.permissions().mode() & 0o111 != 0 => Ok(program),

@@ -25,6 +25,7 @@ pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::
         Some(gid),
         AtFlags::SYMLINK_NOFOLLOW,
     )?;
+
     set_xattrs(parent, name, entry)?;
     if entry.kind != EntryType::Symlink {
         rustix::fs::chmodat(

@@ -29,6 +29,7 @@ pub(in crate::image) fn add_layer(
     if sources.is_empty() {
         return Ok(None);
     }
+
     let staging = store.stage()?;
     let mut archive = tar::Builder::new(tempfile::tempfile_in(staging.path())?);
     for (path, Source { layer, access }) in sources {
@@ -43,6 +44,7 @@ pub(in crate::image) fn add_layer(
         )?;
         archive.append_data(&mut header, path, io::empty())?;
     }
+
     let mut file = archive.into_inner()?;
     file.rewind()?;
     Ok(Some(store.add_layer(file, None)?.diff_id))
@@ -120,7 +122,9 @@ fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Source<'_>>> {
         .map(PathBuf::as_path)
         .map(root)
         .collect::<io::Result<Vec<_>>>()?;
-    let (mut sources, mut needed) = (BTreeMap::new(), BTreeSet::new());
+
+    let mut sources = BTreeMap::new();
+    let mut needed = BTreeSet::new();
     let mut pending = vec![(PathBuf::new(), roots)];
     while let Some((parent, parents)) = pending.pop() {
         for path in subdirectories(&parent, &parents)? {
@@ -128,6 +132,7 @@ fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Source<'_>>> {
             let Some(top) = versions.first().filter(|top| !top.is_hidden) else {
                 continue;
             };
+
             let attributes_in = |layer: &Path| attributes(&layer.join(&path));
             if top.source.access != top.stored
                 || (top.source.layer != top.layer
@@ -135,10 +140,12 @@ fn sources(layers: &[PathBuf]) -> io::Result<BTreeMap<PathBuf, Source<'_>>> {
             {
                 needed.extend(path.ancestors().map(Path::to_owned));
             }
+
             sources.insert(path.clone(), top.source);
             pending.push((path, versions));
         }
     }
+
     sources.retain(|path, _| needed.contains(path));
     Ok(sources)
 }
@@ -165,7 +172,8 @@ fn subdirectories(path: &Path, versions: &[Version<'_>]) -> io::Result<BTreeSet<
 /// Topmost first, down to a layer in which `path` is something else. So no symbolic link is ever
 /// followed.
 fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
-    let (mut versions, mut is_below_opaque) = (Vec::new(), false);
+    let mut versions = Vec::new();
+    let mut is_below_opaque = false;
     for parent in parents {
         let full = parent.layer.join(path);
         // Missing, or too deep for a path.
@@ -175,6 +183,7 @@ fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
         if !metadata.is_dir() {
             break;
         }
+
         let mut version =
             Version::new(parent.layer, &metadata, parent.is_hidden || is_below_opaque);
         if !version.is_listed && parent.passed_on_wrong_group() {
@@ -183,11 +192,15 @@ fn versions<'a>(path: &Path, parents: &[Version<'a>]) -> Vec<Version<'a>> {
         versions.push(version);
         is_below_opaque |= rustix::fs::lgetxattr(full, opaque_xattr(), &mut [0_u8]).is_ok();
     }
+
+    // An implied directory inherits from the version below it.
     let mut below = None;
     for version in versions.iter_mut().rev() {
-        version.source = below
-            .filter(|_| !version.is_listed)
-            .unwrap_or(version.source);
+        if !version.is_listed
+            && let Some(source) = below
+        {
+            version.source = source;
+        }
         below = Some(version.source);
     }
     versions

@@ -80,17 +80,20 @@ impl<R: Read> Reader<R> {
     /// Skips what is left of the previous entry.
     pub(in crate::image) fn next_entry(&mut self) -> io::Result<Option<Entry>> {
         self.header_bytes_left = LAYER_HEADER_BYTES_MAX;
-        let (mut records, mut long_names) = (Records::new(), Records::new());
+        let mut records = Records::new();
+        let mut long_names = Records::new();
         while let Some(block) = self.header()? {
             let key = match block[KIND] {
                 b'x' | b'g' => None,
                 b'L' => Some("path"),
                 b'K' => Some("linkpath"),
                 _ => {
+                    // GNU's long names override PAX records.
                     records.append(&mut long_names);
                     return self.entry(&block, records).map(Some);
                 }
             };
+
             let size = unsigned(number(&block[SIZE])?)?;
             self.begin_data(size);
             let data = self.header_bytes(size)?;
@@ -114,6 +117,7 @@ impl<R: Read> Reader<R> {
         }
         self.source.set_limit(self.padding);
         io::copy(&mut self.source, &mut io::sink())?;
+
         self.source.set_limit(BLOCK as u64);
         let block = self.header_bytes_up_to(BLOCK as u64)?;
         if block.iter().all(|byte| *byte == 0) {
@@ -124,6 +128,7 @@ impl<R: Read> Reader<R> {
                 "not a tar archive, or a truncated one: failed to read entire block",
             ));
         }
+
         // Old programs summed signed bytes.
         let summed = || {
             block
@@ -168,6 +173,7 @@ impl<R: Read> Reader<R> {
         let field = |key: &str, range: Range<usize>| {
             record(key).map_or_else(|| number(&block[range]), decimal)
         };
+
         let path = record("GNU.sparse.name")
             .or(record("path"))
             .map_or_else(|| short_path(block), <[u8]>::to_vec);
@@ -177,6 +183,7 @@ impl<R: Read> Reader<R> {
         } else {
             EntryType::new(block[KIND])
         };
+
         // Links, devices, directories and FIFOs have no data, whatever their size says.
         let has_data = !(b'1'..=b'6').contains(&kind.as_byte());
         let stored = if has_data {
@@ -187,7 +194,9 @@ impl<R: Read> Reader<R> {
         let (size, map) = self.layout(block, &records, stored)?;
         self.extents = extents(&map, size, self.source.limit())
             .ok_or_else(|| invalid("map of a sparse file"))?;
-        (self.position, self.size) = (0, size);
+        self.position = 0;
+        self.size = size;
+
         let modified = record("mtime").map_or_else(
             || number(&block[MODIFIED]).map(|seconds| (seconds, 0)),
             time,
@@ -224,6 +233,7 @@ impl<R: Read> Reader<R> {
             self.begin_data(stored);
             return Ok((unsigned(number(&block[SPARSE_SIZE])?)?, map));
         }
+
         self.begin_data(stored);
         let record = |key: &str| lookup(records, &format!("GNU.sparse.{key}"));
         let map = match (record("major"), record("minor"), record("map")) {
@@ -232,6 +242,7 @@ impl<R: Read> Reader<R> {
             (Some(b"1"), Some(b"0"), _) => self.leading_sparse_map()?,
             _ => return Err(io::Error::other("a sparse file in an unknown format")),
         };
+
         let size = record("size")
             .or(record("realsize"))
             .ok_or_else(|| invalid("size of a sparse file"))?;
@@ -239,7 +250,8 @@ impl<R: Read> Reader<R> {
     }
 
     fn gnu_sparse_map(&mut self, block: &[u8]) -> io::Result<Vec<u64>> {
-        let (mut map, mut part) = (Vec::new(), block[SPARSE_MAP].to_vec());
+        let mut map = Vec::new();
+        let mut part = block[SPARSE_MAP].to_vec();
         loop {
             for field in part
                 .chunks_exact(24)
@@ -248,6 +260,7 @@ impl<R: Read> Reader<R> {
             {
                 map.push(unsigned(number(field)?)?);
             }
+
             if part.last() == Some(&0) {
                 return Ok(map);
             }
@@ -259,7 +272,8 @@ impl<R: Read> Reader<R> {
     /// In format 1.0, the data begins with lines: the number of parts, then their offsets and
     /// lengths.
     fn leading_sparse_map(&mut self) -> io::Result<Vec<u64>> {
-        let (mut map, mut line) = (Vec::<u64>::new(), Vec::new());
+        let mut map = Vec::<u64>::new();
+        let mut line = Vec::new();
         loop {
             for byte in self.header_bytes(BLOCK as u64)? {
                 if byte != b'\n' {
@@ -285,6 +299,7 @@ impl<R: Read> Read for Reader<R> {
         let is_hole = self.position < next.start;
         let left = if is_hole { next.start } else { next.end } - self.position;
         let mut count = usize::try_from(left).map_or(buffer.len(), |left| left.min(buffer.len()));
+
         if is_hole {
             buffer[..count].fill(0);
         } else if count > 0 {
@@ -292,6 +307,7 @@ impl<R: Read> Read for Reader<R> {
                 .filter(|read| *read > 0)
                 .ok_or_else(truncated)?;
         }
+
         self.position += count as u64;
         if self.position == next.end {
             self.extents.pop_front();
@@ -302,7 +318,9 @@ impl<R: Read> Read for Reader<R> {
 
 /// `None` unless the parts are in order, within the file, and together as long as the stored data.
 fn extents(map: &[u64], size: u64, stored: u64) -> Option<VecDeque<Range<u64>>> {
-    let (mut extents, mut end, mut total) = (VecDeque::new(), 0, 0);
+    let mut extents = VecDeque::new();
+    let mut end = 0;
+    let mut total = 0;
     for pair in map.chunks(2) {
         let &[offset, length] = pair else { return None };
         end = offset
@@ -324,6 +342,7 @@ fn parse_records(mut data: &[u8]) -> Option<Records> {
             data.split_at_checked(usize::try_from(decimal(&data[..space]).ok()?).ok()?)?;
         let record = record.get(space + 1..)?.strip_suffix(b"\n")?;
         let (key, value) = record.split_at(record.iter().position(|byte| *byte == b'=')?);
+
         if let b"GNU.sparse.offset" | b"GNU.sparse.numbytes" = key {
             // Format 0.0 repeats these keys for what 0.1 has in one list.
             records
@@ -350,7 +369,8 @@ fn lookup<'a>(records: &'a Records, key: &str) -> Option<&'a [u8]> {
 }
 
 fn short_path(block: &[u8]) -> Vec<u8> {
-    let (prefix, name) = (text(&block[PREFIX]), text(&block[NAME]));
+    let prefix = text(&block[PREFIX]);
+    let name = text(&block[NAME]);
     // GNU's headers have two times there. But Go before 1.8 wrote a prefix into them too.
     let has_times = || {
         block[PREFIX]
@@ -363,6 +383,7 @@ fn short_path(block: &[u8]) -> Vec<u8> {
         b"ustar " => !has_times() && prefix.is_ascii(),
         _ => false,
     };
+
     if has_prefix && !prefix.is_empty() {
         [prefix, b"/", name].concat()
     } else {
@@ -378,12 +399,14 @@ fn text(field: &[u8]) -> &[u8] {
 /// Blank is 0.
 fn number(field: &[u8]) -> io::Result<i64> {
     if let [first @ 0x80..=0xff, rest @ ..] = field {
+        // Drop the marker bit, and extend the sign from the next one.
         let top = i128::from((first << 1).cast_signed() >> 1);
         let value = rest
             .iter()
             .fold(top, |value, byte| value << 8 | i128::from(*byte));
         return i64::try_from(value).map_err(|_| invalid("number"));
     }
+
     let mut digits = field
         .iter()
         .skip_while(|byte| b" \0".contains(byte))
@@ -409,11 +432,14 @@ fn decimals(list: &[u8]) -> io::Result<Vec<u64>> {
 /// Seconds with an optional fraction.
 fn time(value: &[u8]) -> io::Result<(i64, i64)> {
     let mut parts = value.splitn(2, |byte| *byte == b'.');
-    let (seconds, fraction) = (
-        parts.next().unwrap_or_default(),
-        parts.next().unwrap_or_default(),
-    );
-    let nanoseconds = Vec::from_iter(fraction.iter().chain(b"000000000").take(9).copied());
+    let seconds = parts.next().unwrap_or_default();
+    let fraction = parts.next().unwrap_or_default();
+    let nanoseconds: Vec<_> = fraction
+        .iter()
+        .chain(b"000000000")
+        .take(9)
+        .copied()
+        .collect();
     Ok((decimal(seconds)?, decimal(&nanoseconds)?.max(0)))
 }
 

@@ -123,7 +123,7 @@ fn compression_is_detected() {
 fn a_truncated_archive_is_an_error() {
     let bytes = archive(|b| raw(b, EntryType::Regular, "file", "", &[7; 4096]));
     let (_dir, result) = unpacked(&bytes[..2048]);
-    assert!(result.is_err());
+    assert_eq!(result.unwrap_err().kind(), io::ErrorKind::UnexpectedEof);
 }
 
 #[test]

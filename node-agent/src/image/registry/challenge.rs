@@ -28,7 +28,10 @@ impl Challenge {
         if !scheme.eq_ignore_ascii_case("bearer") {
             return None;
         }
-        let (mut realm, mut service, mut scope) = (None, None, None);
+
+        let mut realm = None;
+        let mut service = None;
+        let mut scope = None;
         while let Some((name, after)) = rest.split_once('=') {
             let (value, after) = value(after.trim_start())?;
             match name
@@ -43,6 +46,7 @@ impl Challenge {
             }
             rest = after;
         }
+
         let scope = scope
             .filter(|scope| !scope.is_empty())
             .or_else(|| scope_of(asked))
@@ -71,7 +75,8 @@ fn value(text: &str) -> Option<(String, &str)> {
         let (token, rest) = text.split_once(',').unwrap_or((text, ""));
         return Some((token.trim().to_owned(), rest));
     };
-    let (mut value, mut characters) = (String::new(), quoted.chars());
+    let mut value = String::new();
+    let mut characters = quoted.chars();
     loop {
         match characters.next()? {
             '"' => return Some((value, characters.as_str())),

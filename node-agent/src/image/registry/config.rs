@@ -88,6 +88,7 @@ impl Registries {
             {
                 return Err(at(Invalid::new("this registry is listed twice")));
             }
+
             for mirror in &entry.mirrors {
                 let parsed = format!("{}={mirror}", example.registry).parse::<Mirror>();
                 all.mirrors
@@ -136,6 +137,7 @@ impl Entry {
                 "cannot be combined with caFile",
             ));
         }
+
         let identity = match (&self.cert_file, &self.key_file) {
             (Some(chain), Some(key)) => {
                 let chain = read("certFile", &dir.join(chain), certificates)?;
@@ -147,6 +149,7 @@ impl Entry {
             (None, Some(_)) => return Err(Invalid::at("certFile", "required with keyFile")),
             (None, None) => None,
         };
+
         let authorities = self
             .ca_file
             .as_ref()

@@ -61,8 +61,13 @@ pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry
         status,
         StatusCode::TOO_MANY_REQUESTS | StatusCode::SERVICE_UNAVAILABLE
     );
-    let retry_after = retry_after(response.headers(), Timestamp::now()).filter(|_| is_busy);
-    // The statuses that containerd repeats.
+    let retry_after = if is_busy {
+        retry_after(response.headers(), Timestamp::now())
+    } else {
+        None
+    };
+
+    // The statuses that containerd retries.
     let retries_max = match status {
         StatusCode::REQUEST_TIMEOUT | StatusCode::TOO_MANY_REQUESTS => RETRIES_MAX,
         StatusCode::INTERNAL_SERVER_ERROR
@@ -85,11 +90,13 @@ pub(super) async fn failure(url: &Uri, response: Response<Incoming>, is_registry
         _ => status.to_string(),
     };
     let mut text = format!("{}: {summary}", redacted(url));
+
     let body = document(response).await.unwrap_or_default();
     // Events would otherwise show the pages of any server that a registry redirects to.
     if let Some(message) = message(&body, is_text && is_registry) {
         text = format!("{text}: {message}");
     }
+
     // These say nothing about the image.
     let is_unreachable = retries_max > 0
         || status.is_server_error()
@@ -124,7 +131,7 @@ fn message(body: &[u8], allows_text: bool) -> Option<String> {
     Some(excerpt(&text)).filter(|text| !text.is_empty())
 }
 
-/// The start of a stranger's text, as one plain line.
+/// The start of an untrusted text, as one plain line.
 pub(crate) fn excerpt(text: &str) -> String {
     kontiki_rules::text::escaped(
         &text
@@ -142,6 +149,7 @@ fn retry_after(headers: &HeaderMap, now: Timestamp) -> Option<Duration> {
     if let Ok(seconds) = value.to_str().ok()?.parse() {
         return Some(Duration::from_secs(seconds));
     }
+
     let date =
         |value: &http::HeaderValue| DateTimeParser::new().parse_timestamp(value.as_bytes()).ok();
     let now = headers.get(DATE).and_then(date).unwrap_or(now);

@@ -47,7 +47,9 @@ impl Transport {
             let connector = Connector::new(tls.client_config(), for_proxy, proxies.clone());
             Client::new(connector, Pooling::default())
         };
-        let (mut clients, mut is_plain) = (BTreeMap::new(), BTreeMap::new());
+
+        let mut clients = BTreeMap::new();
+        let mut is_plain = BTreeMap::new();
         for (key, host) in &registries.hosts {
             if let Some(tls) = &host.tls {
                 clients.insert(
@@ -60,6 +62,7 @@ impl Transport {
             }
             is_plain.extend(host.is_plain.map(|plain| (key.clone(), plain)));
         }
+
         Self {
             default: client(&Tls::default()),
             clients,
@@ -109,6 +112,7 @@ impl Transport {
             .uri(url.clone())
             .body(Empty::new())
             .map_err(|error| PullError::Failed(error.to_string()))?;
+
         let what =
             match tokio::time::timeout(RESPONSE_TIMEOUT, self.client(home, &target).send(request))
                 .await
@@ -189,7 +193,8 @@ mod tests {
                 "/x",
                 "ftp://127.0.0.1/",
             ] {
-                assert!(check(home, target).is_err(), "{home} {target}");
+                let is_refused = matches!(check(home, target), Err(PullError::Refused(_)));
+                assert!(is_refused, "{home} {target}");
             }
         }
         for (target, home) in [

@@ -37,6 +37,7 @@ pub(crate) fn decode(encoding: Encoding, has_end: bool, mut message: Bytes) -> O
     if message.is_empty() {
         return None;
     }
+
     let first = message.split_to(1)[0];
     match encoding {
         Encoding::Binary => Some(Message::Data {

@@ -26,6 +26,7 @@ impl StreamOptions {
             stderr: is_set("error") && !tty,
             tty,
         };
+
         if !options.stdin && !options.stdout && !options.stderr {
             return Err("you must specify at least 1 of stdin, stdout, stderr".to_owned());
         }

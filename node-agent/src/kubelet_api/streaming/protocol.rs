@@ -150,6 +150,7 @@ pub(crate) fn choose(
                 .to_owned(),
         );
     }
+
     let chosen = offered
         .iter()
         .find_map(|name| names.iter().find(|known| *known == name));

@@ -111,15 +111,17 @@ impl Decoder for Codec {
             if let Some(partial) = self.data {
                 return Ok(self.data(partial, from));
             }
+
             let Some(header) = from.first_chunk::<HEADER_BYTES>() else {
                 return Ok(None);
             };
             let mut header = &header[..];
             let first = header.get_u32();
-            let (flags, length) = (
-                header[0],
-                usize::try_from(header.get_u32() & 0x00ff_ffff).unwrap_or(usize::MAX),
-            );
+            let flags = header[0];
+            let length = usize::try_from(header.get_u32() & 0x00ff_ffff).unwrap_or(usize::MAX);
+
+            // The highest bit is clear in data frames. They are passed on in pieces, so their
+            // length needs no limit.
             if first & !STREAM_MASK == 0 {
                 from.advance(HEADER_BYTES);
                 self.data = Some(Partial {
@@ -129,13 +131,16 @@ impl Decoder for Codec {
                 });
                 continue;
             }
-            let [version, kind] = [(first >> 16) as u16 & !CONTROL, (first & 0xffff) as u16];
+
+            let version = (first >> 16) as u16 & !CONTROL;
+            let kind = (first & 0xffff) as u16;
             if version != VERSION {
                 return Err(SpdyError::Version);
             }
             if length > SPDY_HEADERS_BYTES_MAX {
                 return Err(SpdyError::TooLarge);
             }
+
             if from.len() < HEADER_BYTES + length {
                 from.reserve(HEADER_BYTES + length - from.len());
                 return Ok(None);
@@ -155,6 +160,7 @@ impl Codec {
         if left > 0 && from.is_empty() {
             return None;
         }
+
         let data = from.split_to(left.min(from.len())).freeze();
         let left = left - data.len();
         self.data = (left > 0).then_some(Partial { stream, left, ends });
@@ -204,6 +210,7 @@ impl Encoder<Sent> for Codec {
             to.put_u32(u32::try_from(body.len()).expect("control frames are short"));
             to.put_slice(body);
         };
+
         match frame {
             Sent::Accept { stream } => {
                 let block = empty_block(!self.has_replied);

@@ -3,7 +3,7 @@
 use std::collections::HashMap;
 use std::time::Duration;
 
-use super::message::Foreign;
+use super::message::UpstreamAnswer;
 use crate::limits::{DNS_CACHE_ENTRIES_MAX, DNS_CACHE_TTL_MAX_S};
 
 #[derive(Debug, Default)]
@@ -14,14 +14,13 @@ pub(crate) struct Cache {
 
 #[derive(Debug)]
 struct Entry {
-    answer: Foreign,
+    answer: UpstreamAnswer,
     stored_at: Duration,
     expires_at: Duration,
 }
 
 impl Cache {
     /// The answer to a query of at least two bytes.
-    #[must_use]
     pub(crate) fn get(&self, query: &[u8], now: Duration) -> Option<Vec<u8>> {
         let entry = self
             .entries
@@ -36,18 +35,20 @@ impl Cache {
     }
 
     /// Keeps an answer, unless it is a failure that may pass at any time.
-    pub(crate) fn insert(&mut self, query: &[u8], answer: Foreign, now: Duration) {
+    pub(crate) fn insert(&mut self, query: &[u8], answer: UpstreamAnswer, now: Duration) {
         const NO_SUCH_NAME: u8 = 3;
         let ttl_s = answer.ttl_s().unwrap_or(0).min(DNS_CACHE_TTL_MAX_S);
         if ttl_s == 0 || answer.is_truncated() || !matches!(answer.code(), 0 | NO_SUCH_NAME) {
             return;
         }
+
         if self.entries.len() >= DNS_CACHE_ENTRIES_MAX {
             self.entries.retain(|_, entry| now < entry.expires_at);
         }
         if self.entries.len() >= DNS_CACHE_ENTRIES_MAX {
             self.entries.clear();
         }
+
         let expires_at = now + Duration::from_secs(ttl_s.into());
         self.entries.insert(
             query[2..].to_vec(),

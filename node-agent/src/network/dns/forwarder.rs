@@ -22,7 +22,7 @@ use tokio::time::{sleep, timeout};
 use tokio_util::task::AbortOnDropHandle;
 
 use super::cache::Cache;
-use super::message::{DATAGRAM_SIZE_DEFAULT, Foreign};
+use super::message::{DATAGRAM_SIZE_DEFAULT, UpstreamAnswer};
 use super::transport::{Transport, receive, send};
 use crate::io::machine;
 use crate::limits::{
@@ -89,7 +89,7 @@ impl Forwarder {
     }
 
     /// Caches an answer, and returns it with the id of the query.
-    fn keep(&self, query: &[u8], answer: Foreign, transport: Transport) -> Vec<u8> {
+    fn keep(&self, query: &[u8], answer: UpstreamAnswer, transport: Transport) -> Vec<u8> {
         let bytes = answer.aged(u16::from_be_bytes([query[0], query[1]]), 0);
 
         // A long answer over TCP would not fit if the same question comes over UDP.
@@ -111,20 +111,26 @@ async fn until_healthy(server: SocketAddr) {
     }
 }
 
-async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Foreign> {
+async fn ask(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<UpstreamAnswer> {
     timeout(DNS_SERVER_TIMEOUT, exchange(server, query, transport)).await?
 }
 
 /// Sends the query with an id of its own and from a new port, which makes answers hard to forge.
-async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io::Result<Foreign> {
+async fn exchange(
+    server: SocketAddr,
+    query: &[u8],
+    transport: Transport,
+) -> io::Result<UpstreamAnswer> {
     let mut query = query.to_vec();
     query[..2].copy_from_slice(&rand::rng().random::<[u8; 2]>());
+
     if transport == Transport::Stream {
         let mut stream = TcpStream::connect(server).await?;
         send(&mut stream, &query).await?;
-        let answer = Foreign::parse(receive(&mut stream).await?, &query);
+        let answer = UpstreamAnswer::parse(receive(&mut stream).await?, &query);
         return answer.ok_or_else(|| io::Error::other("the answer is malformed"));
     }
+
     let any: IpAddr = if server.is_ipv4() {
         [0; 4].into()
     } else {
@@ -133,10 +139,12 @@ async fn exchange(server: SocketAddr, query: &[u8], transport: Transport) -> io:
     let socket = UdpSocket::bind((any, 0)).await?;
     socket.connect(server).await?;
     socket.send(&query).await?;
+
+    // Skip datagrams that answer something else. The caller's timeout ends the wait.
     let mut buffer = [0; DNS_MESSAGE_BYTES_MAX];
     loop {
         let length = socket.recv(&mut buffer).await?;
-        if let Some(answer) = Foreign::parse(buffer[..length].to_vec(), &query) {
+        if let Some(answer) = UpstreamAnswer::parse(buffer[..length].to_vec(), &query) {
             return Ok(answer);
         }
     }

@@ -9,7 +9,7 @@ use std::fmt;
 use std::net::IpAddr;
 use std::ops::Range;
 
-pub(crate) use foreign::Foreign;
+pub(crate) use foreign::UpstreamAnswer;
 
 pub(crate) const A: u16 = 1;
 pub(crate) const CNAME: u16 = 5;
@@ -35,12 +35,10 @@ const DATAGRAM_SIZE_MAX: u16 = 1232;
 pub(crate) struct Name(String);
 
 impl Name {
-    #[must_use]
     pub(crate) fn new(text: &str) -> Self {
         Self(text.trim_end_matches('.').to_ascii_lowercase())
     }
 
-    #[must_use]
     pub(crate) fn as_str(&self) -> &str {
         &self.0
     }
@@ -86,13 +84,16 @@ impl Query {
     /// # Errors
     /// The code to answer with. Without a header, there is none.
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, Option<Code>> {
-        let flags = number(bytes, 2)
-            .filter(|_| bytes.len() >= HEADER_SIZE)
-            .ok_or(None)?;
+        if bytes.len() < HEADER_SIZE {
+            return Err(None);
+        }
+
+        let flags = number(bytes, 2).ok_or(None)?;
         if flags & 0x8000 != 0 {
             // Answering an answer could go on forever.
             return Err(None);
         }
+        // Any opcode but QUERY.
         if flags & 0x7800 != 0 {
             return Err(Some(Code::NotImplemented));
         }
@@ -103,7 +104,9 @@ impl Query {
         if number(bytes, 4)? != 1 {
             return None;
         }
-        let (mut at, mut name) = (HEADER_SIZE, String::new());
+
+        let mut at = HEADER_SIZE;
+        let mut name = String::new();
         loop {
             let length = usize::from(*bytes.get(at)?);
             at += 1;
@@ -113,6 +116,7 @@ impl Query {
                 64.. => return None,
                 _ => {}
             }
+
             let label = bytes.get(at..at + length)?;
             at += length;
             if !name.is_empty() {
@@ -128,24 +132,28 @@ impl Query {
             };
             name.extend(label.iter().map(plain));
         }
-        let (kind, end) = (number(bytes, at)?, at + 4);
+
+        let kind = number(bytes, at)?;
+        let end = at + 4;
         let question = bytes.get(HEADER_SIZE..end)?.to_vec();
         let extra = records(bytes)?
             .into_iter()
             .find(|record| record.kind == OPT);
+
         Some(Self {
             id: number(bytes, 0)?,
             name: Name::new(&name),
             kind,
             question,
+            // EDNS keeps the size in the class field of its OPT record.
             datagram_size: extra.map(|record| record.class),
             is_recursive: flags & 0x0100 != 0,
         })
     }
 
     /// A query for something else, for the same client.
-    #[must_use]
     pub(crate) fn about(&self, name: &Name) -> Vec<u8> {
+        // The header: recursion desired, one question, no records.
         let mut bytes = [
             self.id.to_be_bytes(),
             [1, 0],
@@ -161,7 +169,6 @@ impl Query {
     }
 
     /// Largest answer that fits into a datagram.
-    #[must_use]
     pub(crate) fn datagram_size(&self) -> usize {
         let size = self
             .datagram_size
@@ -171,8 +178,8 @@ impl Query {
 
     /// The answer. If it is larger than `size_max`, it says that the client has to ask over TCP. It
     /// still has the records that fit, because some clients never do (busybox, musl before 1.2.4).
-    #[must_use]
     pub(crate) fn answer(&self, code: Code, sections: &Sections, size_max: usize) -> Vec<u8> {
+        // The OPT record of EDNS, only for a client that has sent one.
         let extension = [
             [0, 0],
             OPT.to_be_bytes(),
@@ -188,9 +195,11 @@ impl Query {
         } else {
             &[]
         };
+
         let mut out = [&[0; HEADER_SIZE][..], &self.question].concat();
         let mut offsets = HashMap::from([(&self.name, HEADER_SIZE)]);
-        let (mut counts, mut is_truncated) = ([0, 0, u16::from(!extension.is_empty())], false);
+        let mut counts = [0, 0, u16::from(!extension.is_empty())];
+        let mut is_truncated = false;
         let Sections {
             answers,
             authority,
@@ -212,10 +221,12 @@ impl Query {
             }
         }
         out.extend(extension);
+
+        // The header comes last, because it has the counts.
         let header = [self.id, self.answer_flags(code, is_truncated), 1]
             .into_iter()
             .chain(counts);
-        out[..HEADER_SIZE].copy_from_slice(&Vec::from_iter(header.flat_map(u16::to_be_bytes)));
+        out[..HEADER_SIZE].copy_from_slice(&header.flat_map(u16::to_be_bytes).collect::<Vec<_>>());
         out
     }
 
@@ -232,11 +243,11 @@ impl Query {
 }
 
 /// The answer to a query that cannot be parsed.
-#[must_use]
 pub(crate) fn refusal(query: &[u8], code: Code) -> Vec<u8> {
     let mut out = vec![0; HEADER_SIZE];
     out[..2].copy_from_slice(&query[..2]);
-    (out[2], out[3]) = (0x80, code as u8);
+    out[2] = 0x80;
+    out[3] = code as u8;
     out
 }
 
@@ -274,7 +285,6 @@ pub(crate) enum Data {
 }
 
 impl Data {
-    #[must_use]
     pub(crate) fn kind(&self) -> u16 {
         match self {
             Self::Address(IpAddr::V4(_)) => A,
@@ -294,14 +304,18 @@ impl Record {
         let earlier = offsets
             .get(&self.name)
             .and_then(|offset| u16::try_from(*offset).ok());
+        // A pointer has only 14 bits for the offset.
         match earlier.filter(|offset| offset & POINTER == 0) {
             Some(offset) => out.extend((POINTER | offset).to_be_bytes()),
             None => self.name.encode(out),
         }
         out.extend([self.data.kind().to_be_bytes(), INTERNET.to_be_bytes()].concat());
         out.extend(self.ttl_s.to_be_bytes());
+
+        // A placeholder for the length of the data.
         let start = out.len();
         out.extend([0; 2]);
+
         match &self.data {
             Data::Address(IpAddr::V4(address)) => out.extend(address.octets()),
             Data::Address(IpAddr::V6(address)) => out.extend(address.octets()),
@@ -337,6 +351,7 @@ impl Record {
                 out.extend(numbers.into_iter().flat_map(u32::to_be_bytes));
             }
         }
+
         let length =
             u16::try_from(out.len() - start - 2).expect("invariant: names and texts are short");
         out[start..start + 2].copy_from_slice(&length.to_be_bytes());
@@ -359,6 +374,8 @@ fn records(bytes: &[u8]) -> Option<Vec<Located>> {
     for _ in 0..number(bytes, 4)? {
         at = skip_name(bytes, at)? + 4;
     }
+
+    // ANCOUNT, NSCOUNT and ARCOUNT.
     let count = [6, 8, 10]
         .into_iter()
         .map(|field| number(bytes, field).map(usize::from))
@@ -366,10 +383,12 @@ fn records(bytes: &[u8]) -> Option<Vec<Located>> {
     let mut out = Vec::new();
     for _ in 0..count {
         let name_end = skip_name(bytes, at)?;
+        // Type, class, TTL and length take ten bytes.
         let start = name_end + 10;
         let end = start + usize::from(number(bytes, name_end + 8)?);
         bytes.get(start..end)?;
-        let (kind, class) = (number(bytes, name_end)?, number(bytes, name_end + 2)?);
+        let kind = number(bytes, name_end)?;
+        let class = number(bytes, name_end + 2)?;
         out.push(Located {
             kind,
             class,

@@ -16,7 +16,7 @@ use tokio::sync::Semaphore;
 use tokio::time::timeout;
 
 use super::forwarder::Forwarder;
-use super::message::{Code, Data, Foreign, Name, Query, Record, Sections, refusal};
+use super::message::{Code, Data, Name, Query, Record, Sections, UpstreamAnswer, refusal};
 use super::transport::{Transport, receive, send};
 use super::zone::{Outcome, Zone};
 use crate::io::machine;
@@ -39,7 +39,7 @@ pub(crate) struct DnsListener {
 }
 
 impl DnsListener {
-    /// Listens on port 53, or if another program has it, on a free one: clients are led to either.
+    /// Listens on port 53, or if another program has it, on a free one: the Service rules DNAT to either.
     pub(crate) async fn bind(address: IpAddr) -> io::Result<Self> {
         let datagrams = match UdpSocket::bind((address, PORT)).await {
             Err(error) if error.kind() == io::ErrorKind::AddrInUse => {
@@ -53,6 +53,7 @@ impl DnsListener {
             }
             result => result?,
         };
+
         Ok(Self {
             datagrams: Arc::new(datagrams),
             streams,
@@ -90,6 +91,7 @@ impl DnsListener {
             zone: Zone::new(domain),
             forwarder,
         });
+
         tokio::join!(
             serve_datagrams(self.datagrams, resolver.clone()),
             serve_streams(self.streams, resolver)
@@ -106,8 +108,9 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
         };
 
         // Only a forwarded query waits, and the forwarder limits those.
-        let (socket, resolver, query) =
-            (socket.clone(), resolver.clone(), buffer[..length].to_vec());
+        let socket = socket.clone();
+        let resolver = resolver.clone();
+        let query = buffer[..length].to_vec();
         tokio::spawn(async move {
             if let Some(answer) = resolver.answer(&query, Transport::Datagram).await {
                 let _ = socket.send_to(&answer, client).await;
@@ -133,6 +136,7 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
                 continue;
             }
         };
+
         let resolver = resolver.clone();
         tokio::spawn(async move {
             while let Ok(Ok(query)) = timeout(DNS_IDLE_TIMEOUT, receive(&mut stream)).await {
@@ -164,6 +168,7 @@ impl Resolver {
             Ok(query) => query,
             Err(code) => return code.map(|code| refusal(bytes, code)),
         };
+
         let size_max = match transport {
             Transport::Datagram => query.datagram_size(),
             Transport::Stream => usize::from(u16::MAX),
@@ -172,6 +177,7 @@ impl Resolver {
             authority: vec![self.zone.authority()],
             ..Sections::default()
         };
+
         let (code, sections) = match self.find(&query.name, query.kind) {
             Outcome::Found { answers, .. } if answers.is_empty() => (Code::Success, negative()),
             Outcome::Found {
@@ -193,7 +199,7 @@ impl Resolver {
                 aliases: mut answers,
                 target,
             } => {
-                // As in CoreDNS, the aliases are an answer even if no other server is.
+                // As in CoreDNS, the aliases are an answer even if no resolver responds.
                 answers.extend(
                     self.addresses_outside(&query, &target)
                         .await
@@ -224,15 +230,16 @@ impl Resolver {
     /// Asks over UDP first, because some resolvers and firewalls allow nothing else.
     async fn addresses_outside(&self, query: &Query, target: &Name) -> Option<Vec<Record>> {
         let question = query.about(target);
-        let mut found = Foreign::parse(
+        let mut found = UpstreamAnswer::parse(
             self.forwarder.ask(&question, Transport::Datagram).await?,
             &question,
         )?;
         if found.is_truncated()
             && let Some(whole) = self.forwarder.ask(&question, Transport::Stream).await
         {
-            found = Foreign::parse(whole, &question)?;
+            found = UpstreamAnswer::parse(whole, &question)?;
         }
+
         // The addresses may be at the end of further aliases, which are left out, but expire as
         // well.
         let ttl_s = found.ttl_s()?.min(DNS_CACHE_TTL_MAX_S);

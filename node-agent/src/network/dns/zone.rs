@@ -48,7 +48,6 @@ pub(crate) struct Zone {
 }
 
 impl Zone {
-    #[must_use]
     pub(crate) fn new(domain: &str) -> Self {
         Self {
             domain: Name::new(domain),
@@ -56,7 +55,6 @@ impl Zone {
     }
 
     /// Which server is responsible for the domain. Negative answers contain it.
-    #[must_use]
     pub(crate) fn authority(&self) -> Record {
         let name = |host: &str| Name::new(&format!("{host}.{}", self.domain));
         let data = Data::Authority {
@@ -72,9 +70,9 @@ impl Zone {
     }
 
     /// Follows aliases to their addresses, since the resolvers in pods do not do that themselves.
-    #[must_use]
     pub(crate) fn find(&self, objects: &Objects, name: &Name, kind: u16) -> Outcome {
-        let (mut aliases, mut name) = (Vec::new(), name.clone());
+        let mut aliases = Vec::new();
+        let mut name = name.clone();
         while aliases.len() <= DNS_ALIASES_MAX {
             let outcome = self.records(objects, &name, kind);
             if let Outcome::Found { answers, .. } = &outcome
@@ -90,6 +88,7 @@ impl Zone {
                 name = target.clone();
                 continue;
             }
+
             return match outcome {
                 outcome if aliases.is_empty() => outcome,
                 Outcome::Found { answers, .. } if !answers.is_empty() => {
@@ -118,6 +117,7 @@ impl Zone {
                 Outcome::found(answers)
             };
         }
+
         let Some(inside) = name.as_str().strip_suffix(self.domain.as_str()) else {
             return Outcome::Elsewhere;
         };
@@ -128,6 +128,7 @@ impl Zone {
             None => return Outcome::Elsewhere,
         };
         labels.reverse();
+
         match labels[..] {
             [] => of_kind(kind, vec![self.authority()]),
             ["svc" | "pod"] => Outcome::found(Vec::new()),
@@ -181,7 +182,8 @@ impl Zone {
     /// many Services select it.
     fn names_of(&self, objects: &Objects, address: IpAddr) -> BTreeSet<String> {
         let text = address.to_string();
-        let (mut named, mut unnamed) = (BTreeSet::new(), BTreeSet::new());
+        let mut named = BTreeSet::new();
+        let mut unnamed = BTreeSet::new();
         for (service, entry) in objects.iter() {
             let Some(spec) = entry
                 .service
@@ -190,6 +192,7 @@ impl Zone {
             else {
                 continue;
             };
+
             let base = || format!("{}.{}.svc.{}", service.name, service.namespace, self.domain);
             if spec
                 .cluster_ips
@@ -200,6 +203,7 @@ impl Zone {
             {
                 return BTreeSet::from([base()]);
             }
+
             let mut endpoints = entry.slices.values().flat_map(ready_endpoints);
             if let Some((endpoint, _)) = endpoints.find(|(_, found)| *found == address) {
                 let names = if endpoint.hostname.is_some() {
@@ -230,9 +234,12 @@ impl Answerer<'_> {
             return Outcome::NoSuchName;
         };
         if spec.type_.as_deref() == Some("ExternalName") {
-            let target = spec.external_name.as_deref().filter(|_| rest.is_empty());
-            return target.map_or(Outcome::NoSuchName, |target| self.alias(target));
+            return match &spec.external_name {
+                Some(target) if rest.is_empty() => self.alias(target),
+                _ => Outcome::NoSuchName,
+            };
         }
+
         // A name exists only while it has an address.
         let host = if let [host] = rest { Some(*host) } else { None };
         let addresses = self.addresses(spec, host);
@@ -308,7 +315,7 @@ impl Answerer<'_> {
                 let ports = slice.ports.iter().flatten();
                 let ports =
                     ports.filter(|port| names.contains(port.name.as_deref().unwrap_or_default()));
-                let endpoints = Vec::from_iter(endpoints_called(slice, host));
+                let endpoints: Vec<_> = endpoints_called(slice, host).collect();
                 let pairs = ports
                     .filter_map(|port| u16::try_from(port.port?).ok())
                     .flat_map(|number| {
@@ -330,6 +337,7 @@ impl Answerer<'_> {
                 targets.extend(addresses.map(|address| (number, self.base.to_string(), address)));
             }
         }
+
         let services: BTreeSet<(u16, &str)> = targets
             .iter()
             .map(|(port, name, _)| (*port, name.as_str()))
@@ -346,6 +354,7 @@ impl Answerer<'_> {
             .iter()
             .map(|target| record(self.name, service(target)))
             .collect();
+
         let addresses: BTreeSet<(&str, IpAddr)> = targets
             .iter()
             .map(|(_, name, ip)| (name.as_str(), *ip))
@@ -429,11 +438,12 @@ fn reversed(name: &str) -> Option<IpAddr> {
         let octets: Vec<&str> = octets.split('.').rev().collect();
         return octets.join(".").parse::<Ipv4Addr>().ok().map(IpAddr::V4);
     }
+
     let digits: Vec<&str> = name.strip_suffix(".ip6.arpa")?.split('.').rev().collect();
-    let is_complete = digits.len() == 32 && digits.iter().all(|digit| digit.len() == 1);
-    let bits = u128::from_str_radix(&digits.concat(), 16)
-        .ok()
-        .filter(|_| is_complete)?;
+    if digits.len() != 32 || digits.iter().any(|digit| digit.len() != 1) {
+        return None;
+    }
+    let bits = u128::from_str_radix(&digits.concat(), 16).ok()?;
     Some(IpAddr::V6(Ipv6Addr::from_bits(bits)))
 }
 

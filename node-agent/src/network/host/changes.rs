@@ -23,13 +23,19 @@ impl Changed {
     /// A notification of nf_tables about a change by another program.
     pub(super) fn add_rule_change(&mut self, kind: u16, message: &[u8], bridge: &str) {
         let kind = i32::from(kind & 0xff);
+        // It only marks the end of a transaction, and names no table.
+        if kind == libc::NFT_MSG_NEWGEN {
+            return;
+        }
+
         // Attributes follow a `struct nfgenmsg`.
         let table = message
             .get(4..)
             .and_then(|attributes| find(attributes, &[TABLE_NAME]));
-        let Some(table) = table.filter(|_| kind != libc::NFT_MSG_NEWGEN) else {
+        let Some(table) = table else {
             return;
         };
+
         match text(table).strip_prefix(&table_name(bridge)) {
             Some("" | "_services" | "_policies") => self.own_rules = true,
             // Programs such as fail2ban change their sets all the time.
@@ -42,6 +48,8 @@ impl Changed {
 
     /// A notification of rtnetlink. `node` is the node's address.
     pub(super) fn add_link_change(&mut self, kind: u16, message: &[u8], node: IpAddr) {
+        // Byte 0 is the family. In `ifaddrmsg`, 3 is the scope. In `rtmsg`, 1 is the prefix length,
+        // 5 the protocol and 7 the type.
         let byte = |index: usize| message.get(index).copied().unwrap_or_default();
         let is_ipv4 = i32::from(byte(0)) == libc::AF_INET;
         let is_node = || {
@@ -50,6 +58,7 @@ impl Changed {
                 .and_then(|rest| find(rest, &[libc::IFA_LOCAL]))
                 == Some(&octets(node)[..])
         };
+
         self.links |= match kind {
             libc::RTM_NEWLINK => Link::parse(message)
                 .is_some_and(|link| !is_port(&link.name) || is_detached(&link, message)),

@@ -60,6 +60,7 @@ impl Host {
             rules: watch::Sender::new(()),
             links: watch::Sender::new(()),
         };
+
         let damage = Damage {
             rules: host.rules.subscribe(),
             links: host.links.subscribe(),
@@ -89,6 +90,7 @@ impl Host {
                 );
                 self.rules.send_replace(());
             }
+
             let machine = self.machine.clone();
             let repair = crate::io::spawn_blocking(move || machine.repair(changed, pods)).await;
             let Repair {
@@ -99,6 +101,7 @@ impl Host {
             if changed.links {
                 self.links.send_replace(());
             }
+
             for error in errors.iter().filter(|error| !last_errors.contains(*error)) {
                 tracing::warn!(
                     error,
@@ -106,6 +109,7 @@ impl Host {
                 );
             }
             last_errors = errors;
+
             if let Some(obstacle) = obstacle.filter(|obstacle| *obstacle != *found.borrow()) {
                 obstacle
                     .iter()
@@ -118,7 +122,8 @@ impl Host {
 
     /// Adds to `changed` until it is time to poll, or until a burst of changes has had time to end.
     async fn next_changes(&mut self, mut changed: Changed) -> Changed {
-        let (mut deadline, before) = (Instant::now() + HOST_POLL_INTERVAL, changed);
+        let mut deadline = Instant::now() + HOST_POLL_INTERVAL;
+        let before = changed;
         loop {
             tokio::select! {
                 biased;
@@ -143,7 +148,7 @@ impl Host {
     }
 }
 
-/// `None` without a subscription.
+/// `None` without a subscription, `Some(None)` if notifications were lost.
 async fn next(notices: &mut Option<Notices>) -> Option<Option<impl Iterator<Item = (u16, &[u8])>>> {
     Some(notices.as_mut()?.next().await)
 }
@@ -168,12 +173,14 @@ impl Machine {
 
     /// Sysctls and legacy iptables have no notifications, so they are always checked.
     fn repair(&self, changed: Changed, pods: Networks) -> Repair {
-        let (network, mut repair) = (self.runtime.network(), Repair::default());
+        let network = self.runtime.network();
+        let mut repair = Repair::default();
         let mut fails = |what: &str, result: io::Result<()>| {
             result
                 .inspect_err(|error| repair.errors.push(format!("{what}: {error}")))
                 .is_err()
         };
+
         if changed.own_rules {
             fails("boundary rules", network.repair_rules());
         }
@@ -183,13 +190,15 @@ impl Machine {
                 "links",
                 network.repair_links().and_then(|()| self.choose_mtu(pods)),
             );
+
         fails(
             "sysctls",
             network
                 .repair_sysctls()
                 .and_then(|()| kernel::repair_sysctls(&self.bridge)),
         );
-        let families = Vec::from_iter(pods.iter().map(|range| range.family()));
+
+        let families: Vec<_> = pods.iter().map(|range| range.family()).collect();
         // Without nf_tables, there are no chains.
         let mut chains = if changed.firewall {
             base_chains().unwrap_or_default()
@@ -197,6 +206,7 @@ impl Machine {
             Vec::new()
         };
         chains.retain(|chain| chain.sees(&families));
+
         let mut firewall = false;
         for filter in Filter::all(&chains)
             .into_iter()
@@ -206,9 +216,11 @@ impl Machine {
                 // It may have lost a race with the program that is changing the table.
                 firewall = true;
             } else {
+                // These chains now accept pod traffic, so they are no obstacle.
                 chains.retain(|chain| chain.filter() != Some(filter));
             }
         }
+
         if changed.firewall {
             // With CNI plugins, the interfaces of pods are not the agent's.
             let found = if self.mode == Mode::Cni {
@@ -218,6 +230,7 @@ impl Machine {
             };
             firewall |= fails("firewall", found.map(|found| repair.obstacle = Some(found)));
         }
+
         repair.failed = Changed {
             own_rules: false,
             firewall,

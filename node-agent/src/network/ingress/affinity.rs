@@ -10,7 +10,7 @@ use kontiki_rules::ingress::AffinityCookie;
 use sha2::{Digest as _, Sha256};
 
 use super::table::Comparison;
-use super::visit::Visit;
+use super::visit::RoutedRequest;
 
 /// Moves the client's pod to the front, and returns it if it is still there.
 pub(crate) fn prefer(
@@ -28,7 +28,8 @@ pub(crate) fn prefer(
             .strip_prefix(cookie.name.as_bytes())?
             .strip_prefix(b"=")
     });
-    let values = Vec::from_iter(values);
+    let values: Vec<_> = values.collect();
+
     let at = pods
         .iter()
         .position(|pod| values.contains(&digest(*pod).as_bytes()))?;
@@ -39,7 +40,7 @@ pub(crate) fn prefer(
 /// The `Set-Cookie` that leads the client back to `pod`.
 pub(crate) fn set_cookie(
     cookie: &AffinityCookie,
-    visit: &Visit,
+    visit: &RoutedRequest,
     pod: SocketAddr,
 ) -> Option<HeaderValue> {
     let of_rule = match visit.rule.comparison {
@@ -47,6 +48,7 @@ pub(crate) fn set_cookie(
         // Browsers would not apply the path to the same requests.
         Comparison::Start(_) | Comparison::Pattern(_) | Comparison::Unsupported(_) => "/",
     };
+
     let parts = [
         Some(format!("{}={}", cookie.name, digest(pod))),
         Some(format!(
@@ -64,7 +66,10 @@ pub(crate) fn set_cookie(
         (cookie.is_secure || visit.client.is_encrypted).then(|| "Secure".to_owned()),
         Some("HttpOnly".to_owned()),
     ];
-    Vec::from_iter(parts.into_iter().flatten())
+    parts
+        .into_iter()
+        .flatten()
+        .collect::<Vec<_>>()
         .join("; ")
         .try_into()
         .ok()

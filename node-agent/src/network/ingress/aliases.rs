@@ -31,6 +31,7 @@ pub(crate) fn follow(
                 port: Port::Number((*port).into()),
             };
         }
+
         let Backend::Service { name, port } = &backend else {
             return Ok(backend);
         };
@@ -40,6 +41,7 @@ pub(crate) fn follow(
         let Some(spec) = spec.filter(|spec| spec.type_.as_deref() == Some("ExternalName")) else {
             return Ok(backend);
         };
+
         let port = external_port(spec, port).ok_or("the Service has no such port")?;
         backend = Backend::Host {
             name: spec.external_name.clone().unwrap_or_default(),
@@ -58,6 +60,7 @@ fn service_named(host: &str, cluster_domain: &str) -> Result<Option<ServiceName>
     let Some(labels) = short.strip_suffix(".svc") else {
         return Ok(None);
     };
+
     match labels.split_once('.') {
         Some((name, namespace)) if !namespace.contains('.') => Ok(Some(ServiceName {
             namespace: namespace.to_owned(),
@@ -182,7 +185,8 @@ mod tests {
             "::ffff:127.0.0.1",
         ] {
             let address = SocketAddr::new(address.parse().unwrap(), 80);
-            assert!(reachable(vec![address]).is_err(), "{address}");
+            let error = reachable(vec![address]).unwrap_err();
+            assert!(error.contains("only loopback or link-local"), "{address}");
             assert_eq!(reachable(vec![address, outside]), Ok(vec![outside]));
         }
     }

@@ -24,7 +24,6 @@ pub(crate) struct Certificates {
 }
 
 impl Certificates {
-    #[must_use]
     pub(crate) fn new<'a>(
         ingresses: impl IntoIterator<Item = &'a Ingress>,
         owners: &HostOwners,
@@ -69,7 +68,7 @@ impl Certificates {
             let unlisted = hosts(ingress).filter(|host| {
                 by_host.matching(host).next().is_none() && owners.may_serve(&namespace, host)
             });
-            let unlisted = Vec::from_iter(unlisted.map(str::to_owned));
+            let unlisted: Vec<_> = unlisted.map(str::to_owned).collect();
             if unlisted.is_empty() {
                 continue;
             }
@@ -90,7 +89,6 @@ impl Certificates {
         Self { by_host, fallback }
     }
 
-    #[must_use]
     pub(crate) fn find(&self, host: Option<&str>) -> Arc<CertifiedKey> {
         host.and_then(|host| self.by_host.matching(host).next())
             .unwrap_or(&self.fallback)

@@ -26,7 +26,7 @@ use rustls::sign::CertifiedKey;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
-use self::secrets::{Keeper, Secrets};
+use self::secrets::{SecretPoller, Secrets};
 use self::sockets::Sockets;
 use super::certificates::{Certificates, parse, secret_names};
 use super::passwords::Passwords;
@@ -73,10 +73,12 @@ pub(crate) async fn serve(
     if !is_enabled || config.ingress_http.or(config.ingress_https).is_none() {
         return sockets::withdraw(&client, node).await;
     }
+
     let fallback = match fallback_certificate() {
         Ok(fallback) => fallback,
         Err(error) => return tracing::error!(%error, "cannot serve Ingresses"),
     };
+
     let served = watch::Sender::<Arc<Served>>::default();
     let table = watch::Sender::<Arc<Table>>::default();
     let none = Certificates::new(
@@ -86,6 +88,7 @@ pub(crate) async fn serve(
         fallback.clone(),
     );
     let certificates = watch::Sender::new(Arc::new(none));
+
     let shutdown = CancellationToken::new();
     let _ends_connections = shutdown.clone().drop_guard();
     let users = watch::Sender::<Passwords>::default();
@@ -108,6 +111,7 @@ pub(crate) async fn serve(
         tls(certificates.subscribe()),
         recorder.clone(),
     );
+
     // Earlier, requests would get an error, and the proxy could take the port of a load balancer.
     services.ports_are_held().await;
     tokio::join!(
@@ -164,7 +168,7 @@ async fn keep_certificates(
             unusable.collect()
         });
     };
-    Keeper::new(client, parse)
+    SecretPoller::new(client, parse)
         .keep(served, names, publish)
         .await;
 }
@@ -182,20 +186,22 @@ async fn follow(
     let changes =
         stream::select(ingress_changes, class_changes).ready_chunks(SERVICE_EVENTS_AT_ONCE);
     let mut changes = std::pin::pin!(changes);
+
     while changes.next().await.is_some() {
         // After a restart, half of the lists would look as if the Ingresses were gone.
         if !is_complete(&ingresses) || !is_complete(&classes) {
             continue;
         }
+
         let classes = classes.state();
         let classes = || classes.iter().map(|class| &**class);
         let own_classes = OwnClasses::of(classes());
-        let own = Vec::from_iter(
-            ingresses
-                .state()
-                .into_iter()
-                .filter(|ingress| own_classes.serve(ingress)),
-        );
+        let own: Vec<_> = ingresses
+            .state()
+            .into_iter()
+            .filter(|ingress| own_classes.serve(ingress))
+            .collect();
+
         let build = |ingresses: &[Arc<Ingress>]| {
             let all = ingresses.iter().map(|ingress| &**ingress);
             let owners = HostOwners::new(all.clone(), shared_hosts(classes()));
@@ -211,6 +217,7 @@ async fn follow(
             problems.set(&ingress.object_ref(&()), vec![panic.into()])
         };
         let (rules, now) = build_without_culprits(&own, build, report);
+
         for ingress in &now.ingresses {
             problems.set(&ingress.object_ref(&()), problems_of(ingress, &now.owners));
         }
@@ -219,6 +226,7 @@ async fn follow(
             .filter_map(|ingress| ingress.metadata.uid.as_deref())
             .collect();
         problems.retain(|uid| uids.contains(uid));
+
         table.send_replace(Arc::new(rules));
         served.send_replace(Arc::new(now));
     }
@@ -232,6 +240,7 @@ fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {
              {SHARED_HOSTS_ANNOTATION} of the IngressClass"
         ))
     });
+
     let certificates = ingress
         .spec
         .iter()
@@ -242,6 +251,7 @@ fn problems_of(ingress: &Ingress, owners: &HostOwners) -> Vec<Problem> {
             "only the first {INGRESS_CERTIFICATES_MAX} entries of spec.tls are used"
         ))
     });
+
     let closed = Access::of(ingress).closed.map(|message| Problem {
         reason: "UnsupportedRestriction",
         message,

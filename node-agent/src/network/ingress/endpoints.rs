@@ -50,6 +50,7 @@ pub(crate) fn endpoints(
     {
         return Err("the Service is an ExternalName, which Gateways do not follow");
     }
+
     let mut ports = service
         .spec
         .iter()
@@ -57,6 +58,7 @@ pub(crate) fn endpoints(
     let Some(port) = ports.find(|candidate| is_meant(port, candidate)) else {
         return Err("the Service has no such port");
     };
+
     let backends = ready_backends(name, port, entry.slices.values());
     let mut addresses: Vec<SocketAddr> = backends
         .into_iter()
@@ -65,6 +67,7 @@ pub(crate) fn endpoints(
     if addresses.is_empty() {
         return Err("the Service has no ready endpoint");
     }
+
     // Each client has its own order, in which other endpoints come and go without effect on the
     // first one.
     let seed = if uses_affinity(service) {
@@ -73,6 +76,7 @@ pub(crate) fn endpoints(
         random
     };
     addresses.sort_by_cached_key(|address| hash((seed, address)));
+
     let protocol = match port.app_protocol.as_deref() {
         Some("kubernetes.io/h2c") => Protocol::Http2,
         _ => Protocol::Http1,

@@ -7,7 +7,7 @@ use http::request::Parts;
 use http::{Method, Request, StatusCode};
 use kontiki_rules::ingress::{ExternalAuth, Variable};
 
-use super::visit::{Visit, redirect};
+use super::visit::{RoutedRequest, redirect};
 use super::{INVALID_URL, Reply};
 
 /// What an authentication service adds to an exchange.
@@ -22,12 +22,13 @@ pub(crate) struct Additions {
 /// rules about paths.
 pub(crate) fn request(
     auth: &ExternalAuth,
-    visit: &Visit,
+    visit: &RoutedRequest,
     headers: &HeaderMap,
 ) -> Result<Parts, Reply> {
     let (mut request, ()) = Request::new(()).into_parts();
     request.method = auth.method.clone();
     request.uri = visit.expand(&auth.path).parse().or(Err(INVALID_URL))?;
+
     request.headers = headers.clone();
     request.headers.remove(UPGRADE);
     request.headers.remove(CONTENT_LENGTH);
@@ -38,7 +39,7 @@ pub(crate) fn request(
 }
 
 /// Tells the service what the client has asked for, in place of anything that the client claims.
-pub(crate) fn describe(auth: &ExternalAuth, visit: &Visit, headers: &mut HeaderMap) {
+pub(crate) fn describe(auth: &ExternalAuth, visit: &RoutedRequest, headers: &mut HeaderMap) {
     let [scheme, host, uri, method] = [
         Variable::Scheme,
         Variable::HttpHost,
@@ -46,6 +47,7 @@ pub(crate) fn describe(auth: &ExternalAuth, visit: &Visit, headers: &mut HeaderM
         Variable::RequestMethod,
     ]
     .map(|variable| visit.value(variable));
+
     let usual = [
         ("x-original-url", format!("{scheme}://{host}{uri}")),
         ("x-original-uri", uri.clone()),
@@ -54,6 +56,7 @@ pub(crate) fn describe(auth: &ExternalAuth, visit: &Visit, headers: &mut HeaderM
         ("x-forwarded-host", host),
         ("x-scheme", scheme),
     ];
+
     let usual = usual
         .into_iter()
         .map(|(name, value)| (HeaderName::from_static(name), value));
@@ -61,6 +64,7 @@ pub(crate) fn describe(auth: &ExternalAuth, visit: &Visit, headers: &mut HeaderM
         .request_headers
         .iter()
         .map(|(name, value)| (name.clone(), visit.expand(value)));
+
     for (name, value) in usual.chain(own) {
         remove_all_spellings(headers, &name);
         if let Some(value) = HeaderValue::try_from(value)
@@ -76,7 +80,7 @@ pub(crate) fn describe(auth: &ExternalAuth, visit: &Visit, headers: &mut HeaderM
 /// password would do too.
 pub(crate) fn judge(
     auth: &ExternalAuth,
-    visit: &Visit,
+    visit: &RoutedRequest,
     (status, headers): (StatusCode, &HeaderMap),
     challenge: Option<&HeaderValue>,
     additions: &mut Additions,
@@ -84,6 +88,7 @@ pub(crate) fn judge(
     additions
         .cookies
         .extend(headers.get_all(SET_COOKIE).iter().cloned());
+
     if status.is_success() {
         for name in &auth.response_headers {
             additions.for_backend.extend(
@@ -95,6 +100,7 @@ pub(crate) fn judge(
         }
         return Ok(());
     }
+
     Err(match (status, &auth.sign_in) {
         (StatusCode::FORBIDDEN, _) if challenge.is_none() => Reply::Refuse(
             status,

@@ -49,6 +49,7 @@ pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static s
     if let Some(authority) = request.uri.authority() {
         return Ok(Some(authority.clone()));
     }
+
     let mut hosts = request.headers.get_all(HOST).iter();
     match (hosts.next(), hosts.next()) {
         (None, _) if request.version == Version::HTTP_10 => Ok(None),
@@ -64,10 +65,13 @@ pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static s
 }
 
 /// The protocol to which a client wants to switch, such as `websocket`.
-#[must_use]
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_wanted = tokens(headers, &CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
-    headers.get(UPGRADE).filter(|_| is_wanted).cloned()
+    if is_wanted {
+        headers.get(UPGRADE).cloned()
+    } else {
+        None
+    }
 }
 
 /// Prepares a request for a pod. Everything that clients say about themselves is replaced.
@@ -78,9 +82,11 @@ pub(crate) fn prepare(
     protocol: Protocol,
 ) {
     let headers = &mut request.headers;
-    let upgrade = upgrade(headers)
-        .filter(|_| request.version == Version::HTTP_11 && protocol == Protocol::Http1);
+    // Both are read from hop-by-hop headers, before those are removed.
+    let can_upgrade = request.version == Version::HTTP_11 && protocol == Protocol::Http1;
+    let upgrade = if can_upgrade { upgrade(headers) } else { None };
     let takes_trailers = tokens(headers, &TE).any(|token| token.eq_ignore_ascii_case("trailers"));
+
     remove_hop_by_hop(headers);
     let claims: Vec<HeaderName> = headers
         .keys()
@@ -108,6 +114,7 @@ pub(crate) fn prepare(
     if let Some(authority) = authority {
         set("x-forwarded-host", authority.as_str());
     }
+
     let path = request
         .uri
         .path_and_query()
@@ -133,6 +140,7 @@ pub(crate) fn prepare(
             if takes_trailers {
                 headers.insert(TE, HeaderValue::from_static("trailers"));
             }
+
             let mut uri = http::uri::Parts::default();
             uri.scheme = Some(Scheme::HTTP);
             uri.authority = Some(

@@ -33,7 +33,6 @@ pub(crate) struct GatewayPort {
 }
 
 impl GatewayPort {
-    #[must_use]
     pub(crate) fn new(number: u16, listeners: Vec<Listener>) -> Self {
         let with_certificate = |listener: Listener| {
             // The control plane has checked it.
@@ -49,14 +48,12 @@ impl GatewayPort {
         }
     }
 
-    #[must_use]
     pub(crate) fn is_encrypted(&self) -> bool {
         self.listeners
             .iter()
             .any(|(listener, _)| listener.certificate.is_some())
     }
 
-    #[must_use]
     pub(crate) fn certificate(&self, host: &str) -> Option<Arc<CertifiedKey>> {
         self.listeners
             .iter()
@@ -72,10 +69,9 @@ impl GatewayPort {
         request: &mut Parts,
         random: u64,
     ) -> Result<Forward, Reply> {
-        let (host, path) = (
-            host.trim_end_matches('.').to_ascii_lowercase(),
-            plain_path(request.uri.path())?,
-        );
+        let host = host.trim_end_matches('.').to_ascii_lowercase();
+        let path = plain_path(request.uri.path())?;
+
         let (listener, _) = self
             .listeners
             .iter()
@@ -86,24 +82,23 @@ impl GatewayPort {
             .iter()
             .find(|rule| covers(&rule.hostname, &host) && matches(&rule.when, &path, request));
         let rule = rule.ok_or(NOT_FOUND)?;
-        let mut lot = random
-            % rule
-                .backends
-                .iter()
-                .map(|backend| backend.weight)
-                .sum::<u64>()
-                .max(1);
+
+        // Weighted choice. If all weights are zero, there is no backend.
+        let total_weight: u64 = rule.backends.iter().map(|backend| backend.weight).sum();
+        let point = random % total_weight.max(1);
+        let mut cumulative = 0;
         let backend = rule.backends.iter().find(|backend| {
-            lot.checked_sub(backend.weight)
-                .map(|rest| lot = rest)
-                .is_none()
+            cumulative += backend.weight;
+            point < cumulative
         });
-        let filters = Vec::from_iter(
-            rule.filters
-                .iter()
-                .chain(backend.iter().flat_map(|backend| &backend.filters))
-                .cloned(),
-        );
+
+        let filters: Vec<_> = rule
+            .filters
+            .iter()
+            .chain(backend.iter().flat_map(|backend| &backend.filters))
+            .cloned()
+            .collect();
+
         if let Some(redirect) = filters
             .iter()
             .find_map(|filter| filter.request_redirect.as_ref())
@@ -126,6 +121,7 @@ impl GatewayPort {
                 Box::new(headers),
             ));
         }
+
         let (namespace, name, port) = backend
             .and_then(|backend| backend.service.clone())
             .ok_or(NO_BACKEND)?;
@@ -133,6 +129,7 @@ impl GatewayPort {
             name: ServiceName { namespace, name },
             port: Port::Number(port.into()),
         };
+
         let mut host = None;
         if let Some(rewrite) = filters
             .iter()
@@ -149,6 +146,7 @@ impl GatewayPort {
                 .transpose()
                 .or(Err(INVALID_URL))?;
         }
+
         Ok(Forward {
             backend,
             host,
@@ -164,6 +162,8 @@ impl GatewayPort {
             .as_deref()
             .unwrap_or(if self.is_encrypted() { "https" } else { "http" });
         let host = redirect.hostname.as_deref().unwrap_or(host);
+        // A redirect that sets a scheme but no port uses the scheme's default, not the listener's
+        // port.
         match (
             scheme,
             redirect
@@ -183,6 +183,7 @@ fn matches(when: &Match, path: &str, request: &Parts) -> bool {
             .strip_prefix(decode(prefix).trim_end_matches('/'))
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
     };
+
     let has_header = |ValueMatch::Exact(wanted): &ValueMatch| {
         request
             .headers
@@ -200,6 +201,7 @@ fn matches(when: &Match, path: &str, request: &Parts) -> bool {
             .find(|(name, _)| decode(name) == wanted.name)
             .is_some_and(|(_, value)| decode(value) == wanted.value)
     };
+
     is_path
         && when
             .method
@@ -215,10 +217,12 @@ fn new_path(
     (PathMatch::Exact(matched) | PathMatch::PathPrefix(matched)): &PathMatch,
     uri: &Uri,
 ) -> String {
-    let (old, change) = (uri.path(), changes.path.as_ref());
+    let old = uri.path();
+    let change = changes.path.as_ref();
     let with_prefix = change
         .and_then(|change| change.replace_prefix_match.as_ref())
         .map(|prefix| {
+            // The prefix has matched the decoded path, where each escape is one byte.
             let length = decode(matched).trim_end_matches('/').len();
             let end = (0..length).fold(0, |at, _| {
                 at + if old.as_bytes().get(at) == Some(&b'%') {
@@ -233,6 +237,7 @@ fn new_path(
             ]
             .concat()
         });
+
     let path = with_prefix
         .as_deref()
         .or_else(|| change?.replace_full_path.as_deref())
@@ -256,6 +261,7 @@ pub(crate) fn change_headers<'a>(
             .filter(|name| name != "content-length" && name != "transfer-encoding")
     };
     let parse = |pair: &Pair| Some((name(&pair.name)?, HeaderValue::try_from(&pair.value).ok()?));
+
     for HeaderChanges { set, add, remove } in changes {
         for name in remove
             .iter()

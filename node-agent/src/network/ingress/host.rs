@@ -11,7 +11,6 @@ pub(crate) enum HostPattern {
 }
 
 impl HostPattern {
-    #[must_use]
     pub(crate) fn new(host: Option<&str>) -> Self {
         match host.unwrap_or_default() {
             "" => Self::Any,

@@ -58,6 +58,7 @@ impl UserLists {
                 lines.map(|(index, line)| (index, split(line).unwrap_or((line, &[])))),
             )
         });
+
         Self {
             file,
             map: Users::new("key", data().enumerate()),
@@ -92,10 +93,14 @@ impl Users {
     /// The hash of the user that a request names, and the password that it offers.
     pub(crate) fn claim(&self, headers: &HeaderMap) -> Option<(Hash, Vec<u8>)> {
         let (scheme, encoded) = headers.get(AUTHORIZATION)?.to_str().ok()?.split_once(' ')?;
+        if !scheme.eq_ignore_ascii_case("basic") {
+            return None;
+        }
+
         let decoded = BASE64_STANDARD_NO_PAD
             .decode(encoded.trim().trim_end_matches('='))
             .ok()?;
-        let (name, password) = split(&decoded).filter(|_| scheme.eq_ignore_ascii_case("basic"))?;
+        let (name, password) = split(&decoded)?;
         let hash = self.hashes.get(name)?.clone()?;
         (password.len() <= INGRESS_PASSWORD_SIZE_MAX).then(|| (hash, password.to_vec()))
     }

@@ -37,6 +37,7 @@ pub(crate) fn normalise(sent: &str) -> Result<Vec<u8>, AmbiguousPath> {
     let Some(relative) = decoded.strip_prefix(b"/") else {
         return Ok(decoded.to_vec());
     };
+
     // Ends with a slash whenever a segment follows.
     let mut path = vec![b'/'];
     for segment in relative.split_inclusive(|byte| *byte == b'/') {

@@ -37,7 +37,8 @@ enum State {
 impl Scanner {
     /// Takes the next bytes of a connection, and returns the positions of those to escape.
     pub(crate) fn scan(&mut self, input: &[u8]) -> Vec<usize> {
-        let (mut found, mut at) = (Vec::new(), 0);
+        let mut found = Vec::new();
+        let mut at = 0;
         while let Some(&byte) = input.get(at) {
             let available = (input.len() - at) as u64;
             let (state, count) = match (self.state, byte) {
@@ -57,7 +58,8 @@ impl Scanner {
                 }
                 _ => (self.after(byte), 1),
             };
-            (self.state, at) = (state, at + count as usize);
+            self.state = state;
+            at += count as usize;
         }
         found
     }
@@ -100,25 +102,31 @@ impl Scanner {
     fn after_line(&mut self) -> State {
         let line = self.line.strip_suffix(b"\r").unwrap_or(&self.line);
         let is_whole = self.line.len() < LINE_KEPT;
+
         if self.state == State::ChunkSize {
-            return match number(line, 16).filter(|_| is_whole) {
+            return match number(line, 16) {
+                _ if !is_whole => State::Stopped,
                 Some(0) => State::Header,
                 Some(size) => State::Chunk(size.saturating_add(2)),
                 None => State::Stopped,
             };
         }
+
         if line.is_empty() {
             return self.framing.take().unwrap_or(State::Method);
         }
+
         let framing = if let Some(value) = line.strip_prefix(b"content-length:") {
             number(value.trim_ascii(), 10).map(State::Body)
         } else if let Some(value) = line.strip_prefix(b"transfer-encoding:") {
             (value.trim_ascii() == b"chunked").then_some(State::ChunkSize)
         } else if line.starts_with(b"upgrade:") {
+            // What follows may no longer be HTTP.
             None
         } else {
             return State::Header;
         };
+
         let is_plain = is_whole && framing.is_some() && self.framing.is_none();
         self.framing = framing;
         if is_plain {
@@ -141,7 +149,8 @@ fn number(digits: &[u8], radix: u32) -> Option<u64> {
 
 /// `input` with the bytes at `positions` as `%XX`.
 pub(crate) fn escape(input: &[u8], positions: &[usize]) -> Vec<u8> {
-    let (mut output, mut start) = (Vec::new(), 0);
+    let mut output = Vec::new();
+    let mut start = 0;
     for &at in positions {
         output.extend_from_slice(&input[start..at]);
         output.extend_from_slice(percent_encoding::percent_encode_byte(input[at]).as_bytes());

@@ -29,7 +29,7 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioTimer};
 use hyper_util::server::conn::auto;
 use kontiki_connections::limits::HEADERS_MAX;
-use kontiki_connections::{Connection, GuardedIo, Io, Place, Timeouts};
+use kontiki_connections::{Connection, GuardedIo, Io, Permit, Timeouts};
 use rustls::server::{ClientHello, ResolvesServerCert};
 use rustls::sign::CertifiedKey;
 use tokio::net::{TcpListener, TcpStream};
@@ -86,12 +86,10 @@ impl ResolvesServerCert for GatewayResolver {
 }
 
 /// Accepts HTTPS with the current certificates.
-#[must_use]
 pub(crate) fn tls(certificates: watch::Receiver<Arc<Certificates>>) -> TlsAcceptor {
     acceptor(Arc::new(Resolver(certificates)))
 }
 
-#[must_use]
 pub(crate) fn gateway_tls(port: watch::Receiver<GatewayPort>) -> TlsAcceptor {
     acceptor(Arc::new(GatewayResolver(port)))
 }
@@ -109,7 +107,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy
         let accepted = proxy
             .gate
             .accept(&listener, |address| proxy.trusts(address));
-        let (stream, peer, place) = accepted.await;
+        let (stream, peer, permit) = accepted.await;
 
         let address = peer.ip().to_canonical();
         tokio::spawn(connection(
@@ -117,7 +115,7 @@ pub(crate) async fn serve(listener: TcpListener, tls: Option<TlsAcceptor>, proxy
             address,
             tls.clone(),
             proxy.clone(),
-            place,
+            permit,
         ));
     }
 }
@@ -127,36 +125,39 @@ async fn connection(
     address: IpAddr,
     tls: Option<TlsAcceptor>,
     proxy: Arc<Proxy>,
-    place: Arc<Place>,
+    permit: Arc<Permit>,
 ) {
-    let stream = GuardedIo::new(stream, place.clone());
+    let stream = GuardedIo::new(stream, permit.clone());
     let client = Client {
         address,
         is_encrypted: tls.is_some(),
     };
     let Some(tls) = tls else {
-        return requests(Box::new(stream), client, proxy, place).await;
+        return requests(Box::new(stream), client, proxy, permit).await;
     };
-    let stream = place.account().below_tls(stream);
+
+    let stream = permit.account().below_tls(stream);
     let handshake = tokio::select! {
         handshake = tokio::time::timeout(TLS_HANDSHAKE_TIMEOUT, tls.accept(stream)) => handshake,
-        () = place.clone().must_close(TIMEOUTS) => return,
+        () = permit.clone().must_close(TIMEOUTS) => return,
     };
     match handshake {
-        Ok(Ok(stream)) => requests(Box::new(stream), client, proxy, place).await,
+        Ok(Ok(stream)) => requests(Box::new(stream), client, proxy, permit).await,
         Ok(Err(error)) => tracing::debug!(%error, "a TLS handshake with the Ingress proxy failed"),
         Err(_) => tracing::debug!("a TLS handshake with the Ingress proxy timed out"),
     }
 }
 
-async fn requests(stream: Box<dyn Io>, client: Client, proxy: Arc<Proxy>, place: Arc<Place>) {
+async fn requests(stream: Box<dyn Io>, client: Client, proxy: Arc<Proxy>, permit: Arc<Permit>) {
     let service = {
-        let (proxy, place) = (proxy.clone(), place.clone());
+        let proxy = proxy.clone();
+        let permit = permit.clone();
         service_fn(move |request| {
-            let response = proxy.clone().answer(request, client, place.clone());
+            let response = proxy.clone().answer(request, client, permit.clone());
             async move { Ok::<_, Infallible>(response.await) }
         })
     };
+
     let mut builder = auto::Builder::new(TokioExecutor::new());
     // This timeout also runs between requests.
     builder
@@ -172,11 +173,12 @@ async fn requests(stream: Box<dyn Io>, client: Client, proxy: Arc<Proxy>, place:
         .timer(TokioTimer::new())
         .keep_alive_interval(INGRESS_KEEP_ALIVE)
         .keep_alive_timeout(INGRESS_KEEP_ALIVE);
-    let account = place.account().clone();
+
+    let account = permit.account().clone();
     let stream = account.below_http(Escaping::new(stream));
     let connection = Connection::new(&builder, stream, account.above_http(service));
     let shut_down = Connection::graceful_shutdown;
-    if let Err(error) = place
+    if let Err(error) = permit
         .drive_by(
             connection,
             shut_down,

@@ -60,16 +60,16 @@ pub(crate) enum Comparison {
 }
 
 impl Table {
-    #[must_use]
     pub(crate) fn new<'a>(
         ingresses: impl IntoIterator<Item = &'a Ingress>,
         owners: &HostOwners,
     ) -> Self {
         let ingresses = by_age(ingresses);
         let with_regex = ingresses.iter().filter(|ingress| has_regex_paths(ingress));
-        let regex_hosts = HashSet::<_>::from_iter(with_regex.flat_map(|ingress| {
-            paths(ingress).map(|(host, _)| (&ingress.metadata.namespace, host))
-        }));
+        let regex_hosts: HashSet<_> = with_regex
+            .flat_map(|ingress| paths(ingress).map(|(host, _)| (&ingress.metadata.namespace, host)))
+            .collect();
+
         let mut table = Self::default();
         for ingress in &ingresses {
             for host in hosts(ingress) {
@@ -79,6 +79,7 @@ impl Table {
                 regex_hosts.contains(&(&ingress.metadata.namespace, host))
             });
         }
+
         // Stable, so equal rules stay in the order of age.
         table.0.values_mut().for_each(|rules| {
             rules
@@ -89,13 +90,13 @@ impl Table {
     }
 
     fn add<'a>(&mut self, ingress: &'a Ingress, has_regex: impl Fn(Option<&'a str>) -> bool) {
-        let (namespace, Some(spec)) = (ingress.namespace().unwrap_or_default(), &ingress.spec)
-        else {
-            return;
-        };
+        let Some(spec) = &ingress.spec else { return };
+        let namespace = ingress.namespace().unwrap_or_default();
+
         let settings = Arc::new(Settings::of(ingress));
         let rule = |path: &str, comparison, to: &IngressBackend| {
-            let (backend, settings) = (backend(to, &namespace), settings.clone());
+            let backend = backend(to, &namespace);
+            let settings = settings.clone();
             Arc::new(Rule {
                 namespace: namespace.clone(),
                 path: path.to_owned(),
@@ -104,26 +105,30 @@ impl Table {
                 settings,
             })
         };
+
         for (index, (host, path)) in paths(ingress).enumerate() {
             let comparisons = comparisons(path, index, &settings, has_regex(host)).into_iter();
             let rules = &mut self.rules(host).paths;
             rules.extend(
                 comparisons.map(|comparison| rule(path_text(path), comparison, &path.backend)),
             );
+            // `/` is redirected even if no path of the Ingress covers it.
             if settings.redirects.app_root.is_some() {
                 rules.push(rule("/", Comparison::Exact(b"/".to_vec()), &path.backend));
             }
         }
+
         let named = || spec.rules.iter().flatten().map(|rule| rule.host.as_deref());
         if let Some(default) = &spec.default_backend {
             // Requests that match no rule at all go to the oldest default backend, whatever their
             // host is.
-            for host in HashSet::<_>::from_iter(named().chain([None])) {
+            for host in named().chain([None]).collect::<HashSet<_>>() {
                 self.rules(host)
                     .defaults
                     .push(rule("/", Comparison::Prefix(Vec::new()), default));
             }
         }
+
         let certified = || {
             spec.tls
                 .iter()
@@ -158,6 +163,7 @@ impl Table {
             .next()
             .and_then(|rules| rules.owner.as_ref());
         let counts = |rule: &Rule| owner.is_none_or(|owner| *owner == rule.namespace);
+
         let mut rules = self.0.matching(host).flat_map(|rules| &rules.paths);
         let found = rules.find(|rule| counts(rule) && rule.comparison.matches(&path));
         Ok(found.or_else(|| {
@@ -183,11 +189,14 @@ fn comparisons(
     settings: &Settings,
     has_regex: bool,
 ) -> Vec<Comparison> {
-    let (text, is_restricted) = (path_text(path), settings.access.is_restricted());
+    let text = path_text(path);
+    let is_restricted = settings.access.is_restricted();
     let is_regex = settings.paths.is_regex(text);
+
     let mut all = Vec::new();
     if !is_regex {
-        let mut literal = Vec::from_iter(percent_decode_str(text));
+        let mut literal: Vec<_> = percent_decode_str(text).collect();
+        // The paths of requests have their slashes merged too.
         literal.dedup_by(|one, other| (*one, *other) == (b'/', b'/'));
         all.push(
             match (path.path_type.as_str(), literal.strip_suffix(b"/")) {
@@ -198,6 +207,7 @@ fn comparisons(
             },
         );
     }
+
     // In ingress-nginx, one regular expression makes all paths of its host so. A restriction may
     // rely on that.
     if is_regex || (is_restricted && has_regex) {
@@ -266,6 +276,7 @@ fn literal_start(pattern: &str) -> &str {
     if has_alternatives {
         return "";
     }
+
     let (start, rest) = pattern.split_at(
         pattern
             .find(|c| r"\.+*?()[]{}^$".contains(c))
@@ -291,6 +302,7 @@ fn backend(backend: &IngressBackend, namespace: &str) -> Backend {
         (None, Some(name)) => Port::Name(name),
         (number, _) => Port::Number(number.unwrap_or_default()),
     };
+
     let name = ServiceName {
         namespace: namespace.to_owned(),
         name: service.name.clone(),

@@ -16,18 +16,20 @@ impl TrustedProxies {
         self.0.iter().any(|range| range.contains(address))
     }
 
-    /// Each proxy appends its peer to `X-Forwarded-For`, so all that is left of the last stranger
-    /// may be forged.
+    /// Each proxy appends its peer to `X-Forwarded-For`, so all that is left of the last untrusted
+    /// address may be forged.
     pub(crate) fn client(&self, peer: Client, headers: &HeaderMap) -> Client {
         if !self.include(peer.address) {
             return peer;
         }
+
         let items = |name: &'static str| {
             let lines = headers.get_all(name).into_iter();
             lines
                 .flat_map(|line| line.as_bytes().split(|byte| *byte == b','))
                 .map(<[u8]>::trim_ascii)
         };
+
         let mut address = peer.address;
         for hop in items("x-forwarded-for").rev() {
             // An unknown client must not pass for the proxy, which allow-lists often include.
@@ -36,6 +38,7 @@ impl TrustedProxies {
                 break;
             }
         }
+
         let scheme = items("x-forwarded-proto").next();
         Client {
             address,

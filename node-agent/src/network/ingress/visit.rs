@@ -25,7 +25,7 @@ const IN_COMPONENT: &AsciiSet = &NON_ALPHANUMERIC
 const IN_QUERY: &AsciiSet = &IN_PATH.add(b'&').add(b'+').add(b';');
 
 #[derive(Debug, Clone)]
-pub(crate) struct Visit {
+pub(crate) struct RoutedRequest {
     pub rule: Arc<Rule>,
     pub client: Client,
     method: Method,
@@ -40,7 +40,7 @@ pub(crate) struct Visit {
     has_certificate: bool,
 }
 
-impl Visit {
+impl RoutedRequest {
     pub(crate) fn new(
         table: &Table,
         authority: Option<&Authority>,
@@ -57,6 +57,7 @@ impl Visit {
             StatusCode::NOT_FOUND,
             "no Ingress has a rule for this host and path",
         ))?;
+
         let path = normalise(sent)?;
         Ok(Self {
             rule: rule.clone(),
@@ -88,6 +89,7 @@ impl Visit {
         if matches!(self.rule.comparison, Comparison::Unsupported(_)) {
             return unavailable("the path of the Ingress is not a supported regular expression");
         }
+
         let length = || {
             headers
                 .get(CONTENT_LENGTH)?
@@ -102,6 +104,7 @@ impl Visit {
         {
             return Err(TOO_LARGE);
         }
+
         let is_allowed = settings
             .cors
             .as_ref()
@@ -109,6 +112,7 @@ impl Visit {
         if is_allowed && self.method == Method::OPTIONS {
             return Err(Reply::Empty(StatusCode::NO_CONTENT, Box::default()));
         }
+
         if let Some((status, location)) = self.redirect() {
             return Err(redirect(status, &location));
         }
@@ -117,12 +121,15 @@ impl Visit {
 
     fn redirect(&self) -> Option<(StatusCode, String)> {
         let redirects = &self.rule.settings.redirects;
-        if let Some(root) = redirects.app_root.as_ref().filter(|_| self.path == b"/") {
+        if self.path == b"/"
+            && let Some(root) = &redirects.app_root
+        {
             return Some((StatusCode::FOUND, self.expand(root)));
         }
         if let Some((status, url)) = &redirects.elsewhere {
             return Some((*status, self.expand(url)));
         }
+
         let wants_https =
             redirects.forces_https || (redirects.prefers_https && self.has_certificate);
         let must_switch = wants_https && !self.client.is_encrypted && !self.is_acme_challenge();
@@ -136,31 +143,27 @@ impl Visit {
 
     fn rewrite(&self) -> Result<Uri, Reply> {
         let is_pattern = matches!(self.rule.comparison, Comparison::Pattern(_));
-        let Some(rewrite) = self
-            .rule
-            .settings
-            .paths
-            .rewrite(&self.rule.path)
-            .filter(|_| is_pattern)
-        else {
-            return self.request_uri().parse().or(Err(INVALID_URL));
+        let rewrite = match self.rule.settings.paths.rewrite(&self.rule.path) {
+            Some(rewrite) if is_pattern => rewrite,
+            _ => return self.request_uri().parse().or(Err(INVALID_URL)),
         };
+
         let path = self.expand(&rewrite.path);
         let in_query = |variable| match variable {
             Variable::Capture(group) => percent_encode(self.capture(group), IN_QUERY).to_string(),
             other => self.value(other),
         };
         let own_query = rewrite.query.as_ref().map(|query| query.expand(in_query));
-        let queries = Vec::from_iter(
-            own_query
-                .into_iter()
-                .chain(self.query.clone().filter(|_| rewrite.keeps_query)),
-        );
+        let mut queries = Vec::from_iter(own_query);
+        if rewrite.keeps_query {
+            queries.extend(self.query.clone());
+        }
         let query = if queries.is_empty() {
             String::new()
         } else {
             format!("?{}", queries.join("&"))
         };
+
         if rewrite.is_redirect {
             return Err(redirect(StatusCode::FOUND, &(path + &query)));
         }

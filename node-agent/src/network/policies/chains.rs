@@ -161,6 +161,7 @@ impl Chains {
                     Action::Accept,
                 ));
             }
+
             for (block, except) in peers.blocks {
                 steps.push((
                     Match::PeerWithin(direction, block),
@@ -198,6 +199,9 @@ impl Chains {
             self.needs.other_pods |= direction == Direction::Egress;
             steps.push((Match::PortIn(self.add_set(Set::Ports(names))), to_peers));
         }
+
+        // For each protocol: return in the gaps between the sorted ranges, then jump for their
+        // whole span.
         for ranges in Vec::from_iter(ranges).chunk_by(|a, b| a.0 == b.0) {
             let (protocol, lowest, mut highest) = ranges[0];
             for &(_, first, last) in ranges {
@@ -211,6 +215,7 @@ impl Chains {
             }
             steps.push((Match::PortWithin(protocol, lowest, highest), to_peers));
         }
+
         Action::Jump(self.add(Kind::Ports, steps))
     }
 

@@ -68,7 +68,8 @@ pub(crate) async fn follow(
     recorder: Recorder,
     mut damage: Damage,
 ) {
-    let (node_name, bridge) = (&config.node_name, &config.bridge);
+    let node_name = &config.node_name;
+    let bridge = &config.bridge;
     let mut sources: StreamMap<Source, BoxStream<'static, Change>> = StreamMap::new();
     sources.insert(
         Source::OwnPods,
@@ -83,20 +84,17 @@ pub(crate) async fn follow(
     loop {
         let mut changes = Vec::new();
         let has_failed = state.has_failed;
-        let retry = async {
-            match has_failed {
-                true => tokio::time::sleep(POLICY_RULES_RETRY).await,
-                false => std::future::pending().await,
-            }
-        };
+        let retry = tokio::time::sleep(POLICY_RULES_RETRY);
         tokio::select! {
             _ = sources.next_many(&mut changes, POLICY_EVENTS_AT_ONCE) => {}
             Ok(()) = damage.rules.changed() => state.kernel = Kernel::Unknown,
-            () = retry => {}
+            () = retry, if has_failed => {}
         }
+
         changes
             .into_iter()
             .for_each(|(source, change)| state.apply(source, change));
+
         let needs = state.table.needs();
         for (source, is_needed) in [
             (Source::OtherPods, needs.other_pods),
@@ -114,6 +112,7 @@ pub(crate) async fn follow(
                 _ => {}
             }
         }
+
         let is_complete = sources.keys().all(|source| state.complete.contains(source));
         // Incomplete rules would cut connections that are allowed.
         if is_complete {
@@ -128,9 +127,10 @@ fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Cha
             Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
             Err(panic) => (Policy::closed(&policy), Some(panic.into())),
         };
-        if let Some(problem) = problem.filter(|_| exists) {
+        if exists && let Some(problem) = problem {
             problem.record(&recorder, policy.object_ref(&()));
         }
+
         let key = format!(
             "{}/{}",
             policy.namespace().unwrap_or_default(),
@@ -304,7 +304,9 @@ impl State {
             self.kernel = Kernel::Unknown;
         }
         self.has_failed = result.is_err();
+
         for (uid, secured) in self.waiting.drain(..) {
+            // A pod that no policy selects needs no rules, so it may start despite a failure.
             let answer = match &result {
                 Err(error) if self.table.is_isolated(&uid) => {
                     Err(format!("cannot enforce network policies: {error}"))
@@ -334,6 +336,7 @@ impl State {
                 )
             }
         };
+
         crate::io::spawn_blocking(work)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))?;

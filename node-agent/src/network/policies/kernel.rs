@@ -40,7 +40,6 @@ pub struct PolicyRules {
 impl PolicyRules {
     /// Does not change anything yet: the rules of an earlier agent stay until
     /// [`replace`](Self::replace).
-    #[must_use]
     pub fn new(bridge: &str) -> Self {
         Self {
             table: policies_table_name(bridge),
@@ -62,6 +61,7 @@ impl PolicyRules {
             transaction.create_set(ITSELF, &[ADDRESS, ADDRESS], &Value::Nothing);
             transaction.create_set(MEMBERS, &[ID, ADDRESS], &Value::Nothing);
             transaction.create_set(NAMED_PORTS, &[ID, ADDRESS, PROTOCOL, PORT], &Value::Nothing);
+
             // What one of them accepts continues with the other.
             create_hook(transaction, "sent", EGRESS, Source);
             create_hook(transaction, "received", INGRESS, Destination);
@@ -97,20 +97,22 @@ impl PolicyRules {
 }
 
 fn add(transaction: &mut Transaction<'_>, changes: &Changes) {
+    // Elements refer to chains, so new chains come first and old ones go last.
     changes
         .new_chains
         .iter()
         .for_each(|chain| create_chain(transaction, chain));
+
     let family = transaction.family;
     let entries = |all: &[Element]| {
-        Vec::from_iter(
-            all.iter()
-                .filter(|element| element.family() == family)
-                .map(entry),
-        )
+        all.iter()
+            .filter(|element| element.family() == family)
+            .map(entry)
+            .collect::<Vec<_>>()
     };
     transaction.delete_elements(&entries(&changes.removed));
     transaction.add_elements(&entries(&changes.added));
+
     changes
         .old_chains
         .iter()
@@ -125,6 +127,7 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
         priority: libc::NF_IP_PRI_FILTER,
     };
     transaction.create_chain(name, Some(&forwarded));
+
     // Packets of the client are always checked, so a connection ends when it is no longer allowed.
     // Answers are not.
     let is_answer = [
@@ -138,6 +141,7 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
         },
     ];
     transaction.add_rule(name, &[&is_answer[..], &accept].concat());
+
     // Errors about a connection.
     const RELATED: u32 = 1 << 2;
     let is_related = [
@@ -156,6 +160,7 @@ fn create_hook(transaction: &mut Transaction<'_>, name: &str, map: &str, pod: Si
         },
     ];
     transaction.add_rule(name, &[&is_related[..], &accept].concat());
+
     let is_itself = [
         E::Address(Source, 0),
         E::Address(Destination, transaction.width()),
@@ -189,6 +194,7 @@ fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action:
         Direction::Ingress => Source,
         Direction::Egress => Destination,
     };
+
     match when {
         Match::Always => transaction.add_rule(chain, &[verdict]),
         Match::PeerWithin(_, block) if block.family() != transaction.family => {}
@@ -196,6 +202,7 @@ fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action:
             transaction.add_rule(chain, &[E::Within(peer(direction), block), verdict]);
         }
         Match::PeerIn(direction, Id(id)) => {
+            // The id fills four registers of 32 bits.
             let key = [
                 E::Constant { to: 0, value: &id },
                 E::Address(peer(direction), 4),
@@ -208,11 +215,9 @@ fn add_step(transaction: &mut Transaction<'_>, chain: &str, when: Match, action:
             transaction.add_rule(chain, &[&key[..], &[lookup, verdict]].concat());
         }
         Match::PortWithin(protocol, first, last) => {
-            let (protocol, first, last) = (
-                protocol_number(protocol),
-                first.to_be_bytes(),
-                last.to_be_bytes(),
-            );
+            let protocol = protocol_number(protocol);
+            let first = first.to_be_bytes();
+            let last = last.to_be_bytes();
             let [load_protocol, load_port] = protocol_and_port(0);
             let is_protocol = E::Equal {
                 from: 0,

@@ -28,14 +28,15 @@ pub struct Pod {
 impl Pod {
     /// A pod of another node. `None` without an address, and on the host network, where it counts
     /// as a node.
-    #[must_use]
     pub fn elsewhere(pod: &core::Pod) -> Option<Self> {
-        let (spec, status) = (pod.spec.as_ref()?, pod.status.as_ref()?);
+        let spec = pod.spec.as_ref()?;
+        let status = pod.status.as_ref()?;
         // Another pod may have the address by now.
         let is_over = matches!(status.phase.as_deref(), Some("Succeeded" | "Failed"));
         if is_over || spec.host_network == Some(true) {
             return None;
         }
+
         let addresses = status
             .pod_ips
             .iter()
@@ -48,7 +49,6 @@ impl Pod {
         (!addresses.is_empty()).then(|| Self::with_addresses(pod, Vec::from_iter(addresses)))
     }
 
-    #[must_use]
     pub fn with_addresses(pod: &core::Pod, addresses: Vec<IpAddr>) -> Self {
         let spec = pod.spec.as_ref();
         let restartable =
@@ -61,6 +61,7 @@ impl Pod {
             .iter()
             .flat_map(|spec| &spec.containers)
             .chain(sidecars);
+
         let mut ports = BTreeMap::<_, BTreeSet<u16>>::new();
         for port in containers.flat_map(|container| container.ports.iter().flatten()) {
             let (Some(name), Ok(number)) = (&port.name, u16::try_from(port.container_port)) else {
@@ -73,6 +74,7 @@ impl Pod {
                 numbers.insert(number);
             }
         }
+
         Self {
             namespace: pod.metadata.namespace.clone().unwrap_or_default(),
             labels: pod.metadata.labels.clone().unwrap_or_default(),
@@ -99,11 +101,11 @@ type Written<'a> = (
 
 impl Policy {
     /// A policy past a limit is [closed](Self::closed).
-    #[must_use]
     pub fn new(policy: &networking::NetworkPolicy) -> Self {
         if excess(policy).is_some() {
             return Self::closed(policy);
         }
+
         let namespace = policy.metadata.namespace.as_deref().unwrap_or_default();
         let rule = |(from, to): Written<'_>| Rule {
             peers: peers(namespace, from),
@@ -136,6 +138,7 @@ impl Policy {
             is_ingress.then_some(Direction::Ingress),
             is_egress.then_some(Direction::Egress),
         ];
+
         let mut chains = Chains::default();
         let entry = |direction| (direction, chains.add_policy(direction, rules(direction)));
         let entries = directions.into_iter().flatten().map(entry).collect();
@@ -170,6 +173,7 @@ pub(super) fn excess(policy: &networking::NetworkPolicy) -> Option<String> {
             .iter()
             .map(|(peers, ports)| peers.len() + ports.len())
             .sum::<usize>();
+
     let sizes = [
         (rules.len(), POLICY_RULES_MAX, "rules"),
         (entries, POLICY_ENTRIES_MAX, "peers, ports and exceptions"),
@@ -184,6 +188,7 @@ fn written(policy: &networking::NetworkPolicy, direction: Direction) -> Vec<Writ
     fn all<T>(list: &Option<Vec<T>>) -> &[T] {
         list.as_deref().unwrap_or_default()
     }
+
     let Some(spec) = &policy.spec else {
         return Vec::new();
     };
@@ -214,6 +219,7 @@ fn peers(namespace: &str, written: &[networking::NetworkPolicyPeer]) -> Option<P
                 .extend(Network::parse(&block.cidr).map(|block| (block, except)));
             continue;
         }
+
         let namespaces = match &peer.namespace_selector {
             Some(selector) => Namespaces::Labelled(Selector::new(selector)),
             None => Namespaces::One(namespace.to_owned()),
@@ -225,6 +231,7 @@ fn peers(namespace: &str, written: &[networking::NetworkPolicyPeer]) -> Option<P
             .unwrap_or_default();
         peers.groups.insert(PodGroup { namespaces, pods });
     }
+    // An empty list allows every peer.
     (!written.is_empty()).then_some(peers)
 }
 

@@ -45,7 +45,6 @@ pub enum Namespaces {
 
 impl PodGroup {
     /// `namespace` has the labels of the pod's namespace, if it is known.
-    #[must_use]
     pub fn contains(&self, pod: &Pod, namespace: Option<&Labels>) -> bool {
         let is_in_namespace = match &self.namespaces {
             Namespaces::One(name) => *name == pod.namespace,

@@ -12,7 +12,6 @@ pub(crate) type Labels = BTreeMap<String, String>;
 pub struct Selector(BTreeSet<LabelTerm>);
 
 impl Selector {
-    #[must_use]
     pub fn new(selector: &LabelSelector) -> Self {
         let equal = selector
             .match_labels
@@ -25,7 +24,6 @@ impl Selector {
         Self(equal.chain(others).collect())
     }
 
-    #[must_use]
     pub fn matches(&self, labels: &Labels) -> bool {
         self.0
             .iter()

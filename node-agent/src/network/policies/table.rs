@@ -26,7 +26,6 @@ pub enum Element {
 }
 
 impl Element {
-    #[must_use]
     pub fn family(&self) -> Family {
         let (Self::Isolated(_, pod, _)
         | Self::Itself(pod)
@@ -46,7 +45,6 @@ pub struct Changes {
 }
 
 impl Changes {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         let Self {
             new_chains,
@@ -125,6 +123,7 @@ impl Table {
                 self.pods.insert(uid.to_owned(), entry);
             }
         }
+
         self.are_chains_stale |= is_own;
         self.stale.insert(uid.to_owned());
     }
@@ -153,7 +152,6 @@ impl Table {
     }
 
     /// The addresses of a pod on this node.
-    #[must_use]
     pub fn own_addresses(&self, uid: &str) -> Option<Vec<IpAddr>> {
         self.pods
             .get(uid)
@@ -161,7 +159,6 @@ impl Table {
             .map(|entry| entry.pod.addresses.clone())
     }
 
-    #[must_use]
     pub fn is_isolated(&self, uid: &str) -> bool {
         self.pods
             .get(uid)
@@ -169,7 +166,6 @@ impl Table {
     }
 
     /// Whether the kernel needs no rules, as of the last update.
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.known.by_name.is_empty()
     }
@@ -189,8 +185,10 @@ impl Table {
             self.are_all_stale |= !old.sets.keys().eq(self.known.sets.keys());
             changes.new_chains = missing(&self.known, &old);
             changes.old_chains = missing(&old, &self.known);
+            // A chain can be deleted only after those that jump to it.
             changes.old_chains.reverse();
         }
+
         let some = std::mem::take(&mut self.stale);
         let stale = if std::mem::take(&mut self.are_all_stale) {
             self.pods.keys().cloned().collect()
@@ -198,6 +196,7 @@ impl Table {
             some
         };
         stale.iter().for_each(|uid| self.renew(uid));
+
         for (element, was_there) in std::mem::take(&mut self.touched) {
             match (was_there, self.uses.contains_key(&element)) {
                 (true, false) => changes.removed.push(element),
@@ -209,7 +208,6 @@ impl Table {
     }
 
     /// Everything that the kernel should have, as of the last update.
-    #[must_use]
     pub fn contents(&self) -> Changes {
         let mut added: Vec<Element> = self.uses.keys().copied().collect();
         added.sort_unstable();
@@ -224,7 +222,8 @@ impl Table {
         if !std::mem::take(&mut self.are_chains_stale) {
             return;
         }
-        (self.chains, self.are_chains_new) = (Chains::default(), true);
+        self.chains = Chains::default();
+        self.are_chains_new = true;
         let mut included = BTreeSet::new();
         for (uid, entry) in self.pods.iter_mut().filter(|(_, entry)| entry.is_own) {
             let folder = format!("{}/", entry.pod.namespace);
@@ -243,6 +242,7 @@ impl Table {
                     selecting.entry(*direction).or_default().insert(*chain);
                 }
             }
+
             let add =
                 |(direction, policies)| (direction, self.chains.add_pod(direction, policies).1);
             let chains: Vec<(Direction, Id)> = selecting.into_iter().map(add).collect();
@@ -264,6 +264,7 @@ impl Table {
             .iter()
             .flat_map(|address| self.elements(entry, *address))
             .collect();
+
         let entry = self.pods.get_mut(uid).expect("invariant: found above");
         let old = std::mem::replace(&mut entry.elements, elements.clone());
         self.count(&old, &elements);
@@ -275,6 +276,7 @@ impl Table {
             .map(|(direction, id)| Element::Isolated(*direction, address, *id));
         let mut elements: Vec<Element> = chains.collect();
         elements.extend((!elements.is_empty()).then_some(Element::Itself(address)));
+
         let namespace = self.namespaces.get(&pod.namespace);
         for (id, set) in &self.known.sets {
             match &**set {
@@ -305,6 +307,7 @@ impl Table {
             self.touched.entry(*element).or_insert(*uses > 0);
             *uses += 1;
         }
+
         for element in old {
             self.touched.entry(*element).or_insert(true);
             let uses = self

@@ -47,8 +47,10 @@ pub(crate) async fn follow(
     let watched = watcher::Config::default().page_size(NODES_PER_PAGE);
     let events = watch_all::<Node>(&client, watched);
     let mut events = std::pin::pin!(events.ready_chunks(NODE_EVENTS_AT_ONCE));
-    let (mut nodes, mut listed) = (None, Nodes::new());
-    let mut keeper = Keeper::new(config, own, pods);
+
+    let mut nodes = None;
+    let mut listed = Nodes::new();
+    let mut reconciler = RouteReconciler::new(config, own, pods);
     loop {
         tokio::select! {
             Some(events) = events.next() => {
@@ -57,14 +59,16 @@ pub(crate) async fn follow(
                 let others = events.filter(|event| name(event).is_none_or(|name| name != config.node_name));
                 others.for_each(|event| apply(event, &mut nodes, &mut listed));
             }
-            Ok(()) = damage.rules.changed() => keeper.kernel.lock().forget_rules(),
+            Ok(()) = damage.rules.changed() => reconciler.kernel.lock().forget_rules(),
             Ok(()) = damage.links.changed() => {}
-            () = tokio::time::sleep(keeper.interval()) => {}
+            () = tokio::time::sleep(reconciler.interval()) => {}
         }
+
         // With an incomplete list, connections to other nodes would break.
         let Some(nodes) = &nodes else { continue };
-        keeper.write(nodes, outcome).await;
-        if keeper.finds_bad_link(nodes).await {
+        reconciler.write(nodes, outcome).await;
+
+        if reconciler.finds_bad_link(nodes).await {
             tracing::warn!(
                 "the link between the machines drops packets of pods: changing to VXLAN"
             );
@@ -72,7 +76,7 @@ pub(crate) async fn follow(
                 withdraw_link(&client, &config.node_name)
             })
             .await;
-            keeper.write(nodes, outcome).await;
+            reconciler.write(nodes, outcome).await;
         }
     }
 }
@@ -108,7 +112,7 @@ fn apply(event: Event<Node>, nodes: &mut Option<Nodes>, listed: &mut Nodes) {
 }
 
 /// Keeps the kernel's routes.
-struct Keeper {
+struct RouteReconciler {
     mode: Mode,
     address: IpAddr,
     pods: Networks,
@@ -119,7 +123,7 @@ struct Keeper {
     tests: usize,
 }
 
-impl Keeper {
+impl RouteReconciler {
     fn new(config: &AgentConfig, own: &v1::Node, pods: Networks) -> Self {
         let link = match config.network {
             Mode::Auto if has_bad_link(own) => Link::DropsPods,
@@ -128,6 +132,7 @@ impl Keeper {
                 Link::CarriesPods
             }
         };
+
         let kernel = Arc::new(Mutex::new(PodRoutes::new(&config.bridge)));
         Self {
             mode: config.network,
@@ -158,13 +163,17 @@ impl Keeper {
     }
 
     async fn write(&mut self, nodes: &Nodes, outcome: &watch::Sender<Outcome>) {
-        let (mode, address, pods, kernel) =
-            (self.mode, self.address, self.pods, self.kernel.clone());
-        let (has_link, key) = (self.link != Link::DropsPods, self.key);
+        let mode = self.mode;
+        let address = self.address;
+        let pods = self.pods;
+        let kernel = self.kernel.clone();
+        let has_link = self.link != Link::DropsPods;
+        let key = self.key;
         let others: Vec<table::Node> = nodes
             .values()
             .map(|location| location.node.clone())
             .collect();
+
         let write = move || {
             let links = Links::read()?;
             if address.is_ipv6() {
@@ -177,11 +186,16 @@ impl Keeper {
                     "the kernel has no WireGuard, or UDP port 51820 is in use",
                 ));
             }
+
             let node = table::Node {
                 address,
                 pods,
                 key,
-                link: own_link(mode, &links, address).filter(|_| has_link),
+                link: if has_link {
+                    own_link(mode, &links, address)
+                } else {
+                    None
+                },
             };
             let own = OwnNode {
                 mode,
@@ -191,12 +205,15 @@ impl Keeper {
             let wanted = routes(&own, &others);
             kernel.lock().replace(&own, &wanted).map(|()| wanted)
         };
+
         let written = crate::io::spawn_blocking(write)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)));
         let written = written
             .map(|routes| self.written = routes)
             .map_err(|error| error.to_string());
+
+        // If another program keeps the routes, only failures are the agent's to report.
         let new = (mode != Mode::None || written.is_err()).then_some(written);
         outcome.send_if_modified(|old| {
             let is_new = *old != new;
@@ -214,6 +231,7 @@ impl Keeper {
         let untested @ Link::Untested { .. } = self.link else {
             return false;
         };
+
         let neighbours: Vec<Network> = self.neighbours().collect();
         let Some(range) = neighbours
             .get(self.tests % neighbours.len().max(1))
@@ -228,17 +246,21 @@ impl Keeper {
             return false;
         };
         self.tests += 1;
+
         // A kubelet's machine may lack the routes back, which says nothing about the link.
         let Some(port) = location.agent else {
             return false;
         };
-        let (own, agent) = (self.pods.ipv4.gateway(), (location.node.address, port));
+
+        let own = self.pods.ipv4.gateway();
+        let agent = (location.node.address, port);
         let test = move || {
             let pods_answer = echo::answers(own, range.gateway(), LINK_TEST_TIMEOUT)?;
             let agent_answers =
                 || TcpStream::connect_timeout(&agent.into(), LINK_TEST_TIMEOUT).is_ok();
             Ok((pods_answer || agent_answers(), pods_answer))
         };
+
         match crate::io::spawn_blocking(test)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)))
@@ -254,9 +276,10 @@ impl Keeper {
 
 /// The network of the link on which this node accepts packets for its pods.
 fn own_link(mode: Mode, links: &Links, address: IpAddr) -> Option<Network> {
-    links
-        .network_of(address)
-        .filter(|_| !matches!(mode, Mode::Vxlan | Mode::WireGuard))
+    if matches!(mode, Mode::Vxlan | Mode::WireGuard) {
+        return None;
+    }
+    links.network_of(address)
 }
 
 /// What other nodes have to know about this one.

@@ -22,16 +22,16 @@ const ANSWER: u8 = 0;
 /// # Errors
 /// If this machine cannot send it. Needs root.
 pub fn answers(from: IpAddr, to: IpAddr, time_limit: Duration) -> io::Result<bool> {
-    let kind = (
+    let socket = rustix::net::socket_with(
         AddressFamily::INET,
         SocketType::RAW,
         SocketFlags::CLOEXEC,
         Some(ipproto::ICMP),
-    );
-    let socket = rustix::net::socket_with(kind.0, kind.1, kind.2, kind.3)?;
+    )?;
     bind(&socket, &SocketAddr::new(from, 0))?;
     connect(&socket, &SocketAddr::new(to, 0))?;
     send(&socket, &REQUEST, SendFlags::empty())?;
+
     let started = Instant::now();
     while let Some(left) = time_limit
         .checked_sub(started.elapsed())
@@ -39,10 +39,11 @@ pub fn answers(from: IpAddr, to: IpAddr, time_limit: Duration) -> io::Result<boo
     {
         set_socket_timeout(&socket, Timeout::Recv, Some(left))?;
         let mut packet = [0_u8; 128];
-        // Fails after the timeout, or if a router says that it knows no way.
+        // Fails after the timeout, or if a router reports the destination unreachable.
         let Ok((length, _)) = recv(&socket, &mut packet[..], RecvFlags::empty()) else {
             return Ok(false);
         };
+
         // The IP header has a variable length, in units of four bytes.
         let message = packet[..length]
             .get(usize::from(packet[0] & 0xf) * 4..)

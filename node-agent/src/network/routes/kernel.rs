@@ -50,7 +50,6 @@ impl Links {
     }
 
     /// The network of the link on which the machine has this address.
-    #[must_use]
     pub fn network_of(&self, address: IpAddr) -> Option<Network> {
         self.0
             .iter()
@@ -79,7 +78,6 @@ pub struct PodRoutes {
 impl PodRoutes {
     /// Does not change anything yet: what an earlier agent has written stays until
     /// [`replace`](Self::replace).
-    #[must_use]
     pub fn new(bridge: &str) -> Self {
         Self {
             bridge: bridge.to_owned(),
@@ -118,6 +116,7 @@ impl PodRoutes {
             pods: wanted.pods.clone(),
             machines: machines.collect(),
         };
+
         self.boundary = match self.boundary.take() {
             Some(old) if old == boundary => Some(old),
             _ => match boundary_rules::replace(&self.bridge, &boundary) {
@@ -135,6 +134,7 @@ impl PodRoutes {
         let old = std::mem::take(&mut self.hops);
         let mut netlink = Netlink::open()?;
         let links = Links::read()?;
+
         let uses_tunnels = wanted
             .hops
             .values()
@@ -145,7 +145,9 @@ impl PodRoutes {
                 .map_err(failed("cannot create a VXLAN interface")),
             false => self.remove_device(&mut netlink).map(|()| None),
         };
+        // The error is returned at the end, so that the other routes are still written.
         let interface = *device.as_ref().unwrap_or(&None);
+
         let wireguard = own
             .node
             .key
@@ -153,6 +155,7 @@ impl PodRoutes {
         let mut wireguard = wireguard
             .transpose()
             .map_err(failed("cannot configure WireGuard"))?;
+
         let existing: BTreeSet<Network> = netlink
             .routes(metric(&self.bridge))?
             .into_iter()
@@ -164,6 +167,7 @@ impl PodRoutes {
         {
             self.remove_route(&mut netlink, *gone, interface)?;
         }
+
         for (range, hop) in &wanted.hops {
             let is_written = old.get(range) == Some(hop) && existing.contains(range);
             let written = if is_written {
@@ -203,6 +207,7 @@ impl PodRoutes {
         let source = own_range
             .ok_or_else(|| io::Error::other("this node has no IPv6 range"))?
             .gateway();
+
         let via = match hop {
             Hop::Direct(machine) => {
                 let missing = || {
@@ -241,6 +246,7 @@ impl PodRoutes {
                 }
             }
         };
+
         netlink.set_route(
             Route {
                 destination: range,
@@ -256,7 +262,9 @@ impl PodRoutes {
         range: Network,
         tunnels: Option<u32>,
     ) -> io::Result<()> {
-        if let Some(interface) = tunnels.filter(|_| range.first().is_ipv4()) {
+        if range.first().is_ipv4()
+            && let Some(interface) = tunnels
+        {
             // Fails if this node was a neighbour.
             let _ = netlink.delete_tunnel(interface, range.gateway(), Tunnel::to(range));
         }
@@ -275,6 +283,7 @@ impl PodRoutes {
         // Behind address translation, the machine does not have the address that others see.
         let source = carrier.map(|_| own.node.address);
         let tunnel = Tunnel::to(own.node.pods.ipv4);
+
         if !netlink.has_vxlan(&name, tunnel, source, VXLAN_PORT)? {
             self.remove_device(netlink)?;
             netlink.create_vxlan(&name, tunnel, source, VXLAN_PORT)?;
@@ -298,6 +307,7 @@ impl PodRoutes {
             )));
         }
         set_up_device(netlink, &name, WIREGUARD_OVERHEAD, own, links)?;
+
         let keys = wanted.hops.values().filter_map(|hop| match hop {
             Hop::Encrypted(_, key) => Some(*key),
             Hop::Direct(_) | Hop::Tunnel(..) => None,
@@ -345,6 +355,7 @@ fn set_up_device(
     let interface = netlink
         .index(name)?
         .ok_or_else(|| io::Error::other("it disappeared"))?;
+
     let carrier = links.interface_of(own.node.address);
     let carried = carrier
         .map(|carrier| netlink.mtu(carrier))
@@ -354,6 +365,7 @@ fn set_up_device(
     netlink.set_mtu(interface, carried.saturating_sub(overhead))?;
     sysctls::configure_tunnel(name)?;
     netlink.set_up(interface)?;
+
     // Otherwise, connections that this node forwards would come from an address that leads past the
     // tunnel.
     for range in own.node.pods.iter() {
@@ -377,12 +389,12 @@ pub(crate) fn pod_mtu(mode: Mode, address: IpAddr, pods: Networks) -> io::Result
         Mode::Vxlan => VXLAN_OVERHEAD,
         Mode::Routes | Mode::None | Mode::Cni => 0,
     };
+
     let to_world = netlink.default_interface()?;
     // Behind address translation, no interface has the address.
-    let to_nodes = Links::read()?
-        .interface_of(address)
-        .or(to_world)
-        .filter(|_| !address.is_loopback());
+    let carrier = Links::read()?.interface_of(address).or(to_world);
+    let to_nodes = if address.is_loopback() { None } else { carrier };
+
     let mut limits = Vec::new();
     for (interface, overhead) in [(to_world, 0), (to_nodes, overhead)] {
         let Some(interface) = interface else { continue };
@@ -392,6 +404,7 @@ pub(crate) fn pod_mtu(mode: Mode, address: IpAddr, pods: Networks) -> io::Result
                 .map(|mtu| mtu.saturating_sub(overhead)),
         );
     }
+
     let mtu = limits.into_iter().min().unwrap_or(ETHERNET_MTU);
     Ok(if pods.ipv6.is_some() {
         mtu.max(IPV6_MTU_MIN)

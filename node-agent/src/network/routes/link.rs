@@ -1,5 +1,5 @@
 //! Finds out whether the link between machines carries packets of pods. Virtual networks of many
-//! clouds drop addresses that they did not assign, without a word.
+//! clouds silently drop addresses that they did not assign.
 
 /// Silence of this many pod networks in a row, whose agents answer, is the link's fault. One may
 /// have just started.
@@ -19,7 +19,6 @@ pub(crate) enum Link {
 impl Link {
     /// The result of a test: whether a neighbour's agent can be reached, and whether its pod
     /// network answers ours.
-    #[must_use]
     pub(crate) fn after(self, agent_answers: bool, pods_answer: bool) -> Self {
         match self {
             Self::Untested { .. } if pods_answer => Self::CarriesPods,

@@ -79,7 +79,6 @@ pub(crate) struct Location {
 
 impl Node {
     /// Its first `InternalIP` of IPv4.
-    #[must_use]
     pub(crate) fn address(&self) -> Option<IpAddr> {
         let addresses = self
             .status
@@ -92,7 +91,6 @@ impl Node {
     }
 
     /// `None` until the node has a range of pods and an IPv4 address.
-    #[must_use]
     pub(crate) fn location(&self) -> Option<Location> {
         // A kubelet has no end of our tunnels, so it is routed to directly wherever that is
         // possible.

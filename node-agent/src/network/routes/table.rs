@@ -59,6 +59,7 @@ pub fn routes<'a>(own: &OwnNode, others: impl IntoIterator<Item = &'a Node>) -> 
         hops: BTreeMap::new(),
     };
     let mut keys = BTreeSet::from_iter(own.node.key);
+
     for node in others {
         let is_taken = routes
             .pods
@@ -71,6 +72,7 @@ pub fn routes<'a>(own: &OwnNode, others: impl IntoIterator<Item = &'a Node>) -> 
         if is_taken || has_machines {
             continue;
         }
+
         routes.pods.extend(node.pods.iter());
         // WireGuard would take two nodes with the same key for one.
         let node = Node {
@@ -98,6 +100,7 @@ fn hop(own: &OwnNode, other: &Node, family: Family) -> Option<Hop> {
     {
         return None;
     }
+
     let reaches = |from: &Node, to: &Node| from.link.is_some_and(|link| link.contains(to.address));
     let share_a_link = reaches(&own.node, other) && reaches(other, &own.node);
     let tunnel = Some(Hop::Tunnel(address, other.pods.ipv4));
@@ -106,6 +109,7 @@ fn hop(own: &OwnNode, other: &Node, family: Family) -> Option<Hop> {
         .key
         .and(other.key)
         .map(|key| Hop::Encrypted(address, key));
+
     match (own.mode, share_a_link) {
         (Mode::Auto | Mode::Routes, true) if family == Family::V4 => Some(Hop::Direct(address)),
         // Nodes have IPv4 addresses, which cannot be the gateway of an IPv6 route.

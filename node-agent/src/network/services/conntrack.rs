@@ -46,6 +46,7 @@ impl Stale {
             }
             _ => None,
         };
+
         // The number of a backend may have changed.
         let kept: HashSet<_> = added.iter().filter_map(choice).collect();
         let gone = removed
@@ -79,6 +80,7 @@ pub(crate) fn forget_datagrams(socket: &Socket, family: Family, stale: &Stale) -
     if stale.gone.is_empty() && stale.served.is_empty() {
         return Ok(());
     }
+
     // Older kernels, such as that of Debian 12, delete only single connections.
     for connection in connections(socket, family, stale)? {
         let mut message = request(DELETE, libc::NLM_F_ACK, family);
@@ -115,10 +117,13 @@ fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec
         filter.attribute(1, &FILTER_PROTOCOL.to_ne_bytes());
         filter.attribute(2, &FILTER_PROTOCOL.to_ne_bytes());
     });
+
+    // In a tuple, attribute 1 has the addresses. Attribute 2 has the protocol (1), the source port
+    // (2) and the destination port (3).
     let (source, destination) = if family == Family::V4 { (1, 2) } else { (3, 4) };
     let mut found = Vec::new();
     list(socket, &message.finish(1), |connection| {
-        let place = |direction, address, port| {
+        let endpoint = |direction, address, port| {
             let port =
                 u16::from_be_bytes(find(connection, &[direction, 2, port])?.try_into().ok()?);
             Some(SocketAddr::new(
@@ -126,7 +131,7 @@ fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec
                 port,
             ))
         };
-        let flow = place(ORIGINAL, destination, 3).zip(place(ANSWER, source, 2));
+        let flow = endpoint(ORIGINAL, destination, 3).zip(endpoint(ANSWER, source, 2));
         let is_udp = find(connection, &[ORIGINAL, 2, 1]) == Some(&udp[..]);
         if is_udp && flow.is_some_and(|(destination, backend)| stale.contains(destination, backend))
         {

@@ -74,8 +74,8 @@ impl Services {
         let _ = self.listed.subscribe().wait_for(condition).await;
     }
 
-    pub(crate) fn read<T>(&self, look: impl FnOnce(&Objects) -> T) -> T {
-        look(&self.objects.read())
+    pub(crate) fn read<T>(&self, inspect: impl FnOnce(&Objects) -> T) -> T {
+        inspect(&self.objects.read())
     }
 
     /// Applies changes and returns the Services that they concern.
@@ -95,6 +95,7 @@ impl Services {
                 }
             }
         }
+
         drop(objects);
         self.listed.send_replace(listed);
         changed
@@ -118,7 +119,9 @@ impl Services {
         );
         let mut events = std::pin::pin!(events.ready_chunks(SERVICE_EVENTS_AT_ONCE));
         let mut gateways = self.gateways.subscribe();
-        let (mut nodes, mut knows_pods) = (Nodes::default(), false);
+
+        let mut nodes = Nodes::default();
+        let mut knows_pods = false;
         loop {
             tokio::select! {
                 Some(events) = events.next() => {
@@ -140,12 +143,14 @@ impl Services {
                 () = nodes.changed() => {}
                 () = tokio::time::sleep(SERVICE_RULES_RETRY), if !router.is_current() => {}
             }
+
             let listed = *self.listed.borrow();
             // An incomplete table would cut connections that the rules of an earlier agent still
             // serve.
             if !listed.services || !listed.slices || !knows_pods || nodes.are_missing() {
                 continue;
             }
+
             let changes = self.read(|objects| {
                 router.set_machines(objects, &nodes);
                 router.update(objects)

@@ -73,8 +73,8 @@ struct Slice {
     ready_in_zone: Addresses,
     ready_here: Addresses,
     /// They terminate, but serve until then.
-    ending: Addresses,
-    ending_here: Addresses,
+    terminating: Addresses,
+    terminating_here: Addresses,
 }
 
 impl<'a> Slices<'a> {
@@ -91,6 +91,7 @@ impl<'a> Slices<'a> {
             ports: HashMap::new(),
             offset: hasher.finish() as usize,
         };
+
         for (index, slice) in slices
             .filter(|slice| slice.address_type == family.name())
             .enumerate()
@@ -125,20 +126,22 @@ impl<'a> Slices<'a> {
             .get(&protocol)
             .and_then(|names| names.get(port.name.as_deref().unwrap_or_default()));
         let slices = slices.map_or(&[][..], Vec::as_slice);
+
         let preferred: &[Group] = match spec.and_then(|spec| spec.traffic_distribution.as_deref()) {
             Some("PreferSameNode") => &[READY_HERE, READY_IN_ZONE],
             Some("PreferSameZone" | "PreferClose") => &[READY_IN_ZONE],
             _ => &[],
         };
-        // While all endpoints end, those that still serve are better than none.
-        let ending: &[Group] = if preferred.len() > 1 {
-            &[ENDING_HERE, ENDING]
+        // While all endpoints terminate, those that still serve are better than none.
+        let terminating: &[Group] = if preferred.len() > 1 {
+            &[TERMINATING_HERE, TERMINATING]
         } else {
-            &[ENDING]
+            &[TERMINATING]
         };
+
         let (all, is_subset) =
-            self.first_of(&[preferred, &[READY], ending].concat(), slices, share);
-        let (local, _) = self.first_of(&[READY_HERE, ENDING_HERE], slices, share);
+            self.first_of(&[preferred, &[READY], terminating].concat(), slices, share);
+        let (local, _) = self.first_of(&[READY_HERE, TERMINATING_HERE], slices, share);
         Endpoints {
             all,
             local,
@@ -158,10 +161,8 @@ impl<'a> Slices<'a> {
                 let addresses = rotated(group(&self.slices[index]), self.offset);
                 addresses.map(move |&(address, is_local)| (Backend { address, port }, is_local))
             });
-            (
-                Backends::from_iter(backends.by_ref().take(share)),
-                backends.next().is_some(),
-            )
+            let taken: Backends = backends.by_ref().take(share).collect();
+            (taken, backends.next().is_some())
         };
         groups
             .iter()
@@ -176,8 +177,8 @@ type Group = fn(&Slice) -> &[(IpAddr, bool)];
 const READY: Group = |slice| &slice.ready;
 const READY_IN_ZONE: Group = |slice| &slice.ready_in_zone;
 const READY_HERE: Group = |slice| &slice.ready_here;
-const ENDING: Group = |slice| &slice.ending;
-const ENDING_HERE: Group = |slice| &slice.ending_here;
+const TERMINATING: Group = |slice| &slice.terminating;
+const TERMINATING_HERE: Group = |slice| &slice.terminating_here;
 
 fn rotated<T>(list: &[T], offset: usize) -> impl Iterator<Item = &T> {
     let (front, back) = list.split_at(offset % list.len().max(1));
@@ -193,6 +194,7 @@ impl Slice {
             let Some(address) = address(endpoint).filter(is_usable) else {
                 continue;
             };
+
             let is_local = endpoint.node_name.as_ref() == Some(&node.name);
             let entry = (address, is_local);
             let conditions = endpoint.conditions.clone().unwrap_or_default();
@@ -203,8 +205,8 @@ impl Slice {
                     .extend((node.zone.is_some() && endpoint.zone == node.zone).then_some(entry));
                 sorted.ready_here.extend(is_local.then_some(entry));
             } else if conditions.serving == Some(true) && conditions.terminating == Some(true) {
-                sorted.ending.push(entry);
-                sorted.ending_here.extend(is_local.then_some(entry));
+                sorted.terminating.push(entry);
+                sorted.terminating_here.extend(is_local.then_some(entry));
             }
         }
         sorted

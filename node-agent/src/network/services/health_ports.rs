@@ -34,6 +34,7 @@ impl HealthPorts {
         let Some((port, endpoints)) = health else {
             return;
         };
+
         let open = old.filter(|open| open.port == port).unwrap_or_else(|| {
             let (response, current) = watch::channel(response(name, endpoints));
             let serving = tokio::spawn(essential("health checks", keep_serving(port, current)));
@@ -79,19 +80,20 @@ async fn serve(
     response: &watch::Receiver<String>,
 ) -> io::Result<std::convert::Infallible> {
     let listener = TcpListener::bind((Ipv4Addr::UNSPECIFIED, port)).await?;
-    let seats = Arc::new(Semaphore::new(HEALTH_CHECKS_AT_ONCE));
+    let permits = Arc::new(Semaphore::new(HEALTH_CHECKS_AT_ONCE));
     loop {
-        let seat = seats.clone().acquire_owned().await;
+        let permit = permits.clone().acquire_owned().await;
         let (stream, _) = listener.accept().await?;
         let answering = tokio::time::timeout(
             HEALTH_CHECK_TIMEOUT,
             answer(stream, response.borrow().clone()),
         );
-        tokio::spawn(async move { drop((answering.await, seat)) });
+        tokio::spawn(async move { drop((answering.await, permit)) });
     }
 }
 
 async fn answer(mut stream: TcpStream, response: String) -> io::Result<()> {
+    // Every request gets the same response, so its first byte is enough.
     stream.read_u8().await?;
     stream.write_all(response.as_bytes()).await?;
     stream.shutdown().await?;

@@ -25,7 +25,6 @@ pub struct HostPorts {
 }
 
 /// The routes to a pod with this address. It sees its clients' addresses.
-#[must_use]
 pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
     let spec = pod.spec.iter();
     let containers = spec.flat_map(|spec| {
@@ -34,6 +33,7 @@ pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
             .flatten()
             .chain(&spec.containers)
     });
+
     let mut out = BTreeMap::new();
     for port in containers.flat_map(|container| container.ports.iter().flatten()) {
         let Some(on_host) = port
@@ -53,6 +53,7 @@ pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
                 _ => continue,
             },
         };
+
         let backends = BTreeSet::from([Backend {
             address,
             port: port_of_pod,

@@ -60,13 +60,10 @@ pub struct ServiceRules {
 impl ServiceRules {
     /// Does not change anything yet: the rules of an earlier agent stay until
     /// [`replace`](Self::replace).
-    #[must_use]
     pub fn new(bridge: &str, families: &[Family]) -> Self {
-        let (table, bridge, families) = (
-            services_table_name(bridge),
-            bridge.to_owned(),
-            families.to_vec(),
-        );
+        let table = services_table_name(bridge);
+        let bridge = bridge.to_owned();
+        let families = families.to_vec();
         Self {
             table,
             bridge,
@@ -102,6 +99,7 @@ impl ServiceRules {
             add(&mut transaction, elements, &mut self.chains);
             commit(transaction, &mut self.socket)?;
         }
+
         self.chains_at_first = self.chains.len();
         self.forget_datagrams(&[], elements);
         Ok(())
@@ -162,6 +160,7 @@ fn add(
         else {
             continue;
         };
+
         if chains.insert((family, Target::Balance(*balance))) {
             create_chain(transaction, balance);
         }
@@ -211,6 +210,7 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
     let own = hook(libc::NF_INET_LOCAL_OUT, libc::NF_IP_PRI_NAT_DST);
     let leaving = hook(libc::NF_INET_POST_ROUTING, libc::NF_IP_PRI_NAT_SRC);
     let goto = |chain: &str| E::Verdict(Verdict::Goto(chain.to_owned()));
+
     let tcp = protocol_number(Protocol::Tcp);
     let is_tcp = [
         E::Meta {
@@ -225,6 +225,7 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
     transaction.create_chain(REFUSE, None);
     transaction.add_rule(REFUSE, &[&is_tcp[..], &[E::Reset]].concat());
     transaction.add_rule(REFUSE, &[E::Refuse]);
+
     // From pods and from the node itself.
     transaction.create_chain(INSIDE, None);
     dispatch(transaction, INSIDE);
@@ -240,8 +241,10 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
         ]
     };
     transaction.add_rule(INSIDE, &to_cluster_ip(REFUSE));
+
     transaction.create_chain(OUTSIDE, None);
     dispatch(transaction, OUTSIDE);
+
     let bridge = interface(bridge);
     let from_pods = [
         E::Meta {
@@ -259,6 +262,7 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
         transaction.add_rule("arriving", &to_cluster_ip(INSIDE));
     }
     transaction.add_rule("arriving", &[goto(OUTSIDE)]);
+
     transaction.create_chain("own", Some(&own));
     transaction.add_rule("own", &[goto(INSIDE)]);
     transaction.create_chain("leaving", Some(&leaving));
@@ -267,17 +271,16 @@ fn create_hooks(transaction: &mut Transaction<'_>, bridge: &str, is_open: bool) 
 
 /// Looks up the destination, and if it is this node, the port alone.
 fn dispatch(transaction: &mut Transaction<'_>, origin: &'static str) {
-    let (find, width) = (
-        E::Dispatch {
-            map: origin,
-            from: 0,
-        },
-        transaction.width(),
-    );
+    let find = E::Dispatch {
+        map: origin,
+        from: 0,
+    };
+    let width = transaction.width();
     transaction.add_rule(
         origin,
         &[frontend(false, 0, width), vec![find.clone()]].concat(),
     );
+
     let local = u32::from(libc::RTN_LOCAL).to_ne_bytes();
     let is_local = [
         E::DestinationType { to: 3 },
@@ -305,6 +308,7 @@ fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16])
         },
     ];
     transaction.add_rule(chain, &[&itself[..], &[E::Masquerade]].concat());
+
     // The node connected to its own loopback address.
     let to_pods = [
         E::Meta {
@@ -326,6 +330,7 @@ fn masquerade(transaction: &mut Transaction<'_>, chain: &str, bridge: &[u8; 16])
             .concat(),
         );
     }
+
     let mark = HIDE_CLIENT.to_ne_bytes();
     let is_marked = [
         E::Meta {
@@ -367,14 +372,18 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
         ];
         transaction.add_rule(&name, &mark);
     }
+
     let width = transaction.width();
-    let (after_key, backend) = (2 * width + 2, 2 * width + 3);
+    let after_key = 2 * width + 2;
+    let backend = 2 * width + 3;
     let key = [
         vec![E::Address(Source, 0)],
         frontend(balance.is_node_port, width, width),
     ]
     .concat();
+
     if let Some(timeout_s) = balance.affinity_s {
+        // A known client keeps its backend, if that still belongs to the frontend.
         let last = [
             E::Lookup {
                 set: CLIENTS,
@@ -408,6 +417,7 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
             .concat(),
         );
     }
+
     let first = first_choice(balance.origin);
     let draw = [
         E::Random {
@@ -427,6 +437,7 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
         value: backend,
         timeout_s,
     });
+
     let rule: Vec<E<'_>> = key
         .into_iter()
         .chain(draw)
@@ -438,7 +449,8 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
 
 /// Drops clients outside of a frontend's source ranges, with one lookup for each prefix length.
 fn create_filter(transaction: &mut Transaction<'_>, balance: &Balance, lengths: PrefixLengths) {
-    let (name, width) = (filter_name(balance, lengths), transaction.width());
+    let name = filter_name(balance, lengths);
+    let width = transaction.width();
     transaction.create_chain(&name, None);
     for length in lengths.iter() {
         let number = u32::from(length).to_ne_bytes();
@@ -464,6 +476,7 @@ fn create_filter(transaction: &mut Transaction<'_>, balance: &Balance, lengths: 
         rule.push(E::Verdict(Verdict::Goto(chain_name(balance))));
         transaction.add_rule(&name, &rule);
     }
+
     transaction.add_rule(&name, &[E::Verdict(Verdict::Drop)]);
 }
 
@@ -487,6 +500,7 @@ fn chain_name(balance: &Balance) -> String {
             OUTSIDE
         }
     );
+
     if *is_node_port {
         name.push_str("-port");
     }

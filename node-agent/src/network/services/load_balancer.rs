@@ -22,7 +22,6 @@ pub(crate) fn addresses(service: &Service) -> impl Iterator<Item = IpAddr> {
 }
 
 /// Whether the cluster's own controller has given the Service the addresses of nodes.
-#[must_use]
 pub(crate) fn uses_node_addresses(service: &Service) -> bool {
     service
         .spec
@@ -32,7 +31,6 @@ pub(crate) fn uses_node_addresses(service: &Service) -> bool {
 }
 
 /// The address for which the node answers ARP.
-#[must_use]
 pub(crate) fn announced(service: &Service, node: &str) -> Option<IpAddr> {
     announcement(service)
         .filter(|message| *message == announced_by(node))
@@ -50,7 +48,6 @@ fn announcement(service: &Service) -> Option<&str> {
 }
 
 /// The clients that may connect to the load balancer's addresses of a family; `None` for all.
-#[must_use]
 pub(crate) fn sources(service: &Service, family: Family) -> Option<BTreeSet<Network>> {
     let ranges = service
         .spec
@@ -63,7 +60,6 @@ pub(crate) fn sources(service: &Service, family: Family) -> Option<BTreeSet<Netw
 }
 
 /// The `healthCheckNodePort`, and the number of ready endpoints on the node.
-#[must_use]
 pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
     let port = entry
         .service
@@ -72,6 +68,7 @@ pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
         .as_ref()?
         .health_check_node_port
         .filter(|port| *port != 0)?;
+
     let count = |family: Family| {
         let slices = entry
             .slices
@@ -88,6 +85,7 @@ pub(crate) fn health(entry: &Entry, node: &str) -> Option<(u16, usize)> {
             })
             .count()
     };
+    // A dual-stack pod has an endpoint in each family, and counts once.
     Some((
         u16::try_from(port).ok()?,
         count(Family::V4).max(count(Family::V6)),

@@ -88,6 +88,7 @@ pub(super) fn servers(objects: &Objects) -> BTreeSet<SocketAddr> {
         namespace: "default".to_owned(),
         name: "kubernetes".to_owned(),
     });
+
     let mut servers = BTreeSet::new();
     for slice in entry.iter().flat_map(|entry| entry.slices.values()) {
         let Some(port) = slice

@@ -48,7 +48,8 @@ impl NodePorts {
     /// Leaves half of the descriptors to the rest of the agent, and one owner leaves half of the
     /// others.
     fn new(descriptors: usize) -> Self {
-        let (room, each_max) = (descriptors / 2, HELD_PORTS_MAX.min(descriptors / 4));
+        let room = descriptors / 2;
+        let each_max = HELD_PORTS_MAX.min(descriptors / 4);
         Self {
             by_owner: BTreeMap::new(),
             room,
@@ -80,7 +81,8 @@ impl NodePorts {
         reserved: &BTreeSet<u16>,
     ) -> Option<Problem> {
         let mut held = self.by_owner.remove(name).unwrap_or_default();
-        let (mut problem, mut is_own) = (None, HashMap::new());
+        let mut problem = None;
+        let mut is_own = HashMap::new();
         routes.retain(|frontend, route| {
             if matches!(route.owner, Owner::Service | Owner::Others)
                 || held.contains_key(&port(frontend))
@@ -91,8 +93,10 @@ impl NodePorts {
                 .entry(frontend.address)
                 .or_insert_with(|| is_of_this_machine(frontend.address))
             {
+                // An external IP that this machine lacks needs no port here.
                 return route.owner == Owner::Unknown;
             }
+
             match self.take(name, frontend, held.len(), reserved) {
                 Ok(socket) => held.insert(port(frontend), socket).is_none(),
                 Err(why) => {
@@ -101,6 +105,7 @@ impl NodePorts {
                 }
             }
         });
+
         if !held.is_empty() {
             self.by_owner.insert(name.clone(), held);
         }
@@ -166,6 +171,7 @@ impl NodePorts {
                 "ports have taken half of the node agent's file descriptors",
             )));
         }
+
         let held = self
             .siblings
             .claim(&line(name, port(frontend)))
@@ -175,6 +181,7 @@ impl NodePorts {
                 None => Ok(None),
             });
         let socket = held.map_err(|error| Problem::conflict(refusal(&error.to_string())))?;
+
         self.room -= 1;
         self.is_changed = true;
         Ok(socket)
@@ -212,8 +219,10 @@ fn hold((address, protocol, port): Port) -> io::Result<Option<OwnedFd>> {
     } else {
         AddressFamily::INET6
     };
+
     let socket = socket_with(family, kind, SocketFlags::CLOEXEC, None)?;
     if address.is_ipv6() {
+        // The IPv4 frontend holds the same port with a socket of its own.
         sockopt::set_ipv6_v6only(&socket, true)?;
     }
     sockopt::set_socket_reuseaddr(&socket, protocol == Protocol::Tcp)?;
@@ -275,7 +284,8 @@ mod tests {
                 routes.keys().collect::<Vec<_>>(),
                 [&frontend(IpAddr::from([127, 0, 0, 1]), free)]
             );
-            assert!(TcpListener::bind(("127.0.0.1", free)).is_err());
+            let error = TcpListener::bind(("127.0.0.1", free)).unwrap_err();
+            assert_eq!(error.kind(), io::ErrorKind::AddrInUse);
         }
         ports.release(&name, &BTreeMap::new());
         assert!(TcpListener::bind(("127.0.0.1", free)).is_ok());

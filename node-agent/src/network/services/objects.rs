@@ -59,7 +59,6 @@ pub(crate) struct Objects {
 }
 
 impl Objects {
-    #[must_use]
     pub(crate) fn get(&self, name: &ServiceName) -> Option<&Entry> {
         self.entries.get(name)
     }
@@ -163,6 +162,7 @@ impl Objects {
         if self.owners.get(&name) != owner.as_ref() {
             self.remove_slice(&name, changed);
         }
+
         let Some(owner) = owner else { return };
         self.entries
             .entry(owner.clone())

@@ -122,7 +122,8 @@ impl Router {
             .flat_map(|text| sockets(text));
         let proxy_ports: BTreeSet<u16> = proxy.map(|socket| socket.port()).collect();
         self.are_all_stale |= zone != self.node.zone || proxy_ports != self.proxy_ports;
-        (self.node.zone, self.proxy_ports) = (zone, proxy_ports);
+        self.node.zone = zone;
+        self.proxy_ports = proxy_ports;
     }
 
     pub(super) fn set_gateways(&mut self, gateways: GatewayPorts) {
@@ -143,6 +144,7 @@ impl Router {
             .filter(|server| Some(server.ip()) == self.node.address);
         self.server_ports
             .extend(own.flat_map(|server| [server.port(), PEER_PORT]));
+
         let machines = servers
             .iter()
             .map(|server| server.ip())
@@ -168,13 +170,14 @@ impl Router {
         if std::mem::take(&mut self.are_all_stale) {
             stale.extend(objects.iter().map(|(name, _)| name.clone()));
         }
-        let mut updates = Vec::from_iter(
-            stale
-                .into_iter()
-                .map(|name| self.plan(objects.get(&name), name)),
-        );
+        let mut updates: Vec<_> = stale
+            .into_iter()
+            .map(|name| self.plan(objects.get(&name), name))
+            .collect();
+
         // The oldest gets a free port that several want.
         updates.sort_by_key(|update| update.routes.values().next().map(|route| route.created));
+
         let of_pod = |HostPorts { owner, pod, routes }| Update {
             name: owner,
             routes,
@@ -184,43 +187,38 @@ impl Router {
         let services = updates.len();
         updates.extend(std::mem::take(&mut self.host_ports).into_iter().map(of_pod));
         self.hold_ports(&mut updates);
+
         let routes = updates
             .iter_mut()
             .map(|update| (update.name.clone(), std::mem::take(&mut update.routes)));
         let changes = self.table.update(routes);
+
+        // Only a deleted Service justifies a pass over all of them.
         if updates[..services]
             .iter()
             .any(|update| update.about.is_none())
         {
-            let uids = HashSet::<&str>::from_iter(
-                objects
-                    .services()
-                    .filter_map(|each| each.metadata.uid.as_deref()),
-            );
+            let uids: HashSet<&str> = objects
+                .services()
+                .filter_map(|each| each.metadata.uid.as_deref())
+                .collect();
             self.problems.retain(|uid| uids.contains(uid));
         }
-        for (
-            index,
-            Update {
-                name,
-                about,
-                mut problems,
-                ..
-            },
-        ) in updates.into_iter().enumerate()
-        {
-            let Some(about) = about else { continue };
-            let lost = self.table.lost_by(&name);
-            problems.extend(lost.map(|frontend| {
+
+        for (index, mut update) in updates.into_iter().enumerate() {
+            let Some(about) = update.about else { continue };
+            let lost = self.table.lost_by(&update.name);
+            update.problems.extend(lost.map(|frontend| {
                 Problem::conflict(format!("{frontend} belongs to another Service"))
             }));
+
             if index < services {
-                self.problems.set(&about, problems);
+                self.problems.set(&about, update.problems);
             } else {
                 // A pod's ports come only once.
-                problems
-                    .into_iter()
-                    .for_each(|problem| problem.record(&self.recorder, about.clone()));
+                for problem in update.problems {
+                    problem.record(&self.recorder, about.clone());
+                }
             }
         }
         changes
@@ -231,6 +229,7 @@ impl Router {
         updates
             .iter()
             .for_each(|update| self.ports.release(&update.name, &update.routes));
+
         let reserved = &self.proxy_ports | &self.server_ports;
         if !std::mem::replace(&mut self.has_read_record, true) {
             let record = std::fs::read_to_string(&self.record_file).unwrap_or_default();
@@ -246,8 +245,10 @@ impl Router {
                     .claim(&update.name, &mut update.routes, &reserved),
             );
         }
+
         if self.ports.take_change() {
-            let (record, partial) = (self.ports.record(), self.record_file.with_extension("new"));
+            let record = self.ports.record();
+            let partial = self.record_file.with_extension("new");
             // No sync: the directory and the pods do not outlive the machine.
             let written = std::fs::write(&partial, record)
                 .and_then(|()| std::fs::rename(partial, &self.record_file));
@@ -279,11 +280,12 @@ impl Router {
 
     fn update_load_balancer(&mut self, name: &ServiceName, entry: Option<&Entry>) {
         let disabled = &self.node.disabled;
-        let health = entry.and_then(|entry| load_balancer::health(entry, &self.node.name));
-        self.health_ports.set(
-            name,
-            health.filter(|_| !disabled.contains(Part::ServiceProxy)),
-        );
+        let health = if disabled.contains(Part::ServiceProxy) {
+            None
+        } else {
+            entry.and_then(|entry| load_balancer::health(entry, &self.node.name))
+        };
+        self.health_ports.set(name, health);
         if disabled.contains(Part::LoadBalancer) {
             return;
         }
@@ -306,6 +308,7 @@ impl Router {
         if self.is_current && changes.is_empty() {
             return;
         }
+
         let is_replaced = !self.is_current || self.rules.lock().is_cluttered();
         let elements = is_replaced.then(|| self.table.elements());
         let rules = self.rules.clone();
@@ -313,12 +316,14 @@ impl Router {
             Some(elements) => rules.lock().replace(&elements),
             None => rules.lock().change(&changes),
         };
+
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
         let started = std::time::Instant::now();
         let written = crate::io::spawn_blocking(write)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error)));
         crate::metrics::SERVICE_RULES.observe([], started.elapsed().as_secs_f64());
+
         if let Err(error) = &written {
             tracing::warn!(%error, "cannot change the rules of Services, retrying");
         }

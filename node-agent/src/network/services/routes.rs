@@ -69,7 +69,6 @@ pub struct Route {
 }
 
 /// The routes of a Service. Headless Services and those of type `ExternalName` have none.
-#[must_use]
 pub fn routes<'a>(
     name: &ServiceName,
     service: &Service,
@@ -86,7 +85,8 @@ pub(crate) fn plan<'a>(
     slices: impl Iterator<Item = &'a EndpointSlice> + Clone,
     node: &NodeView,
 ) -> (BTreeMap<Frontend, Route>, Vec<Problem>) {
-    let (mut out, mut problems) = (BTreeMap::new(), Vec::new());
+    let mut out = BTreeMap::new();
+    let mut problems = Vec::new();
     let Some(spec) = &service.spec else {
         return (out, problems);
     };
@@ -98,6 +98,8 @@ pub(crate) fn plan<'a>(
         );
         return (out, vec![Problem::limit(message)]);
     }
+
+    // The first of `clusterIPs` repeats `clusterIP`.
     let cluster_ips = spec
         .cluster_ip
         .iter()
@@ -106,22 +108,27 @@ pub(crate) fn plan<'a>(
         .filter_map(|address| address.parse().ok())
         .collect();
     let external = external_addresses(service, spec, node, &mut problems);
+
     let node_ports = ports.iter().filter_map(node_port).count();
     // All but the cluster IP have one frontend for each origin.
     let frontends =
         (ports.len() + 2 * node_ports) * cluster_ips.len() + 2 * ports.len() * external.len();
     let share = (SERVICE_CHOICES_MAX / frontends.max(1)).clamp(1, FRONTEND_CHOICES_MAX);
+
     let mut is_subset = false;
     for cluster_ip in cluster_ips {
         let family = Family::of(cluster_ip);
         let slices = Slices::new(name, family, slices.clone(), node);
-        let external = Vec::from_iter(
-            external
-                .iter()
-                .filter(|external| Family::of(external.address) == family),
-        );
+        let external: Vec<_> = external
+            .iter()
+            .filter(|external| Family::of(external.address) == family)
+            .collect();
         for port in ports {
-            let endpoints = own_endpoints(name, spec, port, node).filter(|_| family == Family::V4);
+            let endpoints = if family == Family::V4 {
+                own_endpoints(name, spec, port, node)
+            } else {
+                None
+            };
             // No other proxy knows where the agent's own servers listen.
             if endpoints.is_none() && node.disabled.contains(Part::ServiceProxy) {
                 continue;
@@ -131,6 +138,7 @@ pub(crate) fn plan<'a>(
             add_port(&mut out, service, port, (cluster_ip, &external), &endpoints);
         }
     }
+
     if is_subset {
         let limit = format!("ports times addresses times endpoints exceed {SERVICE_CHOICES_MAX}");
         problems.push(Problem::limit(format!(
@@ -157,6 +165,7 @@ fn add_port(
     let (Some(spec), Ok(number)) = (&service.spec, u16::try_from(port.port)) else {
         return;
     };
+
     let protocol = Protocol::parse(port.protocol.as_deref());
     let frontend = |origin, address, port| Frontend {
         origin,
@@ -164,25 +173,25 @@ fn add_port(
         protocol,
         port,
     };
-    let (affinity_s, created) = (
-        affinity_s(spec),
-        service
-            .metadata
-            .creation_timestamp
-            .as_ref()
-            .map(|time| time.0),
-    );
+    let affinity_s = affinity_s(spec);
+    let created = service
+        .metadata
+        .creation_timestamp
+        .as_ref()
+        .map(|time| time.0);
     let route = |owner, is_local| Route {
         owner,
         affinity_s,
         created,
         ..endpoints.route(is_local)
     };
+
     let is_local = spec.internal_traffic_policy.as_deref() == Some("Local");
     out.insert(
         frontend(Origin::Inside, cluster_ip, number),
         route(Owner::Service, is_local),
     );
+
     let is_local = spec.external_traffic_policy.as_deref() == Some("Local");
     let any = External {
         address: Family::of(cluster_ip).unspecified(),
@@ -204,6 +213,7 @@ fn add_port(
             sources: sources.clone(),
             ..route(*owner, false)
         };
+        // An external IP that equals the cluster IP must not replace its route.
         out.entry(frontend(Origin::Inside, *address, port))
             .or_insert(inside);
         let outside = Route {
@@ -242,7 +252,6 @@ pub fn ready_backends<'a>(
 }
 
 /// Whether the Service keeps clients at their endpoint.
-#[must_use]
 pub fn uses_affinity(service: &Service) -> bool {
     service
         .spec
@@ -268,6 +277,7 @@ fn external_addresses(
     let balanced = load_balancer::addresses(service)
         .filter(|address| owner != Owner::Node || !is_elsewhere(address));
     let balanced: BTreeSet<IpAddr> = balanced.collect();
+
     let chosen = spec
         .external_ips
         .iter()
@@ -277,6 +287,7 @@ fn external_addresses(
     let chosen =
         chosen.filter(|address| !(node.machines.contains(address) && is_elsewhere(address)));
     let chosen: BTreeSet<IpAddr> = chosen.collect();
+
     let ports = spec.ports.as_ref().map_or(0, Vec::len).max(1);
     if ports * (balanced.len() + chosen.len()) > SERVICE_FRONTENDS_MAX {
         let limit = format!("ports times addresses exceed {SERVICE_FRONTENDS_MAX}");
@@ -285,6 +296,7 @@ fn external_addresses(
         )));
         return Vec::new();
     }
+
     let ranges = spec
         .load_balancer_source_ranges
         .as_ref()
@@ -296,6 +308,7 @@ fn external_addresses(
             "its load balancer admits no client: {limit}"
         )));
     }
+
     let balanced = balanced.into_iter().map(|address| {
         let sources = if is_closed {
             Some(BTreeSet::new())
@@ -345,18 +358,18 @@ fn own_endpoints(
     node: &NodeView,
 ) -> Option<Endpoints> {
     const DNS_PORT: u16 = 53;
-    let (protocol, number) = (
-        Protocol::parse(port.protocol.as_deref()),
-        u16::try_from(port.port).ok()?,
-    );
-    if let Some(proxy) = node
-        .gateways
-        .get(&(name.clone(), number))
-        .filter(|_| protocol == Protocol::Tcp)
+    let protocol = Protocol::parse(port.protocol.as_deref());
+    let number = u16::try_from(port.port).ok()?;
+    if protocol == Protocol::Tcp
+        && let Some(proxy) = node.gateways.get(&(name.clone(), number))
     {
         return Some(Endpoints::own(Some(*proxy)));
     }
-    let (udp, tcp) = node.dns.filter(|_| is_cluster_dns(name, spec))?;
+    if !is_cluster_dns(name, spec) {
+        return None;
+    }
+
+    let (udp, tcp) = node.dns?;
     Some(Endpoints::own((number == DNS_PORT).then_some(
         if protocol == Protocol::Udp { udp } else { tcp },
     )))

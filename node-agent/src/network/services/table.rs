@@ -26,7 +26,6 @@ pub enum Element {
 }
 
 impl Element {
-    #[must_use]
     pub fn family(&self) -> Family {
         Family::of(match *self {
             Self::Frontend(of, _)
@@ -46,7 +45,6 @@ pub struct Changes {
 }
 
 impl Changes {
-    #[must_use]
     pub fn is_empty(&self) -> bool {
         self.removed.is_empty() && self.added.is_empty()
     }
@@ -80,13 +78,14 @@ impl Table {
                 .iter()
                 .map(|frontend| self.elements_of(frontend))
                 .collect();
+
             for frontend in &frontends {
                 let claims = self.claims.entry(*frontend).or_default();
                 if routes.contains_key(frontend) {
-                    claims.insert(name.clone())
+                    claims.insert(name.clone());
                 } else {
-                    claims.remove(&name)
-                };
+                    claims.remove(&name);
+                }
                 if claims.is_empty() {
                     self.claims.remove(frontend);
                 }
@@ -95,6 +94,7 @@ impl Table {
                 true => self.services.remove(&name),
                 false => self.services.insert(name, routes),
             };
+
             for (frontend, before) in frontends.iter().zip(before) {
                 let after = self.elements_of(frontend);
                 for element in after {
@@ -115,6 +115,7 @@ impl Table {
                 }
             }
         }
+
         let mut changes = Changes::default();
         for (element, was_there) in touched {
             match (was_there, self.uses.contains_key(&element)) {
@@ -127,14 +128,13 @@ impl Table {
     }
 
     /// Everything that the kernel should have.
-    #[must_use]
     pub fn elements(&self) -> Vec<Element> {
         let mut elements: Vec<Element> = self.uses.keys().copied().collect();
         elements.sort_unstable();
         elements
     }
 
-    /// A frontend that a Service claims in vain.
+    /// A frontend that the Service claims, but another one has won.
     pub(crate) fn lost_by(&self, name: &ServiceName) -> Option<Frontend> {
         let is_lost = |frontend: &&Frontend| {
             self.winner(frontend)
@@ -171,6 +171,7 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
             hides_client: route.hides_client,
         }),
     };
+
     let lengths = route
         .sources
         .as_ref()
@@ -179,6 +180,7 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
         (Target::Balance(balance), Some(lengths)) => Target::Restricted(balance, lengths),
         _ => target,
     };
+
     let of_all = Frontend {
         origin: Origin::Inside,
         ..frontend

@@ -57,6 +57,7 @@ fn disk(path: &Path, space: Signal, inodes: Signal) -> Vec<Observation> {
     let Ok(stat) = rustix::fs::statvfs(path) else {
         return Vec::new();
     };
+
     let bytes = |blocks: u64| blocks.saturating_mul(stat.f_frsize);
     // Some file systems, such as btrfs, have no fixed number of inodes.
     let all = [

@@ -28,11 +28,10 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
             DiskUse::default()
         })
     };
+
     let log_dir = files.log_dir(pod);
-    let (logs, own_logs) = (
-        log_dir.parent().unwrap_or(Path::new("/")),
-        log_dir.file_name().unwrap_or_default(),
-    );
+    let logs = log_dir.parent().unwrap_or(Path::new("/"));
+    let own_logs = log_dir.file_name().unwrap_or_default();
     let mut sum = found(logs, own_logs.as_ref());
     let containers = used.containers.into_iter().map(|container| {
         let changed = found(
@@ -44,6 +43,7 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
         ContainerUse { disk, ..container }
     });
     let containers = containers.collect();
+
     let volumes = pod
         .spec
         .iter()
@@ -64,6 +64,7 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
         (volume.name.clone(), disk)
     });
     let volumes = volumes.collect();
+
     PodUse {
         disk: Some(sum),
         containers,
@@ -79,6 +80,7 @@ fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DiskUse::default()),
         Err(error) => return Err(error),
     };
+
     let mut open = vec![(Dir::read_from(&top)?, top)];
     let mut sum = DiskUse::default();
     while let Some((entries, directory)) = open.last_mut() {
@@ -90,6 +92,7 @@ fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
         if matches!(name.to_bytes(), b"." | b"..") {
             continue;
         }
+
         // An entry may disappear at any time.
         let Ok(status) = rustix::fs::statat(&*directory, name, AtFlags::SYMLINK_NOFOLLOW) else {
             continue;
@@ -110,12 +113,14 @@ fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
             .saturating_mul(BLOCK_BYTES)
             / links;
         sum = sum.plus(DiskUse { bytes, inodes: 1 });
+
         if !is_directory {
             continue;
         }
         if let Ok(inner) = directory.enter_same_mount(std::ffi::OsStr::from_bytes(name.to_bytes()))
         {
             if open.len() == MEASURED_DEPTH_MAX {
+                // Counts as infinitely large, or a pod could hide files by nesting them.
                 return Ok(DiskUse {
                     bytes: u64::MAX,
                     inodes: u64::MAX,

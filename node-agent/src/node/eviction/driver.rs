@@ -46,11 +46,13 @@ impl Evictor {
     pub(crate) async fn run(&self) {
         // Before, the images of running pods look unused.
         self.pod_table.wait_until_complete().await;
+
         let mut observed = Pressures::default();
         let mut measure_at = Instant::now();
         let mut collector = ImageCollector::new(self);
         loop {
             collector.collect_if_due().await;
+
             let mut stopping = Vec::new();
             if measure_at <= Instant::now() {
                 let started = Instant::now();
@@ -58,6 +60,7 @@ impl Evictor {
                 measure_at =
                     Instant::now() + started.elapsed() * DISK_MEASURING_PAUSE.unsigned_abs();
             }
+
             if stopping.is_empty() {
                 let shortages = self.shortages(&mut collector).await;
                 self.log_new(&shortages);
@@ -69,6 +72,7 @@ impl Evictor {
                     stopping.extend(self.relieve(shortage).await);
                 }
             }
+
             if stopping.is_empty() {
                 tokio::time::sleep(EVICTION_INTERVAL).await;
             } else {
@@ -89,6 +93,7 @@ impl Evictor {
         } else {
             self.config.shutdown_grace / 3
         };
+
         for (pods, grace) in [
             (regular, self.config.shutdown_grace.saturating_sub(last)),
             (critical, last),
@@ -113,6 +118,7 @@ impl Evictor {
             .into_iter()
             .filter(|(pod, _)| storage::is_limited(pod))
             .collect();
+
         let mut stopping = Vec::new();
         for (pod, used) in self.measured(limited).await {
             if let Some(message) = storage::excess(&pod, &used) {
@@ -138,6 +144,9 @@ impl Evictor {
                 .iter()
                 .any(|shortage| shortage.resource.pressure() == Pressure::Disk)
         };
+
+        // First collect down to the low threshold. Only if that is not enough, remove all unused
+        // images.
         let mut shortages = self.observe();
         if lacks_disk(&shortages) {
             collector.collect().await;
@@ -203,12 +212,14 @@ impl Evictor {
         self.record(true, "EvictionThresholdMet", |_, _| {
             format!("Attempting to reclaim {}", resource.name())
         });
+
         let mut pods = self.running();
         if matches!(resource, Resource::Disk | Resource::Inodes) {
             pods = self.measured(pods).await;
         }
         let (pod, used) = ranking::choose(resource, &pods)?;
         let message = message::low_on(shortage, pod, used);
+
         crate::metrics::EVICTIONS.add([resource.signal_name()], 1.0);
         self.evict(
             pod,
@@ -229,6 +240,7 @@ impl Evictor {
             message = eviction.message,
             "evicting a pod"
         );
+
         self.orders
             .send(Order {
                 uid,

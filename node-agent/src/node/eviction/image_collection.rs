@@ -39,6 +39,7 @@ impl<'a> ImageCollector<'a> {
             return;
         }
         self.due = Instant::now() + Duration::from_secs(IMAGE_COLLECTION_INTERVAL_S.unsigned_abs());
+
         let has_failed = !self.collect().await;
         if has_failed {
             let low = self.evictor.config.image_collection.low_percent;
@@ -69,6 +70,7 @@ impl<'a> ImageCollector<'a> {
         else {
             return true;
         };
+
         let mut removed_bytes = 0_u64;
         loop {
             // Each measure can be too low: sizes are those of compressed layers, and during a pull,
@@ -78,6 +80,7 @@ impl<'a> ImageCollector<'a> {
             if removed_bytes.max(gained_bytes) >= excess {
                 return true;
             }
+
             let Some(image) = removable.first() else {
                 return false;
             };
@@ -87,6 +90,7 @@ impl<'a> ImageCollector<'a> {
             );
             removed_bytes = removed_bytes.saturating_add(image.size_bytes);
             self.evictor.images.remove(vec![image.id.clone()]).await;
+
             // Pods may have arrived meanwhile. An image that could not be removed is not tried
             // again.
             let rest = removable.split_off(1);
@@ -97,7 +101,12 @@ impl<'a> ImageCollector<'a> {
 
     /// Removes all images that may go.
     pub(crate) async fn remove_all(&mut self) {
-        let ids = Vec::from_iter(self.removable().await.into_iter().map(|image| image.id));
+        let ids: Vec<_> = self
+            .removable()
+            .await
+            .into_iter()
+            .map(|image| image.id)
+            .collect();
         if !ids.is_empty() {
             tracing::info!(
                 images = ids.len(),
@@ -116,6 +125,8 @@ impl<'a> ImageCollector<'a> {
         } = self.evictor;
         let all = images.list().await;
         let mut unused = images::unused(&all, &pod_table.all());
+
+        // If the pins cannot be read, any image may be in use.
         let pinned = pinned_images::list(&config.data_dir);
         unused.retain(|id| pinned.as_ref().is_ok_and(|pinned| !pinned.contains(id)));
         self.history.observe(

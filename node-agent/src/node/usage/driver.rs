@@ -120,6 +120,7 @@ impl UsageMonitor {
         let uid = pod.metadata.uid.clone().unwrap_or_default();
         let status = pod.status.as_ref()?;
         let usage = self.accounting.pod(&uid, None)?;
+
         let containers = all_containers(status).filter_map(|container| {
             let started_at = container
                 .state
@@ -140,6 +141,7 @@ impl UsageMonitor {
             })
         });
         let containers = containers.collect();
+
         let started_at = status.start_time.as_ref()?.0;
         let namespace = pod.metadata.namespace.clone().unwrap_or_default();
         let name = pod.metadata.name.clone().unwrap_or_default();

@@ -85,6 +85,7 @@ const DETAILS: [Detail; 14] = [
 pub(crate) fn resource(sample: &Sample) -> String {
     let mut page = Page::default();
     page.set_timestamp_ms(Some(sample.at.as_millisecond()));
+
     for (name, help, value) in [CPU, WORKING_SET, START] {
         page.family(&format!("container_{name}"), help);
         for (pod, each) in containers(sample) {
@@ -98,10 +99,12 @@ pub(crate) fn resource(sample: &Sample) -> String {
             );
         }
     }
+
     page.family("node_cpu_usage_seconds_total", CPU.1)
         .add(&[], sample.node.cpu_ns as f64 / 1e9);
     page.family("node_memory_working_set_bytes", WORKING_SET.1)
         .add(&[], sample.node.working_set_bytes as f64);
+
     for (name, help, value) in [CPU, WORKING_SET] {
         page.family(&format!("pod_{name}"), help);
         for pod in &sample.pods {
@@ -111,6 +114,7 @@ pub(crate) fn resource(sample: &Sample) -> String {
             );
         }
     }
+
     page.set_timestamp_ms(None);
     page.family(
         "resource_scrape_error",
@@ -156,12 +160,14 @@ fn labels<'a>(pod: &'a PodAccount, container: &'a Account) -> [(&'static str, &'
 }
 
 fn add_details(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
-    let detailed = Vec::from_iter(containers(sample).filter_map(|(pod, each)| {
-        Some((
-            labels(pod, each),
-            accounting.details(&pod.total.id, &each.id)?,
-        ))
-    }));
+    let detailed: Vec<_> = containers(sample)
+        .filter_map(|(pod, each)| {
+            Some((
+                labels(pod, each),
+                accounting.details(&pod.total.id, &each.id)?,
+            ))
+        })
+        .collect();
 
     for (name, help, value) in DETAILS {
         page.family(&format!("container_{name}"), help);
@@ -191,12 +197,12 @@ fn add_details(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
 }
 
 fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
-    let pods = Vec::from_iter(
-        sample
-            .pods
-            .iter()
-            .filter_map(|pod| Some((pod, counters(&accounting.traffic(&pod.total.id)?)?))),
-    );
+    let pods: Vec<_> = sample
+        .pods
+        .iter()
+        .filter_map(|pod| Some((pod, counters(&accounting.traffic(&pod.total.id)?)?)))
+        .collect();
+
     for (direction, first_column) in [("receive", 0), ("transmit", 8)] {
         for (column, what) in
             (first_column..).zip(["bytes", "packets", "errors", "packets_dropped"])
@@ -223,12 +229,11 @@ fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
 pub(crate) fn probes(pods: &[(Arc<Pod>, HashMap<ProbeSeries, u64>)]) -> String {
     let mut page = Page::default();
     page.family("prober_probe_total", "Probes by their result");
+
     for (pod, counts) in pods {
-        let (namespace, name, uid) = (
-            pod.namespace().unwrap_or_default(),
-            pod.name_any(),
-            pod.uid().unwrap_or_default(),
-        );
+        let namespace = pod.namespace().unwrap_or_default();
+        let name = pod.name_any();
+        let uid = pod.uid().unwrap_or_default();
         for (
             ProbeSeries {
                 container,
@@ -281,10 +286,9 @@ fn counters(table: &str) -> Option<[f64; 16]> {
     let row = table
         .lines()
         .find_map(|line| line.trim_start().strip_prefix("eth0:"))?;
-    Vec::from_iter(
-        row.split_whitespace()
-            .map_while(|number| number.parse().ok()),
-    )
-    .try_into()
-    .ok()
+    row.split_whitespace()
+        .map_while(|number| number.parse().ok())
+        .collect::<Vec<_>>()
+        .try_into()
+        .ok()
 }

@@ -32,6 +32,7 @@ impl Default for HeaderReader {
             loaded.is_ok() && out == dictionary,
             "an uncompressed block is valid"
         );
+
         Self {
             inflate,
             started: false,
@@ -59,6 +60,7 @@ impl HeaderReader {
                 .decompress_vec(block, &mut out, FlushDecompress::Sync);
             let read = usize::try_from(self.inflate.total_in() - before.0).unwrap_or(block.len());
             block = &block[read..];
+
             match status {
                 Ok(Status::Ok | Status::BufError) if out.len() == out.capacity() => {
                     if out.len() >= SPDY_HEADERS_BYTES_MAX {

@@ -6,14 +6,13 @@ use super::{A, AAAA, HEADER_SIZE, Located, OPT, number, records, skip_name};
 
 /// An answer of another server.
 #[derive(Debug, Clone)]
-pub(crate) struct Foreign {
+pub(crate) struct UpstreamAnswer {
     pub bytes: Vec<u8>,
     records: Vec<Located>,
 }
 
-impl Foreign {
+impl UpstreamAnswer {
     /// Checks that the answer belongs to the query, whose `id` and question it repeats.
-    #[must_use]
     pub(crate) fn parse(bytes: Vec<u8>, query: &[u8]) -> Option<Self> {
         let end = skip_name(query, HEADER_SIZE)? + 4;
         let is_answer = number(&bytes, 2)? & 0x8000 != 0 && bytes[..2] == query[..2];
@@ -21,28 +20,28 @@ impl Foreign {
             && bytes
                 .get(HEADER_SIZE..end)?
                 .eq_ignore_ascii_case(&query[HEADER_SIZE..end]);
-        let records = records(&bytes).filter(|_| same)?;
+        if !same {
+            return None;
+        }
+
+        let records = records(&bytes)?;
         Some(Self { bytes, records })
     }
 
-    #[must_use]
     pub(crate) fn code(&self) -> u8 {
         self.bytes[3] & 0x0f
     }
 
-    #[must_use]
     pub(crate) fn is_truncated(&self) -> bool {
         self.bytes[2] & 0x02 != 0
     }
 
     /// The shortest lifetime of a record.
-    #[must_use]
     pub(crate) fn ttl_s(&self) -> Option<u32> {
         self.lifetimes().map(|at| self.ttl_at(at)).min()
     }
 
     /// The same answer to the query `id`, after some time.
-    #[must_use]
     pub(crate) fn aged(&self, id: u16, age_s: u32) -> Vec<u8> {
         let mut bytes = self.bytes.clone();
         bytes[..2].copy_from_slice(&id.to_be_bytes());

@@ -35,14 +35,14 @@ fn an_answer_repeats_the_question() {
     );
     let answer = parsed.answer(Code::Success, &addresses(2), 512);
     assert_eq!(answer[12..bytes.len()], bytes[12..]);
-    let read = Foreign::parse(answer, &bytes).unwrap();
+    let read = UpstreamAnswer::parse(answer, &bytes).unwrap();
     let found: Vec<_> = read.addresses().collect();
     assert_eq!(
         found,
         [([10, 0, 0, 0].into(), 30), ([10, 0, 0, 1].into(), 30)]
     );
     assert_eq!(
-        Foreign::parse(read.aged(1, 0), &bytes).map(|_| ()),
+        UpstreamAnswer::parse(read.aged(1, 0), &bytes).map(|_| ()),
         None,
         "the id differs"
     );
@@ -52,7 +52,7 @@ fn an_answer_repeats_the_question() {
 fn long_answers_need_another_transport_or_a_larger_datagram() {
     let bytes = query("a.b", A, &[]);
     let plain = Query::parse(&bytes).unwrap();
-    let answer = Foreign::parse(
+    let answer = UpstreamAnswer::parse(
         plain.answer(Code::Success, &addresses(60), plain.datagram_size()),
         &bytes,
     )
@@ -70,10 +70,12 @@ fn long_answers_need_another_transport_or_a_larger_datagram() {
     let extended = Query::parse(&bytes).unwrap();
     assert_eq!(extended.datagram_size(), 1232);
     let answer =
-        Foreign::parse(extended.answer(Code::Success, &addresses(60), 1232), &bytes).unwrap();
+        UpstreamAnswer::parse(extended.answer(Code::Success, &addresses(60), 1232), &bytes)
+            .unwrap();
     assert!(!answer.is_truncated() && answer.addresses().count() == 60);
     let answer =
-        Foreign::parse(extended.answer(Code::Success, &addresses(99), 1232), &bytes).unwrap();
+        UpstreamAnswer::parse(extended.answer(Code::Success, &addresses(99), 1232), &bytes)
+            .unwrap();
     assert_eq!(
         (
             answer.is_truncated(),
@@ -105,7 +107,10 @@ fn the_target_of_an_alias_is_written_once() {
         [1, b'a', 1, b'b', 0, 0xc0, target as u8]
     );
     assert_eq!(
-        Foreign::parse(answer, &bytes).unwrap().addresses().count(),
+        UpstreamAnswer::parse(answer, &bytes)
+            .unwrap()
+            .addresses()
+            .count(),
         2
     );
 }
@@ -118,10 +123,14 @@ fn lifetimes_pass() {
         .answer(Code::Success, &addresses(1), 512);
     let mut cache = super::super::cache::Cache::default();
     let at = std::time::Duration::from_secs;
-    cache.insert(&bytes, Foreign::parse(answer, &bytes).unwrap(), at(100));
+    cache.insert(
+        &bytes,
+        UpstreamAnswer::parse(answer, &bytes).unwrap(),
+        at(100),
+    );
     let mut again = bytes.clone();
     again[0] = 9;
-    let cached = Foreign::parse(cache.get(&again, at(110)).unwrap(), &again).unwrap();
+    let cached = UpstreamAnswer::parse(cache.get(&again, at(110)).unwrap(), &again).unwrap();
     assert_eq!(cached.ttl_s(), Some(20));
     assert_eq!(cache.get(&again, at(130)), None);
     assert_eq!(cache.get(&query("a.c", A, &EXTENDED), at(110)), None);
@@ -151,7 +160,7 @@ proptest! {
             bytes = query;
         }
         let _ = Query::parse(&bytes);
-        if let Some(answer) = Foreign::parse(bytes, &query("a.b", A, &[])) {
+        if let Some(answer) = UpstreamAnswer::parse(bytes, &query("a.b", A, &[])) {
             let _ = (answer.aged(1, 1), answer.ttl_s(), answer.addresses().count());
         }
     }

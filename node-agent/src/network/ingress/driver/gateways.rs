@@ -40,12 +40,15 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
     let config = watcher::Config::default().fields(&format!("type={SECRET_TYPE}"));
     let (secrets, changes) = mirror::<Secret>(watch_namespace(&client, SECRET_NAMESPACE, config));
     let mut changes = std::pin::pin!(changes.ready_chunks(SERVICE_EVENTS_AT_ONCE));
-    let (mut ports, mut has_failed) = (BTreeMap::<(ServiceName, u16), Open>::new(), false);
+
+    let mut ports = BTreeMap::<(ServiceName, u16), Open>::new();
+    let mut has_failed = false;
     loop {
         tokio::select! {
             _ = changes.next() => {}
             () = tokio::time::sleep(INGRESS_LISTEN_RETRY), if has_failed => {}
         }
+
         let mut old = std::mem::take(&mut ports);
         has_failed = false;
         for (key, rules) in secrets
@@ -54,6 +57,7 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
             .flat_map(|secret| contain(|| read(secret)).unwrap_or_default())
             .collect::<Vec<_>>()
         {
+            // A listener cannot switch between HTTP and HTTPS.
             let kept = old
                 .remove(&key)
                 .filter(|open| open.rules.borrow().is_encrypted() == rules.is_encrypted());
@@ -65,6 +69,7 @@ pub(crate) async fn serve(client: Client, address: IpAddr, services: Arc<Service
                 }
             }
         }
+
         services.gateways.send_replace(
             ports
                 .iter()
@@ -88,6 +93,7 @@ fn read(secret: &Secret) -> Vec<((ServiceName, u16), GatewayPort)> {
     else {
         return Vec::new();
     };
+
     let service = ServiceName { namespace, name };
     ports
         .into_iter()
@@ -111,12 +117,15 @@ async fn listen(
         open.rules.send_replace(rules);
         return Ok(open);
     }
+
     let listener = TcpListener::bind((address, 0)).await?;
     let backend = Backend {
         address,
         port: listener.local_addr()?.port(),
     };
-    let (is_encrypted, shutdown) = (rules.is_encrypted(), CancellationToken::new());
+
+    let is_encrypted = rules.is_encrypted();
+    let shutdown = CancellationToken::new();
     let rules = watch::Sender::new(rules);
     let tls = is_encrypted.then(|| gateway_tls(rules.subscribe()));
     let proxy = Proxy::new(
@@ -124,6 +133,7 @@ async fn listen(
         services.clone(),
         shutdown.clone(),
     );
+
     let serving = essential("Gateway port", server::serve(listener, tls, proxy));
     tokio::spawn(shutdown.clone().run_until_cancelled_owned(serving));
     Ok(Open {

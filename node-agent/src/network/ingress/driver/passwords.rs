@@ -8,7 +8,7 @@ use kube::Client;
 use tokio::sync::watch;
 
 use super::Served;
-use super::secrets::{Keeper, Secrets};
+use super::secrets::{SecretPoller, Secrets};
 use crate::network::ingress::passwords::{Passwords, UserLists};
 use crate::network::problems::{Problem, Problems};
 
@@ -34,7 +34,8 @@ pub(super) async fn keep(
             Vec::from_iter(basic.and_then(|auth| problem(&auth, secrets)))
         });
     };
-    Keeper::new(client, |secret| Ok(UserLists::new(secret)))
+
+    SecretPoller::new(client, |secret| Ok(UserLists::new(secret)))
         .keep(served, names, publish)
         .await;
 }

@@ -20,7 +20,7 @@ use crate::supervision::contain;
 
 type Parse<T> = fn(&Secret) -> Result<T, String>;
 
-pub(super) struct Keeper<T> {
+pub(super) struct SecretPoller<T> {
     client: Client,
     parse: Parse<T>,
     secrets: Secrets<T>,
@@ -32,7 +32,7 @@ pub(super) struct Secrets<T> {
     pub problems: BTreeMap<SecretName, Problem>,
 }
 
-impl<T> Keeper<T> {
+impl<T> SecretPoller<T> {
     pub(super) fn new(client: Client, parse: Parse<T>) -> Self {
         Self {
             client,
@@ -57,6 +57,7 @@ impl<T> Keeper<T> {
             let names = names(&current);
             self.secrets.known.retain(|name, _| names.contains(name));
             self.secrets.problems.retain(|name, _| names.contains(name));
+
             let is_refresh = Instant::now() >= refresh_at;
             if is_refresh {
                 refresh_at = Instant::now() + INGRESS_SECRET_REFRESH;
@@ -65,6 +66,7 @@ impl<T> Keeper<T> {
                 .into_iter()
                 .filter(|name| is_refresh || !self.secrets.known.contains_key(name))
                 .collect();
+
             let fetched = stream::iter(wanted).map(|name| fetch(&self.client, name, self.parse));
             let fetched: Vec<_> = fetched
                 .buffer_unordered(INGRESS_SECRETS_AT_ONCE)
@@ -74,6 +76,7 @@ impl<T> Keeper<T> {
                 .into_iter()
                 .for_each(|(name, result)| self.secrets.apply(name, result));
             publish(&current, &self.secrets);
+
             let retry_at = Instant::now() + INGRESS_SECRET_RETRY;
             let next = if self.secrets.problems.is_empty() {
                 refresh_at

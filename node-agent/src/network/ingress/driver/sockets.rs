@@ -75,7 +75,8 @@ impl Sockets {
             port(config.ingress_http, None),
             port(config.ingress_https, Some(tls)),
         ];
-        let (node_name, node_address) = (config.node_name.clone(), config.address);
+        let node_name = config.node_name.clone();
+        let node_address = config.address;
         Self {
             client,
             node_name,
@@ -96,6 +97,7 @@ impl Sockets {
         loop {
             let current = served.borrow_and_update().clone();
             let is_needed = !current.ingresses.is_empty();
+
             // While a sibling serves, this agent stands by and tries again.
             if is_needed && claim.is_none() {
                 claim = self.siblings.claim("ingress").ok().flatten();
@@ -104,9 +106,11 @@ impl Sockets {
                 if is_needed && claim.is_some() {
                     port.open(&self.proxy).await;
                 } else {
-                    (port.open, port.failure) = (None, None);
+                    port.open = None;
+                    port.failure = None;
                 }
             }
+
             self.tell_failures(&current);
             let is_reported = self.report().await;
             let is_done = is_reported
@@ -134,7 +138,8 @@ impl Sockets {
                 port.address
             )))
         };
-        let failures = Vec::from_iter(self.ports.iter().filter_map(failure));
+        let failures: Vec<_> = self.ports.iter().filter_map(failure).collect();
+
         let ingresses = by_age(served.ingresses.iter().map(|ingress| &**ingress));
         let told = &ingresses[..ingresses.len().min(INGRESS_EVENTS_MAX)];
         told.iter().for_each(|ingress| {
@@ -158,6 +163,7 @@ impl Sockets {
         } else {
             Some(sockets.join(","))
         };
+
         if self
             .reported
             .as_ref()
@@ -165,6 +171,7 @@ impl Sockets {
         {
             return true;
         }
+
         match annotate(&self.client, &self.node_name, sockets.as_deref()).await {
             Ok(()) => self.reported = Some((sockets, Instant::now())),
             Err(error) => {
@@ -204,6 +211,7 @@ impl Port {
         if self.open.is_some() {
             return;
         }
+
         let listener = TcpListener::bind(self.address).await;
         match listener.and_then(|listener| Ok((listener.local_addr()?, listener))) {
             Ok((address, listener)) => {

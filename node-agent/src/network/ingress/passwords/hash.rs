@@ -44,6 +44,7 @@ impl Hash {
                 expected,
             });
         }
+
         if let Some(encoded) = text
             .strip_prefix(b"{SHA}")
             .or_else(|| text.strip_prefix(b"{SSHA}"))
@@ -58,8 +59,9 @@ impl Hash {
                 expected: expected.to_vec(),
             });
         }
+
         let text = str::from_utf8(text).or(Err(UNSUPPORTED))?;
-        let (scheme, salt, expected, length) = match Vec::from_iter(text.split('$'))[..] {
+        let (scheme, salt, expected, length) = match text.split('$').collect::<Vec<_>>()[..] {
             ["", "apr1", salt, expected] => (Scheme::Md5("$apr1$"), salt, expected, 22),
             ["", "1", salt, expected] => (Scheme::Md5("$1$"), salt, expected, 22),
             ["", "5", ref option @ .., salt, expected] => {
@@ -71,6 +73,7 @@ impl Hash {
             ["", "2a" | "2b" | "2y", _, expected] => (bcrypt_scheme(text)?, "", expected, 53),
             _ => return Err(UNSUPPORTED),
         };
+
         if expected.len() != length || salt.len() > 16 {
             return Err(UNSUPPORTED);
         }

@@ -78,6 +78,7 @@ impl Backends {
             addresses,
             protocol,
         } = found.map_err(unavailable)?;
+
         let is_outside = name.is_some();
         let link = Link {
             protocol: if upstream.is_grpc {
@@ -121,11 +122,13 @@ impl Backends {
                 .headers
                 .append(LOOP_HEADER, HeaderValue::from_static(LOOP_MARK));
         }
+
         if to.link.tls.is_some() && request.uri.scheme().is_some() {
             let mut uri = request.uri.into_parts();
             uri.scheme = Some(Scheme::HTTPS);
             request.uri = Uri::from_parts(uri).expect("invariant: only the scheme has changed");
         }
+
         self.pods
             .send(&to.addresses, &to.link, Request::from_parts(request, body))
             .await

@@ -39,9 +39,12 @@ impl<I: AsyncRead + Unpin> AsyncRead for Escaping<I> {
             if positions.is_empty() {
                 return Poll::Ready(Ok(()));
             }
+
+            // Escaped, the bytes may no longer fit into `buf`.
             self.pending = escape(&buf.filled()[start..], &positions).into();
             buf.set_filled(start);
         }
+
         let count = self.pending.len().min(buf.remaining());
         buf.put_slice(&self.pending.split_to(count));
         Poll::Ready(Ok(()))

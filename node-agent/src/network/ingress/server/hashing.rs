@@ -52,6 +52,7 @@ impl Hashing {
         if self.correct.lock().contains(&key) {
             return Some(true);
         }
+
         let turn = tokio::time::timeout(INGRESS_HASH_WAIT, self.turn(namespace).acquire_owned())
             .await
             .ok()?
@@ -60,10 +61,12 @@ impl Hashing {
         if self.correct.lock().contains(&key) {
             return Some(true);
         }
+
         let thread = self.threads.clone().acquire_owned().await.ok()?;
-        // The permits go along, since the work continues if the client leaves.
+        // The task owns the permits, since the work continues if the client leaves.
         let verifying = crate::io::spawn_blocking(move || (hash.verify(&password), turn, thread));
         let (is_correct, _turn, _thread) = verifying.await.ok()?;
+
         if is_correct {
             let mut correct = self.correct.lock();
             if correct.len() >= INGRESS_PASSWORDS_REMEMBERED {

@@ -13,13 +13,13 @@ use tokio::sync::watch;
 
 use super::backends::{Backends, Destination};
 use super::hashing::Hashing;
-use super::proxy::{Arrival, Body, pass_back};
+use super::proxy::{Body, IncomingRequest, pass_back};
 use crate::limits::{INGRESS_AUTH_BODY_MAX, INGRESS_AUTH_TIMEOUT};
 use crate::network::ingress::external_auth::{self, Additions, remove_all_spellings, unauthorized};
 use crate::network::ingress::passwords::Passwords;
 use crate::network::ingress::table::Table;
 use crate::network::ingress::trusted::TrustedProxies;
-use crate::network::ingress::visit::Visit;
+use crate::network::ingress::visit::RoutedRequest;
 use crate::network::ingress::{Backend, INVALID_URL, Reply, affinity, forwarding};
 
 pub(crate) struct Ingresses {
@@ -49,27 +49,27 @@ impl Ingresses {
     pub(super) async fn answer(
         &self,
         backends: &Backends,
-        mut arrival: Arrival,
+        mut arrival: IncomingRequest,
     ) -> Result<Response<Body>, Reply> {
         arrival.client = self
             .trusted
             .client(arrival.client, &arrival.request.headers);
         let table = self.table.borrow().clone();
-        let visit = Visit::new(
+        let visit = RoutedRequest::new(
             &table,
             arrival.authority.as_ref(),
             &arrival.request,
             arrival.client,
         )?;
-        let (settings, origin) = (
-            &visit.rule.settings,
-            arrival.request.headers.get(ORIGIN).cloned(),
-        );
+        let settings = &visit.rule.settings;
+        let origin = arrival.request.headers.get(ORIGIN).cloned();
+
         let mut additions = Additions::default();
         let mut response = self
             .forward(backends, &visit, arrival, &mut additions)
             .await
             .unwrap_or_else(Response::from);
+
         let always_sets_cookie = settings
             .access
             .external
@@ -89,23 +89,25 @@ impl Ingresses {
     async fn forward(
         &self,
         backends: &Backends,
-        visit: &Visit,
-        Arrival {
+        visit: &RoutedRequest,
+        IncomingRequest {
             mut request,
             body,
             authority,
             client,
-        }: Arrival,
+        }: IncomingRequest,
         additions: &mut Additions,
     ) -> Result<Response<Body>, Reply> {
         let settings = &visit.rule.settings;
         request.uri = visit.direct(&request.headers)?;
         self.admit(backends, visit, &request.headers, additions)
             .await?;
+
         let mut to = self.locate(backends, visit).await?;
         let affinity = settings.affinity.as_ref();
         let known = affinity
             .and_then(|cookie| affinity::prefer(cookie, &request.headers, &mut to.addresses));
+
         let host = settings.upstream.host.as_ref();
         forwarding::prepare(
             &mut request,
@@ -114,14 +116,16 @@ impl Ingresses {
             to.link.protocol,
         );
         let headers = &mut request.headers;
+        // If an annotation replaces `Host`, these still name what the client has asked for.
         if let Some(named) = host.and_then(|_| visit.value(Variable::HttpHost).try_into().ok()) {
             headers.insert("x-forwarded-host", named);
             headers.insert("x-forwarded-port", client.port(authority.as_ref()).into());
         }
+
         if settings.access.basic.is_some() {
             headers.remove(AUTHORIZATION);
         }
-        // Also if the service was not asked, or has not sent them.
+        // Clients must not forge these, even if the service was not asked, or has not sent them.
         for name in settings
             .access
             .external
@@ -131,6 +135,7 @@ impl Ingresses {
             remove_all_spellings(headers, name);
         }
         headers.extend(std::mem::take(&mut additions.for_backend));
+
         let size_max = settings
             .body_size_max
             .and_then(|size| size.try_into().ok())
@@ -138,15 +143,22 @@ impl Ingresses {
         let (response, pod) = backends
             .send(&to, request, Either::Left(Limited::new(body, size_max)))
             .await?;
+
         let mut response = pass_back(response);
-        let moved = affinity.filter(|_| known != Some(pod));
-        if let Some(cookie) = moved.and_then(|cookie| affinity::set_cookie(cookie, visit, pod)) {
+        if known != Some(pod)
+            && let Some(cookie) =
+                affinity.and_then(|cookie| affinity::set_cookie(cookie, visit, pod))
+        {
             response.headers_mut().append(SET_COOKIE, cookie);
         }
         Ok(response)
     }
 
-    async fn locate(&self, backends: &Backends, visit: &Visit) -> Result<Destination, Reply> {
+    async fn locate(
+        &self,
+        backends: &Backends,
+        visit: &RoutedRequest,
+    ) -> Result<Destination, Reply> {
         let backend = backends.follow(&visit.rule.backend, &self.cluster_domain)?;
         backends
             .locate(
@@ -161,11 +173,12 @@ impl Ingresses {
     async fn admit(
         &self,
         backends: &Backends,
-        visit: &Visit,
+        visit: &RoutedRequest,
         headers: &HeaderMap,
         additions: &mut Additions,
     ) -> Result<(), Reply> {
-        let (access, address) = (&visit.rule.settings.access, visit.client.address);
+        let access = &visit.rule.settings.access;
+        let address = visit.client.address;
         match access.verdict(address) {
             Verdict::Admitted => return Ok(()),
             Verdict::MustAuthenticate if visit.is_acme_challenge() && access.admits(address) => {
@@ -179,6 +192,7 @@ impl Ingresses {
                 ));
             }
         }
+
         let mut challenge = None;
         if let Some(basic) = &access.basic {
             let is_last = access.external.is_none();
@@ -189,6 +203,7 @@ impl Ingresses {
                 false => return Err(unauthorized([&basic.challenge])),
             }
         }
+
         let auth = access
             .external
             .as_ref()
@@ -215,6 +230,7 @@ impl Ingresses {
         let users = users.ok_or(unavailable(
             "the users of the Ingress are not known; its Events say why",
         ))?;
+
         let Some((hash, password)) = users.claim(headers) else {
             return Ok(false);
         };
@@ -226,11 +242,12 @@ impl Ingresses {
         &self,
         backends: &Backends,
         auth: &ExternalAuth,
-        visit: &Visit,
+        visit: &RoutedRequest,
         headers: &HeaderMap,
     ) -> Result<(StatusCode, HeaderMap), Reply> {
         let visit = visit.normalised();
         let mut request = external_auth::request(auth, &visit, headers)?;
+
         let (to, authority) = match &auth.service {
             AuthService::SameHost => {
                 self.locate_on_same_host(backends, &visit, &mut request)
@@ -254,13 +271,13 @@ impl Ingresses {
                     .locate(&backend, &upstream, visit.client.address)
                     .await?;
                 // Whoever could pose as the service would decide who gets in.
-                to.link
-                    .tls
-                    .iter_mut()
-                    .for_each(|tls| tls.is_verified = to.is_outside);
+                if let Some(tls) = &mut to.link.tls {
+                    tls.is_verified = to.is_outside;
+                }
                 (to, authority.clone())
             }
         };
+
         forwarding::prepare(
             &mut request,
             Some(&authority),
@@ -268,11 +285,12 @@ impl Ingresses {
             to.link.protocol,
         );
         external_auth::describe(auth, &visit, &mut request.headers);
+
         let (response, _) = backends
             .send(&to, request, Either::Right(Empty::new()))
             .await?;
         let (response, body) = response.into_parts();
-        // Only then can the connection be used again.
+        // The connection can be reused only after the body has been read.
         let _ = Limited::new(body, INGRESS_AUTH_BODY_MAX).collect().await;
         Ok((response.status, response.headers))
     }
@@ -282,25 +300,27 @@ impl Ingresses {
     async fn locate_on_same_host(
         &self,
         backends: &Backends,
-        visit: &Visit,
+        visit: &RoutedRequest,
         request: &mut Parts,
     ) -> Result<(Destination, Authority), Reply> {
         let authority: Authority = visit
             .value(Variable::HttpHost)
             .parse()
             .or(Err(INVALID_URL))?;
+
         // This request crosses no network, so it needs no redirect to HTTPS.
         let client = forwarding::Client {
             is_encrypted: true,
             ..visit.client
         };
         let table = self.table.borrow().clone();
-        let inner = Visit::new(&table, Some(&authority), request, client)?;
+        let inner = RoutedRequest::new(&table, Some(&authority), request, client)?;
         if inner.rule.settings.access.verdict(client.address) != Verdict::Admitted {
             return Err(Reply::Undecided(
                 "the path of auth-url is itself restricted",
             ));
         }
+
         request.uri = inner.direct(&request.headers)?;
         Ok((self.locate(backends, &inner).await?, authority))
     }

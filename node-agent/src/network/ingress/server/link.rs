@@ -14,11 +14,11 @@ use tokio::time::timeout;
 use tokio_rustls::client::TlsStream;
 use tokio_util::either::Either;
 
-use super::silence::Watched;
+use super::silence::IdleTimeout;
 use crate::limits::{INGRESS_CONNECT_TIMEOUT, INGRESS_SILENCE_MAX, TLS_HANDSHAKE_TIMEOUT};
 use crate::network::ingress::endpoints::Protocol;
 
-type Stream = Either<Watched<TcpStream>, Box<TlsStream<Watched<TcpStream>>>>;
+type Stream = Either<IdleTimeout<TcpStream>, Box<TlsStream<IdleTimeout<TcpStream>>>>;
 
 static SYSTEM: LazyLock<Arc<dyn ServerCertVerifier>> =
     LazyLock::new(|| of_servers(Roots::of_system()));
@@ -52,7 +52,7 @@ impl Link {
         let Timeouts { read, send, .. } = self.timeouts;
         let stream = self.connect(address).await?;
         stream.set_nodelay(true)?;
-        let stream = Watched::new(
+        let stream = IdleTimeout::new(
             stream,
             read.unwrap_or(INGRESS_SILENCE_MAX),
             send.unwrap_or(INGRESS_SILENCE_MAX),

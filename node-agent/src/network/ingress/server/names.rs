@@ -48,6 +48,7 @@ impl Names {
         if let Some((_, answer)) = answers.get(host).filter(|(since, _)| is_fresh(since)) {
             return answer.clone();
         }
+
         answers.retain(|_, (since, _)| is_fresh(since));
         let answer = Answer::default();
         answers.insert(host.to_owned(), (Instant::now(), answer.clone()));
@@ -57,6 +58,7 @@ impl Names {
     async fn look_up(&self, host: String) -> Option<Vec<IpAddr>> {
         let thread = self.threads.clone().acquire_owned().await.ok()?;
         let found = crate::io::spawn_blocking(move || {
+            // A lookup cannot be cancelled, so it keeps its permit past the timeout.
             let _thread = thread;
             (host.as_str(), 0).to_socket_addrs()
         });

@@ -46,7 +46,6 @@ pub(crate) enum Failure {
 }
 
 impl Failure {
-    #[must_use]
     pub(crate) fn is_timeout(&self) -> bool {
         let kind = match self {
             Self::Unreachable(error) => Some(error.kind()),
@@ -55,12 +54,10 @@ impl Failure {
         kind == Some(io::ErrorKind::TimedOut)
     }
 
-    #[must_use]
     pub(crate) fn is_too_large(&self) -> bool {
         matches!(self, Self::Broken(error) if error.source().is_some_and(|cause| cause.is::<LengthLimitError>()))
     }
 
-    #[must_use]
     pub(crate) fn is_tls(&self) -> bool {
         matches!(self, Self::Unreachable(error) if error.get_ref().is_some_and(|cause| cause.is::<rustls::Error>()))
     }
@@ -73,10 +70,10 @@ type Attempt = Result<Response<Incoming>, (Failure, Option<Request<RequestBody>>
 type Sent = Result<Response<Incoming>, (hyper::Error, Option<Request<RequestBody>>)>;
 
 #[derive(Default)]
-pub(crate) struct Pods(Mutex<Kept>);
+pub(crate) struct Pods(Mutex<Pool>);
 
 #[derive(Default)]
-struct Kept {
+struct Pool {
     connections: HashMap<Key, Vec<(Connection, Instant)>>,
     swept: Option<Instant>,
     /// When pods could last not be reached.
@@ -151,28 +148,34 @@ impl Pods {
                     return Err((Failure::Unreachable(error), copy));
                 }
             };
+
             match sent {
                 Ok(response) => return Ok(response),
                 // The pod may close a connection at the moment of the next request.
-                Err((error, unsent)) => match unsent.or_else(|| copy.filter(|_| is_closed(&error)))
-                {
+                Err((error, unsent)) => match to_retry(unsent, copy, &error) {
                     Some(again) => request = again,
                     None => return Err((Failure::Broken(error), None)),
                 },
             }
         }
+
         let connection = match Connection::open(key).await {
             Ok(connection) => connection,
             Err(error) => return Err((Failure::Unreachable(error), Some(request))),
         };
+        // Other requests can share it at once.
         if let Connection::Http2(sender) = &connection {
             self.keep(key, Connection::Http2(sender.clone()));
         }
 
-        let copy = repeatable(&request).filter(|_| has_other);
+        let copy = if has_other {
+            repeatable(&request)
+        } else {
+            None
+        };
         let result = self.send_on(connection, key, request).await;
         result.map_err(|(error, unsent)| {
-            let again = unsent.or_else(|| copy.filter(|_| is_closed(&error)));
+            let again = to_retry(unsent, copy, &error);
             (Failure::Broken(error), again)
         })
     }
@@ -200,6 +203,7 @@ impl Pods {
             connection.is_ready() && since.elapsed() < INGRESS_KEPT_FOR
         };
         let at = connections.iter().rposition(is_usable)?;
+
         if let (Connection::Http2(sender), since) = &mut connections[at] {
             *since = Instant::now();
             return Some(Connection::Http2(sender.clone()));
@@ -209,7 +213,8 @@ impl Pods {
 
     /// Keeps a connection, which becomes ready when its response has been read.
     fn keep(&self, key: &Key, connection: Connection) {
-        let (mut kept, now) = (self.0.lock(), Instant::now());
+        let mut kept = self.0.lock();
+        let now = Instant::now();
         let kept = &mut *kept;
         if kept
             .swept
@@ -221,6 +226,7 @@ impl Pods {
                 !connections.is_empty()
             });
         }
+
         let connections = kept.connections.entry(key.clone()).or_default();
         if connections.len() < INGRESS_KEPT_MAX {
             connections.push((connection, now));
@@ -298,6 +304,7 @@ fn repeatable(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     if !request.method().is_idempotent() || !request.body().is_end_stream() {
         return None;
     }
+
     let mut copy = Request::new(Either::Right(Empty::new()));
     *copy.method_mut() = request.method().clone();
     *copy.uri_mut() = request.uri().clone();
@@ -306,6 +313,15 @@ fn repeatable(request: &Request<RequestBody>) -> Option<Request<RequestBody>> {
     // They hold the spelling of the headers.
     *copy.extensions_mut() = request.extensions().clone();
     Some(copy)
+}
+
+/// The request itself if none of it was sent, or its `copy` if the pod has closed the connection.
+fn to_retry<R>(unsent: Option<R>, copy: Option<R>, error: &hyper::Error) -> Option<R> {
+    if is_closed(error) {
+        unsent.or(copy)
+    } else {
+        unsent
+    }
 }
 
 fn is_closed(error: &hyper::Error) -> bool {

@@ -22,7 +22,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Gate, NoMemory, Place, RequestGuard, ResponseBody};
+use kontiki_connections::{Gate, NoMemory, Permit, RequestGuard, ResponseBody};
 use kontiki_rules::ingress::Upstream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -43,7 +43,7 @@ pub(crate) enum Rules {
 }
 
 /// A request as it has arrived.
-pub(super) struct Arrival {
+pub(super) struct IncomingRequest {
     pub request: Parts,
     pub body: Inbound<Incoming>,
     pub authority: Option<Authority>,
@@ -58,7 +58,6 @@ pub(crate) struct Proxy {
 }
 
 impl Proxy {
-    #[must_use]
     pub(crate) fn new(
         rules: Rules,
         services: Arc<Services>,
@@ -82,14 +81,15 @@ impl Proxy {
         self: Arc<Self>,
         request: Request<Inbound<Incoming>>,
         client: Client,
-        place: Arc<Place>,
+        permit: Arc<Permit>,
     ) -> Response<ResponseBody<Body>> {
-        place.account().welcome();
-        let counted = place.request();
+        permit.account().welcome();
+        let counted = permit.request();
         let is_http1 = request.version() < Version::HTTP_2;
-        let response = match place.may_work() {
+
+        let response = match permit.may_work() {
             true => self
-                .forward(request, client, &place)
+                .forward(request, client, &permit)
                 .await
                 .unwrap_or_else(Response::from),
             false => {
@@ -102,6 +102,7 @@ impl Proxy {
                 response
             }
         };
+
         match count(response, counted).await {
             Ok(response) => response,
             Err(NoMemory) => {
@@ -109,7 +110,7 @@ impl Proxy {
                     StatusCode::SERVICE_UNAVAILABLE,
                     "too many clients do not read their responses",
                 );
-                count(response, place.request())
+                count(response, permit.request())
                     .await
                     .expect("invariant: a short response needs no memory")
             }
@@ -120,7 +121,7 @@ impl Proxy {
         &self,
         mut request: Request<Inbound<Incoming>>,
         client: Client,
-        place: &Arc<Place>,
+        permit: &Arc<Permit>,
     ) -> Result<Response<Body>, Reply> {
         if request.method() == Method::CONNECT {
             return Err(Reply::Refuse(
@@ -128,28 +129,31 @@ impl Proxy {
                 "this is no forward proxy",
             ));
         }
+
         let upgraded_client = hyper::upgrade::on(&mut request);
         let (mut request, body) = request.into_parts();
         forwarding::identify(&mut request.headers, rand::random());
         let authority = forwarding::authority(&request)
             .map_err(|why| Reply::Refuse(StatusCode::BAD_REQUEST, why))?;
-        let arrival = Arrival {
+        let arrival = IncomingRequest {
             request,
             body,
             authority,
             client,
         };
+
         let mut response = match &self.rules {
             Rules::Ingresses(ingresses) => ingresses.answer(&self.backends, arrival).await?,
             Rules::Gateway(port) => self.answer_for_gateway(port, arrival).await?,
         };
+
         if response.status() == StatusCode::SWITCHING_PROTOCOLS {
             // From here on, bytes are only copied.
-            place.account().trust();
+            permit.account().trust();
             let copying = copy(
                 upgraded_client,
                 hyper::upgrade::on(&mut response),
-                place.request(),
+                permit.request(),
             );
             tokio::spawn(self.shutdown.clone().run_until_cancelled_owned(copying));
         }
@@ -159,12 +163,12 @@ impl Proxy {
     async fn answer_for_gateway(
         &self,
         port: &watch::Receiver<GatewayPort>,
-        Arrival {
+        IncomingRequest {
             mut request,
             body,
             authority,
             client,
-        }: Arrival,
+        }: IncomingRequest,
     ) -> Result<Response<Body>, Reply> {
         let host = authority.as_ref().map_or("", Authority::host);
         let Forward {
@@ -174,6 +178,7 @@ impl Proxy {
             is_grpc,
             timeout,
         } = port.borrow().route(host, &mut request, rand::random())?;
+
         let to = self
             .backends
             .locate(
@@ -185,6 +190,7 @@ impl Proxy {
                 client.address,
             )
             .await?;
+
         forwarding::prepare(
             &mut request,
             host.or(authority).as_ref(),
@@ -197,6 +203,7 @@ impl Proxy {
                 .iter()
                 .flat_map(|filter| &filter.request_header_modifier),
         );
+
         let sending =
             self.backends
                 .send(&to, request, Either::Left(Limited::new(body, usize::MAX)));
@@ -205,6 +212,7 @@ impl Proxy {
             StatusCode::GATEWAY_TIMEOUT,
             "the route's timeout has passed",
         )))??;
+
         change_headers(
             response.headers_mut(),
             filters
@@ -221,10 +229,8 @@ pub(super) fn pass_back(mut response: Response<Incoming>) -> Response<Body> {
     let protocol = response.headers().get(UPGRADE).cloned();
     forwarding::remove_hop_by_hop(response.headers_mut());
     if response.status() == StatusCode::SWITCHING_PROTOCOLS {
-        let (headers, protocol) = (
-            response.headers_mut(),
-            protocol.unwrap_or(HeaderValue::from_static("")),
-        );
+        let headers = response.headers_mut();
+        let protocol = protocol.unwrap_or(HeaderValue::from_static(""));
         headers.insert(CONNECTION, HeaderValue::from_static("upgrade"));
         headers.insert(UPGRADE, protocol);
     }
@@ -241,7 +247,8 @@ impl From<Reply> for Response<Body> {
             ),
             Reply::Empty(status, headers) => {
                 let mut response = Self::new(Either::Right(Full::default()));
-                (*response.status_mut(), *response.headers_mut()) = (status, *headers);
+                *response.status_mut() = status;
+                *response.headers_mut() = *headers;
                 response
             }
         }
@@ -253,7 +260,8 @@ async fn copy(client: OnUpgrade, pod: OnUpgrade, _counted: RequestGuard) {
     let (Ok(client), Ok(pod)) = tokio::join!(client, pod) else {
         return;
     };
-    let (mut client, mut pod) = (TokioIo::new(client), TokioIo::new(pod));
+    let mut client = TokioIo::new(client);
+    let mut pod = TokioIo::new(pod);
     if let Err(error) = tokio::io::copy_bidirectional(&mut client, &mut pod).await {
         tracing::debug!(%error, "an upgraded connection to an Ingress failed");
     }
@@ -277,6 +285,7 @@ async fn count(
 ) -> Result<Response<ResponseBody<Body>>, NoMemory> {
     let (parts, body) = response.into_parts();
     let mut body = Some((body, request));
+    // Never pending: `poll_fn` only provides the context that `ResponseBody::new` needs.
     let counted = poll_fn(|context| {
         let (body, request) = body.take().expect("invariant: it is polled once");
         Poll::Ready(ResponseBody::new(body, request, context))

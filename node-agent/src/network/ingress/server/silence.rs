@@ -13,7 +13,7 @@ use tokio::time::{Instant, Sleep, sleep};
 /// Limits all that can stall: a pod that does not answer, a client that does not read or send, an
 /// abandoned WebSocket.
 #[derive(Debug)]
-pub(crate) struct Watched<I> {
+pub(crate) struct IdleTimeout<I> {
     io: I,
     read_max: Duration,
     /// Applies instead while the other side accepts no data.
@@ -24,7 +24,7 @@ pub(crate) struct Watched<I> {
     timer: Pin<Box<Sleep>>,
 }
 
-impl<I> Watched<I> {
+impl<I> IdleTimeout<I> {
     pub(crate) fn new(io: I, read_max: Duration, write_max: Duration) -> Self {
         let timer = Box::pin(sleep(read_max));
         Self {
@@ -46,6 +46,7 @@ impl<I> Watched<I> {
             self.last = Instant::now();
             return polled;
         }
+
         let end = self.last
             + if self.is_write_blocked {
                 self.write_max
@@ -65,7 +66,7 @@ impl<I> Watched<I> {
     }
 }
 
-impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
+impl<I: AsyncRead + Unpin> AsyncRead for IdleTimeout<I> {
     fn poll_read(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -76,7 +77,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for Watched<I> {
     }
 }
 
-impl<I: AsyncWrite + Unpin> AsyncWrite for Watched<I> {
+impl<I: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<I> {
     fn poll_write(
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
@@ -120,7 +121,7 @@ mod tests {
     async fn only_silence_ends_a_connection() {
         const MAX: Duration = Duration::from_millis(500);
         let (near, mut far) = duplex(16);
-        let mut near = Watched::new(near, MAX, MAX);
+        let mut near = IdleTimeout::new(near, MAX, MAX);
         let started = Instant::now();
         let sending = async {
             sleep(MAX / 2).await;
@@ -138,7 +139,7 @@ mod tests {
     #[tokio::test]
     async fn a_blocked_write_has_its_own_limit() {
         let (near, _far) = duplex(1);
-        let mut near = Watched::new(near, Duration::from_secs(3600), Duration::from_millis(1));
+        let mut near = IdleTimeout::new(near, Duration::from_secs(3600), Duration::from_millis(1));
         let written = tokio::time::timeout(Duration::from_secs(30), near.write_all(b"xy"))
             .await
             .unwrap();

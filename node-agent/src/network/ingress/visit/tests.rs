@@ -25,13 +25,13 @@ pub(in crate::network::ingress) fn ingress(path: &str, annotations: &[(&str, &st
 }
 
 /// A GET from 192.0.2.7.
-pub(in crate::network::ingress) fn visit(ingress: &Ingress, url: &str) -> Visit {
+pub(in crate::network::ingress) fn visit(ingress: &Ingress, url: &str) -> RoutedRequest {
     let (request, ()) = Request::get(url).body(()).unwrap().into_parts();
     let client = Client {
         address: [192, 0, 2, 7].into(),
         is_encrypted: url.starts_with("https"),
     };
-    Visit::new(
+    RoutedRequest::new(
         &Table::new([ingress], &Default::default()),
         request.uri.authority(),
         &request,
