@@ -162,8 +162,9 @@ fn wireguard_carries_both_families_and_forgets_removed_nodes() {
             .send_to(b"!", (first.pod, 53))
             .unwrap()
     });
-    assert!(
-        victim.recv(&mut [0]).is_err(),
+    assert_eq!(
+        victim.recv(&mut [0]).map_err(|error| error.kind()),
+        Err(std::io::ErrorKind::WouldBlock),
         "a removed node still has access"
     );
 }
@@ -198,18 +199,21 @@ fn pods_cannot_forge_packets_of_others() {
     };
     let mut received = [0; 8];
     first.inside_pod(send.clone());
-    assert!(
-        victim.recv(&mut received).is_err(),
+    assert_eq!(
+        victim.recv(&mut received).map_err(|error| error.kind()),
+        Err(std::io::ErrorKind::WouldBlock),
         "a pod has sent a packet as another one"
     );
     third.inside_pod(send.clone());
-    assert!(
-        victim.recv(&mut received).is_err(),
+    assert_eq!(
+        victim.recv(&mut received).map_err(|error| error.kind()),
+        Err(std::io::ErrorKind::WouldBlock),
         "a pod has sent a packet through its own node"
     );
     site.inside_router(send.clone());
-    assert!(
-        victim.recv(&mut received).is_err(),
+    assert_eq!(
+        victim.recv(&mut received).map_err(|error| error.kind()),
+        Err(std::io::ErrorKind::WouldBlock),
         "a stranger has sent a packet as a pod"
     );
     // The packet is right: nodes may send it.

@@ -4,7 +4,7 @@ use std::os::unix::fs::symlink;
 use std::path::Path;
 
 use kontiki_node_agent::runtime::plan::{Mount, TerminationLog};
-use kontiki_node_agent::runtime::{Stage, StartError, lookup_user};
+use kontiki_node_agent::runtime::{Stage, StartError, UserError, lookup_user};
 
 use crate::fixture::{Pod, Pods, bind, from_both_pods};
 
@@ -132,8 +132,9 @@ fn mount_points_in_a_hostile_volume_stay_in_the_container() {
             for destination in [format!("/outer/{name}"), format!("/outer/{name}/data")] {
                 let inner = volume(&pods, "inner", &destination);
                 let result = start_with(&mut pods, vec![inner, outer.clone()]).await;
+                let is_refused = matches!(&result, Err(error) if error.stage == Stage::Mount);
                 assert!(
-                    is_untouched(&victim) && (name != "kernel" || result.is_err()),
+                    is_untouched(&victim) && (name != "kernel" || is_refused),
                     "{destination}: {result:?}"
                 );
             }
@@ -184,7 +185,9 @@ fn an_images_passwd_cannot_be_a_symlink_to_the_node() {
         std::fs::remove_file(&passwd).unwrap();
         // Following this symlink on the node would disclose the file.
         symlink(&secret, &passwd).unwrap();
-        assert!(lookup_user(&layers, "agent").is_err());
+        let found = lookup_user(&layers, "agent");
+        assert!(matches!(found, Err(UserError::UnknownUser(_))), "{found:?}");
+
         std::fs::remove_file(&passwd).unwrap();
         // Reading this FIFO would block the agent.
         let made = std::process::Command::new("/bin/busybox")
@@ -192,6 +195,10 @@ fn an_images_passwd_cannot_be_a_symlink_to_the_node() {
             .arg(&passwd)
             .status()
             .unwrap();
-        assert!(made.success() && lookup_user(&layers, "agent").is_err());
+        assert!(made.success());
+        assert_eq!(
+            lookup_user(&layers, "agent").unwrap_err().to_string(),
+            "cannot read the image's etc/passwd: not a regular file, or too large"
+        );
     });
 }

@@ -6,7 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use kontiki_node_agent::image::store::ImageStore;
-use kontiki_node_agent::runtime::lookup_user;
+use kontiki_node_agent::runtime::{UserError, lookup_user};
 use tar::EntryType;
 
 use crate::fixture::{Pod, bind, from_both_pods};
@@ -136,7 +136,10 @@ fn a_symlink_that_replaces_a_directory_stays_in_the_container() {
                 upper.clone(),
             ];
             assert!(
-                lookup_user(&plan.layers, "evil").is_err(),
+                matches!(
+                    lookup_user(&plan.layers, "evil"),
+                    Err(UserError::UnknownUser(_))
+                ),
                 "the node's passwd must not be read"
             );
             plan.mounts = vec![bind(&hosts, "/etc/hosts")];

@@ -215,6 +215,11 @@ fn tearing_a_node_down_never_enters_a_mounted_share() {
             UnmountFlags::DETACH,
         )
         .unwrap();
-        assert!(result.is_err() && data.join("file").exists(), "{result:?}");
+        assert!(data.join("file").exists(), "{result:?}");
+        let error = result.unwrap_err().to_string();
+        assert!(
+            error.starts_with("cannot remove cgroups and run directory"),
+            "{error}"
+        );
     });
 }
