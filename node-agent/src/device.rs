@@ -61,6 +61,7 @@ impl Devices {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Inventory::default(),
             bytes => serde_json::from_slice(&bytes?)?,
         };
+
         Ok(Arc::new(Self {
             sockets_dir: files.kubelet_dir().join("device-plugins"),
             record: files.device_record(),
@@ -86,6 +87,7 @@ impl Devices {
         if self.inventory.borrow().wanted_by(pod).is_empty() {
             return None;
         }
+
         let others = others();
         self.inventory
             .borrow()
@@ -112,6 +114,7 @@ impl Devices {
                 .map_err(StartFailure::Config)?;
             accesses.push(access);
         }
+
         if accesses.is_empty() {
             return Ok(Additions::default());
         }
@@ -130,6 +133,7 @@ impl Devices {
                 .count()
                 > 0
         });
+
         // The next agent would release them again.
         if has_held && let Err(error) = self.save().await {
             tracing::warn!(pod = pod_uid, error, "cannot record that devices are free");
@@ -155,16 +159,15 @@ impl Devices {
         let mut changes = self.inventory.subscribe();
         let is_possible =
             |inventory: &Inventory| inventory.resources[name].obstacle(name, pod).is_none();
+        // A timeout is no error here: the check under the lock reports the obstacle.
         let _ = tokio::time::timeout(DEVICE_WAIT_TIMEOUT, async {
             changes.wait_for(is_possible).await.is_ok()
         })
         .await;
 
         let _assigning = self.assigning.lock(name.to_owned()).await;
-        let (uid, resource) = (
-            pod.uid().unwrap_or_default(),
-            self.inventory.borrow().resources[name].clone(),
-        );
+        let uid = pod.uid().unwrap_or_default();
+        let resource = self.inventory.borrow().resources[name].clone();
         if let Some(obstacle) = resource.obstacle(name, pod) {
             return Err(StartFailure::Config(obstacle));
         }
@@ -175,11 +178,14 @@ impl Devices {
         if let Some(held) = resource.holders.get(&uid) {
             return Ok((plugin, held.clone()));
         }
-        let (mut chooser, mut held) = (Chooser::new(resource.free()), BTreeMap::new());
+
+        let mut chooser = Chooser::new(resource.free());
+        let mut held = BTreeMap::new();
         let rejected = |why: String| {
             let (reason, message) = rejection(&why);
             StartFailure::Rejected { reason, message }
         };
+
         for (kind, container, count) in inventory::requests(pod, name) {
             let preferred = plugin
                 .preferred(chooser.candidates(count))
@@ -189,9 +195,11 @@ impl Devices {
             let access = plugin.allocate(ids.clone()).await.map_err(rejected)?;
             held.insert(container.to_owned(), Assignment { ids, access });
         }
+
         self.change(name, |resource| {
             drop(resource.holders.insert(uid.clone(), held.clone()))
         });
+        // No container may use a device whose assignment the next agent would not know.
         if let Err(error) = self.save().await {
             self.change(name, |resource| drop(resource.holders.remove(&uid)));
             return Err(StartFailure::Create(format!(

@@ -33,6 +33,13 @@ pub fn spec_of(pod: &Pod) -> &PodSpec {
         .expect("invariant: a pod that is bound to a node has a spec")
 }
 
+/// Whether the pod's reported phase is final.
+pub(crate) fn is_terminal(pod: &Pod) -> bool {
+    let status = pod.status.as_ref();
+    let phase = status.and_then(|status| status.phase.as_deref());
+    matches!(phase, Some("Succeeded" | "Failed"))
+}
+
 /// Determines start order and restarts.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContainerKind {
@@ -57,14 +64,12 @@ impl ContainerKind {
 pub fn containers_of(spec: &PodSpec) -> impl Iterator<Item = (ContainerKind, &Container)> {
     let init = spec.init_containers.iter().flatten().map(|container| {
         let is_sidecar = container.restart_policy.as_deref() == Some("Always");
-        (
-            if is_sidecar {
-                ContainerKind::Sidecar
-            } else {
-                ContainerKind::Init
-            },
-            container,
-        )
+        let kind = if is_sidecar {
+            ContainerKind::Sidecar
+        } else {
+            ContainerKind::Init
+        };
+        (kind, container)
     });
     init.chain(
         spec.containers

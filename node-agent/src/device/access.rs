@@ -74,10 +74,8 @@ impl Additions {
                     .iter()
                     .all(|other| other.destination != destination)
                 {
-                    let (source, read_only) = (
-                        MountSource::Bind(mount.host_path.clone().into()),
-                        mount.read_only,
-                    );
+                    let source = MountSource::Bind(mount.host_path.clone().into());
+                    let read_only = mount.read_only;
                     all.mounts.push(Mount {
                         destination,
                         source,
@@ -86,6 +84,7 @@ impl Additions {
                     });
                 }
             }
+
             for device in devices {
                 let path = if device.container_path.is_empty() {
                     &device.host_path
@@ -121,7 +120,8 @@ impl Additions {
         accesses: &[Access],
         directories: &[PathBuf],
     ) -> Result<(), CdiError> {
-        let (mut registry, mut seen) = (Registry::read(directories), BTreeSet::new());
+        let mut registry = Registry::read(directories);
+        let mut seen = BTreeSet::new();
 
         for access in accesses {
             for device in access
@@ -150,16 +150,16 @@ impl Additions {
         plan.devices = self.nodes;
         for device in &mut plan.devices {
             if let Some((uid, gid)) = self.owners.get(&device.path) {
-                (device.uid, device.gid) =
-                    (uid.unwrap_or(plan.user.uid), gid.unwrap_or(plan.user.gid));
+                device.uid = uid.unwrap_or(plan.user.uid);
+                device.gid = gid.unwrap_or(plan.user.gid);
             }
         }
 
-        let groups = Vec::from_iter(
-            self.groups
-                .into_iter()
-                .filter(|group| !plan.user.groups.contains(group)),
-        );
+        let groups: Vec<_> = self
+            .groups
+            .into_iter()
+            .filter(|group| !plan.user.groups.contains(group))
+            .collect();
         plan.user.groups.extend(groups);
         plan.set_hooks(&self.hooks);
     }

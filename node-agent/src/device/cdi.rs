@@ -90,9 +90,9 @@ struct HostMount {
 pub(super) struct Registry {
     /// Of each directory, the one with the highest priority first.
     files: Vec<Vec<(PathBuf, Specification)>>,
-    /// A broken file concerns only those who miss a device.
+    /// A broken file is reported only when a device is not found.
     unreadable: Vec<String>,
-    /// The files whose common edits are made.
+    /// The files whose common edits have been applied.
     applied: BTreeSet<PathBuf>,
 }
 
@@ -109,12 +109,16 @@ impl Registry {
             applied: BTreeSet::new(),
         };
         for directory in directories.iter().rev() {
+            // Most machines have neither directory.
             let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
 
+            let paths: BTreeSet<_> = entries
+                .map(|entry| entry.path())
+                .filter(is_specification)
+                .collect();
+
             let mut files = Vec::new();
-            for path in
-                BTreeSet::from_iter(entries.map(|entry| entry.path()).filter(is_specification))
-            {
+            for path in paths {
                 match read_file(&path) {
                     Ok(specification) => files.push((path, specification)),
                     Err(error) => registry
@@ -154,8 +158,13 @@ impl Registry {
             }
 
             let is_first = self.applied.insert(file.clone());
-            let common = specification.container_edits.iter().filter(|_| is_first);
+            let common = if is_first {
+                specification.container_edits.as_ref()
+            } else {
+                None
+            };
             let applied = common
+                .into_iter()
                 .chain([&named.container_edits])
                 .try_for_each(|edits| edits.apply(additions));
             return applied.map_err(|why| CdiError::Edit {

@@ -78,12 +78,15 @@ impl Inventory {
             .resources
             .iter()
             .filter(|(_, resource)| resource.plugin.is_some());
+
         listed.find_map(|(name, resource)| {
             let requested = Some(needed(pod, name)).filter(|count| *count > 0)?;
-            let healthy = BTreeSet::from_iter(resource.healthy());
+            let healthy: BTreeSet<_> = resource.healthy().collect();
             if healthy.is_empty() {
                 return Some(format!("no healthy devices present; cannot allocate unhealthy devices {name}"));
             }
+
+            // A pod that is admitted but has not started yet counts with what it will take.
             let used = |other: &Pod| match other.metadata.uid.as_ref().and_then(|uid| resource.holders.get(uid)) {
                 Some(held) => ids_of(held).collect::<BTreeSet<_>>().intersection(&healthy).count(),
                 None => needed(other, name),
@@ -107,7 +110,7 @@ impl Resource {
     }
 
     pub(super) fn free(&self) -> BTreeSet<String> {
-        let held = BTreeSet::from_iter(self.holders.values().flat_map(ids_of));
+        let held: BTreeSet<_> = self.holders.values().flat_map(ids_of).collect();
         self.healthy()
             .filter(|id| !held.contains(id))
             .cloned()
@@ -133,7 +136,9 @@ impl Resource {
                 format!("the device plugin of {name} no longer lists the pod's device {id:?}")
             });
         }
-        let (free, needed) = (self.free().len(), needed(pod, name));
+
+        let free = self.free().len();
+        let needed = needed(pod, name);
         (free < needed)
             .then(|| format!("waiting for {needed} of {name}: {free} are healthy and free"))
     }
@@ -165,7 +170,8 @@ pub(super) fn requests<'a>(pod: &'a Pod, resource: &str) -> Vec<(ContainerKind, 
 
 /// The most devices that the pod uses at one time.
 fn needed(pod: &Pod, resource: &str) -> usize {
-    let (mut lasting, mut peak) = (0_usize, 0);
+    let mut lasting = 0_usize;
+    let mut peak = 0;
     for (kind, _, count) in requests(pod, resource) {
         let now = lasting.saturating_add(count);
         peak = peak.max(now);
@@ -210,7 +216,12 @@ impl Chooser {
         let mut seen = BTreeSet::new();
         let preferred = preferred.iter().filter(|id| self.free.contains(*id));
         let order = self.reusable.iter().chain(preferred).chain(&self.free);
-        let taken = Vec::from_iter(order.filter(|id| seen.insert(*id)).take(count).cloned());
+        let taken: Vec<_> = order
+            .filter(|id| seen.insert(*id))
+            .take(count)
+            .cloned()
+            .collect();
+
         for id in &taken {
             self.free.remove(id);
             self.reusable.remove(id);

@@ -68,16 +68,19 @@ impl Devices {
     ) -> Result<(), String> {
         check(name, versions)?;
         let options = await_options(&socket).await?;
+
         // So that the next agent takes the resource back from the Node's status until the plugin
         // returns.
         self.change(name, |_| {});
         self.save().await?;
         tracing::info!(resource = name, "registered a device plugin");
+
         let plugin = Plugin {
             socket,
             options,
             ..Plugin::default()
         };
+        // Held across the spawn, so that the task finds itself registered when it first publishes.
         let mut followers = self.followers.lock();
         followers.remove(name).inspect(|previous| previous.abort());
         followers.insert(
@@ -94,6 +97,9 @@ impl Devices {
             ?error,
             "a device plugin has stopped listing its devices"
         );
+
+        // No new pod gets the devices, but they stay in the Node's capacity while the plugin may
+        // only be restarting.
         plugin
             .devices
             .values_mut()
@@ -139,9 +145,13 @@ impl Plugin {
         &self,
         candidates: Option<Candidates>,
     ) -> Result<Vec<String>, String> {
-        let Some(candidates) = candidates.filter(|_| self.options.has_preferences) else {
+        if !self.options.has_preferences {
+            return Ok(Vec::new());
+        }
+        let Some(candidates) = candidates else {
             return Ok(Vec::new());
         };
+
         let request = PreferenceRequest {
             containers: vec![candidates],
         };
@@ -182,8 +192,10 @@ fn check(name: &str, versions: &[String]) -> Result<(), String> {
             "the API versions {versions:?} are not supported: only {VERSION} is"
         ));
     }
+
     let is_extended =
         name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.");
+    // The name must also be valid as a key of a ResourceQuota.
     if !is_extended || qualified_name(&format!("requests.{name}")).is_some() {
         return Err(format!(
             "the ResourceName {name:?} is invalid: it must look like example.com/gpu"
@@ -199,6 +211,7 @@ async fn await_options(socket: &Path) -> Result<Options, String> {
             sleep(DEVICE_RETRY_DELAY).await;
         }
     };
+    // After a timeout, the call fails with the cause.
     let _ = timeout(DEVICE_WAIT_TIMEOUT, serving).await;
     call(socket, "GetDevicePluginOptions", ()).await
 }
@@ -233,7 +246,8 @@ mod tests {
             "a.com/b c",
             "a/b/c",
         ] {
-            assert!(check(name, &versions).is_err(), "{name}");
+            let error = check(name, &versions).unwrap_err();
+            assert!(error.starts_with("the ResourceName"), "{error}");
         }
     }
 }

@@ -13,7 +13,7 @@ use tonic::Status;
 use super::Devices;
 use super::inventory::Inventory;
 use crate::io::grpc_server::{self, Call, Reply, unary};
-use crate::spec::{ContainerKind, containers_of, spec_of};
+use crate::spec::{ContainerKind, containers_of, is_terminal, spec_of};
 
 #[derive(Clone, PartialEq, Message)]
 struct ListResponse {
@@ -78,7 +78,7 @@ impl Devices {
         let devices = self.clone();
         let route = move |call| {
             let inventory = devices.inventory.borrow();
-            let active = pods().into_iter().filter(|pod| !has_ended(pod));
+            let active = pods().into_iter().filter(|pod| !is_terminal(pod));
             let pods = active.map(|pod| resources_of(&pod, &inventory)).collect();
             route(call, pods, allocatable(&inventory))
         };
@@ -118,14 +118,6 @@ fn get(
         ))),
         pod => Ok(GetResponse { pod }),
     }
-}
-
-fn has_ended(pod: &Pod) -> bool {
-    let phase = pod
-        .status
-        .as_ref()
-        .and_then(|status| status.phase.as_deref());
-    matches!(phase, Some("Succeeded" | "Failed"))
 }
 
 /// Leaves out init containers, whose devices later containers reuse.

@@ -8,7 +8,7 @@ use k8s_openapi::jiff::Timestamp;
 
 use crate::image::reference::Reference;
 use crate::image::{Image, Origin};
-use crate::spec::all_containers;
+use crate::spec::{all_containers, is_terminal};
 
 /// When unused images are removed. The percentages are of the disk that holds them.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -64,32 +64,26 @@ impl History {
         } else {
             Timestamp::UNIX_EPOCH
         };
+
         let before = self.0.take().unwrap_or_default();
         let update = |image: &Image| {
-            let seen = before.get(&image.id).copied().unwrap_or(Seen {
+            let mut seen = before.get(&image.id).copied().unwrap_or(Seen {
                 first,
                 in_use: first,
             });
-            (
-                image.id.clone(),
-                if unused.contains(&image.id) {
-                    seen
-                } else {
-                    Seen {
-                        in_use: now,
-                        ..seen
-                    }
-                },
-            )
+            if !unused.contains(&image.id) {
+                seen.in_use = now;
+            }
+            (image.id.clone(), seen)
         };
         let seen = self.0.insert(images.iter().map(update).collect());
+
         let is_old =
             |image: &Image| now.duration_since(seen[&image.id].first).unsigned_abs() >= age_min;
-        let mut removable = Vec::from_iter(
-            images
-                .into_iter()
-                .filter(|image| unused.contains(&image.id) && is_old(image)),
-        );
+        let mut removable: Vec<_> = images
+            .into_iter()
+            .filter(|image| unused.contains(&image.id) && is_old(image))
+            .collect();
         removable.sort_by_key(|image| seen[&image.id].in_use);
         removable
     }
@@ -99,7 +93,7 @@ impl History {
 /// them.
 pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
     let mut needed = HashSet::new();
-    for pod in pods.iter().filter(|pod| !is_finished(pod)) {
+    for pod in pods.iter().filter(|pod| !is_terminal(pod)) {
         let spec = pod.spec.iter();
         let named = spec.flat_map(|spec| {
             let ephemeral = spec
@@ -115,6 +109,7 @@ pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
             all.filter_map(|container| container.image.as_deref())
                 .chain(ephemeral)
         });
+
         let stored = |name: Reference| match &name.digest {
             Some(digest) => format!("{}@{digest}", name.name()),
             None => name.to_string(),
@@ -124,6 +119,7 @@ pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
                 .filter_map(|name| Reference::parse(name).ok())
                 .map(stored),
         );
+
         // A running container keeps its image when the tag moves to another one.
         needed.extend(
             pod.status
@@ -132,6 +128,7 @@ pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
                 .map(|container| container.image_id.clone()),
         );
     }
+
     let is_needed = |image: &Image| {
         let mut names = image
             .repo_tags
@@ -144,15 +141,6 @@ pub fn unused(images: &[Image], pods: &[Pod]) -> Vec<String> {
         .iter()
         .filter(|image| image.origin == Origin::Pulled && !is_needed(image));
     unused.map(|image| image.id.clone()).collect()
-}
-
-fn is_finished(pod: &Pod) -> bool {
-    matches!(
-        pod.status
-            .as_ref()
-            .and_then(|status| status.phase.as_deref()),
-        Some("Succeeded" | "Failed")
-    )
 }
 
 #[cfg(test)]

@@ -15,11 +15,14 @@ pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
         threshold,
         available,
     } = *shortage;
-    let (name, quantity) = (resource.name(), |amount| resource.quantity(amount));
-    let (threshold, available) = (quantity(threshold), quantity(available));
+    let name = resource.name();
+    let quantity = |amount| resource.quantity(amount);
+    let threshold = quantity(threshold);
+    let available = quantity(available);
     let mut message = format!(
         "The node was low on resource: {name}. Threshold quantity: {threshold}, available: {available}. "
     );
+
     for container in &used.containers {
         let used = match resource {
             Resource::Memory => Some(container.memory_bytes),
@@ -30,6 +33,7 @@ pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
         let (Some(used), Some((_, spec))) = (used, spec) else {
             continue;
         };
+
         let requests = spec
             .resources
             .as_ref()
@@ -38,7 +42,8 @@ pub(crate) fn low_on(shortage: &Shortage, pod: &Pod, used: &PodUse) -> String {
             .and_then(|requests| requests.get(name))
             .map_or("0", |request| &request.0);
         if units(request).is_none_or(|request| used > request.unsigned_abs()) {
-            let (container, used) = (&container.name, quantity(used));
+            let container = &container.name;
+            let used = quantity(used);
             message.push_str(&format!(
                 "Container {container} was using {used}, request is {request}, has larger consumption of {name}. "
             ));

@@ -94,6 +94,7 @@ impl Pressures {
     ) -> Vec<Pressure> {
         self.last_observed
             .extend(found.into_iter().map(|pressure| (pressure, now)));
+        // The absolute value keeps a step back of the clock from prolonging a condition.
         self.last_observed
             .retain(|_, at| now.duration_since(*at).unsigned_abs() < PRESSURE_TRANSITION);
         self.last_observed.keys().copied().collect()
@@ -105,6 +106,7 @@ pub(crate) fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
     if pressures.is_empty() || is_critical(pod) {
         return None;
     }
+
     if pressures == [Pressure::Memory] {
         // What such a pod requests is reserved for it. The others are the first to go.
         let is_reserved = qos_class(spec_of(pod)) != QosClass::BestEffort;
@@ -118,6 +120,7 @@ pub(crate) fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
             return None;
         }
     }
+
     let conditions: Vec<&str> = pressures
         .iter()
         .map(|pressure| pressure.condition())
@@ -132,6 +135,7 @@ fn tolerates_memory_pressure(toleration: &Toleration) -> bool {
     let text = |field: &Option<String>| field.clone().unwrap_or_default();
     let key = text(&toleration.key);
     let is_any_value = text(&toleration.operator) == "Exists";
+
     let is_of_effect = matches!(text(&toleration.effect).as_str(), "" | "NoSchedule");
     let is_of_key = key == "node.kubernetes.io/memory-pressure" || (key.is_empty() && is_any_value);
     is_of_effect && is_of_key && (is_any_value || text(&toleration.value).is_empty())

@@ -29,6 +29,7 @@ fn rank(resource: Resource, pod: &Pod, used: &PodUse) -> (bool, i32, Reverse<i12
         Resource::Inodes => (disk.inodes, 0),
         Resource::Pids => (used.processes, 0),
     };
+
     // Every pod has processes, so only its priority and their number count.
     let is_within_request = resource != Resource::Pids && amount <= requested;
     (

@@ -59,6 +59,7 @@ fn container_excess(pod: &Pod, used: &PodUse) -> Option<String> {
             let limit_bytes = units(limit)
                 .and_then(|bytes| u64::try_from(bytes).ok())
                 .filter(|bytes| *bytes > 0)?;
+
             let disk = used
                 .containers
                 .iter()

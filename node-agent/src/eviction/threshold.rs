@@ -158,6 +158,7 @@ impl Thresholds {
                 .map(shortage)
                 .filter(|shortage| shortage.available < shortage.threshold)
         };
+
         let mut shortages: Vec<Shortage> = observations.iter().flat_map(compare).collect();
         shortages.sort_by_key(|shortage| shortage.resource);
         shortages
@@ -179,6 +180,7 @@ impl FromStr for Thresholds {
                     "{statement:?} must have the form SIGNAL<AMOUNT, such as memory.available<100Mi"
                 )
             })?;
+
             let known = Signal::ALL.iter().find(|(known, _)| *known == name.trim());
             let (_, signal) = known.ok_or_else(|| {
                 let names = Signal::ALL.map(|(name, _)| name).join(", ");
@@ -187,6 +189,7 @@ impl FromStr for Thresholds {
             if thresholds.iter().any(|(other, _)| other == signal) {
                 return Err(format!("there are two thresholds for {name}"));
             }
+
             // As upstream, these switch a signal off.
             if !matches!(amount.trim(), "0%" | "100%") {
                 thresholds.push((*signal, parse_amount(name, amount.trim())?));
@@ -206,6 +209,7 @@ fn parse_amount(name: &str, text: &str) -> Result<Amount, String> {
             percent.ok_or_else(|| format!("{name}: {text:?} is not between 0% and 100%"))?;
         return Ok(Amount::Percent(percent));
     }
+
     let amount = units(text)
         .ok_or_else(|| format!("{name}: {text:?} is neither a quantity nor a percentage"))?;
     let amount = u64::try_from(amount).ok().filter(|amount| *amount > 0);

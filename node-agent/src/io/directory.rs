@@ -55,12 +55,12 @@ pub(crate) fn is_mounted(target: &Path) -> bool {
 /// Like [`make_private`], with another mode.
 pub(crate) fn make_own(path: &Path, mode: u32) -> io::Result<()> {
     const STICKY: u32 = 0o1000;
+
     DirBuilder::new().recursive(true).mode(0o700).create(path)?;
     let directory = Directory::open(path)?;
-    let (status, own) = (
-        rustix::fs::fstat(&directory.fd)?,
-        rustix::process::geteuid().as_raw(),
-    );
+
+    let status = rustix::fs::fstat(&directory.fd)?;
+    let own = rustix::process::geteuid().as_raw();
     let refuse = |what: String| Err(io::Error::new(io::ErrorKind::PermissionDenied, what));
     if status.st_uid != own {
         return refuse(format!(
@@ -71,6 +71,7 @@ pub(crate) fn make_own(path: &Path, mode: u32) -> io::Result<()> {
     if status.st_mode & STICKY != 0 {
         return refuse("the directory is shared by all users: choose a dedicated one".to_owned());
     }
+
     if status.st_mode & 0o777 != mode {
         directory.set_mode(mode)?;
     }
@@ -133,6 +134,7 @@ impl Directory {
             Err(error) if error.kind() == io::ErrorKind::NotFound => {}
             result => return result,
         }
+
         let flags = flags | OFlags::CREATE | OFlags::EXCL | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let mode = Mode::from_raw_mode(mode);
         let file = rustix::fs::openat(&self.fd, component(name)?, flags, mode)?;
@@ -173,6 +175,7 @@ impl Directory {
             Mode::RUSR | Mode::WUSR,
         )?);
         file.write_all(bytes)?;
+
         // Before `fchmod`, because `fchown` clears the set-user-id and set-group-id bits.
         rustix::fs::fchown(
             &file,
@@ -221,6 +224,7 @@ impl Directory {
         let flags = OFlags::PATH | OFlags::NOFOLLOW | OFlags::CLOEXEC;
         let entry = self.open_beneath(Path::new(component(name)?), flags, ResolveFlags::empty())?;
         let mode = rustix::fs::fstat(&entry)?.st_mode;
+
         rustix::fs::chownat(
             &entry,
             "",
@@ -228,6 +232,7 @@ impl Directory {
             Some(Gid::from_raw(GROUPS.usable(group))),
             AtFlags::EMPTY_PATH,
         )?;
+
         let added = match FileType::from_raw_mode(mode) {
             FileType::Symlink => return Ok(false),
             FileType::Directory => SHARED_DIRECTORY,
@@ -257,6 +262,7 @@ impl Directory {
         let listed = rustix::fs::openat(&self.fd, ".", DIRECTORY, Mode::empty())?;
         let mut buffer = vec![MaybeUninit::uninit(); ENTRIES_BYTES];
         let mut entries = RawDir::new(&listed, &mut buffer);
+
         while let Some(entry) = entries.next() {
             let entry = entry?;
             let name = OsStr::from_bytes(entry.file_name().to_bytes());
@@ -278,6 +284,7 @@ impl Directory {
                 "not a regular file",
             ));
         }
+
         // O_NONBLOCK, because a pod could block the open by holding a lease on the file.
         let flags = flags | OFlags::NONBLOCK | OFlags::CLOEXEC;
         let reopened = format!("/proc/self/fd/{}", found.as_raw_fd());

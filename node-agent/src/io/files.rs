@@ -70,11 +70,11 @@ impl Files {
     /// Where backup agents look for the volumes of a pod. `None` if the kubelet's directory is
     /// inside the data directory, where none does.
     pub(crate) fn kubelet_volumes(&self, uid: &str) -> Option<PathBuf> {
-        let is_apart = !self.kubelet_dir.starts_with(&self.data_dir);
-        let pod = directory::component(uid.as_ref())
-            .ok()
-            .filter(|_| is_apart)?;
+        if self.kubelet_dir.starts_with(&self.data_dir) {
+            return None;
+        }
 
+        let pod = directory::component(uid.as_ref()).ok()?;
         Some(self.kubelet_dir.join("pods").join(pod).join("volumes"))
     }
 
@@ -262,6 +262,7 @@ impl Files {
         let Ok(directory) = self.open_logs(pod, container) else {
             return;
         };
+
         let is_old = |name: &OsString| {
             attempt_of(name).is_some_and(|attempt| attempt.saturating_add(1) < current)
         };
@@ -271,6 +272,7 @@ impl Files {
             .into_iter()
             .filter(is_old)
         {
+            // What stays is tried again at the next restart, and removed with the pod.
             let _ = directory.remove(&name);
             let _ = self.unlink_removed_logs(pod.metadata.uid.as_deref().unwrap_or_default());
         }
@@ -285,10 +287,12 @@ impl Files {
     /// Deletes all files of a pod except those of the runtime.
     ///
     /// # Errors
-    /// The last failure, e.g. because of a mount. Everything else has been deleted.
+    /// The first failure, e.g. because of a mount. Everything else has been deleted.
     pub fn remove_pod(&self, pod: &Pod) -> io::Result<()> {
         let uid = pod.metadata.uid.as_deref().unwrap_or_default();
         let log_dir = self.log_dir(pod);
+
+        // An array, so that a failure does not stop the other removals.
         let removed = [
             remove_from(&self.data_dir.join("pods"), uid.as_ref()),
             remove_from(&self.run_dir.join("volumes"), uid.as_ref()),
@@ -332,6 +336,7 @@ impl Files {
             .flatten()
             .map(|entry| entry.file_name());
         let own = names.filter(|name| name.to_string_lossy().ends_with(&suffix));
+
         let volumes = [self.data_dir.join("pods"), self.run_dir.join("volumes")];
         let removed = volumes.iter().map(|dir| remove_from(dir, uid.as_ref()));
         // Collected first, so that a failure does not stop the others.
@@ -377,6 +382,7 @@ pub fn write_text(path: &Path, text: &str) -> io::Result<()> {
     let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
+
     std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
@@ -391,6 +397,7 @@ pub fn read_start(path: &Path, size_max: usize) -> Vec<u8> {
         let (Some(dir), Some(name)) = (path.parent(), path.file_name()) else {
             return Ok(Vec::new());
         };
+
         let mut bytes = Vec::new();
         Directory::open(dir)?
             .open_file(name)?

@@ -35,6 +35,7 @@ pub(crate) async fn call<T: Message + Default + 'static>(
 ) -> Result<T, CallError> {
     let mut request = Request::new(request);
     request.set_timeout(timeout);
+
     let response = connect(socket)
         .await?
         .unary(request, path(service, method), ProstCodec::default())
@@ -68,6 +69,7 @@ async fn connect(socket: &Path) -> Result<Grpc<Channel>, CallError> {
         code: Code::Unavailable,
         message: format!("cannot connect to {}", socket.display()),
     };
+
     let endpoint =
         Endpoint::from_shared(format!("unix://{}", socket.display())).map_err(unreachable)?;
     let mut client = Grpc::new(endpoint.connect().await.map_err(unreachable)?);

@@ -44,7 +44,7 @@ where
     F: Future<Output = Reply> + Send + 'static,
 {
     let serve_one = async |accepted: io::Result<UnixStream>| {
-        // Such as when descriptors are short.
+        // Accepting fails while descriptors are short: wait instead of spinning.
         let Ok(connection) = accepted else {
             return tokio::time::sleep(DEVICE_RETRY_DELAY).await;
         };
@@ -92,7 +92,7 @@ async fn listen(dir: &Path) -> io::Result<UnixListener> {
     kontiki_data_dir::durable::create_dir(dir)?;
     for entry in std::fs::read_dir(dir)?.flatten() {
         if entry.file_type().is_ok_and(|kind| kind.is_socket()) {
-            // Its plugin may be faster.
+            // Its plugin may have removed it already.
             let _ = std::fs::remove_file(entry.path());
         }
     }
@@ -148,7 +148,8 @@ async fn filter(
 fn without_authority(frame: Frame) -> Option<Frame> {
     match frame {
         Frame::Headers(old) => {
-            let (stream, is_last) = (old.stream_id(), old.is_end_stream());
+            let stream = old.stream_id();
+            let is_last = old.is_end_stream();
             let (mut pseudo, fields) = old.into_parts();
             pseudo.authority = None;
 

@@ -33,6 +33,7 @@ impl IdMap {
     }
 
     fn parse(uid_map: &str) -> Self {
+        // Each line has the first id inside, the first id outside, and a count.
         let counts = uid_map
             .lines()
             .filter_map(|line| line.split_whitespace().nth(2)?.parse::<u64>().ok());
@@ -74,6 +75,7 @@ pub(crate) struct MissingId {
 impl Ids {
     fn read(noun: &'static str, short: &'static str) -> Self {
         let map = std::fs::read_to_string(format!("/proc/self/{short}_map"));
+        // Kernels without user namespaces have no such file, and all ids.
         Self::parse(noun, short, map.as_deref().unwrap_or("0 0 4294967295"))
     }
 

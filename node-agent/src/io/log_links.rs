@@ -41,7 +41,9 @@ impl LogLinks {
 
     /// Removes the links to those logs of a pod that no longer exist.
     pub(crate) fn remove_dangling(&self, pod_uid: &str) -> io::Result<()> {
-        let (links, of_pod) = (self.open()?, format!("_{pod_uid}/"));
+        let links = self.open()?;
+        let of_pod = format!("_{pod_uid}/");
+
         for name in links.names()? {
             if links.read_link(&name).is_ok_and(|log| {
                 log.to_string_lossy().contains(&of_pod) && !Path::new(&log).exists()

@@ -22,11 +22,13 @@ pub fn remove_tree(path: &Path) -> io::Result<()> {
     let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
-    match Directory::open(if parent.as_os_str().is_empty() {
+    let parent = if parent.as_os_str().is_empty() {
         Path::new(".")
     } else {
         parent
-    }) {
+    };
+
+    match Directory::open(parent) {
         Ok(parent) => parent.remove(name),
         Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
         Err(error) => Err(error),
@@ -42,6 +44,7 @@ impl Directory {
         if self.unlink_entry(component(name)?)? != Unlinked::NotEmpty {
             return Ok(());
         }
+
         let top = self.enter_same_mount(name)?;
         let mut removal = Removal {
             top: &top,
@@ -52,6 +55,7 @@ impl Directory {
         while removal.has_progressed {
             removal.pass()?;
         }
+
         match removal.failure {
             Some(error) => Err(error),
             None => Ok(rustix::fs::unlinkat(self, name, AtFlags::REMOVEDIR)?),
@@ -95,7 +99,10 @@ impl Removal<'_> {
     /// Processes the top level once. `getdents` may miss entries that change meanwhile; the next
     /// pass finds them.
     fn pass(&mut self) -> io::Result<()> {
-        (self.has_progressed, self.failure) = (false, None);
+        self.has_progressed = false;
+        // Only the last pass's failure counts: an entry that stays fails in every pass.
+        self.failure = None;
+
         let top = self.top;
         top.each_name(|name| {
             let result = self.entry(name);
@@ -117,6 +124,7 @@ impl Removal<'_> {
             Unlinked::Absent => return Ok(false),
             Unlinked::NotEmpty => {}
         }
+
         let inner = self.top.enter_same_mount(name)?;
         inner.each_name(|name| {
             let result = match inner.unlink_entry(name) {
@@ -125,6 +133,7 @@ impl Removal<'_> {
             };
             self.note(result);
         })?;
+
         Ok(self.top.unlink_entry(name)? == Unlinked::Removed)
     }
 
@@ -134,6 +143,7 @@ impl Removal<'_> {
             self.moved += 1;
             match rustix::fs::renameat_with(from, name, self.top, new_name, RenameFlags::NOREPLACE)
             {
+                // The tree's owner may have taken the name.
                 Err(Errno::EXIST) => {}
                 result => return Ok(result?),
             }

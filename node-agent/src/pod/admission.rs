@@ -61,10 +61,12 @@ impl Grant {
         } else {
             shortage(Usage::of(&pod), used, node)
         };
+
         self.deferred = shortage.map(|(_, why)| (pod.clone(), why));
         if self.deferred.is_none() {
             self.allocation = wanted;
         }
+
         let granted = self.allocation.apply(pod);
         self.usage = Usage::of(&granted);
         granted
@@ -88,6 +90,7 @@ pub(crate) fn other_node(pod: &Pod, node: &Node) -> Option<(&'static str, String
 /// in `*`.
 pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, String)> {
     let is_allowed = |name: &str| {
+        // Names may have dots or slashes as separators.
         let name = name.replace('/', ".");
         let patterns = SAFE_SYSCTLS
             .iter()
@@ -100,6 +103,7 @@ pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'stati
                 .map_or(pattern == name, |prefix| name.starts_with(prefix))
         })
     };
+
     let sysctls = pod
         .spec
         .as_ref()?
@@ -111,6 +115,7 @@ pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'stati
         .iter()
         .find(|sysctl| !is_allowed(&sysctl.name))?
         .name;
+
     let message = format!(
         "Pod was rejected: forbidden sysctl: {name:?} not allowlisted by --allowed-unsafe-sysctls"
     );
@@ -130,16 +135,17 @@ pub(crate) fn port_conflict(
             .or_default()
             .insert(host_ip(port));
     }
+    // Most pods have none, which saves copying the other pods.
     if wanted.is_empty() {
         return None;
     }
+
     let collides = |taken: &&ContainerPort| {
-        let (ips, ip) = (
-            wanted.get(&(taken.host_port, taken.protocol.clone())),
-            host_ip(taken),
-        );
+        let ips = wanted.get(&(taken.host_port, taken.protocol.clone()));
+        let ip = host_ip(taken);
         ips.is_some_and(|ips| ip.is_none() || ips.contains(&None) || ips.contains(&ip))
     };
+
     let port = others()
         .iter()
         .flat_map(host_ports)
@@ -198,6 +204,8 @@ fn shortage(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str
             node.memory_bytes,
         ),
     ];
+
+    // A pod that requests none of a resource fits even if that is overcommitted.
     let full = checks.into_iter().find(|(.., requested, used, capacity)| {
         *requested > 0 && requested.saturating_add(*used) > *capacity
     });

@@ -44,6 +44,7 @@ impl Allocation {
         let Some(status) = &pod.status else {
             return allocation;
         };
+
         for status in [&status.init_container_statuses, &status.container_statuses]
             .into_iter()
             .flatten()
@@ -53,9 +54,11 @@ impl Allocation {
                 &status.resources,
                 allocation.containers.get_mut(&status.name),
             ) {
-                (resources.requests, resources.limits) = (has.requests.clone(), has.limits.clone());
+                resources.requests = has.requests.clone();
+                resources.limits = has.limits.clone();
             }
         }
+
         if let (Some(has), Some(own)) = (&status.resources, &mut allocation.pod) {
             take_reported(&mut own.requests, has.requests.as_ref());
             take_reported(&mut own.limits, has.limits.as_ref());
@@ -65,9 +68,11 @@ impl Allocation {
 
     /// The pod with these requests and limits.
     pub(crate) fn apply(&self, mut pod: Arc<Pod>) -> Arc<Pod> {
+        // The usual case, which needs no copy of the pod.
         if *self == Self::of(&pod) {
             return pod;
         }
+
         if let Some(spec) = &mut Arc::make_mut(&mut pod).spec {
             spec.resources.clone_from(&self.pod);
             for container in spec

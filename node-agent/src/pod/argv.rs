@@ -34,6 +34,7 @@ pub(crate) fn resolve(
             .map(|word| expand(word, lookup, &mut budget))
             .collect()
     };
+
     // What older builders store for `ENTRYPOINT [""]`, which resets that of the base image.
     let entrypoint = if entrypoint == [""] { &[] } else { entrypoint };
     let command = command.filter(|words| !words.is_empty());
@@ -43,6 +44,7 @@ pub(crate) fn resolve(
         (None, Some(args)) => [entrypoint.to_vec(), expanded(args)?].concat(),
         (None, None) => [entrypoint, cmd].concat(),
     };
+
     if argv.is_empty() {
         Err(ArgvError::NoCommand)
     } else {

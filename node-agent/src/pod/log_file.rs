@@ -67,11 +67,14 @@ impl Filter {
             self.line(&rest[..end], &mut out);
             rest = &rest[end + 1..];
         }
+
+        // Bounds the memory for a file without newlines.
         if rest.len() > LOG_LINE_BYTES_MAX {
             self.line(rest, &mut out);
             rest = &[];
         }
         self.carry = rest.to_vec();
+
         out.truncate(usize::try_from(self.bytes_left).unwrap_or(usize::MAX));
         self.bytes_left -= out.len() as u64;
         out
@@ -84,6 +87,7 @@ impl Filter {
             out.push(b'\n');
             return;
         };
+
         let is_old = self.options.since.is_some_and(|since| {
             line.time
                 .parse::<Timestamp>()
@@ -112,10 +116,15 @@ struct Line<'a> {
 impl<'a> Line<'a> {
     fn parse(line: &'a [u8]) -> Option<Self> {
         let mut parts = line.splitn(4, |byte| *byte == b' ');
-        let (time, stream, tag) = (parts.next()?, parts.next()?, parts.next()?);
+        let time = parts.next()?;
+        let stream = parts.next()?;
+        let tag = parts.next()?;
         let is_known = matches!(stream, b"stdout" | b"stderr");
         let is_full = tag == b"F";
-        (is_known && (is_full || tag == b"P")).then_some(())?;
+        if !is_known || !(is_full || tag == b"P") {
+            return None;
+        }
+
         Some(Self {
             time: std::str::from_utf8(time).ok()?,
             is_full,
@@ -130,13 +139,16 @@ pub(crate) fn start_of_tail(file: &mut File, lines: u64) -> io::Result<u64> {
     if lines == 0 {
         return Ok(size);
     }
+
     let mut buffer = vec![0; LOG_CHUNK_BYTES];
-    let (mut end, mut seen) = (size, 0);
+    let mut end = size;
+    let mut seen = 0;
     while end > 0 {
         let start = end.saturating_sub(buffer.len() as u64);
         let chunk = &mut buffer[..usize::try_from(end - start).unwrap_or(usize::MAX)];
         file.seek(SeekFrom::Start(start))?;
         file.read_exact(chunk)?;
+
         for (at, _) in chunk
             .iter()
             .enumerate()
@@ -175,6 +187,8 @@ pub(crate) fn tail_text(path: &Path, bytes_max: usize) -> String {
         file.seek(SeekFrom::Start(start))?;
         let mut bytes = Vec::new();
         file.take(wanted).read_to_end(&mut bytes)?;
+
+        // The first line may be cut off.
         let first = if start == 0 {
             0
         } else {
@@ -237,6 +251,7 @@ async fn read_all(
         .tail_lines
         .map_or(Ok(0), |lines| start_of_tail(&mut file, lines))?;
     file.seek(SeekFrom::Start(start))?;
+
     let follow = options.follow;
     let mut filter = Filter::new(options);
     let changes = if follow {
@@ -245,6 +260,7 @@ async fn read_all(
         None
     };
     let mut buffer = vec![0; LOG_CHUNK_BYTES];
+
     loop {
         // Checked before reading, so that everything written before the exit or the rotation is
         // read.
@@ -263,11 +279,13 @@ async fn read_all(
                 return Ok(());
             }
         }
+
         if let Some(next) = next {
             file = next;
             continue;
         }
-        let Some(changes) = changes.as_ref().filter(|_| is_running) else {
+
+        let (Some(changes), true) = (&changes, is_running) else {
             return Ok(());
         };
         tokio::select! {
@@ -312,6 +330,7 @@ impl Changes {
     async fn wait(&self) -> io::Result<()> {
         let mut ready = self.events.readable().await?;
         let mut buffer = [0; 4096];
+        // Only drains the events: the caller reads the file whatever they say.
         while matches!(rustix::io::read(self.events.get_ref(), &mut buffer), Ok(count) if count > 0)
         {
         }

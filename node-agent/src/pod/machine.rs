@@ -305,11 +305,13 @@ impl Machine {
         let mut next = Next::default();
         self.check_deadline(now, &mut next);
         self.check_finished();
+
         if self.ending.is_some() || self.finished.is_some() {
             self.shut_down(now, &mut next);
         } else {
             self.start_up(now, &mut next);
         }
+
         // Events first, so that they do not lag behind the pod's state.
         let mut steps: Vec<Step> = self.notes.drain(..).map(Step::RecordEvent).collect();
         steps.append(&mut next.steps);
@@ -328,6 +330,12 @@ impl Machine {
         spec_of(&self.pod)
     }
 
+    /// The grace period in the spec, which a deletion may override.
+    fn spec_grace_s(&self) -> i64 {
+        let grace_s = self.spec().termination_grace_period_seconds;
+        grace_s.unwrap_or(GRACE_DEFAULT_S)
+    }
+
     pub fn container_spec(&self, container: usize) -> &Container {
         let record = &self.containers[container];
         let found = match record.kind {
@@ -336,6 +344,7 @@ impl Machine {
                 .nth(container)
                 .map(|(_, spec)| spec),
         };
+
         found.expect(
             "invariant: there is a record for each container in the spec, which never loses one",
         )

@@ -37,6 +37,8 @@ impl Mirror {
         if !matches!(pod["spec"]["tolerations"], Value::Null | Value::Array(_)) {
             return Err("spec.tolerations must be a list".to_owned());
         }
+
+        // Of the parsed manifest, so that an edit of comments or layout does not replace the pod.
         let hash: String = Sha256::digest(pod.to_string())[..16]
             .iter()
             .map(|byte| format!("{byte:02x}"))
@@ -49,6 +51,7 @@ impl Mirror {
         ] {
             pod["metadata"]["annotations"][key] = value.into();
         }
+
         // The pod cannot move, so no taint evicts it.
         let own = pod["spec"]["tolerations"]
             .as_array()
@@ -68,7 +71,8 @@ impl Mirror {
 
     /// The pod to create for a node.
     pub(crate) fn on(&self, node: &Node) -> Value {
-        let (mut pod, name) = (self.pod.clone(), node.name_any());
+        let mut pod = self.pod.clone();
+        let name = node.name_any();
         pod["metadata"]["name"] = format!(
             "{}-{name}",
             pod["metadata"]["name"].as_str().unwrap_or_default()

@@ -49,6 +49,7 @@ impl Counter {
             1
         };
         self.last = Some(is_success);
+
         let threshold = if is_success {
             self.success_threshold
         } else {

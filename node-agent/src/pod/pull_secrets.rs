@@ -45,6 +45,7 @@ fn credential(registry: &str, entry: &Value) -> Option<Credential> {
     };
     let separate = || Some((field("username")?.to_owned(), field("password")?.to_owned()));
     let (username, password) = field("auth").and_then(login).or_else(separate)?;
+
     let registry = registry
         .trim_start_matches("https://")
         .trim_start_matches("http://")

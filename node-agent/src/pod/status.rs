@@ -50,23 +50,23 @@ pub(crate) fn of(
     };
     let some =
         |statuses: Vec<ContainerStatus>| Some(statuses).filter(|statuses| !statuses.is_empty());
+
     let finished = machine.finished.as_ref();
     let phase = phase(machine);
-    let ip = |ip: &String| ip.clone();
     PodStatus {
         observed_generation: machine.pod.metadata.generation,
         phase: Some(phase_name(phase).to_owned()),
         reason: finished.and_then(|finished| finished.reason.clone()),
         message: finished.and_then(|finished| finished.message.clone()),
         conditions: Some(conditions(machine, previous, phase, now)),
-        host_ip: host_ips.first().map(ip),
+        host_ip: host_ips.first().cloned(),
         host_ips: Some(
             host_ips
                 .iter()
                 .map(|ip| HostIP { ip: ip.clone() })
                 .collect(),
         ),
-        pod_ip: machine.ips.first().map(ip),
+        pod_ip: machine.ips.first().cloned(),
         pod_ips: Some(
             machine
                 .ips
@@ -142,11 +142,10 @@ fn conditions(
     phase: Phase,
     now: Timestamp,
 ) -> Vec<PodCondition> {
-    let (reported, existing) = (
-        conditions_of(previous),
-        conditions_of(machine.pod.status.as_ref()),
-    );
+    let reported = conditions_of(previous);
+    let existing = conditions_of(machine.pod.status.as_ref());
     let own = own_conditions(machine, phase);
+
     let condition = |own: &OwnCondition| {
         let status = if own.is_true { "True" } else { "False" };
         let before = reported
@@ -166,6 +165,7 @@ fn conditions(
             ..PodCondition::default()
         }
     };
+
     let is_foreign = |condition: &&PodCondition| {
         !TRANSIENT.contains(&condition.type_.as_str())
             && own.iter().all(|own| own.type_ != condition.type_)
@@ -199,6 +199,7 @@ fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
         reason: Some("TerminationByKubelet"),
         message: Some(message),
     }));
+
     if machine.is_restarting_all() {
         own.push(OwnCondition {
             type_: RESTARTING_ALL,
@@ -207,6 +208,7 @@ fn own_conditions(machine: &Machine, phase: Phase) -> Vec<OwnCondition> {
             message: None,
         });
     }
+
     // The binding has set it too, but without the generation.
     own.push(OwnCondition {
         type_: "PodScheduled",
@@ -248,6 +250,7 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     };
     let list = |names: &[&str]| format!("[{}]", names.join(" "));
     let is_sandbox_up = matches!(machine.sandbox, Sandbox::Ready);
+
     let mut uninitialized = names(&|record| !is_initialized(record));
     // A pod stays initialized while its init containers run again.
     let has_begun = machine
@@ -257,6 +260,7 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     if has_begun || phase == Phase::Succeeded {
         uninitialized.clear();
     }
+
     let unready = names(&|record| {
         matches!(record.kind, ContainerKind::Main | ContainerKind::Sidecar) && !record.is_ready
     });
@@ -275,6 +279,7 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
             )),
         ),
     };
+
     let (initialized_reason, initialized_message) = if uninitialized.is_empty() {
         ((phase == Phase::Succeeded).then_some("PodCompleted"), None)
     } else {
@@ -291,6 +296,7 @@ fn lifecycle_conditions(machine: &Machine, phase: Phase) -> [OwnCondition; 4] {
     } else {
         (reason, message.clone())
     };
+
     [
         OwnCondition {
             type_: "PodReadyToStartContainers",
@@ -343,6 +349,7 @@ fn readiness_gate_message(machine: &Machine) -> Option<String> {
                 )),
             }
         });
+
     let messages: Vec<String> = unsatisfied.collect();
     (!messages.is_empty()).then(|| messages.join(", "))
 }
@@ -362,6 +369,7 @@ fn container_status(
             .as_ref()
             .and_then(|last| id_of(&last.container_id)),
     };
+
     let is_completed_init = record.kind == ContainerKind::Init && record.has_succeeded();
     ContainerStatus {
         name: record.name.clone(),
@@ -371,8 +379,8 @@ fn container_status(
             ..ContainerState::default()
         }),
         ready: record.is_ready || is_completed_init,
-        started: Some(record.is_up() && record.is_started)
-            .filter(|_| record.kind != ContainerKind::Ephemeral),
+        started: (record.kind != ContainerKind::Ephemeral)
+            .then_some(record.is_up() && record.is_started),
         restart_count: record
             .attempt
             .and_then(|attempt| i32::try_from(attempt).ok())
@@ -422,10 +430,11 @@ fn resources(
     container: usize,
     record: &ContainerRecord,
 ) -> ResourceRequirements {
-    let present = record
-        .resources
-        .as_ref()
-        .filter(|_| machine.is_resized(container));
+    let present = if machine.is_resized(container) {
+        record.resources.as_ref()
+    } else {
+        None
+    };
     let resources = present.or(machine.container_spec(container).resources.as_ref());
     let (requests, limits) = resources
         .map(|it| (it.requests.clone(), it.limits.clone()))

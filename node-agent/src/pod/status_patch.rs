@@ -38,6 +38,7 @@ pub(crate) fn of(status: &PodStatus, own_types: &[&str], stored: Option<&PodStat
     conditions.retain(|condition| own_types.iter().any(|own| condition["type"] == *own));
     for condition in &mut conditions {
         for cleared in ["reason", "message"] {
+            // Turns an absent field into `null`, which deletes the stored one.
             condition[cleared] = condition[cleared].take();
         }
     }
@@ -88,7 +89,10 @@ fn merged<'a>(mut wanted: Vec<Value>, key: &str, stored: impl Iterator<Item = &'
     if wanted.is_empty() {
         return Value::Null;
     }
-    let stale = Vec::from_iter(stored.filter(|name| wanted.iter().all(|item| item[key] != *name)));
+
+    let stale: Vec<_> = stored
+        .filter(|name| wanted.iter().all(|item| item[key] != *name))
+        .collect();
     wanted.extend(
         stale
             .into_iter()

@@ -80,6 +80,7 @@ fn end_of(log: &str) -> String {
         .rmatch_indices('\n')
         .nth(TERMINATION_LOG_LINES_MAX - 1)
         .map_or(0, |(at, _)| at + 1);
+
     let mut from = lines_from.max(log.len().saturating_sub(TERMINATION_LOG_BYTES_MAX));
     while !log.is_char_boundary(from) {
         from += 1;

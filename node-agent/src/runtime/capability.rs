@@ -88,23 +88,19 @@ impl Default for CapabilitySet {
 pub struct UnknownCapability(pub String);
 
 impl CapabilitySet {
-    #[must_use]
     pub const fn empty() -> Self {
         Self(0)
     }
 
-    #[must_use]
     pub const fn all() -> Self {
         Self((1 << NAMES.len()) - 1)
     }
 
-    #[must_use]
     pub const fn bits(self) -> u64 {
         self.0
     }
 
     /// The names, with `CAP_`, of those that are also in the bit mask `available`.
-    #[must_use]
     pub fn names_within(self, available: u64) -> Vec<String> {
         let present = NAMES
             .iter()
@@ -120,6 +116,7 @@ impl CapabilitySet {
             .iter()
             .any(|name| name.as_ref().eq_ignore_ascii_case("ALL"));
         let mut set = if drop_all { Self::empty() } else { self };
+
         for name in add {
             set = set.with(name.as_ref())?;
         }
@@ -137,7 +134,6 @@ impl CapabilitySet {
         Ok(Self(self.0 | mask(name)?))
     }
 
-    #[must_use]
     pub fn contains(self, name: &str) -> bool {
         mask(name).is_ok_and(|mask| self.0 & mask == mask)
     }
@@ -149,6 +145,7 @@ fn mask(name: &str) -> Result<u64, UnknownCapability> {
     if bare == "ALL" {
         return Ok(CapabilitySet::all().bits());
     }
+
     NAMES
         .iter()
         .position(|known| *known == bare)

@@ -146,7 +146,9 @@ pub(super) fn kill_and_remove(
 ) -> io::Result<()> {
     let deadline = Instant::now() + timeout;
     let mut backoff = Backoff::new(Duration::from_micros(200), Duration::from_millis(20));
+
     loop {
+        // In each round, because a process may have forked while they were killed one by one.
         driver.kill(path)?;
         match driver.remove_once(path) {
             Ok(()) => return Ok(()),
@@ -167,6 +169,7 @@ fn freeze(directory: &Path, is_frozen: bool) -> io::Result<()> {
     if !is_frozen {
         return std::fs::write(switch, "0");
     }
+
     std::fs::write(&switch, "1")?;
     let deadline = Instant::now() + FREEZE_TIMEOUT;
     while keyed_value(
@@ -230,12 +233,14 @@ fn remove_tree(path: &Path) -> io::Result<()> {
         Err(error) if is_gone(&error) => return Ok(()),
         Err(error) => return Err(error),
     };
+
     for entry in entries
         .flatten()
         .filter(|entry| entry.file_type().is_ok_and(|kind| kind.is_dir()))
     {
         remove_tree(&entry.path())?;
     }
+
     match std::fs::remove_dir(path) {
         Err(error) if !is_gone(&error) => Err(error),
         _ => Ok(()),

@@ -136,20 +136,24 @@ impl Runtime {
 
     fn open_blocking(config: RuntimeConfig) -> Result<Self, RuntimeError> {
         use std::os::unix::fs::DirBuilderExt as _;
+
         let pods = pods_dir(&config.run_dir);
         let created = std::fs::DirBuilder::new()
             .recursive(true)
             .mode(0o700)
             .create(&pods);
         created.map_err(RuntimeError::io(pods.display().to_string()))?;
+
         let driver: Arc<dyn CgroupDriver> =
             Arc::from(cgroup::detect().map_err(RuntimeError::io("cannot detect cgroups"))?);
         let mut warnings = driver.warnings();
         warnings.extend(cgroup::favour_dynamic_modification());
+
         let program = ShimProgram::prepare(config.shim_command.as_deref())
             .map_err(RuntimeError::io("cannot open the shim program"))?;
         let (events, receiver) = mpsc::channel(EVENT_QUEUE_LEN);
         let network = NodeNetwork::new(&config.bridge, config.cni.is_some());
+
         Ok(Self {
             inner: Arc::new(Inner {
                 config,
@@ -168,7 +172,6 @@ impl Runtime {
     }
 
     /// Missing features of this machine, e.g. a cgroup controller, one sentence each.
-    #[must_use]
     pub fn warnings(&self) -> Vec<String> {
         self.inner.warnings.lock().clone()
     }
@@ -186,7 +189,6 @@ impl Runtime {
     }
 
     /// The current period of the node's lease.
-    #[must_use]
     pub fn lease_period(&self) -> u64 {
         lease::read(&lease::path(&self.inner.config.run_dir)).period
     }
@@ -208,7 +210,6 @@ impl Runtime {
 
     /// The node's address on the pod network. `None` before [`set_pod_cidr`](Self::set_pod_cidr)
     /// has succeeded.
-    #[must_use]
     pub fn gateway(&self) -> Option<std::net::IpAddr> {
         self.inner.network.gateway()
     }
@@ -224,6 +225,7 @@ impl Runtime {
             .pod(pod_uid)
             .map_err(|error| StartError::new(Stage::Sandbox, error.to_string()))?;
 
+        // An older shim would ignore what it does not know, or fail to parse the request.
         let features = [
             (
                 plan.pid_namespace_of.is_some(),
@@ -248,7 +250,8 @@ impl Runtime {
             return Err(StartError::new(Stage::Plan, reason));
         }
         if pod.shim_version < HAS_RAW_BYTES {
-            (plan.argv, plan.env) = (raw_bytes::lossy(&plan.argv), raw_bytes::lossy(&plan.env));
+            plan.argv = raw_bytes::lossy(&plan.argv);
+            plan.env = raw_bytes::lossy(&plan.env);
         }
 
         let scratch = plan.scratch_dir.join(&plan.id);
@@ -326,6 +329,7 @@ impl Runtime {
     /// before a restart.
     pub async fn remove_container(&self, container: &ContainerKey) -> Result<(), RuntimeError> {
         let pod = self.inner.pod(&container.pod_uid)?;
+        // First, because the removal takes the container out of the journal.
         let scratch = self.inner.scratch_of(container);
         expect_done(
             &pod,
@@ -335,6 +339,7 @@ impl Runtime {
                 })
                 .await,
         )?;
+
         if let Some(scratch) = scratch {
             remove_directory(scratch).await;
         }
@@ -359,6 +364,7 @@ impl Runtime {
             | Call::Kill { container } => container.clone(),
             _ => String::new(),
         };
+
         let pod = self.inner.pod(pod_uid)?;
         match pod.connection.call(call).await {
             Ok(Answer::NoContainer) => Err(RuntimeError::NoContainer {
@@ -382,7 +388,6 @@ impl Runtime {
             .expect("the event stream can be taken only once")
     }
 
-    #[must_use]
     pub fn config(&self) -> &RuntimeConfig {
         &self.inner.config
     }

@@ -89,12 +89,14 @@ pub(super) fn launch(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Laun
         cgroup,
         ..
     } = *launch;
+
     // All users of the container may read its limits.
     let mask = umask(Mode::from_raw_mode(0o022));
     let created = driver.create_container(cgroup, &plan.limits);
     umask(mask);
     let warnings = created
         .map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
+
     let result = match launch.oci_runtime {
         Some(program) => oci::launch(program, launch),
         None => launch_built_in(proof, launch),
@@ -148,6 +150,7 @@ fn launch_built_in(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Launch
                 &error,
             )
         })?;
+    // While the shim holds the child's ends, it would never see the report's end of file.
     drop(ends);
 
     let released = release(
@@ -255,8 +258,10 @@ fn open_ends(
     let (report_read, report_write) = pipe_with(PipeFlags::CLOEXEC)?;
     let mounted = (!plan.hooks().is_empty()).then(|| pipe_with(PipeFlags::CLOEXEC));
     let (mounted_read, mounted_write) = mounted.transpose()?.unzip();
+
     let (theirs, ours) = streams::open(plan.tty.then_some(&prepared.pts), plan.stdin)?;
     theirs.give_to(owner)?;
+
     let ends = ChildEnds {
         release: release_read,
         mounted: mounted_write,
@@ -342,6 +347,7 @@ fn read_report(report: OwnedFd) -> Result<Option<Failure>, StartError> {
             &error,
         )
     })?;
+
     match <[u8; Failure::SIZE]>::try_from(bytes.as_slice()) {
         Ok(bytes) => Ok(Some(
             Failure::from_bytes(bytes).expect("invariant: the child runs the same program"),
@@ -364,6 +370,7 @@ fn describe(plan: &ContainerPlan, prepared: &Prepared, failure: Failure) -> Star
         let mount = prepared.mounts.get(usize::from(index));
         mount.map_or_else(String::new, |mount| mount.target.to_string())
     };
+
     let message = match step {
         Step::Volume => format!("cannot mount a volume on {}: {text}", mount_name()),
         Step::Mask => format!(

@@ -37,9 +37,8 @@ impl Device {
             may_read: true,
             may_write: true,
         };
-        Ok(Vec::from_iter(
-            (kind.is_block_device() || kind.is_char_device()).then_some(device),
-        ))
+        let is_device = kind.is_block_device() || kind.is_char_device();
+        Ok(if is_device { vec![device] } else { Vec::new() })
     }
 
     /// Limits the access to `permissions`, of the letters `r`, `w` and `m`.

@@ -43,7 +43,6 @@ impl DiskStall {
     }
 
     /// False once the stalled process has ended.
-    #[must_use]
     pub fn is_active(&self) -> bool {
         self.0.is_running()
     }

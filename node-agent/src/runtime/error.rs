@@ -57,7 +57,6 @@ impl StartError {
 
     /// Whether the container's configuration is at fault. The kubelet reports this as `StartError`
     /// with exit code 128.
-    #[must_use]
     pub fn is_exec(&self) -> bool {
         matches!(self.stage, Stage::Exec | Stage::Cwd)
     }

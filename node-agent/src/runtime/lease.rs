@@ -44,6 +44,7 @@ impl Fence {
 
     /// Moves the deadline as far as the lease allows; `None` if the pod has to stop.
     pub(super) fn follow(self, lease: Lease, now: Duration) -> Option<Self> {
+        // A new period that began before the pod's deadline leaves no gap for it.
         let is_unbroken =
             lease.period == self.period || Duration::from_millis(lease.period) < self.deadline;
         let deadline = lease.until + self.delay;
@@ -63,13 +64,11 @@ pub(crate) struct FencedPod {
     pub name: String,
 }
 
-#[must_use]
 pub(crate) fn path(run_dir: &Path) -> PathBuf {
     run_dir.join("lease")
 }
 
 /// The time since the machine was started.
-#[must_use]
 pub(crate) fn now() -> Duration {
     let now = rustix::time::clock_gettime(ClockId::Boottime);
     Duration::new(
@@ -79,7 +78,6 @@ pub(crate) fn now() -> Duration {
 }
 
 /// Reads the lease. If there has never been one, it expired long ago.
-#[must_use]
 pub(crate) fn read(path: &Path) -> Lease {
     let text = std::fs::read_to_string(path).unwrap_or_default();
     let parse = |(period, until): (&str, &str)| {
@@ -93,18 +91,20 @@ pub(crate) fn read(path: &Path) -> Lease {
 
 /// Extends the lease. Readers see either the old or the new one.
 pub(crate) fn extend(path: &Path, until: Duration) -> io::Result<()> {
-    let (now, old) = (now(), read(path));
+    let now = now();
+    let old = read(path);
     let period = if old.until > now {
         old.period
     } else {
         u64::try_from(now.as_millis()).unwrap_or(u64::MAX)
     };
+
     let new = path.with_extension("new");
     std::fs::write(&new, format!("{period} {}", until.as_millis()))?;
     std::fs::rename(new, path)
 }
 
-/// Leaves word for the agent, which may be gone now and has no server to tell.
+/// Records the fencing on disk, because the agent may be down or cut off from the API.
 pub(super) fn note_fenced(path: &Path, pod: &FencedPod) -> io::Result<()> {
     let dir = path.with_extension("fenced");
     std::fs::create_dir_all(&dir)?;
@@ -128,6 +128,7 @@ pub(crate) fn take_fenced(path: &Path) -> Vec<FencedPod> {
             name: name.to_owned(),
         })
     };
+
     std::fs::read_dir(path.with_extension("fenced"))
         .into_iter()
         .flatten()

@@ -105,11 +105,13 @@ impl NodeNetwork {
         if self.ipam.lock().is_some() {
             return Ok(Vec::new());
         }
+
         let networks = self.networks_of_bridge(ranges);
         make_bridge(&self.bridge, networks).map_err(RuntimeError::io(format!(
             "cannot set up bridge {}",
             self.bridge
         )))?;
+
         let mut warnings = Vec::new();
         if let Err(error) = sysctls::forward_ipv4() {
             warnings.push(format!(
@@ -119,6 +121,7 @@ impl NodeNetwork {
         if networks.ipv6.is_some() {
             sysctls::forward_ipv6().map_err(RuntimeError::io("cannot enable IPv6 forwarding"))?;
         }
+
         let created = boundary_rules::create(&self.bridge, networks);
         self.has_boundary_rules
             .store(created.is_ok(), Ordering::Relaxed);
@@ -128,6 +131,8 @@ impl NodeNetwork {
                  podCIDR"
             ));
         }
+
+        // Last, because the allocator's presence marks the network as ready.
         let mut ipam = Ipam::new(networks.ipv4);
         self.early
             .lock()
@@ -168,10 +173,9 @@ impl NodeNetwork {
         let address = ipam
             .allocate(self.now())
             .ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
-        let (offset, gateway_mac) = (
-            network.offset(address).unwrap_or_default(),
-            stable_mac(&self.bridge),
-        );
+
+        let offset = network.offset(address).unwrap_or_default();
+        let gateway_mac = stable_mac(&self.bridge);
         let ranges = self
             .ranges
             .get()
@@ -215,11 +219,10 @@ impl NodeNetwork {
         let bridge = netlink
             .index(&self.bridge)?
             .ok_or_else(|| io::Error::other(format!("bridge {} does not exist", self.bridge)))?;
+
         let name = interface_name(&self.bridge, pod_uid);
-        let (namespace, mtu) = (
-            std::os::fd::AsFd::as_fd(&namespace),
-            self.mtu.load(Ordering::Relaxed),
-        );
+        let namespace = std::os::fd::AsFd::as_fd(&namespace);
+        let mtu = self.mtu.load(Ordering::Relaxed);
         match netlink.create_veth_with_mtu(&name, bridge, POD_INTERFACE, namespace, mtu) {
             // The kernel has not deleted the veth of the pod's previous sandbox yet.
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => {
@@ -229,6 +232,7 @@ impl NodeNetwork {
             }
             result => result?,
         }
+
         let index = netlink
             .index(&name)?
             .ok_or_else(|| io::Error::other(format!("interface {name} disappeared")))?;
@@ -269,6 +273,7 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
     if addresses.is_empty() {
         return Ok(());
     }
+
     let interface = netlink
         .index(POD_INTERFACE)?
         .ok_or_else(|| missing(POD_INTERFACE))?;
@@ -284,6 +289,7 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
         },
         "1",
     )?;
+
     // The gateway would tell pods to talk to their neighbours directly.
     for (family, scope) in [
         ("ipv4", "all"),
@@ -292,6 +298,7 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
     ] {
         set(family, scope, "accept_redirects", "0")?;
     }
+
     if let Some(pod) = ipv6 {
         netlink.set_mac(interface, stable_mac(&pod.address.to_string()))?;
     }
@@ -304,6 +311,7 @@ pub(super) fn configure_pod(addresses: &[Address]) -> io::Result<()> {
         netlink.add_address(interface, *address, Family::of(*address).bits())?;
         netlink.add_default_route(interface, *gateway)?;
     }
+
     // Both sides have fixed entries, because any pod with NET_RAW can forge neighbour
     // advertisements.
     ipv6.map_or(Ok(()), |pod| {
@@ -321,6 +329,7 @@ fn make_bridge(name: &str, networks: Networks) -> io::Result<u32> {
     let index = netlink
         .index(name)?
         .ok_or_else(|| io::Error::other("the bridge disappeared"))?;
+
     sysctls::carry_pods(name)?;
     netlink.set_up(index)?;
     for network in networks.iter() {

@@ -69,7 +69,6 @@ pub struct SandboxPlan {
 
 impl SandboxPlan {
     /// A pod that asks for nothing special.
-    #[must_use]
     pub fn plain(pod_uid: String) -> Self {
         Self {
             pod_uid,
@@ -135,13 +134,11 @@ pub const CPU_PERIOD_US: u64 = 100_000;
 
 impl CgroupLimits {
     /// Converts a CPU request in thousandths of a core, as the kubelet does.
-    #[must_use]
     pub fn shares_from_milli_cpu(milli: u64) -> u64 {
         (milli.saturating_mul(1024) / 1000).clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)
     }
 
     /// Converts a CPU limit in thousandths of a core. The kernel's minimum is one millisecond.
-    #[must_use]
     pub fn quota_from_milli_cpu(milli: u64) -> u64 {
         (milli.saturating_mul(CPU_PERIOD_US) / 1000).max(1000)
     }
@@ -360,7 +357,6 @@ impl Default for LogLimits {
 
 /// The usual masked paths of OCI runtimes: they leak information about the host or let a container
 /// disturb it.
-#[must_use]
 pub fn default_masked_paths() -> Vec<PathBuf> {
     [
         "/proc/asound",
@@ -381,7 +377,6 @@ pub fn default_masked_paths() -> Vec<PathBuf> {
 }
 
 /// The usual read-only paths of OCI runtimes: writing to them changes the host's kernel.
-#[must_use]
 pub fn default_read_only_paths() -> Vec<PathBuf> {
     [
         "/proc/bus",
@@ -408,7 +403,6 @@ pub struct Sandbox {
 }
 
 impl Sandbox {
-    #[must_use]
     pub fn ips(&self) -> Vec<IpAddr> {
         self.ip.into_iter().chain(self.second_ip).collect()
     }

@@ -193,6 +193,7 @@ pub(super) fn decode<T: for<'de> Deserialize<'de>>(
     if buffer.len() < 4 + length {
         return Ok(None);
     }
+
     let message = serde_json::from_slice(&buffer[4..4 + length])?;
     buffer.drain(..4 + length);
     Ok(Some(message))

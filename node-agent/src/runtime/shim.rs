@@ -146,6 +146,7 @@ impl Shim {
                 Ok(())
             }
             LEASE => self.check_lease(),
+            // Without its two low bits, a token is the first of its owner's four.
             token if self.running.contains_key(&(token & !3)) => self.handle_container(token),
             token if self.execs.contains_key(&(token & !3)) => self.handle_exec(token),
             token => {
@@ -265,6 +266,7 @@ impl Shim {
                 stdin,
                 tty,
             } => match self.exec(number, &container, &argv, stdin, tty) {
+                // On success, `exec` and `attach` send their own reply, with descriptors.
                 Ok(()) => return,
                 Err(answer) => answer,
             },
@@ -370,6 +372,7 @@ impl Shim {
             self.lease = Some(lease);
             return Ok(());
         }
+
         self.is_over = true;
         self.kill_all();
         warn(format_args!("the node's lease has expired: ending the pod"));
@@ -381,12 +384,10 @@ impl Shim {
 
     fn start(&mut self, plan: ContainerPlan) -> Result<super::plan::Started, StartError> {
         let no_sandbox = || StartError::new(Stage::Sandbox, "the pod has no sandbox");
-        let is_ending = self.closing.is_some() || self.is_over;
-        let sandbox = self
-            .sandbox
-            .as_ref()
-            .filter(|_| !is_ending)
-            .ok_or_else(no_sandbox)?;
+        if self.closing.is_some() || self.is_over {
+            return Err(no_sandbox());
+        }
+        let sandbox = self.sandbox.as_ref().ok_or_else(no_sandbox)?;
         if self
             .running
             .values()
@@ -409,11 +410,9 @@ impl Shim {
         })?;
 
         let pids = self.pids_for(&plan, sandbox)?;
-        let (mounts, driver, oci_runtime) = (
-            &sandbox.mounts,
-            self.driver.as_ref(),
-            sandbox.oci_runtime.as_deref(),
-        );
+        let mounts = &sandbox.mounts;
+        let driver = self.driver.as_ref();
+        let oci_runtime = sandbox.oci_runtime.as_deref();
         let launch = container::Launch {
             plan: &plan,
             mounts,
@@ -423,6 +422,7 @@ impl Shim {
             oci_runtime,
         };
         let launched = container::launch(&self.proof, &launch)?;
+        // Thaws the containers that share the PID namespace.
         drop(pids);
         launched
             .warnings
@@ -520,6 +520,7 @@ impl Shim {
 
         // In the node's PID namespace (`hostPID`) other processes of the container survive.
         let _ = self.driver.kill(&running.cgroup);
+        // Bounded, because a process outside the cgroup may hold the pipe and keep writing.
         for output in [Output::Stdout, Output::Stderr] {
             let mut total = 0;
             while total < LAST_OUTPUT_SIZE_MAX
@@ -534,6 +535,7 @@ impl Shim {
             .remove(&token)
             .expect("invariant: nothing above removes the container");
         running.finish_log(finished_at);
+        // Fails while processes are still dying. `remove` tries again.
         let _ = self.driver.remove_once(&running.cgroup);
 
         let exit = exit_of(
@@ -564,6 +566,7 @@ impl Shim {
         {
             return Err(io::Error::other("the container is still running"));
         }
+
         if let Some(sandbox) = &self.sandbox {
             let cgroup = sandbox.cgroup.join(&container.id);
             cgroup::kill_and_remove(self.driver.as_ref(), &cgroup, Duration::from_secs(1))?;
@@ -592,6 +595,7 @@ impl Shim {
             running.kill_at = None;
             let _ = running.kill(self.driver.as_ref());
         }
+
         for exec in self
             .execs
             .values_mut()
@@ -624,10 +628,14 @@ impl Shim {
                 .values()
                 .any(|running| running.started.pid == pid)
                 || self.execs.values().any(|exec| exec.pid() == Some(pid));
+            // The peek would return this child again, so the rest waits until it is reaped.
+            if ours {
+                return;
+            }
+
             let Some(pid) = i32::try_from(pid)
                 .ok()
                 .and_then(rustix::process::Pid::from_raw)
-                .filter(|_| !ours)
             else {
                 return;
             };
@@ -638,12 +646,14 @@ impl Shim {
         }
     }
 
+    /// Returns whether the shim should exit now.
     fn close_when_empty(&mut self) -> bool {
         let is_abandoned = self.sandbox.is_none() && self.session.is_none();
         if is_abandoned || (self.is_over && self.running.is_empty()) {
             return true;
         }
-        let Some(number) = self.closing.filter(|_| self.running.is_empty()) else {
+
+        let (Some(number), true) = (self.closing, self.running.is_empty()) else {
             return false;
         };
         self.send(&Message::Reply {

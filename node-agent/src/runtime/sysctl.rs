@@ -74,6 +74,7 @@ fn path_of(name: &str) -> Option<String> {
     } else {
         name.to_owned()
     };
+
     let is_plain = |part: &str| {
         !matches!(part, "" | "." | "..")
             && part

@@ -34,6 +34,7 @@ pub(crate) fn field(
     let path = selector.field_path.as_str();
     let meta = &pod.metadata;
     let spec = pod.spec.as_ref();
+
     if let Some((map, key)) = subscript(path) {
         let from = match map {
             "metadata.labels" => meta.labels.as_ref(),
@@ -45,6 +46,7 @@ pub(crate) fn field(
             .cloned()
             .unwrap_or_default());
     }
+
     Ok(match path {
         "metadata.name" => meta.name.clone().unwrap_or_default(),
         "metadata.namespace" => meta.namespace.clone().unwrap_or_default(),
@@ -96,6 +98,7 @@ pub(crate) fn resource(
         Some(name) => named(pod, name).ok_or_else(|| FieldError::Container(name.to_owned()))?,
         None => own.ok_or_else(|| FieldError::Container(String::new()))?,
     };
+
     let unsupported = || FieldError::Resource(selector.resource.clone());
     let (side, resource) = selector.resource.split_once('.').ok_or_else(unsupported)?;
     let resources = container.resources.as_ref();
@@ -104,16 +107,19 @@ pub(crate) fn resource(
         "requests" => resources.and_then(|resources| resources.requests.as_ref()),
         _ => return Err(unsupported()),
     };
-    let of_pod = pod
-        .spec
-        .as_ref()
-        .and_then(|spec| spec.resources.as_ref()?.limits.as_ref())
-        .filter(|_| side == "limits");
+    // A missing limit is that of the pod, or else of the node. Requests are not inherited.
+    let of_pod = match &pod.spec {
+        Some(spec) if side == "limits" => {
+            spec.resources.as_ref().and_then(|own| own.limits.as_ref())
+        }
+        _ => None,
+    };
     let found = set
         .into_iter()
         .chain(of_pod)
         .find_map(|map| map.get(resource))
         .map(|quantity| quantity.0.clone());
+
     let value = match (found, side, resource) {
         (Some(value), ..) => value,
         (None, "limits", "cpu") => format!("{}m", facts.allocatable.cpu_milli),
@@ -125,6 +131,8 @@ pub(crate) fn resource(
         (None, _, name) if name.starts_with("hugepages-") => "0".to_owned(),
         _ => return Err(unsupported()),
     };
+
+    // An unset divisor is stored as "0".
     let divisor = selector
         .divisor
         .as_ref()

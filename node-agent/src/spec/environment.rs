@@ -58,6 +58,7 @@ pub(crate) fn references(container: &Container) -> References {
                 .map(|reference| reference.name.clone()),
         );
     }
+
     for from in container
         .env
         .iter()
@@ -105,6 +106,7 @@ pub(crate) fn build(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Enviro
     if inputs.container.tty == Some(true) {
         out.set_default("TERM", "xterm");
     }
+
     for (key, value) in inputs
         .services
         .iter()
@@ -115,13 +117,16 @@ pub(crate) fn build(inputs: &Inputs<'_>) -> Result<Vec<(String, String)>, Enviro
     for (key, value) in own.entries {
         out.set(&key, value);
     }
+
     out.set_default("PATH", PATH_DEFAULT);
     out.set_default("HOME", inputs.home.unwrap_or("/"));
     Ok(out.entries)
 }
 
 fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
-    let (mut own, mut budget) = (Variables::default(), Budget::default());
+    let mut own = Variables::default();
+    let mut budget = Budget::default();
+
     for source in inputs.container.env_from.iter().flatten() {
         let prefix = source.prefix.as_deref().unwrap_or_default();
         if let Some(reference) = &source.config_map_ref {
@@ -136,6 +141,7 @@ fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
                 None => return Err(EnvironmentError::NoConfigMap(reference.name.clone())),
             }
         }
+
         if let Some(reference) = &source.secret_ref {
             match inputs.objects.secrets.get(&reference.name) {
                 Some(secret) => {
@@ -149,6 +155,8 @@ fn own_variables(inputs: &Inputs<'_>) -> Result<Variables, EnvironmentError> {
             }
         }
     }
+
+    // In order, because a value can refer to earlier variables only.
     for variable in inputs.container.env.iter().flatten() {
         if let Some(value) = value_of(inputs, &own, variable, &mut budget)? {
             own.set(&variable.name, value);
@@ -178,6 +186,7 @@ fn value_of(
             budget,
         )?));
     }
+
     let Some(from) = &variable.value_from else {
         return Ok(Some(String::new()));
     };
@@ -206,6 +215,7 @@ fn value_from(
             selector,
         )?));
     }
+
     if let Some(FileKeySelector {
         volume_name,
         path,
@@ -223,12 +233,11 @@ fn value_from(
             value => Ok(value.map(str::to_owned)),
         };
     }
+
     if let Some(selector) = &from.config_map_key_ref {
-        let (name, key, optional) = (
-            &selector.name,
-            &selector.key,
-            selector.optional == Some(true),
-        );
+        let name = &selector.name;
+        let key = &selector.key;
+        let optional = selector.optional == Some(true);
         let Some(map) = inputs.objects.config_maps.get(name) else {
             return if optional {
                 Ok(None)
@@ -247,12 +256,11 @@ fn value_from(
             }),
         };
     }
+
     if let Some(selector) = &from.secret_key_ref {
-        let (name, key, optional) = (
-            &selector.name,
-            &selector.key,
-            selector.optional == Some(true),
-        );
+        let name = &selector.name;
+        let key = &selector.key;
+        let optional = selector.optional == Some(true);
         let Some(secret) = inputs.objects.secrets.get(name) else {
             return if optional {
                 Ok(None)

@@ -35,13 +35,16 @@ pub fn names(
     if let Some(name) = spec.hostname_override.as_ref().filter(|name| is_word(name)) {
         return (name.clone(), None);
     }
+
     let wanted = spec
         .hostname
         .as_deref()
         .filter(|name| !name.is_empty())
         .unwrap_or(pod_name);
     let cut: String = wanted.chars().take(HOSTNAME_BYTES_MAX).collect();
+    // The cut may leave a separator at the end, where no hostname has one.
     let short = cut.trim_end_matches(['-', '.']).to_owned();
+
     let subdomain = spec.subdomain.as_deref().filter(|name| !name.is_empty());
     let full = subdomain.map(|subdomain| {
         format!(
@@ -94,20 +97,12 @@ pub fn hosts(
         }
         out
     };
+
     let aliases = spec.host_aliases.iter().flatten();
     let lines: Vec<String> = aliases
         .map(|alias| {
-            format!(
-                "{}\t{}\n",
-                alias.ip,
-                alias
-                    .hostnames
-                    .iter()
-                    .flatten()
-                    .cloned()
-                    .collect::<Vec<_>>()
-                    .join("\t")
-            )
+            let names = alias.hostnames.as_deref().unwrap_or_default();
+            format!("{}\t{}\n", alias.ip, names.join("\t"))
         })
         .collect();
     if !lines.is_empty() {
@@ -155,6 +150,7 @@ pub fn resolv_conf(
         "ClusterFirstWithHostNet" => true,
         _ => false,
     };
+
     let mut resolver = match policy {
         "None" => Resolver::default(),
         _ if cluster_first && !cluster_dns.is_empty() => {
@@ -162,6 +158,7 @@ pub fn resolv_conf(
         }
         _ => parse(&node.resolv_conf),
     };
+
     if let Some(config) = &spec.dns_config {
         append_new(
             &mut resolver.nameservers,
@@ -178,7 +175,8 @@ pub fn resolv_conf(
 
 /// The last option of a name counts.
 fn override_options(options: &mut Vec<String>, more: &[PodDNSConfigOption]) {
-    let (mut names, mut added) = (HashSet::new(), Vec::new());
+    let mut names = HashSet::new();
+    let mut added = Vec::new();
     for option in more.iter().rev() {
         let Some(name) = option.name.as_deref() else {
             continue;
@@ -191,6 +189,7 @@ fn override_options(options: &mut Vec<String>, more: &[PodDNSConfigOption]) {
             added.push(text);
         }
     }
+
     options.retain(|existing| {
         existing
             .split(':')
@@ -235,7 +234,7 @@ fn parse(resolv_conf: &str) -> Resolver {
                 resolver.searches.clear();
                 append_new(
                     &mut resolver.searches,
-                    Vec::from_iter(domains.map(str::to_owned)).iter(),
+                    domains.map(str::to_owned).collect::<Vec<_>>().iter(),
                 );
             }
             Some("options") => {
@@ -262,12 +261,14 @@ fn append_new<'a>(list: &mut Vec<String>, more: impl Iterator<Item = &'a String>
 
 /// Applies the limits of libc's resolver, like the kubelet.
 fn render(mut resolver: Resolver) -> (String, Option<String>) {
-    let (nameservers, searches) = (resolver.nameservers.len(), resolver.searches.len());
+    let nameservers = resolver.nameservers.len();
+    let searches = resolver.searches.len();
     resolver.nameservers.truncate(NAMESERVERS_MAX);
     resolver.searches.truncate(SEARCH_DOMAINS_MAX);
     while resolver.searches.join(" ").len() > SEARCH_CHARS_MAX {
         resolver.searches.pop();
     }
+
     let mut out = String::new();
     if !resolver.searches.is_empty() {
         out.push_str(&format!("search {}\n", resolver.searches.join(" ")));
@@ -278,6 +279,7 @@ fn render(mut resolver: Resolver) -> (String, Option<String>) {
     if !resolver.options.is_empty() {
         out.push_str(&format!("options {}\n", resolver.options.join(" ")));
     }
+
     let lists = [
         ("nameservers", nameservers, resolver.nameservers),
         ("search domains", searches, resolver.searches),

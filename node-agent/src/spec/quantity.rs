@@ -36,7 +36,8 @@ fn shortest(mut amount: u64, step: u64, suffixes: [&str; 6]) -> String {
         if amount == 0 || !amount.is_multiple_of(step) {
             break;
         }
-        (amount, suffix) = (amount / step, next);
+        amount /= step;
+        suffix = next;
     }
     format!("{amount}{suffix}")
 }

@@ -54,6 +54,7 @@ impl Amounts {
             };
             value.and_then(|value| u64::try_from(value).ok())
         };
+
         let limit = |name| read(limits, name).filter(|value| *value > 0);
         // A missing request defaults to the limit; an explicit 0 does not.
         let request = |name| {
@@ -61,6 +62,7 @@ impl Amounts {
                 .or(limit(name))
                 .filter(|value| *value > 0)
         };
+
         Self {
             cpu_request_milli: request("cpu"),
             cpu_limit_milli: limit("cpu"),
@@ -144,13 +146,16 @@ pub(crate) fn reported_total(spec: &PodSpec) -> ResourceRequirements {
             let own = own.and_then(|own| own.get(name)).cloned();
             Some((name.to_owned(), own.or(sum.map(Quantity))?))
         };
-        Some(BTreeMap::from_iter(sums.into_iter().filter_map(amount)))
-            .filter(|list| !list.is_empty())
+        Some(
+            sums.into_iter()
+                .filter_map(amount)
+                .collect::<BTreeMap<_, _>>(),
+        )
+        .filter(|list| !list.is_empty())
     };
-    let (own, sum) = (
-        spec.resources.as_ref(),
-        with_overhead(spec, &Amounts::default()),
-    );
+
+    let own = spec.resources.as_ref();
+    let sum = with_overhead(spec, &Amounts::default());
     ResourceRequirements {
         requests: list(
             own.and_then(|own| own.requests.as_ref()),
@@ -179,12 +184,14 @@ fn with_overhead(spec: &PodSpec, overhead: &Amounts) -> Amounts {
         {
             return None;
         }
+
         Some(
             own.unwrap_or_else(|| total(spec, value))
                 .saturating_add(overhead.unwrap_or(0)),
         )
         .filter(|total| *total > 0)
     };
+
     Amounts {
         cpu_request_milli: of(
             |amounts| amounts.cpu_request_milli,
@@ -262,6 +269,7 @@ pub fn ephemeral_storage(spec: &PodSpec) -> EphemeralStorage {
     };
     let request = |container: &Container| read(container.resources.as_ref()?.requests.as_ref());
     let limit = |container: &Container| read(container.resources.as_ref()?.limits.as_ref());
+
     let limit_bytes = all_containers(spec)
         .any(|container| limit(container).is_some())
         .then(|| total(spec, limit));
@@ -279,6 +287,7 @@ pub fn oom_score_adj(spec: &PodSpec, amounts: &Amounts, node_memory_bytes: u64) 
     } else {
         qos_class(spec)
     };
+
     match class {
         QosClass::Guaranteed => -997,
         QosClass::BestEffort => 1000,
@@ -291,6 +300,7 @@ pub fn oom_score_adj(spec: &PodSpec, amounts: &Amounts, node_memory_bytes: u64) 
                 .saturating_mul(1000)
                 .checked_div(node_memory_bytes)
                 .unwrap_or(0);
+            // Strictly between the other two classes, and lower the more of the node it requests.
             i32::try_from(1000_u64.saturating_sub(share))
                 .unwrap_or(999)
                 .clamp(3, 999)

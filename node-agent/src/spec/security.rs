@@ -70,14 +70,17 @@ pub(crate) fn resolve(
     image_user: &ImageUser,
     read_profile: impl Fn(&str) -> Result<String, String>,
 ) -> Result<Privileges, SecurityError> {
-    let (pod_default, own_default) = (PodSecurityContext::default(), SecurityContext::default());
+    let pod_default = PodSecurityContext::default();
+    let own_default = SecurityContext::default();
     let spec = spec_of(pod);
     let shared = spec.security_context.as_ref().unwrap_or(&pod_default);
     let own = container.security_context.as_ref().unwrap_or(&own_default);
+
     let wants_unmasked = own.proc_mount.as_deref() == Some("Unmasked");
     if wants_unmasked && spec.host_users != Some(false) {
         return Err(SecurityError::Unmasked);
     }
+
     let user = user(shared, own, image_user)?;
     if own.run_as_non_root.or(shared.run_as_non_root) == Some(true) {
         verify_non_root(requested_uid(spec, container), image_user).map_err(|what| {
@@ -88,12 +91,14 @@ pub(crate) fn resolve(
             ))
         })?;
     }
+
     let privileged = own.privileged == Some(true);
     let capabilities = if privileged {
         CapabilitySet::all()
     } else {
         capabilities(own)?
     };
+
     let profile = own
         .seccomp_profile
         .as_ref()
@@ -108,6 +113,7 @@ pub(crate) fn resolve(
         }
         Some((other, _)) => return Err(SecurityError::Seccomp(format!("of type {other}"))),
     };
+
     Ok(Privileges {
         user,
         no_new_privileges: own.allow_privilege_escalation == Some(false)
@@ -158,6 +164,7 @@ fn user(
         .run_as_group
         .or(pod.run_as_group)
         .unwrap_or(image.gid.into()))?;
+
     let of_image: &[u32] = if pod.supplemental_groups_policy.as_deref() == Some("Strict") {
         &[]
     } else {
@@ -175,6 +182,7 @@ fn user(
         .chain(of_pod)
         .map(id)
         .collect::<Result<Vec<_>, _>>()?;
+
     // Otherwise a set-group-id program could leave the group and bypass permissions denied to it
     // (CVE-2022-36109, CVE-2023-25173).
     groups.push(gid);
@@ -190,10 +198,8 @@ fn capabilities(own: &SecurityContext) -> Result<CapabilitySet, SecurityError> {
     let Some(wanted) = &own.capabilities else {
         return Ok(CapabilitySet::default());
     };
-    let (add, drop) = (
-        wanted.add.as_deref().unwrap_or_default(),
-        wanted.drop.as_deref().unwrap_or_default(),
-    );
+    let add = wanted.add.as_deref().unwrap_or_default();
+    let drop = wanted.drop.as_deref().unwrap_or_default();
     CapabilitySet::default()
         .adjusted(add, drop)
         .map_err(|error| SecurityError::Capability(error.0))

@@ -49,7 +49,7 @@ pub(crate) fn trust_anchors(
                 .as_ref()
                 .is_some_and(|selector| selector.matches(bundle.labels()))
     };
-    let selected = Vec::from_iter(candidates.iter().filter(is_selected));
+    let selected: Vec<_> = candidates.iter().filter(is_selected).collect();
     if selected.is_empty() && source.optional != Some(true) {
         return Err(match &source.name {
             Some(name) => format!("ClusterTrustBundle \"{name}\" not found"),
@@ -57,11 +57,11 @@ pub(crate) fn trust_anchors(
                 .to_owned(),
         });
     }
-    let anchors = BTreeSet::from_iter(
-        selected
-            .iter()
-            .flat_map(|bundle| certificates(&bundle.spec.trust_bundle)),
-    );
+
+    let anchors: BTreeSet<_> = selected
+        .iter()
+        .flat_map(|bundle| certificates(&bundle.spec.trust_bundle))
+        .collect();
     Ok(anchors.into_iter().collect())
 }
 
@@ -111,10 +111,10 @@ fn certificates(pem: &str) -> impl Iterator<Item = String> {
     CertificateDer::pem_slice_iter(pem.as_bytes())
         .flatten()
         .map(|der| {
-            let lines = String::from_iter(
-                der.chunks(BYTES_PER_LINE)
-                    .map(|bytes| STANDARD.encode(bytes) + "\n"),
-            );
+            let lines: String = der
+                .chunks(BYTES_PER_LINE)
+                .map(|bytes| STANDARD.encode(bytes) + "\n")
+                .collect();
             format!("-----BEGIN CERTIFICATE-----\n{lines}-----END CERTIFICATE-----\n")
         })
 }

@@ -50,7 +50,6 @@ pub(crate) enum Source {
 }
 
 /// The name of the claim that backs a volume, and whether the volume is read-only.
-#[must_use]
 pub(crate) fn claim_of(pod: &Pod, volume: &Volume) -> Option<(String, bool)> {
     let pod = pod.metadata.name.as_deref().unwrap_or_default();
     match (&volume.persistent_volume_claim, &volume.ephemeral) {
@@ -74,6 +73,7 @@ pub(crate) fn volume_of<'a>(
     if meta.deletion_timestamp.is_some() && meta.finalizers.iter().flatten().next().is_none() {
         return Err(ClaimError::Deleted);
     }
+
     let is_owned = || {
         let mut owners = meta.owner_references.iter().flatten();
         owners.any(|owner| {
@@ -94,16 +94,20 @@ pub(crate) fn volume_of<'a>(
             pod,
         });
     }
+
     let is_bound = meta
         .annotations
         .as_ref()
         .is_some_and(|annotations| annotations.contains_key(BIND_COMPLETED));
+    if !is_bound {
+        return Err(ClaimError::Unbound);
+    }
     let name = claim
         .spec
         .as_ref()
-        .and_then(|spec| spec.volume_name.as_deref())
-        .filter(|name| !name.is_empty());
-    name.filter(|_| is_bound).ok_or(ClaimError::Unbound)
+        .and_then(|spec| spec.volume_name.as_deref());
+    name.filter(|name| !name.is_empty())
+        .ok_or(ClaimError::Unbound)
 }
 
 pub(crate) fn is_block(volume: &PersistentVolume) -> bool {
@@ -141,9 +145,11 @@ pub(crate) fn source(
 ) -> Result<Source, ClaimError> {
     let name = volume.metadata.name.clone().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
+    // Anyone can name a volume in a claim. The volume's own reference decides.
     if spec.claim_ref.and_then(|reference| reference.uid) != claim.metadata.uid {
         return Err(ClaimError::Misbound(name));
     }
+
     let unsupported = |what| {
         Err(ClaimError::Unsupported {
             volume: name.clone(),
@@ -153,11 +159,10 @@ pub(crate) fn source(
     if is_block(volume) && spec.csi.is_none() && spec.local.is_none() {
         return unsupported("volumeMode Block with a source other than csi and local");
     }
+
     if let Some(source) = spec.csi {
-        let (access_modes, mount_options) = (
-            spec.access_modes.unwrap_or_default(),
-            spec.mount_options.unwrap_or_default(),
-        );
+        let access_modes = spec.access_modes.unwrap_or_default();
+        let mount_options = spec.mount_options.unwrap_or_default();
         return Ok(Source::Csi(Box::new(CsiVolume {
             name,
             source,
@@ -166,6 +171,7 @@ pub(crate) fn source(
             is_inline: false,
         })));
     }
+
     if let Some(source) = spec.nfs {
         let annotated = volume
             .metadata
@@ -177,6 +183,7 @@ pub(crate) fn source(
             .or(spec.mount_options.as_deref());
         return Ok(Source::Nfs(Share::new(source, options.unwrap_or_default())));
     }
+
     if !is_block(volume) && spec.mount_options.iter().flatten().next().is_some() {
         return unsupported("mount options");
     }

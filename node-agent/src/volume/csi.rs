@@ -108,6 +108,7 @@ impl Csi {
             .get_opt(&source.driver)
             .await
             .map_err(message)?;
+        // A driver need not have a CSIDriver object.
         let spec = found.unwrap_or_default().spec;
         volume.check_mode(&spec)?;
 
@@ -127,11 +128,13 @@ impl Csi {
             .volumes
             .lock(unique_name(&record.driver, &record.handle))
             .await;
+        // Recorded first, so that a crash in any later step still leads to an unmount.
         self.save(&record, true).await?;
         if record.needs_attachment {
             self.report_in_use().await?;
             publish.publish_context = self.await_attachment(&record).await?;
         }
+
         if let Some(staging) = &record.staging {
             create_private(staging)?;
             publish.staging_target_path = staging.display().to_string();
@@ -154,17 +157,22 @@ impl Csi {
             };
             driver.call("NodeStageVolume", stage).await?;
         }
+
         // The driver creates the mount point itself.
         create_private(&record.target.with_file_name(""))?;
         driver.call("NodePublishVolume", publish).await?;
 
         let group = match access {
-            Access::Mount { group } if !driver.has(Feature::MountGroup) => group,
+            Access::Mount { group }
+                if !driver.has(Feature::MountGroup) && volume.follows_fs_group(&spec) =>
+            {
+                group
+            }
             Access::Mount { .. } | Access::Block => None,
         };
         Ok(Mounted {
             path: record.target,
-            group: group.filter(|_| volume.follows_fs_group(&spec)),
+            group,
         })
     }
 
@@ -177,15 +185,17 @@ impl Csi {
                 .await;
             self.unmount_at(&record, "NodeUnpublishVolume", &record.target)
                 .await?;
+
             let is_last = self
                 .records
                 .find(|other| other.staging == record.staging)
                 .len()
                 == 1;
-            if let Some(staging) = record.staging.as_ref().filter(|_| is_last) {
+            if is_last && let Some(staging) = &record.staging {
                 self.unmount_at(&record, "NodeUnstageVolume", staging)
                     .await?;
             }
+
             self.save(&record, false).await?;
             // After a failure, the next announcement of the drivers reports it.
             if record.needs_attachment
@@ -224,7 +234,8 @@ impl Csi {
         driver: &Driver,
         spec: &CSIDriverSpec,
     ) -> Record {
-        let (pod_uid, source) = (pod.uid().unwrap_or_default(), &volume.source);
+        let pod_uid = pod.uid().unwrap_or_default();
+        let source = &volume.source;
         let name = &volume.name;
         let (staging, target) = match access {
             Access::Block => (
@@ -254,7 +265,8 @@ impl Csi {
     }
 
     async fn save(&self, record: &Record, is_present: bool) -> Result<(), String> {
-        let (records, record) = (self.records.clone(), record.clone());
+        let records = self.records.clone();
+        let record = record.clone();
         if is_present
             && !records
                 .find(|other| other.target == record.target && other.handle != record.handle)
@@ -265,6 +277,7 @@ impl Csi {
                     .to_owned(),
             );
         }
+
         let saved = crate::io::spawn_blocking(move || records.set(record, is_present)).await;
         saved
             .map_err(io::Error::other)
@@ -277,11 +290,14 @@ impl Csi {
         if !path.with_file_name("").exists() {
             return Ok(());
         }
+
         let request = UnmountRequest {
             volume_id: record.handle.clone(),
             path: path.display().to_string(),
         };
         self.driver(&record.driver)?.call(method, request).await?;
+
+        // Other failures do not matter: a directory may be gone, or hold the pod's other volumes.
         let pod_dir = self.kubelet_dir.join("pods").join(&record.pod_uid);
         for dir in path
             .ancestors()
@@ -301,11 +317,11 @@ impl Csi {
     async fn report_in_use(&self) -> Result<(), String> {
         let _reporting = self.reporting.lock().await;
         let records = self.records.find(|record| record.needs_attachment);
-        let names = BTreeSet::from_iter(
-            records
-                .iter()
-                .map(|record| unique_name(&record.driver, &record.handle)),
-        );
+        let names: BTreeSet<_> = records
+            .iter()
+            .map(|record| unique_name(&record.driver, &record.handle))
+            .collect();
+
         let patch =
             Patch::Merge(json!({"status": {"volumesInUse": (!names.is_empty()).then_some(names)}}));
         let nodes = Api::<Node>::all(self.client.clone());
@@ -322,6 +338,7 @@ impl Csi {
         let name = attachment_name(&record.driver, &record.handle, &self.node_name);
         let deadline = tokio::time::Instant::now() + CSI_ATTACH_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
+            // An error is no reason to stop: the attachment may not have been created yet.
             let found = Api::<VolumeAttachment>::all(self.client.clone())
                 .get(&name)
                 .await
@@ -330,6 +347,7 @@ impl Csi {
                 .filter(|found| found.metadata.deletion_timestamp.is_none())
                 .and_then(|found| found.status);
             let status = status.unwrap_or_default();
+
             if status.attached {
                 return Ok(status.attachment_metadata.unwrap_or_default());
             }
@@ -352,6 +370,7 @@ impl Csi {
         else {
             return Ok(Texts::new());
         };
+
         let found = self
             .api
             .secret(namespace, name)
@@ -391,6 +410,7 @@ impl Csi {
                 json!({"token": token, "expirationTimestamp": expires.map(|at| at.to_string())}),
             );
         }
+
         if !tokens.is_empty() {
             let is_secret = spec.service_account_token_in_secrets == Some(true);
             let fields = if is_secret {

@@ -58,10 +58,8 @@ pub(crate) fn due(
     volume: &PersistentVolume,
     known_bytes: i64,
 ) -> Option<Expansion> {
-    let (capacity, status) = (
-        volume.spec.as_ref()?.capacity.as_ref()?,
-        claim.status.as_ref()?,
-    );
+    let capacity = volume.spec.as_ref()?.capacity.as_ref()?;
+    let status = claim.status.as_ref()?;
     let size_bytes = bytes(Some(capacity));
 
     let is_pending = match stage(status) {

@@ -60,10 +60,11 @@ impl MountPoints {
             RESOLV_CONF,
             HOSTNAME,
         ]);
-        let all = BTreeSet::from_iter(
-            all.map(container_path)
-                .chain([termination_log(message_path)]),
-        );
+        let all: BTreeSet<_> = all
+            .map(container_path)
+            .chain([termination_log(message_path)])
+            .collect();
+
         for outer in mounts.iter().filter(|mount| mount.name == volume) {
             let root = container_path(&outer.mount_path);
             // A path sorts right before those below it.
@@ -71,8 +72,9 @@ impl MountPoints {
                 .range::<PathBuf, _>(&root..)
                 .skip(1)
                 .map_while(|path| path.strip_prefix(&root).ok());
+
             let sub_path = container_path(outer.sub_path.as_deref().unwrap_or_default());
-            let sub_path = PathBuf::from_iter(sub_path.iter().skip(1));
+            let sub_path: PathBuf = sub_path.iter().skip(1).collect();
             let set = if sub_path.as_os_str().is_empty() {
                 &mut self.in_volume
             } else {

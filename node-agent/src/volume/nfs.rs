@@ -40,25 +40,27 @@ pub(crate) async fn mount(
     volume: &str,
     share: &Share,
 ) -> Result<PathBuf, String> {
-    let (source, target) = (
-        share.source()?,
-        files.shares_dir().join(pod_uid).join(volume),
-    );
+    let source = share.source()?;
+    let target = files.shares_dir().join(pod_uid).join(volume);
     if is_mounted(&target) {
         return Ok(target);
     }
+
     let created = std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&target);
     created.map_err(|error| format!("{}: {error}", target.display()))?;
+
     let has_helper = HELPERS.iter().any(|helper| Path::new(helper).exists());
     let attempts = if has_helper {
         vec![share.helper_options()]
     } else {
         kernel_options(share).await?
     };
-    let (deadline, mut errors) = (Instant::now() + NFS_MOUNT_TIMEOUT, Vec::new());
+
+    let deadline = Instant::now() + NFS_MOUNT_TIMEOUT;
+    let mut errors = Vec::new();
     for options in attempts.iter().take_while(|_| Instant::now() < deadline) {
         let mut command = Command::new("mount");
         let result = run(
@@ -78,6 +80,7 @@ pub(crate) async fn mount(
                 .unwrap_or_else(|| "nothing was mounted".to_owned()),
         );
     }
+
     errors.dedup();
     let hint = if has_helper {
         String::new()
@@ -98,7 +101,7 @@ async fn kernel_options(share: &Share) -> Result<Vec<String>, String> {
             share.server
         )
     })?;
-    share.kernel_options(&Vec::from_iter(found.map(|address| address.ip())))
+    share.kernel_options(&found.map(|address| address.ip()).collect::<Vec<_>>())
 }
 
 /// Fails if the server of a mounted share is away. The pod's shim would block on it when it starts
@@ -122,6 +125,7 @@ pub(crate) async fn unmount(files: &Files, pod_uid: &str) -> io::Result<()> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(()),
         entries => entries?,
     };
+
     for entry in entries {
         let target = entry?.path();
         detach(target.clone(), NFS_CALL_TIMEOUT).await?;
@@ -143,6 +147,7 @@ async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
     std::thread::Builder::new()
         .name("nfs-unmount".to_owned())
         .spawn(unmount)?;
+
     match timeout(time_limit, result).await {
         // `EINVAL` is no mount point.
         Ok(Ok(Err(error))) if error != Errno::INVAL => Err(error.into()),
@@ -160,6 +165,7 @@ async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
         .stderr(Stdio::piped())
         .process_group(0)
         .kill_on_drop(true);
+
     let child = command.spawn().map_err(failed)?;
     let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
     let mut output = std::pin::pin!(child.wait_with_output());
@@ -167,13 +173,18 @@ async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
         let _ = group.map(|group| kill_process_group(group, Signal::KILL));
         return Err("the server does not respond".to_owned());
     };
+
     let output = output.map_err(failed)?;
     if output.status.success() {
         return Ok(());
     }
     let errors = String::from_utf8_lossy(&output.stderr);
-    let errors =
-        Vec::from_iter(errors.trim_end().trim_end_matches('.').split_whitespace()).join(" ");
+    let errors = errors
+        .trim_end()
+        .trim_end_matches('.')
+        .split_whitespace()
+        .collect::<Vec<_>>()
+        .join(" ");
     Err(if errors.is_empty() {
         format!("{program}: {}", output.status)
     } else {

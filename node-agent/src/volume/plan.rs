@@ -86,23 +86,17 @@ pub fn is_refreshed(volume: &Volume) -> bool {
 fn projections(volume: &Volume) -> Option<(Vec<VolumeProjection>, i32)> {
     let mut single = VolumeProjection::default();
     let (sources, mode) = if let Some(source) = volume.config_map.clone() {
-        let (items, name, optional) = (source.items, source.name, source.optional);
         single.config_map = Some(ConfigMapProjection {
-            items,
-            name,
-            optional,
+            items: source.items,
+            name: source.name,
+            optional: source.optional,
         });
         (vec![single], source.default_mode)
     } else if let Some(source) = volume.secret.clone() {
-        let (items, name, optional) = (
-            source.items,
-            source.secret_name.unwrap_or_default(),
-            source.optional,
-        );
         single.secret = Some(SecretProjection {
-            items,
-            name,
-            optional,
+            items: source.items,
+            name: source.secret_name.unwrap_or_default(),
+            optional: source.optional,
         });
         (vec![single], source.default_mode)
     } else if let Some(source) = volume.downward_api.clone() {
@@ -131,10 +125,12 @@ pub fn contents(volume: &Volume, inputs: &Inputs<'_>) -> Result<Option<Contents>
     let Some((sources, mode)) = projections(volume) else {
         return Ok(None);
     };
+
     let mut out = Contents::new();
     for source in &sources {
         project(&mut out, inputs, source, mode)?;
     }
+
     let clean = out
         .into_iter()
         .map(|(path, file)| clean_path(path).map(|path| (path, file)));
@@ -180,6 +176,7 @@ fn project(
             None => return Err(VolumeError::NoConfigMap(source.name.clone())),
         }
     }
+
     if let Some(source) = &source.secret {
         let is_optional = source.optional == Some(true);
         match inputs.objects.secrets.get(&source.name) {
@@ -202,6 +199,7 @@ fn project(
             None => return Err(VolumeError::NoSecret(source.name.clone())),
         }
     }
+
     for item in source
         .downward_api
         .iter()
@@ -216,6 +214,7 @@ fn project(
         };
         put(out, &item.path, text.as_bytes(), item.mode.unwrap_or(mode));
     }
+
     if let Some(source) = &source.service_account_token {
         put_issued(out, inputs, &source.path, None, mode);
     }
@@ -241,6 +240,7 @@ fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<
     let Some(text) = inputs.tokens.get(path) else {
         return;
     };
+
     let spec = spec_of(inputs.pod);
     let owner = user
         .and_then(|user| u32::try_from(user).ok())
@@ -268,9 +268,10 @@ fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<
 fn only_user(spec: &PodSpec) -> Option<u32> {
     let mut users = containers_of(spec).map(|(_, container)| requested_uid(spec, container));
     let first = users.next()??;
-    u32::try_from(first)
-        .ok()
-        .filter(|_| users.all(|user| user == Some(first)))
+    if users.any(|user| user != Some(first)) {
+        return None;
+    }
+    u32::try_from(first).ok()
 }
 
 /// Adds the selected `items`, or all keys if there are none. The error is a missing key.
@@ -329,7 +330,7 @@ fn clean_path(path: String) -> Result<String, VolumeError> {
 
 /// The location of a volume on the node.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Place {
+pub enum VolumeLocation {
     /// Writable, unless mounted read-only.
     Path(PathBuf),
     /// Read-only, even if a mount asks for more. That includes all volumes made of API objects: a
@@ -341,10 +342,14 @@ pub enum Place {
     Image(Vec<PathBuf>),
 }
 
-/// The volume mounts of a container. `place` locates a volume by name; `env` expands `subPathExpr`.
+/// Its name in earlier releases.
+#[doc(hidden)]
+pub use self::VolumeLocation as Place;
+
+/// The volume mounts of a container. `locate` locates a volume by name; `env` expands `subPathExpr`.
 pub fn mounts(
     container: &Container,
-    place: impl Fn(&str) -> Option<Place>,
+    locate: impl Fn(&str) -> Option<VolumeLocation>,
     env: &[(String, String)],
 ) -> Result<Vec<Mount>, VolumeError> {
     let mut budget = Budget::default();
@@ -352,17 +357,17 @@ pub fn mounts(
         .volume_mounts
         .iter()
         .flatten()
-        .map(|mount| resolve_mount(mount, place(&mount.name), env, &mut budget))
+        .map(|mount| resolve_mount(mount, locate(&mount.name), env, &mut budget))
         .collect()
 }
 
 fn resolve_mount(
     mount: &VolumeMount,
-    place: Option<Place>,
+    location: Option<VolumeLocation>,
     env: &[(String, String)],
     budget: &mut Budget,
 ) -> Result<Mount, VolumeError> {
-    let place = place.ok_or_else(|| VolumeError::NoVolume(mount.name.clone()))?;
+    let location = location.ok_or_else(|| VolumeError::NoVolume(mount.name.clone()))?;
     let expression = mount
         .sub_path_expr
         .as_deref()
@@ -372,28 +377,38 @@ fn resolve_mount(
         .transpose()?
         .or_else(|| mount.sub_path.clone())
         .filter(|path| !path.is_empty());
+    // The API cannot have checked what an expression expands to.
     if let Some(path) = &sub_path
         && (path.starts_with('/') || path.split('/').any(|part| part == ".."))
     {
         return Err(VolumeError::Path(path.clone()));
     }
-    let read_only =
-        mount.read_only == Some(true) || matches!(place, Place::ReadOnly(_) | Place::Image(_));
-    let source = match (place, sub_path) {
-        (Place::Path(root) | Place::ReadOnly(root), None) => MountSource::Bind(root),
-        (Place::Path(root) | Place::ReadOnly(root), Some(sub_path)) => MountSource::BindBelow {
-            root,
-            sub_path: sub_path.into(),
-        },
-        (Place::Image(layers), sub_path) => MountSource::Image {
+
+    let read_only = mount.read_only == Some(true)
+        || matches!(
+            location,
+            VolumeLocation::ReadOnly(_) | VolumeLocation::Image(_)
+        );
+    let source = match (location, sub_path) {
+        (VolumeLocation::Path(root) | VolumeLocation::ReadOnly(root), None) => {
+            MountSource::Bind(root)
+        }
+        (VolumeLocation::Path(root) | VolumeLocation::ReadOnly(root), Some(sub_path)) => {
+            MountSource::BindBelow {
+                root,
+                sub_path: sub_path.into(),
+            }
+        }
+        (VolumeLocation::Image(layers), sub_path) => MountSource::Image {
             layers,
             sub_path: sub_path.map(PathBuf::from),
         },
-        (Place::Memory(name), sub_path) => MountSource::SandboxTmpfs {
+        (VolumeLocation::Memory(name), sub_path) => MountSource::SandboxTmpfs {
             name,
             sub_path: sub_path.map(PathBuf::from),
         },
     };
+
     let propagation = match mount.mount_propagation.as_deref() {
         Some("HostToContainer") => Propagation::HostToContainer,
         Some("Bidirectional") => Propagation::Bidirectional,
@@ -426,8 +441,9 @@ fn expand_sub_path(
         }
         value
     };
+
     let path = expand(expression, lookup, budget)?;
-    let missing = Vec::from_iter(missing.into_inner());
+    let missing: Vec<_> = missing.into_inner().into_iter().collect();
     if missing.is_empty() {
         Ok(path)
     } else {
@@ -575,12 +591,18 @@ mod tests {
         let container: Container = serde_json::from_value(json!({"name": "c", "volumeMounts": [
             {"name": "v", "mountPath": "/v"}, {"name": "v", "mountPath": "/w", "readOnly": false, "subPath": "x"}]}))
         .unwrap();
-        let is_read_only = |place: Place| -> Vec<bool> {
-            let mounts = mounts(&container, |_| Some(place.clone()), &[]).unwrap();
+        let is_read_only = |location: VolumeLocation| -> Vec<bool> {
+            let mounts = mounts(&container, |_| Some(location.clone()), &[]).unwrap();
             mounts.into_iter().map(|mount| mount.read_only).collect()
         };
-        assert_eq!(is_read_only(Place::ReadOnly("/x".into())), [true, true]);
-        assert_eq!(is_read_only(Place::Path("/x".into())), [false, false]);
+        assert_eq!(
+            is_read_only(VolumeLocation::ReadOnly("/x".into())),
+            [true, true]
+        );
+        assert_eq!(
+            is_read_only(VolumeLocation::Path("/x".into())),
+            [false, false]
+        );
     }
 
     #[test]
@@ -589,14 +611,14 @@ mod tests {
             {"name": "v", "mountPath": "/v", "readOnly": true}, {"name": "v", "mountPath": "/w", "subPathExpr": "$(POD)/x"},
             {"name": "m", "mountPath": "/m", "subPath": "y"}]}))
         .unwrap();
-        let place = |name: &str| {
+        let locate = |name: &str| {
             Some(if name == "m" {
-                Place::Memory("m".into())
+                VolumeLocation::Memory("m".into())
             } else {
-                Place::Path("/data/v".into())
+                VolumeLocation::Path("/data/v".into())
             })
         };
-        let found = mounts(&container, place, &[("POD".into(), "p".into())]).unwrap();
+        let found = mounts(&container, locate, &[("POD".into(), "p".into())]).unwrap();
         let sources: Vec<_> = found
             .into_iter()
             .map(|mount| (mount.source, mount.read_only))
@@ -631,7 +653,7 @@ mod tests {
                 serde_json::from_value(json!({"name": "c", "volumeMounts": [mount]})).unwrap();
             mounts(
                 &container,
-                |_| Some(Place::Path("/x".into())),
+                |_| Some(VolumeLocation::Path("/x".into())),
                 &[("V".into(), value.into())],
             )
         };

@@ -11,17 +11,17 @@ use kontiki_node_agent::io::removal::remove_tree;
 use kontiki_node_agent::runtime::Stage;
 use kontiki_node_agent::runtime::plan::{Mount, TerminationLog};
 use kontiki_node_agent::volume::disk::{make_empty_dir, write_atomically};
-use kontiki_node_agent::volume::plan::{Contents, FileContent, Place, mounts};
+use kontiki_node_agent::volume::plan::{Contents, FileContent, VolumeLocation, mounts};
 use serde_json::{Value, json};
 
 use crate::fixture::{Pod, Pods, bind, from_both_pods};
 
-/// Converts a `volumeMounts` entry as the agent does, for a volume at `place`.
-fn mount(place: Place, mount: Value) -> Vec<Mount> {
+/// Converts a `volumeMounts` entry as the agent does, for a volume at `location`.
+fn mount(location: VolumeLocation, mount: Value) -> Vec<Mount> {
     let mut mount = mount;
     mount["name"] = json!("v");
     let container = serde_json::from_value(json!({"name": "c", "volumeMounts": [mount]})).unwrap();
-    mounts(&container, |_| Some(place.clone()), &[]).unwrap()
+    mounts(&container, |_| Some(location.clone()), &[]).unwrap()
 }
 
 fn settings(color: &str) -> Contents {
@@ -77,7 +77,7 @@ fn volumes_made_of_objects_cannot_be_changed() {
                 let mut plan = pods.shell(pod, script);
                 // `readOnly: false` must have no effect.
                 plan.mounts = mount(
-                    Place::ReadOnly(path.clone()),
+                    VolumeLocation::ReadOnly(path.clone()),
                     json!({"mountPath": "/v", "readOnly": false}),
                 );
                 let outcome = pods.run(pod, plan).await;
@@ -101,7 +101,7 @@ fn no_mount_point_is_created_in_other_read_only_volumes() {
         let secret = Secret::new(&pods);
         let mut plan = pods.shell(Pod::Default, "");
         plan.mounts = mount(
-            Place::Path(secret.0.clone()),
+            VolumeLocation::Path(secret.0.clone()),
             json!({"mountPath": "/v", "readOnly": true}),
         );
         plan.mounts.push(bind(secret.0.join("secret"), "/v/new"));
@@ -139,7 +139,10 @@ fn updating_a_manipulated_volume_does_not_touch_the_node() {
             write_atomically(&path, &settings("blue"), None).unwrap();
             let mut plan = pods.shell(Pod::Default, script);
             plan.env.push(format!("NODE={}", secret.0.display()));
-            plan.mounts = mount(Place::Path(path.clone()), json!({"mountPath": "/v"}));
+            plan.mounts = mount(
+                VolumeLocation::Path(path.clone()),
+                json!({"mountPath": "/v"}),
+            );
             let outcome = pods.run(Pod::Default, plan).await;
             assert_eq!(
                 outcome.code, 0,
@@ -192,7 +195,10 @@ fn users_of_the_node_cannot_reach_what_pods_write() {
             Pod::Default,
             "cp /bin/busybox /v/shell && chmod 4755 /v/shell",
         );
-        plan.mounts = mount(Place::Path(path.clone()), json!({"mountPath": "/v"}));
+        plan.mounts = mount(
+            VolumeLocation::Path(path.clone()),
+            json!({"mountPath": "/v"}),
+        );
         assert_eq!(pods.run(Pod::Default, plan).await.code, 0);
         let program = path.join("shell");
         assert_eq!(std::fs::metadata(&program).unwrap().mode() & 0o7777, 0o4755);
@@ -227,7 +233,10 @@ fn volumes_are_nosuid_and_their_devices_do_not_open() {
         .unwrap();
         for pod in Pod::ALL {
             let mut plan = pods.shell(pod, "grep ' /v ' /proc/self/mountinfo; true >> /v/kmsg");
-            plan.mounts = mount(Place::Path(path.clone()), json!({"mountPath": "/v"}));
+            plan.mounts = mount(
+                VolumeLocation::Path(path.clone()),
+                json!({"mountPath": "/v"}),
+            );
             let outcome = pods.run(pod, plan).await;
             assert!(outcome.output.contains("rw,nosuid"), "{pod:?}: {outcome:?}");
             assert!(
@@ -271,7 +280,7 @@ fn a_sub_path_does_not_follow_links_out_of_its_volume() {
         ] {
             let mut plan = pods.shell(Pod::Default, "ls /sub");
             plan.mounts = mount(
-                Place::Path(path.clone()),
+                VolumeLocation::Path(path.clone()),
                 json!({"mountPath": "/sub", "subPath": name}),
             );
             let error = pods
@@ -299,7 +308,10 @@ fn a_sub_path_swapped_during_the_mount_does_not_expose_the_node() {
         let mut racer = pods.shell(Pod::Default, script);
         racer.name = "racer".to_owned();
         racer.env.push(format!("NODE={}", secret.0.display()));
-        racer.mounts = mount(Place::Path(path.clone()), json!({"mountPath": "/v"}));
+        racer.mounts = mount(
+            VolumeLocation::Path(path.clone()),
+            json!({"mountPath": "/v"}),
+        );
         pods.node
             .runtime
             .start_container(Pod::Default.uid(), racer)
@@ -309,7 +321,7 @@ fn a_sub_path_swapped_during_the_mount_does_not_expose_the_node() {
         for _ in 0..40 {
             let mut plan = pods.shell(Pod::Default, "cat /sub/secret; echo x > /sub/planted");
             plan.mounts = mount(
-                Place::Path(path.clone()),
+                VolumeLocation::Path(path.clone()),
                 json!({"mountPath": "/sub", "subPath": "sub"}),
             );
             let log = plan.log_path.clone();
@@ -380,7 +392,10 @@ fn deleting_a_hostile_volume_does_not_touch_the_node() {
             name=$(head -c 200 /dev/zero | tr '\\0' d); for i in $(seq 100); do mkdir $name && cd -P $name || exit 1; done";
         let mut plan = pods.shell(Pod::Default, script);
         plan.env.push(format!("NODE={}", secret.0.display()));
-        plan.mounts = mount(Place::Path(path.clone()), json!({"mountPath": "/v"}));
+        plan.mounts = mount(
+            VolumeLocation::Path(path.clone()),
+            json!({"mountPath": "/v"}),
+        );
         let outcome = pods.run(Pod::Default, plan).await;
         assert_eq!(outcome.code, 0, "{outcome:?}");
         remove_tree(&path).unwrap();

@@ -78,16 +78,16 @@ impl KubeApi {
     ) -> ApiFailure {
         let may_be_gone =
             matches!(&error, kube::Error::Api(status) if matches!(status.code, 403 | 409 | 422));
-        match (may_be_gone, failure(error)) {
-            (false, failure) => failure,
-            (true, failure) => match self.current(namespace, name, uid).await {
-                Ok(None) => ApiFailure::Gone(failure.to_string()),
-                Ok(Some(_)) => match failure {
-                    ApiFailure::Refused(why) => ApiFailure::Refused(why),
-                    other => ApiFailure::Unavailable(other.to_string()),
-                },
-                Err(failure) => failure,
-            },
+        let failure = failure(error);
+        if !may_be_gone {
+            return failure;
+        }
+
+        match self.current(namespace, name, uid).await {
+            Ok(None) => ApiFailure::Gone(failure.to_string()),
+            Ok(Some(_)) if matches!(failure, ApiFailure::Refused(_)) => failure,
+            Ok(Some(_)) => ApiFailure::Unavailable(failure.to_string()),
+            Err(read_failure) => read_failure,
         }
     }
 }
@@ -154,6 +154,7 @@ impl PodApi for KubeApi {
     ) -> Result<(String, Option<Timestamp>), ApiFailure> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
         let account = account_of(pod);
+        // The token is bound to the pod, so it becomes invalid with it.
         let bound = BoundObjectReference {
             api_version: Some("v1".to_owned()),
             kind: Some("Pod".to_owned()),
@@ -170,11 +171,13 @@ impl PodApi for KubeApi {
             spec: Some(spec),
             ..TokenRequest::default()
         };
+
         let accounts = Api::<ServiceAccount>::namespaced(self.client.clone(), namespace);
         let answer: TokenRequest = accounts
             .create_subresource("token", account, &PostParams::default(), &request)
             .await
             .map_err(failure)?;
+
         let status = answer.status.unwrap_or_default();
         let token = status.token.ok_or_else(|| {
             ApiFailure::Refused("the TokenRequest response has no token".to_owned())
@@ -196,16 +199,15 @@ impl PodApi for KubeApi {
         source: &PodCertificateProjection,
         proof: Vec<u8>,
     ) -> Result<String, ApiFailure> {
-        let (namespace, node_name) = (
-            pod.namespace().unwrap_or_default(),
-            spec_of(pod).node_name.clone().unwrap_or_default(),
-        );
+        let namespace = pod.namespace().unwrap_or_default();
+        let node_name = spec_of(pod).node_name.clone().unwrap_or_default();
         let accounts = Api::<ServiceAccount>::namespaced(self.client.clone(), &namespace);
         let account = accounts.get(account_of(pod)).await.map_err(failure)?;
         let node = Api::<Node>::all(self.client.clone())
             .get(&node_name)
             .await
             .map_err(failure)?;
+
         let spec = PodCertificateRequestSpec {
             signer_name: source.signer_name.clone(),
             pod_name: pod.name_any(),
@@ -229,6 +231,7 @@ impl PodApi for KubeApi {
             spec,
             status: None,
         };
+
         let created = Api::namespaced(self.client.clone(), &namespace)
             .create(&PostParams::default(), &request)
             .await;
@@ -248,6 +251,7 @@ impl PodApi for KubeApi {
             spec_of(pod).node_name.as_deref().unwrap_or_default()
         );
         let config = watcher::Config::default().fields(&fields);
+
         let updates = watch_namespace(&self.client, &namespace, config).applied_objects();
         let is_answered = |request: &PodCertificateRequest| {
             request
@@ -256,8 +260,9 @@ impl PodApi for KubeApi {
                 .is_some_and(|status| status.conditions.is_some())
         };
         let mut answers = pin!(updates.try_filter(|request| ready(is_answered(request))));
-        // However the wait ends, the list tells the rest.
+        // The watch only waits. The list below also tells a pending request from a deleted one.
         let _ = tokio::time::timeout(SIGNER_WAIT, answers.try_next()).await;
+
         let request = requests
             .list(&ListParams::default().fields(&fields))
             .await
@@ -290,6 +295,7 @@ impl PodApi for KubeApi {
 
     async fn delete(&self, namespace: &str, name: &str, uid: &str) -> Result<(), ApiFailure> {
         let pods = Api::<Pod>::namespaced(self.client.clone(), namespace);
+        // A new pod may have the name by now.
         let preconditions = Preconditions {
             uid: Some(uid.to_owned()),
             resource_version: None,
@@ -299,6 +305,7 @@ impl PodApi for KubeApi {
             preconditions: Some(preconditions),
             ..DeleteParams::default()
         };
+
         match pods.delete(name, &params).await {
             Ok(_) => Ok(()),
             Err(error) => match self.classify(namespace, name, uid, error).await {

@@ -49,6 +49,7 @@ impl Context {
             allocatable: self.allocatable,
         }
     }
+
     /// Fetches the ConfigMaps and Secrets; those that do not exist are left out.
     pub async fn fetch(&self, pod: &Pod, references: &References) -> Result<Objects, String> {
         let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
@@ -56,6 +57,7 @@ impl Context {
             let name = name.to_owned();
             move |error: ApiFailure| format!("failed to get {kind} \"{name}\": {error}")
         };
+
         let mut objects = Objects::default();
         for name in &references.config_maps {
             if let Some(found) = self

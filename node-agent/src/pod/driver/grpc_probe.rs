@@ -31,6 +31,7 @@ pub(crate) async fn check(
     let port = u16::try_from(action.port).map_err(|_| format!("invalid port: {}", action.port))?;
     let authority = authority(pod_ip, port);
     let seconds = timeout.as_secs();
+
     let connecting = tokio::time::timeout(timeout, TcpStream::connect((pod_ip, port))).await;
     let stream = connecting
         .map_err(|_| {
@@ -39,6 +40,7 @@ pub(crate) async fn check(
         .map_err(|error| {
             format!("error: failed to connect service at \"{authority}\": {}", dial_error(&authority, &error))
         })?;
+
     let service = action.service.as_deref().unwrap_or_default();
     let call = tokio::time::timeout(timeout, call(stream, &authority, service)).await;
     let status =
@@ -81,6 +83,7 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
         .header("user-agent", user_agent("probe"))
         .body(Full::new(encode(service)))
         .map_err(unavailable)?;
+
     let exchange = async {
         let (head, body) = sender
             .send_request(request)
@@ -95,6 +98,7 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
         }
         // A response without a message has its status in the headers.
         status_of(&head.headers)?;
+
         let body = Limited::new(body, HEALTH_RESPONSE_BYTES_MAX)
             .collect()
             .await;
@@ -104,7 +108,9 @@ async fn call(stream: TcpStream, authority: &str, service: &str) -> Result<i32, 
         }
         decode(body.to_bytes()).ok_or_else(|| Status::internal("malformed health response"))
     };
+
     tokio::pin!(exchange);
+    // The connection makes progress only while it is polled.
     tokio::select! {
         status = &mut exchange => status,
         // The server may close the connection right after its response.
@@ -129,6 +135,7 @@ fn encode(service: &str) -> Bytes {
         service: service.to_owned(),
     }
     .encode_to_vec();
+
     let mut frame = BytesMut::with_capacity(message.len() + 5);
     frame.put_u8(0);
     frame.put_u32(

@@ -40,6 +40,7 @@ impl Hooks {
             .as_ref()
             .and_then(|lifecycle| lifecycle.post_start.as_ref());
         let Some(hook) = hook else { return true };
+
         let result = self.run(hook).await;
         if let Err(error) = &result {
             tracing::warn!(
@@ -60,6 +61,8 @@ impl Hooks {
             .as_ref()
             .and_then(|lifecycle| lifecycle.pre_stop.as_ref());
         let Some(hook) = hook else { return };
+
+        // A hook that runs out of time is not reported as failed.
         if let Ok(Err(error)) = tokio::time::timeout(grace, self.run(hook)).await {
             tracing::warn!(
                 pod = self.pod.name_any(),
@@ -79,10 +82,8 @@ impl Hooks {
 
     async fn run(&self, hook: &LifecycleHandler) -> Result<(), String> {
         if let Some(exec) = &hook.exec {
-            let (uid, argv) = (
-                self.pod.uid().unwrap_or_default(),
-                exec.command.clone().unwrap_or_default(),
-            );
+            let uid = self.pod.uid().unwrap_or_default();
+            let argv = exec.command.clone().unwrap_or_default();
             let result = self
                 .context
                 .containers
@@ -96,9 +97,11 @@ impl Hooks {
                 Err(format!("exited with {}: {output}", result.code))
             };
         }
+
         if let Some(action) = &hook.http_get {
             return http_probe::call_hook(action, &self.pod_ip, &self.container).await;
         }
+
         if let Some(sleep) = &hook.sleep {
             tokio::time::sleep(Duration::from_secs(
                 u64::try_from(sleep.seconds).unwrap_or(0),
@@ -106,6 +109,7 @@ impl Hooks {
             .await;
             return Ok(());
         }
+
         // The API accepts `tcpSocket` for compatibility only, and specifies that such a hook fails.
         Err("invalid handler: only exec, httpGet and sleep can run".to_owned())
     }

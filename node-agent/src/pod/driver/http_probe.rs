@@ -69,7 +69,8 @@ pub(crate) async fn call_hook(
 }
 
 fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Url, String> {
-    let (scheme, host) = (or(&action.scheme, "http"), or(&action.host, pod_ip));
+    let scheme = or(&action.scheme, "http");
+    let host = or(&action.host, pod_ip);
     let port = port(&action.port, container)?;
     Ok(Url::new(scheme, host, port, or(&action.path, "")))
 }
@@ -89,11 +90,14 @@ async fn follow(
     purpose: &str,
 ) -> Result<Response<Incoming>, String> {
     let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
-    let (mut host, mut referer) = (own.get(HOST).filter(|host| !host.is_empty()).cloned(), None);
+    let mut host = own.get(HOST).filter(|host| !host.is_empty()).cloned();
+    let mut referer = None;
+
     for _ in 0..PROBE_REDIRECTS_MAX {
         let failed = |error: String| format!("Get \"{url}\": {error}");
         let response = get(&url, own.clone(), host.clone(), referer).await;
         let response = response.map_err(|error| failed(error.to_string()))?;
+
         let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
         let Some(location) = response
             .headers()
@@ -102,6 +106,7 @@ async fn follow(
         else {
             return Ok(response);
         };
+
         let malformed = |why| {
             failed(format!(
                 "failed to parse Location header {location:?}: {why}"
@@ -111,11 +116,17 @@ async fn follow(
         if next.host != url.host {
             return Ok(response);
         }
-        host = host.filter(|_| !is_absolute);
+
+        // The pod's own `Host` header follows only relative redirects.
+        if is_absolute {
+            host = None;
+        }
         let is_downgrade = url.scheme == "https" && next.scheme == "http";
-        referer = HeaderValue::try_from(url.to_string())
-            .ok()
-            .filter(|_| !is_downgrade);
+        referer = if is_downgrade {
+            None
+        } else {
+            HeaderValue::try_from(url.to_string()).ok()
+        };
         url = next;
     }
     Err(format!(
@@ -142,6 +153,7 @@ async fn get(
     if let Some(referer) = referer {
         headers.entry(REFERER).or_insert(referer);
     }
+
     let mut request = Request::get(url.path_and_query()).body(String::new())?;
     *request.headers_mut() = headers;
 
@@ -159,6 +171,7 @@ fn headers(action: &HTTPGetAction, purpose: &str) -> Result<HeaderMap, http::Err
             HeaderValue::from_str(&header.value)?,
         );
     }
+
     let defaults = [
         ("accept", "*/*".to_owned()),
         ("user-agent", user_agent(purpose)),
@@ -226,6 +239,7 @@ fn port(port: &IntOrString, container: &Container) -> Result<u16, String> {
                 .or_else(|| name.parse().ok())
         }
     };
+
     let number = number
         .and_then(|number| u16::try_from(number).ok())
         .filter(|number| *number > 0);

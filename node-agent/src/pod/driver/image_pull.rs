@@ -42,9 +42,9 @@ enum Decision {
 
 fn decide(policy: &str, is_present: bool) -> Decision {
     match (policy, is_present) {
-        ("Always", _) | (_, false) if policy != "Never" => Decision::Pull,
+        ("Never", false) => Decision::Refuse,
+        ("Always", _) | (_, false) => Decision::Pull,
         (_, true) => Decision::Use,
-        (_, false) => Decision::Refuse,
     }
 }
 
@@ -55,6 +55,7 @@ fn policy(container: &Container) -> &str {
     let (name, digest) = image
         .split_once('@')
         .map_or((image, None), |(name, digest)| (name, Some(digest)));
+    // Only in the last component: an earlier colon is that of the registry's port.
     let tag = name
         .rsplit('/')
         .next()
@@ -62,6 +63,7 @@ fn policy(container: &Container) -> &str {
         .map(|(_, tag)| tag);
     let is_latest = tag.map_or(digest.is_none(), |tag| tag == "latest");
     let default = if is_latest { "Always" } else { "IfNotPresent" };
+
     container
         .image_pull_policy
         .as_deref()
@@ -79,11 +81,10 @@ pub(crate) async fn ensure_image(
     if container.image.as_deref() == Some(HOST_IMAGE) {
         return host_image(pod);
     }
+
     let image = find_or_pull(context, pod, container, field_path).await?;
-    let (files, uid) = (
-        context.files.clone(),
-        pod.metadata.uid.clone().unwrap_or_default(),
-    );
+    let files = context.files.clone();
+    let uid = pod.metadata.uid.clone().unwrap_or_default();
     let pin = move || match pinned_images::pin(&files, &uid, &image.id) {
         Ok(()) => Ok(image),
         Err(error) => Err(format!("cannot record the use of the image: {error}")),
@@ -113,6 +114,7 @@ fn host_image(pod: &Pod) -> Result<Image, NoImage> {
             message,
         });
     }
+
     Ok(Image {
         id: HOST_IMAGE.to_owned(),
         layers: vec!["/".into()],
@@ -139,6 +141,7 @@ async fn find_or_pull(
             },
         )
     };
+
     if let Err(error) = context.images.check(&name) {
         let message = format!("Failed to apply default image tag \"{name}\": {error}");
         record(true, "InspectFailed", message.clone());
@@ -147,74 +150,55 @@ async fn find_or_pull(
             message,
         });
     }
+
     let present = usable(context, pod, context.images.resolve(&name).await).await;
-    match (decide(policy(container), present.is_some()), present) {
-        (Decision::Use, Some(image)) => {
-            record(
-                false,
-                "Pulled",
-                format!("Container image \"{name}\" already present on machine"),
-            );
-            Ok(image)
-        }
+    let already_present = |image| {
+        let message = format!("Container image \"{name}\" already present on machine");
+        record(false, "Pulled", message);
+        Ok(image)
+    };
+    let present = match (decide(policy(container), present.is_some()), present) {
+        (Decision::Pull, present) => present,
+        (Decision::Use, Some(image)) => return already_present(image),
         (Decision::Use | Decision::Refuse, _) => {
             let message =
                 format!("Container image \"{name}\" is not present with pull policy of Never");
             record(true, "ErrImageNeverPull", message.clone());
-            Err(NoImage {
+            return Err(NoImage {
                 reason: "ErrImageNeverPull",
                 message,
-            })
+            });
         }
-        (Decision::Pull, present) => {
-            record(false, "Pulling", format!("Pulling image \"{name}\""));
-            let started = Timestamp::now();
-            let report = |progress| {
-                record(
-                    false,
-                    "Pulling",
-                    format!("Pulling image \"{name}\": {progress}"),
-                )
+    };
+
+    record(false, "Pulling", format!("Pulling image \"{name}\""));
+    let started = Timestamp::now();
+    let report = |progress| {
+        let message = format!("Pulling image \"{name}\": {progress}");
+        record(false, "Pulling", message);
+    };
+
+    match pull(context, pod, &name, present, report).await {
+        Ok((image, true)) => {
+            let took = go_duration(Timestamp::now().duration_since(started));
+            let size = image.size_bytes;
+            let message = format!(
+                "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {size} bytes."
+            );
+            record(false, "Pulled", message);
+            Ok(image)
+        }
+        Ok((image, false)) => already_present(image),
+        Err(error) => {
+            let cause = format!("to pull image \"{name}\": {error}");
+            record(true, "Failed", format!("Failed {cause}"));
+
+            let reason = match error {
+                PullError::Untrusted(_) => "SignatureValidationFailed",
+                _ => "ErrImagePull",
             };
-            match pull(context, pod, &name, present, report).await {
-                Ok((image, true)) => {
-                    let took = go_duration(Timestamp::now().duration_since(started));
-                    let size = image.size_bytes;
-                    record(
-                        false,
-                        "Pulled",
-                        format!(
-                            "Successfully pulled image \"{name}\" in {took} ({took} including waiting). Image size: {size} bytes."
-                        ),
-                    );
-                    Ok(image)
-                }
-                Ok((image, false)) => {
-                    record(
-                        false,
-                        "Pulled",
-                        format!("Container image \"{name}\" already present on machine"),
-                    );
-                    Ok(image)
-                }
-                Err(error) => {
-                    let message = format!("failed to pull image \"{name}\": {error}");
-                    record(
-                        true,
-                        "Failed",
-                        format!("Failed to pull image \"{name}\": {error}"),
-                    );
-                    let is_untrusted = matches!(error, PullError::Untrusted(_));
-                    Err(NoImage {
-                        reason: if is_untrusted {
-                            "SignatureValidationFailed"
-                        } else {
-                            "ErrImagePull"
-                        },
-                        message,
-                    })
-                }
-            }
+            let message = format!("failed {cause}");
+            Err(NoImage { reason, message })
         }
     }
 }
@@ -222,6 +206,7 @@ async fn find_or_pull(
 /// The local image, if the pod may use it without contacting the registry.
 async fn usable(context: &Arc<Context>, pod: &Pod, present: Option<Image>) -> Option<Image> {
     let image = present?;
+    // A private image that one pod has pulled is not thereby open to the others.
     let is_open = image.access == Access::Everyone
         || image
             .access
@@ -246,6 +231,7 @@ async fn pull(
         PROGRESS_INTERVAL,
         report,
     );
+
     match imported {
         None => pull.await.map(|image| (image, true)),
         Some(imported) => match tokio::time::timeout(IMPORTED_TIMEOUT, pull).await {
@@ -280,6 +266,7 @@ async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> 
             ),
             Ok(None) | Err(_) => format!("Unable to retrieve some image pull secrets ({name})"),
         };
+
         let message = format!("{problem}; attempting to pull the image may not succeed.");
         let note = Note {
             is_warning: true,

@@ -32,12 +32,14 @@ impl LabelCheck {
             self.read = None;
             return std::future::pending().await;
         }
+
         let (uids, read) = self.read.get_or_insert_with(|| {
             (
                 self.waiting.keys().cloned().collect(),
                 AbortOnDropHandle::new(tokio::spawn(read_node())),
             )
         });
+
         let node = read
             .await
             .expect("invariant: reading the Node does not panic");

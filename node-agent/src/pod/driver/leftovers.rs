@@ -91,11 +91,14 @@ fn recorded_start(pod_dir: &Path, pod: &Pod, name: &str) -> Option<RestoredConta
 /// Removes a pod that the API no longer has.
 pub(super) async fn remove(context: &Context, uid: &str) {
     tracing::info!(pod = uid, "removing an orphaned pod");
+    // While the sandbox exists, its containers may still use their devices.
     match context.containers.remove_sandbox(uid).await {
         Ok(()) => context.devices.release(uid).await,
         Err(error) => tracing::debug!(pod = uid, %error, "cannot remove an orphan's sandbox"),
     }
-    let (files, name) = (context.files.clone(), uid.to_owned());
+
+    let files = context.files.clone();
+    let name = uid.to_owned();
     if let Err(error) = blocking(move || {
         files
             .remove_unknown(&name)
@@ -105,6 +108,7 @@ pub(super) async fn remove(context: &Context, uid: &str) {
     {
         tracing::warn!(pod = uid, error, "cannot remove all files of an orphan");
     }
+
     super::volumes::unmount(context, uid).await;
 }
 

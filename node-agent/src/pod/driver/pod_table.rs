@@ -41,7 +41,9 @@ impl PodTable {
             .as_deref()
             .is_none_or(|phase| phase == "Pending");
         #[allow(clippy::disallowed_methods, reason = "reads the clock")]
-        let (timeline, pending_since) = (Timeline::of(&pod), is_pending.then(Instant::now));
+        let pending_since = is_pending.then(Instant::now);
+        let timeline = Timeline::of(&pod);
+
         self.pods.write().insert(
             key(&pod),
             Entry {
@@ -88,7 +90,9 @@ impl PodTable {
     pub fn mark(&self, pod: &Pod, stage: &str, now: Timestamp) {
         self.edit(pod, |entry| {
             entry.timeline.mark(stage, now);
-            if let Some(since) = entry.pending_since.take_if(|_| stage == REPORTED) {
+            if stage == REPORTED
+                && let Some(since) = entry.pending_since.take()
+            {
                 crate::metrics::POD_START.observe([], since.elapsed().as_secs_f64());
             }
         });

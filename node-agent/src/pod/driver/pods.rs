@@ -30,6 +30,7 @@ use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, r
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
 use crate::runtime::RuntimeEvent;
+use crate::spec::is_terminal;
 use crate::supervision::{Panic, contain_async};
 
 struct Handle {
@@ -136,11 +137,8 @@ impl Pods {
             Event::Init => self.listed.clear(),
             Event::InitApply(pod) => {
                 self.listed.extend(pod.metadata.uid.clone());
-                if let Some(uid) = pod
-                    .metadata
-                    .uid
-                    .as_deref()
-                    .filter(|_| self.has_outdated_status(&pod))
+                if let Some(uid) = &pod.metadata.uid
+                    && self.has_outdated_status(&pod)
                 {
                     self.send(uid, Message::StatusOverwritten).await;
                 }
@@ -161,10 +159,8 @@ impl Pods {
 
     /// A restored cluster has the status from the time of its backup.
     fn has_outdated_status(&self, pod: &Pod) -> bool {
-        let (namespace, name) = (
-            pod.metadata.namespace.as_deref(),
-            pod.metadata.name.as_deref(),
-        );
+        let namespace = pod.metadata.namespace.as_deref();
+        let name = pod.metadata.name.as_deref();
         let known = self
             .context
             .pod_table
@@ -193,14 +189,15 @@ impl Pods {
     fn quarantine(&mut self, uid: String, pod: Arc<Pod>, panic: Panic) {
         if let Some(handle) = self.workers.get(&uid) {
             quarantine::report(&self.context, &pod, &panic);
-            // Or the pod could not be deleted.
+            // The worker must still hear of a deletion, or the pod would stay forever.
             if pod.metadata.deletion_timestamp.is_some() {
                 let _ = handle.inbox.try_send(Message::Pod(pod));
             }
             return;
         }
 
-        let ((inbox, messages), context) = (mpsc::channel(POD_QUEUE_LEN), self.context.clone());
+        let (inbox, messages) = mpsc::channel(POD_QUEUE_LEN);
+        let context = self.context.clone();
         let handle = Handle {
             inbox,
             grant: Grant::default(),
@@ -220,7 +217,7 @@ impl Pods {
                 .pod_rules
                 .tell(OwnPod::Updated(pod.clone()))
                 .await;
-            // A node that shuts down is not ready indeed.
+            // During a shutdown the mark is right, and stays.
             if is_marked_not_ready(&pod) && !self.node.is_shutting_down() {
                 self.overruled.insert(uid.clone());
             }
@@ -266,6 +263,7 @@ impl Pods {
                 .await;
         }
 
+        // Admission runs once: a restart of the agent must not fail a running pod.
         let is_new = self.is_new(uid, &pod);
         let usage = if is_terminal(&pod) {
             Usage::default()
@@ -303,6 +301,7 @@ impl Pods {
             },
             rejected,
         );
+        // A resize arrived, or was still waiting, while no agent ran.
         if is_resized {
             self.update(uid, pod).await;
         }
@@ -333,9 +332,18 @@ impl Pods {
         };
         let is_active =
             |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
-        let others = || Vec::from_iter(self.context.pod_table.all().into_iter().filter(is_active));
+        let others = || {
+            self.context
+                .pod_table
+                .all()
+                .into_iter()
+                .filter(is_active)
+                .collect::<Vec<_>>()
+        };
+
         let conflict =
             port_conflict(pod, others).or_else(|| self.context.devices.rejection(pod, others));
+
         let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
         other_os(pod).or(refusal).or(conflict).or_else(shortage)
     }
@@ -428,6 +436,7 @@ impl Pods {
         self.label_check
             .waiting
             .retain(|uid, _| self.listed.contains(uid));
+        // These were deleted while the watch was down.
         let gone: Vec<String> = self
             .workers
             .keys()
@@ -482,6 +491,7 @@ impl Pods {
             RuntimeEvent::Exited { container, exit } if self.workers.contains_key(&uid) => {
                 self.send(&uid, Message::Exited { container, exit }).await
             }
+            // No worker will report this exit, so the runtime need not keep it.
             RuntimeEvent::Exited { container, .. } => {
                 drop(self.context.containers.ack(&container).await)
             }
@@ -495,15 +505,6 @@ impl Pods {
             let _ = handle.inbox.send(message).await;
         }
     }
-}
-
-fn is_terminal(pod: &Pod) -> bool {
-    matches!(
-        pod.status
-            .as_ref()
-            .and_then(|status| status.phase.as_deref()),
-        Some("Succeeded" | "Failed")
-    )
 }
 
 /// Whether the node controller has overruled the pod's readiness.

@@ -62,6 +62,7 @@ impl Probes {
             self.ending.cancel();
         }
         self.tasks.retain(|key, _| running.contains(key));
+
         for (container, attempt) in running {
             let spec = machine.container_spec(*container);
             let has_probes = spec.startup_probe.is_some()
@@ -74,6 +75,7 @@ impl Probes {
             let RunState::Running { started_at, .. } = record.run else {
                 continue;
             };
+
             let task = ProbeTask {
                 context: context.clone(),
                 pod: machine.pod.clone(),
@@ -86,7 +88,9 @@ impl Probes {
                 sender: self.sender.clone(),
                 ending: self.ending.clone(),
             };
-            let (context, pod) = (context.clone(), machine.pod.clone());
+
+            let context = context.clone();
+            let pod = machine.pod.clone();
             let probing = async move {
                 if let Err(panic) = contain_async(task.run()).await {
                     quarantine::report(&context, &pod, &panic);
@@ -156,6 +160,7 @@ impl ProbeTask {
         {
             return;
         }
+
         let liveness = async {
             if let Some(probe) = &self.container.liveness_probe {
                 self.ending
@@ -168,6 +173,7 @@ impl ProbeTask {
                 self.repeat(Kind::Readiness, probe).await;
             }
         };
+
         tokio::join!(liveness, readiness);
     }
 
@@ -181,12 +187,15 @@ impl ProbeTask {
         let mut counter = Counter::new(probe);
         let mut ticks =
             tokio::time::interval(seconds(probe.period_seconds, 10).max(Duration::from_secs(1)));
+        // A slow probe must not be followed by a burst of others.
         ticks.set_missed_tick_behavior(tokio::time::MissedTickBehavior::Delay);
+
         loop {
             ticks.tick().await;
             let timeout = seconds(probe.timeout_seconds, 1).max(Duration::from_secs(1));
             let result = self.with_retries(probe, timeout).await;
             self.record(kind, &result);
+
             // That says nothing about the container, and a restart would not help.
             if matches!(result, Err(Failure::Impossible(_))) {
                 continue;
@@ -194,6 +203,7 @@ impl ProbeTask {
             let Some(is_success) = counter.add(result.is_ok()) else {
                 continue;
             };
+
             let failed = Verdict::Failed {
                 probe: kind.name(),
                 grace_s: probe.termination_grace_period_seconds,
@@ -205,6 +215,7 @@ impl ProbeTask {
                 (Kind::Readiness, false) => (Some(Verdict::NotReady), false),
                 (Kind::Startup | Kind::Liveness, false) => (Some(failed), true),
             };
+
             if let Some(verdict) = verdict
                 && self
                     .sender
@@ -232,6 +243,7 @@ impl ProbeTask {
             result,
         };
         self.context.pod_table.count_probe(&self.pod, series);
+
         let (reason, message) = match outcome {
             Ok(None) => return,
             Ok(Some(warning)) => (
@@ -298,6 +310,7 @@ impl ProbeTask {
         let command = argv.join(" ");
         let uid = self.pod.metadata.uid.as_deref().unwrap_or_default();
         let run = self.context.containers.run(uid, &self.container.name, argv);
+
         match tokio::time::timeout(timeout, run).await {
             Ok(Ok(result)) if result.code == 0 => Ok(()),
             Ok(Ok(result)) => Err(Failure::Unhealthy(
@@ -351,6 +364,7 @@ fn expanded(action: &ExecAction, container: &Container) -> Result<Vec<String>, T
             .value
             .as_deref()
     };
+
     let mut budget = Budget::default();
     action
         .command

@@ -44,6 +44,7 @@ pub(super) async fn run(
     panic: &Panic,
 ) {
     report(context, &pod, panic);
+
     // In the background, because a full inbox would block all other pods.
     let mut failing = futures::stream::FuturesUnordered::new();
     let mut has_failed = false;
@@ -66,16 +67,17 @@ pub(super) async fn run(
             }
         }
     }
+
+    // Closes the inbox, so that nobody waits to send while the pod is torn down.
     drop((inbox, failing));
     if let Err(panic) = contain_async(tear_down(context, &pod)).await {
         report(context, &pod, &panic);
     }
     context.pod_table.remove(&pod);
-    let (namespace, name, uid) = (
-        pod.namespace().unwrap_or_default(),
-        pod.name_any(),
-        pod.uid().unwrap_or_default(),
-    );
+
+    let namespace = pod.namespace().unwrap_or_default();
+    let name = pod.name_any();
+    let uid = pod.uid().unwrap_or_default();
     retry("delete the pod", || {
         context.api.delete(&namespace, &name, &uid)
     })
@@ -84,13 +86,13 @@ pub(super) async fn run(
 
 async fn fail(context: &Context, pod: Arc<Pod>, panic: &Panic) {
     stop(context, &pod, EVICTION_GRACE_S).await;
-    let (namespace, name, uid) = (
-        pod.namespace().unwrap_or_default(),
-        pod.name_any(),
-        pod.uid().unwrap_or_default(),
-    );
+
+    let namespace = pod.namespace().unwrap_or_default();
+    let name = pod.name_any();
+    let uid = pod.uid().unwrap_or_default();
     let conditions = [json!({"type": "Ready", "status": "False"})];
     let status = json!({"phase": "Failed", "reason": Panic::REASON, "message": panic.to_string(), "conditions": conditions});
+
     let patch = || async {
         match context
             .api
@@ -113,7 +115,9 @@ async fn tear_down(context: &Context, pod: &Pod) {
             .unwrap_or(ORPHAN_GRACE_S),
     )
     .await;
-    let (uid, files) = (pod.uid().unwrap_or_default(), context.files.clone());
+
+    let uid = pod.uid().unwrap_or_default();
+    let files = context.files.clone();
     super::volumes::unmount(context, &uid).await;
     if let Err(error) = blocking(move || {
         files
@@ -127,16 +131,15 @@ async fn tear_down(context: &Context, pod: &Pod) {
 }
 
 async fn stop(context: &Context, pod: &Pod, grace_s: i64) {
-    let (uid, grace) = (
-        pod.uid().unwrap_or_default(),
-        Duration::from_secs(grace_s.try_into().unwrap_or(0)),
-    );
+    let uid = pod.uid().unwrap_or_default();
+    let grace = Duration::from_secs(grace_s.try_into().unwrap_or(0));
     let containers = pod.spec.iter().flat_map(containers_of);
-    let stops = Vec::from_iter(
-        containers.map(|(_, container)| context.containers.stop(&uid, &container.name, grace)),
-    );
+    let stops: Vec<_> = containers
+        .map(|(_, container)| context.containers.stop(&uid, &container.name, grace))
+        .collect();
     // Fails for those that are not running. Removing the sandbox kills what is left.
     futures::future::join_all(stops).await;
+
     sandbox::remove(context, &uid).await;
     context.devices.release(&uid).await;
 }

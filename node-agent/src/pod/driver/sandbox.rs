@@ -24,10 +24,8 @@ const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 
 /// Returns the pod's addresses.
 pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
-    let (oci_runtime, lease_period) = (
-        oci_runtime(context, pod).await?,
-        lease_period(context, pod).await?,
-    );
+    let oci_runtime = oci_runtime(context, pod).await?;
+    let lease_period = lease_period(context, pod).await?;
     let mut plan = SandboxPlan {
         oci_runtime,
         lease_period,
@@ -41,9 +39,11 @@ pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<Stri
         .await
         .map_err(|error| error.to_string())?
         .ips();
+    // A pod on the host network has the node's addresses, and no rules of its own.
     if addresses.is_empty() {
         return Ok(context.host_ips.clone());
     }
+
     // Before any container can send or receive a packet.
     if let Err(message) = context
         .pod_rules
@@ -66,8 +66,10 @@ pub(crate) async fn remove(context: &Context, uid: &str) {
 
 fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
     let spec = spec_of(pod);
-    let (name, namespace) = (pod.name_any(), pod.namespace().unwrap_or_default());
+    let name = pod.name_any();
+    let namespace = pod.namespace().unwrap_or_default();
     let group = super::volumes::fs_group(pod).map(|id| id_map::GROUPS.usable(id));
+
     let memory_volumes = spec.volumes.iter().flatten().filter_map(|volume| {
         let source = volume
             .empty_dir
@@ -88,6 +90,7 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
         .security_context
         .iter()
         .flat_map(|context| context.sysctls.iter().flatten());
+
     SandboxPlan {
         pod_uid: pod.uid().unwrap_or_default(),
         hostname: name_resolution::names(spec, &name, &namespace, &context.names).0,
@@ -143,7 +146,8 @@ async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, Strin
     if fencing::delay(pod).is_none() || super::volumes::has_local(context, pod).await? {
         return Ok(None);
     }
-    // If the cluster replaces the pod after the second step, the period of the first one is over.
+
+    // Read before the API is asked: if the pod is replaced after its answer, this period is over.
     let period = context.containers.lease_period();
     match context.api.is_wanted(pod).await {
         Ok(true) => Ok(Some(period)),
@@ -161,11 +165,13 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, St
     else {
         return Ok(None);
     };
+
     let handler = context
         .api
         .runtime_handler(class)
         .await
         .map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
+
     match handler.as_str() {
         BUILT_IN => Ok(None),
         name if OCI_RUNTIMES.contains(&name) => find_program(name)
@@ -187,6 +193,7 @@ pub(crate) fn runtime_handlers() -> Vec<NodeRuntimeHandler> {
             user_namespaces: Some(user_namespaces),
         }),
     };
+
     let built_in = ["", BUILT_IN].map(|name| handler(name, machine::has_user_namespaces()));
     let installed = OCI_RUNTIMES
         .into_iter()

@@ -17,7 +17,7 @@ use kube::ResourceExt as _;
 use rand::RngCore as _;
 
 use super::context::Context;
-use super::volumes::{block, make_missing_host_paths, place, probe_shares};
+use super::volumes::{block, locate, make_missing_host_paths, probe_shares};
 use crate::client::recorder::Note;
 use crate::image::Image;
 use crate::io::blocking;
@@ -63,16 +63,19 @@ pub(crate) struct Start {
 
 /// Starts the container and returns the result as the machine's next input.
 pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
-    let (container, attempt) = (start.container, start.attempt);
+    let container = start.container;
+    let attempt = start.attempt;
     let failed = |failure| Input::StartFailed {
         container,
         attempt,
         failure,
     };
+
     let plan = match plan(&context, &start).await {
         Ok(plan) => plan,
         Err(failure) => return failed(failure),
     };
+
     let uid = start.pod.uid().unwrap_or_default();
     let container_id = plan.id.clone();
     let supplemental_groups = Some(plan.user.groups.iter().copied().map(i64::from).collect());
@@ -108,6 +111,7 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
             {
                 tracing::warn!(pod = uid, %error, "cannot link the container's log");
             }
+
             let at = Timestamp::try_from(started.started_at).unwrap_or_else(|_| Timestamp::now());
             Input::Started {
                 container,
@@ -117,6 +121,7 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
                 user: Some(ContainerUser { linux: Some(user) }),
             }
         }
+        // A command that cannot be executed counts as a run, so its record stays.
         Err(error) if error.is_exec() => failed(StartFailure::Command {
             container_id,
             message: error.message,
@@ -142,7 +147,9 @@ async fn record_start(record: StartRecord, pod_dir: PathBuf) -> Result<(), Strin
 
 async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, StartFailure> {
     let config = StartFailure::Config;
-    let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
+    let pod = &*start.pod;
+    let container = &start.spec;
+    let image = &start.image;
     let spec = spec_of(pod);
 
     let mut devices = context.devices.prepare(pod, &container.name).await?;
@@ -154,6 +161,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
         .await
         .map_err(config)?;
     objects.files = env_files(context, pod, container).await.map_err(config)?;
+
     let services = context.api.services().await;
     let namespace = pod.namespace().unwrap_or_default();
     let links = spec.enable_service_links != Some(false);
@@ -195,8 +203,9 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     );
     let argv = argv.map_err(|error| StartFailure::Create(error.to_string()))?;
 
-    let place = |name: &str| place(&context.files, pod, name);
-    mounts.extend(plan::mounts(container, place, &env).map_err(|error| config(error.to_string()))?);
+    let locate = |name: &str| locate(&context.files, pod, name);
+    mounts
+        .extend(plan::mounts(container, locate, &env).map_err(|error| config(error.to_string()))?);
     let block_devices = block::devices(&context.files, pod, container).map_err(config)?;
     probe_shares(&context.files, pod, container)
         .await
@@ -241,6 +250,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
 
     let mut plan = assemble(context, start, &privileges, argv, env, mounts);
     devices.complete(&mut plan);
+    // A block volume replaces a plugin's device at the same path.
     plan.devices
         .retain(|device| block_devices.iter().all(|own| own.path != device.path));
     plan.devices.extend(block_devices);
@@ -258,27 +268,31 @@ async fn env_files(
         .iter()
         .flatten()
         .filter_map(|variable| variable.value_from.as_ref()?.file_key_ref.as_ref());
+    let keys: BTreeSet<_> = sources
+        .map(|source| (source.volume_name.clone(), source.path.clone()))
+        .collect();
+
     let mut files = BTreeMap::new();
-    for (name, path) in
-        BTreeSet::from_iter(sources.map(|source| (source.volume_name.clone(), source.path.clone())))
-    {
+    for (name, path) in keys {
         let is_empty_dir = spec_of(pod)
             .volumes
             .iter()
             .flatten()
             .any(|volume| volume.name == name && volume.empty_dir.is_some());
-        let (Some(plan::Place::Path(root)), true) =
-            (place(&context.files, pod, &name), is_empty_dir)
+        let (Some(plan::VolumeLocation::Path(root)), true) =
+            (locate(&context.files, pod, &name), is_empty_dir)
         else {
             return Err(format!(
                 "fileKeyRef: volume {name:?} is not an emptyDir on disk"
             ));
         };
+
         let room = ENV_FILES_BYTES_MAX - files.values().map(String::len).sum::<usize>();
         let key = (name, path.clone());
         let read = move || {
             let file = Directory::open(&root).and_then(|volume| volume.open_file(&path));
             let mut bytes = Vec::new();
+            // One byte more than fits shows that the file is too large.
             let read = file.and_then(|file| file.take(room as u64 + 1).read_to_end(&mut bytes));
             match read.map(|_| raw_bytes::encode(&bytes)) {
                 Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(String::new()),
@@ -309,14 +323,13 @@ async fn image_user(
 ) -> Result<ImageUser, StartFailure> {
     let uid = security::requested_uid(spec, container);
     let spec = uid.map_or_else(|| image.config.user.clone(), |uid| uid.to_string());
-    let (layers, containers, lookup) = (
-        image.layers.clone(),
-        context.containers.clone(),
-        spec.clone(),
-    );
+    let layers = image.layers.clone();
+    let containers = context.containers.clone();
+    let lookup = spec.clone();
     let user = blocking(move || containers.user(&layers, &lookup))
         .await
         .map_err(StartFailure::Create)?;
+
     let name = spec.split(':').next().unwrap_or_default();
     let is_named = !name.is_empty() && name.parse::<u32>().is_err();
     Ok(ImageUser {
@@ -342,6 +355,7 @@ async fn managed_files(
                 .all(|mount| mount.destination.as_os_str() != *target)
         })
         .collect();
+
     blocking(move || {
         let write = |(target, path, text): (&str, PathBuf, String)| {
             write_text(&path, &text).map_err(|error| format!("{}: {error}", path.display()))?;
@@ -366,7 +380,9 @@ fn assemble(
     env: Vec<(String, String)>,
     mounts: Vec<Mount>,
 ) -> ContainerPlan {
-    let (pod, container, image) = (&*start.pod, &start.spec, &start.image);
+    let pod = &*start.pod;
+    let container = &start.spec;
+    let image = &start.image;
     let spec = spec_of(pod);
     let uid = uid_of(pod);
     let id = container_id();
@@ -377,12 +393,14 @@ fn assemble(
         .as_deref()
         .filter(|dir| !dir.is_empty())
         .unwrap_or(&image.config.working_dir);
+
     let termination_log = TerminationLog {
         host_path: context.files.termination_log(uid, &container.name, &id),
         container_path: mount_points::termination_log(
             container.termination_message_path.as_deref(),
         ),
     };
+
     ContainerPlan {
         name: container.name.clone(),
         attempt: start.attempt,

@@ -20,13 +20,17 @@ type Manifests = BTreeMap<String, Result<Mirror, String>>;
 
 /// Polls the directory. Never returns.
 pub(crate) async fn follow(client: Client, dir: &Path, node: &str, pod_table: &PodTable) {
+    // Before that, every existing mirror pod would seem to be missing.
     pod_table.wait_until_complete().await;
+
     let mut logged = BTreeSet::new();
     loop {
         let errors = match read(dir) {
             Ok(manifests) => sync(&client, node, &manifests, &pod_table.all()).await,
             Err(error) => BTreeSet::from([error.to_string()]),
         };
+
+        // An error is logged when it appears, not at each poll.
         for error in errors.difference(&logged) {
             tracing::error!(dir = %dir.display(), error, "cannot apply a static pod");
         }
@@ -64,6 +68,7 @@ async fn sync(
         .map(String::as_str)
         .chain(existing.keys().copied())
         .collect();
+
     let mut errors = BTreeSet::new();
     for file in files {
         let result = match (manifests.get(file), existing.get(file)) {
@@ -118,6 +123,7 @@ async fn create(
     options: &str,
 ) -> Result<(), kube::Error> {
     let node = Api::<Node>::all(client.clone()).get(node).await?;
+
     let path = format!(
         "/api/v1/namespaces/{}/pods?fieldValidation=Strict{options}",
         mirror.namespace()
@@ -126,6 +132,7 @@ async fn create(
     let request = request
         .header("content-type", "application/json")
         .body(mirror.on(&node).to_string().into_bytes());
+
     client
         .request_text(request.map_err(kube::Error::HttpError)?)
         .await

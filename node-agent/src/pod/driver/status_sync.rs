@@ -82,6 +82,7 @@ impl StatusSync {
             &status::own_types(machine),
             machine.pod.status.as_ref(),
         );
+
         self.computed = Some(status.clone());
         (status, patch)
     }
@@ -157,7 +158,11 @@ impl StatusSync {
 
     /// When to retry a failed patch.
     pub(crate) fn retry_at(&self) -> Option<Timestamp> {
-        self.retry_at.filter(|_| !self.is_in_flight)
+        if self.is_in_flight {
+            None
+        } else {
+            self.retry_at
+        }
     }
 
     pub(crate) fn is_up_to_date(&self) -> bool {

@@ -30,7 +30,7 @@ use crate::io::blocking;
 use crate::io::files::Files;
 use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::driver::context::Context;
-use crate::volume::plan::Place;
+use crate::volume::plan::VolumeLocation;
 use crate::volume::{disk, kubelet_dir, nfs, plan};
 
 /// The directory of links to persistent, NFS and CSI volumes.
@@ -71,7 +71,11 @@ pub(crate) async fn prepare(
             .iter()
             .zip(states)
             .map(|(volume, state)| make_ready(&context, &pod, volume, state));
-        let failures = Vec::from_iter(join_all(each).await.into_iter().filter_map(Result::err));
+        let failures: Vec<_> = join_all(each)
+            .await
+            .into_iter()
+            .filter_map(Result::err)
+            .collect();
         if !failures.is_empty() {
             return Err(failures.join("; "));
         }
@@ -89,12 +93,14 @@ async fn make_ready(
     if state.lock().is_ready && !plan::is_refreshed(volume) {
         return Ok(());
     }
+
     let message = |error| {
         format!(
             "MountVolume.SetUp failed for volume \"{}\" : {error}",
             volume.name
         )
     };
+
     let started = std::time::Instant::now();
     let prepared = prepare_volume(context, pod, volume, state).await;
     let status = if prepared.is_ok() {
@@ -129,9 +135,10 @@ pub(crate) fn needs_refresh(context: &Context, pod: &Pod) -> bool {
 pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States) {
     let republished = context.csi.republished(&pod);
     let is_republished = |volume: &Volume| {
-        let place = place(&context.files, &pod, &volume.name);
-        matches!(place, Some(Place::Path(path) | Place::ReadOnly(path)) if republished.contains(&path))
+        let location = locate(&context.files, &pod, &volume.name);
+        matches!(location, Some(VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) if republished.contains(&path))
     };
+
     let volumes = volumes_of(&pod).iter().zip(&*states);
     for (volume, state) in volumes
         .clone()
@@ -170,6 +177,7 @@ pub(crate) async fn make_missing_host_paths(
         .iter()
         .filter(is_mounted)
         .filter_map(|volume| volume.host_path.as_ref());
+
     for source in sources.filter(|source| source.type_.as_deref().is_none_or(str::is_empty)) {
         let path = PathBuf::from(&source.path);
         blocking(move || disk::make_missing_host_path(&path).map_err(|error| error.to_string()))
@@ -184,14 +192,12 @@ pub(crate) async fn probe_shares(
     pod: &Pod,
     container: &Container,
 ) -> Result<(), String> {
-    for name in BTreeSet::from_iter(
-        container
-            .volume_mounts
-            .iter()
-            .flatten()
-            .map(|mount| &mount.name),
-    ) {
-        if let Some(Place::Path(path) | Place::ReadOnly(path)) = place(files, pod, name)
+    let mounts = container.volume_mounts.iter().flatten();
+    let names: BTreeSet<_> = mounts.map(|mount| &mount.name).collect();
+
+    for name in names {
+        if let Some(VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) =
+            locate(files, pod, name)
             && path.starts_with(files.shares_dir())
         {
             Box::pin(nfs::probe(&path))
@@ -205,7 +211,8 @@ pub(crate) async fn probe_shares(
 /// Waits until the pod's volumes are unmounted.
 pub(crate) async fn unmount(context: &Context, uid: &str) {
     retry("unmount a volume in the kubelet's directory", || {
-        let (files, uid) = (context.files.clone(), uid.to_owned());
+        let files = context.files.clone();
+        let uid = uid.to_owned();
         blocking(move || kubelet_dir::withdraw(&files, &uid).map_err(|error| error.to_string()))
     })
     .await;
@@ -220,7 +227,7 @@ pub(crate) async fn unmount(context: &Context, uid: &str) {
 }
 
 /// Locates a volume of the pod on the node.
-pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
+pub(crate) fn locate(files: &Files, pod: &Pod, name: &str) -> Option<VolumeLocation> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let volume = pod
         .spec
@@ -229,37 +236,43 @@ pub(crate) fn place(files: &Files, pod: &Pod, name: &str) -> Option<Place> {
         .as_ref()?
         .iter()
         .find(|volume| volume.name == name)?;
+
     if let Some(source) = &volume.empty_dir {
         return Some(match source.medium.as_deref() {
-            Some("Memory") => Place::Memory(name.to_owned()),
-            _ => Place::Path(files.volume_dir(uid, kubelet_dir::EMPTY_DIR, name)),
+            Some("Memory") => VolumeLocation::Memory(name.to_owned()),
+            _ => VolumeLocation::Path(files.volume_dir(uid, kubelet_dir::EMPTY_DIR, name)),
         });
     }
     if let Some(source) = &volume.host_path {
-        return Some(Place::Path(source.path.clone().into()));
+        return Some(VolumeLocation::Path(source.path.clone().into()));
     }
     if let Some(is_read_only) = linked(pod, volume) {
         let path = std::fs::read_link(files.volume_dir(uid, CLAIMS, name)).ok()?;
         return Some(if is_read_only {
-            Place::ReadOnly(path)
+            VolumeLocation::ReadOnly(path)
         } else {
-            Place::Path(path)
+            VolumeLocation::Path(path)
         });
     }
     if volume.image.is_some() {
         let layers = std::fs::read(files.volume_dir(uid, IMAGES, name)).ok()?;
-        return serde_json::from_slice(&layers).ok().map(Place::Image);
+        return serde_json::from_slice(&layers)
+            .ok()
+            .map(VolumeLocation::Image);
     }
+
+    // Secrets must not reach a disk, and a projection may contain one.
     let is_secret = volume.secret.is_some() || volume.projected.is_some();
     if is_secret {
-        return Some(Place::ReadOnly(files.memory_volume_dir(uid, name)));
+        return Some(VolumeLocation::ReadOnly(files.memory_volume_dir(uid, name)));
     }
     let plugin = if volume.config_map.is_some() {
         "kubernetes.io~configmap"
     } else {
         "kubernetes.io~downward-api"
     };
-    plan::is_refreshed(volume).then(|| Place::ReadOnly(files.volume_dir(uid, plugin, name)))
+    plan::is_refreshed(volume)
+        .then(|| VolumeLocation::ReadOnly(files.volume_dir(uid, plugin, name)))
 }
 
 async fn prepare_volume(
@@ -275,14 +288,19 @@ async fn prepare_volume(
     if let Some(source) = &volume.image {
         return Box::pin(image::prepare(context, pod, &volume.name, source)).await;
     }
+
     let group = fs_group(pod);
-    let place = place(&context.files, pod, &volume.name)
+    let location = locate(&context.files, pod, &volume.name)
         .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
-    let (Place::Path(path) | Place::ReadOnly(path)) = place else {
+    // A tmpfs is mounted with the sandbox.
+    let (VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) = location else {
         return Ok(());
     };
+
     if volume.empty_dir.is_some() {
-        let (files, pod, name) = (context.files.clone(), pod.clone(), volume.name.clone());
+        let files = context.files.clone();
+        let pod = pod.clone();
+        let name = volume.name.clone();
         return blocking(move || {
             disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))?;
 

@@ -125,7 +125,9 @@ impl Worker {
     /// leaves containers running.
     pub async fn run(mut self) {
         if let Err(panic) = contain_async(self.drive()).await {
-            let (context, pod) = (self.context, self.machine.pod.clone());
+            let context = self.context;
+            let pod = self.machine.pod.clone();
+            // Cancels steps and probes, and releases whoever waits for the eviction.
             drop((self.in_flight, self.probes, self.evicted));
             quarantine::run(&context, pod, self.inbox, &panic).await;
         }
@@ -143,8 +145,10 @@ impl Worker {
                 break;
             }
 
-            self.evicted
-                .take_if(|_| matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown));
+            // Dropping the sender reports that the pod's resources are free.
+            if matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown) {
+                self.evicted = None;
+            }
             self.report_status(now);
             self.start_deferred();
             self.probe();
@@ -177,6 +181,7 @@ impl Worker {
             .flatten()
             .min()
             .map(|at| at.duration_since(now));
+        // Without a timer, any long sleep will do.
         let wait = first.map_or(Duration::from_secs(3600), |wait| {
             Duration::try_from(wait).unwrap_or_default()
         });
@@ -245,6 +250,7 @@ impl Worker {
                     crate::pod::log_file::tail_text(&log, TERMINATION_LOG_BYTES_MAX)
                 }))
             });
+
             let time = |at| Timestamp::try_from(at).ok();
             let termination = Termination {
                 attempt: key.attempt,
@@ -299,6 +305,7 @@ impl Worker {
         if keys.is_empty() {
             return;
         }
+
         let context = self.context.clone();
         self.in_flight.push(Box::pin(async move {
             for key in keys {
@@ -328,12 +335,12 @@ impl Worker {
         let Some(patch) = self.status_sync.begin(patch, now) else {
             return;
         };
-        let (context, pod) = (self.context.clone(), self.machine.pod.clone());
+
+        let context = self.context.clone();
+        let pod = self.machine.pod.clone();
         self.in_flight.push(Box::pin(async move {
-            let (namespace, uid) = (
-                pod.namespace().unwrap_or_default(),
-                pod.uid().unwrap_or_default(),
-            );
+            let namespace = pod.namespace().unwrap_or_default();
+            let uid = pod.uid().unwrap_or_default();
             let result = context
                 .api
                 .patch_status(&namespace, &pod.name_any(), &uid, &patch)
@@ -355,6 +362,7 @@ impl Worker {
     fn execute(&mut self, step: Step) {
         match step {
             Step::RecordEvent(note) => self.context.api.record(&self.machine.pod, note),
+            // Both destroy the evidence of exits, so the API must have those first.
             step @ (Step::RemoveSandbox | Step::Delete) => self.deferred.push(step),
             step @ (Step::RemoveVolumes | Step::TearDown) if self.is_refreshing => {
                 self.deferred.push(step)
@@ -364,8 +372,10 @@ impl Worker {
     }
 
     fn spawn(&mut self, step: Step) {
-        let (context, pod) = (self.context.clone(), self.machine.pod.clone());
+        let context = self.context.clone();
+        let pod = self.machine.pod.clone();
         let uid = pod.uid().unwrap_or_default();
+
         let work: BoxFuture<'static, Done> = match step {
             Step::RecordEvent(_) => return,
             Step::PrepareVolumes => {
@@ -409,6 +419,7 @@ impl Worker {
             Step::RemoveVolumes => input(async move {
                 context.devices.release(&uid).await;
                 super::volumes::unmount(&context, &uid).await;
+
                 let files = context.files.clone();
                 let name = uid.clone();
                 let removed = blocking(move || {
@@ -425,6 +436,7 @@ impl Worker {
             Step::TearDown => input(async move {
                 context.devices.release(&uid).await;
                 super::volumes::unmount(&context, &uid).await;
+
                 let files = context.files.clone();
                 let removed =
                     blocking(move || files.remove_pod(&pod).map_err(|error| error.to_string()))
@@ -435,7 +447,8 @@ impl Worker {
                 Input::TornDown
             }),
             Step::Delete => input(async move {
-                let (namespace, name) = (pod.namespace().unwrap_or_default(), pod.name_any());
+                let namespace = pod.namespace().unwrap_or_default();
+                let name = pod.name_any();
                 retry("delete the pod", || {
                     context.api.delete(&namespace, &name, &uid)
                 })
@@ -447,7 +460,8 @@ impl Worker {
     }
 
     fn ensure_image(&self, container: usize) -> BoxFuture<'static, Done> {
-        let (context, pod) = (self.context.clone(), self.machine.pod.clone());
+        let context = self.context.clone();
+        let pod = self.machine.pod.clone();
         let spec = self.machine.container_spec(container).clone();
         let field_path = Some(self.machine.field_path(container));
         Box::pin(async move {
@@ -485,11 +499,9 @@ impl Worker {
         let context = self.context.clone();
         input(async move {
             if attempt > 0 {
-                let (files, pod, name) = (
-                    context.files.clone(),
-                    start.pod.clone(),
-                    start.spec.name.clone(),
-                );
+                let files = context.files.clone();
+                let pod = start.pod.clone();
+                let name = start.spec.name.clone();
                 let _ =
                     crate::io::spawn_blocking(move || files.prune_logs(&pod, &name, attempt)).await;
             }
@@ -508,7 +520,9 @@ impl Worker {
             Some((container_id.clone(), container_limits(&amounts)))
         };
         let containers = containers.iter().filter_map(limits).collect();
-        let (context, pod) = (self.context.clone(), pod_limits(self.machine.spec()));
+
+        let context = self.context.clone();
+        let pod = pod_limits(self.machine.spec());
         input(async move {
             let result = context.containers.resize(&uid, pod, containers).await;
             Input::Resized {
@@ -548,6 +562,7 @@ impl Worker {
         if self.refresh_at > now || !self.can_refresh() {
             return;
         }
+
         self.refresh_at = after(now, SignedDuration::from_secs(VOLUME_REFRESH_S));
         self.is_refreshing = true;
         let refreshing = super::volumes::refresh(

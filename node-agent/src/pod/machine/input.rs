@@ -62,8 +62,9 @@ impl Machine {
             Input::SandboxLost => self.on_sandbox_lost(now),
             Input::ImageReady { container, image } => {
                 let record = &mut self.containers[container];
-                (record.activity, record.is_image_ready, record.image_failure) =
-                    (Activity::Idle, true, None);
+                record.activity = Activity::Idle;
+                record.is_image_ready = true;
+                record.image_failure = None;
                 record.image = Some(image);
             }
             Input::ImageFailed {
@@ -122,16 +123,19 @@ impl Machine {
             }
             self.ephemeral.push(spec);
         }
+
         let meta = &self.pod.metadata;
         let Some(deadline) = &meta.deletion_timestamp else {
             return;
         };
+        // A repeated deletion matters only if it has another grace period.
         let is_deleted = self.ending == Some(Ending::Deleted);
         if is_deleted
             && before.metadata.deletion_grace_period_seconds == meta.deletion_grace_period_seconds
         {
             return;
         }
+
         let grace_s = meta
             .deletion_grace_period_seconds
             .unwrap_or(GRACE_DEFAULT_S);
@@ -142,6 +146,7 @@ impl Machine {
         } else {
             grace_s
         };
+
         if self.ending != Some(Ending::Gone) {
             self.ending = Some(Ending::Deleted);
         }
@@ -176,8 +181,10 @@ impl Machine {
             "Started",
             format!("Started container {name}"),
         );
+
         let record = &mut self.containers[container];
-        (record.activity, record.restarts_for_update) = (Activity::Idle, false);
+        record.activity = Activity::Idle;
+        record.restarts_for_update = false;
         record.start_retry.succeeded();
         if record
             .terminated()
@@ -186,6 +193,7 @@ impl Machine {
             // The exit was reported before the start.
             return;
         }
+
         record.last = record.terminated().cloned().or(record.last.take());
         record.run = RunState::Running {
             container_id,
@@ -197,8 +205,11 @@ impl Machine {
         } else {
             PostStart::Ended
         };
-        (record.is_started, record.is_ready) = (false, false);
-        (record.stopping, record.restart_grace_s) = (None, None);
+        record.is_started = false;
+        record.is_ready = false;
+        record.stopping = None;
+        record.restart_grace_s = None;
+
         if !has_hook {
             self.on_up(container);
         }
@@ -212,10 +223,8 @@ impl Machine {
     /// Without probes, a container is ready as soon as it is up.
     fn on_up(&mut self, container: usize) {
         let probes = self.container_spec(container);
-        let (has_startup, has_readiness) = (
-            probes.startup_probe.is_some(),
-            probes.readiness_probe.is_some(),
-        );
+        let has_startup = probes.startup_probe.is_some();
+        let has_readiness = probes.readiness_probe.is_some();
         let record = &mut self.containers[container];
         record.is_started = !has_startup;
         record.was_started |= record.is_started;
@@ -227,15 +236,13 @@ impl Machine {
         if !record.is_running() || record.attempt != Some(attempt) || self.ending.is_some() {
             return;
         }
+
         if is_success {
             record.post_start = PostStart::Ended;
             return self.on_up(container);
         }
-        let grace_s = self
-            .spec()
-            .termination_grace_period_seconds
-            .unwrap_or(GRACE_DEFAULT_S);
-        self.containers[container].restart_grace_s = Some(grace_s);
+
+        self.containers[container].restart_grace_s = Some(self.spec_grace_s());
         self.note(
             Some(container),
             true,
@@ -259,6 +266,7 @@ impl Machine {
     ) {
         let record = &mut self.containers[container];
         record.activity = Activity::Idle;
+
         let (reason, message) = match failure {
             StartFailure::Config(message) => ("CreateContainerConfigError", message),
             StartFailure::Create(message) => {
@@ -278,6 +286,7 @@ impl Machine {
                 record.attempt = Some(attempt);
                 record.start_retry.succeeded();
                 record.restarts_for_update = false;
+
                 self.note_created(container);
                 self.note(Some(container), true, "Failed", format!("Error: {message}"));
                 let termination = Termination {
@@ -292,6 +301,7 @@ impl Machine {
                 return self.on_exited(container, termination);
             }
         };
+
         record.start_retry.failed(now);
         record.wait(reason, Some(message.clone()));
         self.note(Some(container), true, "Failed", format!("Error: {message}"));
@@ -299,6 +309,7 @@ impl Machine {
 
     fn on_exited(&mut self, container: usize, termination: Termination) {
         let record = &mut self.containers[container];
+        // The runtime repeats an exit until it is acknowledged.
         let is_known = record
             .terminated()
             .or(record.last.as_ref())
@@ -306,33 +317,38 @@ impl Machine {
         if is_known && !termination.container_id.is_empty() {
             return;
         }
+
         record.last = record.terminated().cloned().or(record.last.take());
         record.attempt = Some(record.attempt.unwrap_or(0).max(termination.attempt));
         record.run = RunState::Terminated(termination);
-        (record.is_ready, record.is_started, record.is_image_ready) = (false, false, false);
-        (record.stopping, record.restart_grace_s) = (None, None);
+        // The image is looked up again, so that the pull policy applies to each start.
+        record.is_ready = false;
+        record.is_started = false;
+        record.is_image_ready = false;
+        record.stopping = None;
+        record.restart_grace_s = None;
     }
 
     fn on_probed(&mut self, container: usize, attempt: u32, verdict: Verdict) {
         let has_readiness = self.container_spec(container).readiness_probe.is_some();
         let record = &mut self.containers[container];
+        // The verdict may be about an earlier instance.
         if !record.is_running() || record.attempt != Some(attempt) {
             return;
         }
+
         match verdict {
             Verdict::Started => {
-                (record.is_started, record.was_started, record.is_ready) =
-                    (true, true, !has_readiness)
+                record.is_started = true;
+                record.was_started = true;
+                record.is_ready = !has_readiness;
             }
             Verdict::Ready => record.is_ready = record.is_started,
             Verdict::NotReady => record.is_ready = false,
             Verdict::Failed { probe, grace_s } => {
                 record.is_ready = false;
                 let name = record.name.clone();
-                let default_s = self
-                    .spec()
-                    .termination_grace_period_seconds
-                    .unwrap_or(GRACE_DEFAULT_S);
+                let default_s = self.spec_grace_s();
                 self.containers[container].restart_grace_s = Some(grace_s.unwrap_or(default_s));
                 self.note(
                     Some(container),
@@ -346,6 +362,7 @@ impl Machine {
 
     fn on_sandbox_lost(&mut self, now: Timestamp) {
         self.sandbox = Sandbox::Lost;
+
         for container in 0..self.containers.len() {
             let record = &self.containers[container];
             let RunState::Running {
@@ -361,6 +378,7 @@ impl Machine {
                 termination::unknown(attempt, container_id, Some(started_at), now),
             );
         }
+
         self.initialize_again();
     }
 }

@@ -76,6 +76,7 @@ impl Machine {
         if !matches!(self.sandbox, Sandbox::Ready) || self.resizing.is_in_flight() {
             return;
         }
+
         let different: Vec<usize> = (0..self.containers.len())
             .filter(|container| self.is_resized(*container))
             .collect();
@@ -84,7 +85,8 @@ impl Machine {
                 self.restart_for_update(*container, "resize requires restart");
             }
         }
-        // The pod must not shrink before them.
+
+        // The pod must not shrink before the containers that restart have stopped.
         if self
             .containers
             .iter()
@@ -99,6 +101,7 @@ impl Machine {
         if let Some(until) = self.resizing.retry.until(now) {
             return next.wake_at(until);
         }
+
         let target = |container: &usize| {
             let resources = self
                 .container_spec(*container)
@@ -163,6 +166,7 @@ impl Machine {
         let Some((present, wanted)) = self.present_and_wanted(container) else {
             return false;
         };
+
         let cpu = |amounts: &Amounts| (amounts.cpu_request_milli, amounts.cpu_limit_milli);
         let memory = |amounts: &Amounts| (amounts.memory_request_bytes, amounts.memory_limit_bytes);
         self.container_spec(container)
@@ -194,9 +198,11 @@ impl Machine {
     }
 
     pub(super) fn on_resized(&mut self, error: Option<String>, now: Timestamp) {
+        // A new sandbox has made the result obsolete.
         let Some(target) = self.resizing.in_flight.take() else {
             return;
         };
+
         if let Some(error) = error {
             self.resizing.retry.failed(now);
             if self.resizing.error.as_ref() != Some(&error) {
@@ -210,14 +216,18 @@ impl Machine {
             self.resizing.error = Some(error);
             return;
         }
+
         self.resizing.retry.succeeded();
-        (self.resizing.pod, self.resizing.error) = (target.pod, None);
+        self.resizing.pod = target.pod;
+        self.resizing.error = None;
         for (container, attempt, resources) in target.containers {
             let record = &mut self.containers[container];
             if record.attempt == attempt {
-                (record.resources, record.inherited) = (Some(resources), target.own);
+                record.resources = Some(resources);
+                record.inherited = target.own;
             }
         }
+
         self.note(
             None,
             false,

@@ -4,7 +4,6 @@
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 
 use super::{Activity, ContainerRecord, Machine, Next};
-use crate::limits::GRACE_DEFAULT_S;
 use crate::pod::backoff::{Backoff, after};
 use crate::pod::restart::{RestartPolicy, rule_action};
 use crate::pod::termination::{EXIT_CODE_UNKNOWN, Termination};
@@ -18,10 +17,12 @@ const IMAGE_CHANGE_DELAY: SignedDuration = SignedDuration::from_secs(1);
 impl Machine {
     /// Whether the container starts again after this end.
     pub(super) fn restarts(&self, record: &ContainerRecord, ended: &Termination) -> bool {
+        // Ephemeral containers are not in this list, and never restart.
         let Some((_, spec)) = containers_of(self.spec()).find(|(_, spec)| spec.name == record.name)
         else {
             return false;
         };
+
         record.restarts_for_update
             || self.is_restarting_all()
             || rule_action(spec, ended.exit_code).is_some()
@@ -55,6 +56,7 @@ impl Machine {
             .containers
             .iter()
             .any(|record| is_lasting(record) && record.is_active());
+
         for record in self
             .containers
             .iter_mut()
@@ -81,12 +83,14 @@ impl Machine {
         if self.ending.is_some() || self.finished.is_some() || self.has_failed_init() || !has_work {
             return;
         }
+
         self.note(
             None,
             false,
             "SandboxChanged",
             "Pod sandbox changed, it will be killed and re-created.".to_owned(),
         );
+
         for record in &mut self.containers {
             record.was_started = false;
             if record.kind == ContainerKind::Init && record.has_succeeded() {
@@ -98,16 +102,16 @@ impl Machine {
     /// Whether an init container has failed for good.
     pub(super) fn has_failed_init(&self) -> bool {
         self.containers.iter().any(|record| {
-            let ended = record
-                .terminated()
-                .filter(|_| record.kind == ContainerKind::Init);
-            ended.is_some_and(|ended| ended.exit_code != 0 && !self.restarts(record, ended))
+            let is_final =
+                |ended: &Termination| ended.exit_code != 0 && !self.restarts(record, ended);
+            record.kind == ContainerKind::Init && record.terminated().is_some_and(is_final)
         })
     }
 
     /// Replaces containers whose image has changed in the spec. A new image resets the back-off.
     pub(super) fn follow_images(&mut self, now: Timestamp, next: &mut Next) {
         for container in 0..self.containers.len() {
+            // Put back below only while the image still differs, so a reverted change is forgotten.
             let outdated_since = self.containers[container].outdated_since.take();
             let record = &self.containers[container];
             let is_changed = record.requested_image.is_some()
@@ -115,15 +119,14 @@ impl Machine {
             if !is_changed || record.activity != Activity::Idle {
                 continue;
             }
+
             let record = &mut self.containers[container];
             if !record.is_running() {
-                (
-                    record.requested_image,
-                    record.is_image_ready,
-                    record.image_failure,
-                ) = (None, false, None);
-                (record.image_backoff, record.crash_backoff) =
-                    (Backoff::default(), Backoff::default());
+                record.requested_image = None;
+                record.is_image_ready = false;
+                record.image_failure = None;
+                record.image_backoff = Backoff::default();
+                record.crash_backoff = Backoff::default();
             } else if record.kind != ContainerKind::Init {
                 let due = after(
                     *record.outdated_since.insert(outdated_since.unwrap_or(now)),
@@ -139,13 +142,11 @@ impl Machine {
     }
 
     pub(super) fn restart_for_update(&mut self, container: usize, why: &str) {
-        let grace_s = self
-            .spec()
-            .termination_grace_period_seconds
-            .unwrap_or(GRACE_DEFAULT_S);
+        let grace_s = self.spec_grace_s();
         let record = &mut self.containers[container];
         if !record.restarts_for_update {
-            (record.restarts_for_update, record.restart_grace_s) = (true, Some(grace_s));
+            record.restarts_for_update = true;
+            record.restart_grace_s = Some(grace_s);
             let message = format!("Container {} {why}", record.name);
             self.note(Some(container), false, "Killing", message);
         }

@@ -55,12 +55,14 @@ impl Machine {
             self.ips.clone_from(ips);
             self.sandbox = Sandbox::Ready;
         }
+
         for (name, attempt) in &restored.log_attempts {
             if let Some(container) = self.find(name) {
                 let record = &mut self.containers[container];
                 record.attempt = Some(record.attempt.unwrap_or(0).max(*attempt));
             }
         }
+
         for container in &restored.containers {
             self.restore_container(container, restored.is_sandbox_lost, now);
         }
@@ -69,8 +71,10 @@ impl Machine {
                 record.requested_image = restored.images.get(container_id).cloned();
             }
         }
+
         self.terminate_unknown(restored, now);
         self.restore_progress();
+
         if restored.is_sandbox_lost {
             self.sandbox = Sandbox::Lost;
         }
@@ -104,12 +108,14 @@ impl Machine {
             .flatten()
             .map(|ip| ip.ip.clone())
             .collect();
+
         let inherited = self.own_amounts();
         for reported in all_containers(status) {
             let Some(container) = self.find(&reported.name) else {
                 continue;
             };
             let record = &mut self.containers[container];
+
             let restart_count = u32::try_from(reported.restart_count).unwrap_or(0);
             let state = reported.state.as_ref();
             let last = reported
@@ -126,6 +132,7 @@ impl Machine {
                     started_at,
                 };
             }
+
             let has_run = reported.container_id.is_some() || record.last.is_some();
             record.attempt = has_run.then_some(restart_count);
             record.image = Some(ImageRef {
@@ -151,9 +158,11 @@ impl Machine {
             return;
         };
         let spec = self.container_spec(container);
-        let (has_startup, has_readiness) =
-            (spec.startup_probe.is_some(), spec.readiness_probe.is_some());
+        let has_startup = spec.startup_probe.is_some();
+        let has_readiness = spec.readiness_probe.is_some();
+
         let record = &mut self.containers[container];
+        // Skips an instance whose end the status has, or whose successor is running.
         let is_reported = record
             .terminated()
             .or(record.last.as_ref())
@@ -165,6 +174,7 @@ impl Machine {
         {
             return;
         }
+
         record.attempt = Some(record.attempt.unwrap_or(0).max(found.attempt));
         record.last = record.terminated().cloned().or(record.last.take());
         let started_at = found.started_at.unwrap_or(now);
@@ -183,7 +193,8 @@ impl Machine {
                     started_at: found.started_at,
                     finished_at: finished_at.unwrap_or(now),
                 });
-                (record.is_ready, record.is_started) = (false, false);
+                record.is_ready = false;
+                record.is_started = false;
             }
             RestoredState::Running | RestoredState::Exited { .. } => {
                 // Like a kubelet, the agent does not repeat a `postStart` hook that its own end has
@@ -212,7 +223,8 @@ impl Machine {
                     found.started_at.or(reported_start),
                     now,
                 ));
-                (record.is_ready, record.is_started) = (false, false);
+                record.is_ready = false;
+                record.is_started = false;
             }
         }
     }
@@ -254,7 +266,8 @@ impl Machine {
                     now,
                 );
                 record.run = RunState::Terminated(ended);
-                (record.is_ready, record.is_started) = (false, false);
+                record.is_ready = false;
+                record.is_started = false;
             }
         }
     }

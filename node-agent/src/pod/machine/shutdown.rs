@@ -25,10 +25,12 @@ impl Machine {
         if self.finished.is_some() || self.ending.is_some() {
             return;
         }
+
         let deadline = after(self.start_time, SignedDuration::from_secs(limit_s));
         if deadline > now {
             return next.wake_at(deadline);
         }
+
         let message = "Pod was active on the node longer than the specified deadline".to_owned();
         self.note(None, false, DEADLINE_EXCEEDED, message.clone());
         self.ending = Some(Ending::Deadline);
@@ -48,22 +50,27 @@ impl Machine {
         if self.finished.is_some() {
             return;
         }
+
         let Eviction { message, cause } = eviction;
         let (reason, grace_max_s) = match cause {
             Cause::Pressure | Cause::Limit => (EVICTED, EVICTION_GRACE_S),
             Cause::Shutdown { grace_s } => ("Terminated", grace_s),
         };
-        let own_s = self
-            .spec()
-            .termination_grace_period_seconds
-            .filter(|_| self.ending.is_none());
-        self.stop_grace_s = own_s.unwrap_or(self.stop_grace_s).min(grace_max_s);
+        if self.ending.is_none()
+            && let Some(own_s) = self.spec().termination_grace_period_seconds
+        {
+            self.stop_grace_s = own_s;
+        }
+        self.stop_grace_s = self.stop_grace_s.min(grace_max_s);
+
         // A pod that is being deleted just ends earlier.
         if self.ending.is_some() {
             return;
         }
+
         self.note(None, true, reason, message.clone());
         self.ending = Some(Ending::Evicted);
+        // A pod that exceeds its own limit is at fault itself, which is no disruption.
         self.disruption = (cause != Cause::Limit).then(|| message.clone());
         self.finished = Some(Finished {
             phase: Phase::Failed,
@@ -82,6 +89,7 @@ impl Machine {
         {
             return;
         }
+
         let is_ending = self.ending.is_some();
         let is_failed_init = self.has_failed_init();
         let mut mains = self
@@ -97,6 +105,7 @@ impl Machine {
         if !is_failed_init && !is_done {
             return;
         }
+
         let is_success = !is_failed_init && mains.all(super::ContainerRecord::has_succeeded);
         let phase = if is_success {
             Phase::Succeeded
@@ -121,14 +130,17 @@ impl Machine {
         {
             return;
         }
+
         match self.sandbox {
             Sandbox::Absent => {}
             Sandbox::Ready | Sandbox::Lost => {
                 self.sandbox = Sandbox::Removing;
                 return next.steps.push(Step::RemoveSandbox);
             }
+            // A step in flight cannot be cancelled. Its result leads here again.
             Sandbox::Creating | Sandbox::Removing => return,
         }
+
         let is_leaving = matches!(self.ending, Some(Ending::Deleted | Ending::Gone));
         match self.volumes {
             Volumes::Preparing | Volumes::Removing | Volumes::TearingDown => return,
@@ -143,6 +155,7 @@ impl Machine {
             }
             Volumes::TornDown => {}
         }
+
         if self.ending == Some(Ending::Gone) {
             self.is_over = true;
         } else if !self.is_delete_requested {

@@ -23,6 +23,7 @@ impl Machine {
                 }
             }
         }
+
         match (&self.sandbox, self.sandbox_retry.until(now)) {
             (Sandbox::Absent, Some(until)) => next.wake_at(until),
             (Sandbox::Absent, None) => {
@@ -36,16 +37,20 @@ impl Machine {
             }
             (Sandbox::Creating | Sandbox::Ready | Sandbox::Removing, _) => {}
         }
+
         self.resize(now, next);
         self.follow_images(now, next);
+
         if self.is_restarting_all() {
             self.restart_all();
         }
+        // No `else`: `restart_all` ends that state once all containers have stopped.
         if !self.is_restarting_all() {
             self.due()
                 .into_iter()
                 .for_each(|container| self.advance(container, now, next));
         }
+
         self.run_hooks(next);
         self.stop_for_restart(now, next);
     }
@@ -57,6 +62,7 @@ impl Machine {
         let is_ephemeral =
             |container: &usize| self.containers[*container].kind == ContainerKind::Ephemeral;
         let mut due: Vec<usize> = (0..self.containers.len()).filter(is_ephemeral).collect();
+
         for (container, record) in self.containers.iter().enumerate() {
             match record.kind {
                 ContainerKind::Init if record.has_succeeded() => {}
@@ -89,6 +95,7 @@ impl Machine {
         {
             return;
         }
+
         if self.is_crash_looping(container, now, next) {
             return;
         }
@@ -98,15 +105,18 @@ impl Machine {
         if let Some(until) = self.containers[container].start_retry.until(now) {
             return next.wake_at(until);
         }
+
         if self.volumes != Volumes::Ready
             || !matches!(self.sandbox, Sandbox::Ready)
             || self.awaits_hook(container)
         {
             return;
         }
+        // The pod's cgroup may not have room for the container's new limits yet.
         if self.resizing.is_in_flight() {
             return;
         }
+
         let resources = self
             .container_spec(container)
             .resources
@@ -115,13 +125,16 @@ impl Machine {
         let inherited = self.own_amounts();
         let record = &mut self.containers[container];
         let attempt = record.attempt.map_or(0, |attempt| attempt + 1);
-        (record.resources, record.inherited) = (Some(resources), inherited);
+        record.resources = Some(resources);
+        record.inherited = inherited;
+        // A crash counts once, however often the start after it has to be retried.
         if record.ended().is_some()
             && record.start_retry == Default::default()
             && !record.restarts_for_update
         {
             record.crash_backoff.step(now);
         }
+
         record.activity = Activity::Starting;
         next.steps.push(Step::Start { container, attempt });
     }
@@ -171,19 +184,21 @@ impl Machine {
     /// waiting.
     fn is_crash_looping(&mut self, container: usize, now: Timestamp, next: &mut Next) -> bool {
         let record = &self.containers[container];
-        let Some(ended) = record.ended().filter(|_| !record.restarts_for_update) else {
+        if record.restarts_for_update {
+            return false;
+        }
+        let Some(ended) = record.ended() else {
             return false;
         };
         let Some(until) = record.crash_backoff.until(ended.finished_at, now) else {
             return false;
         };
         next.wake_at(until);
+
         if record.terminated().is_some() {
-            let (name, delay, pod) = (
-                record.name.clone(),
-                record.crash_backoff.delay(),
-                full_name(&self.pod),
-            );
+            let name = record.name.clone();
+            let delay = record.crash_backoff.delay();
+            let pod = full_name(&self.pod);
             let message = format!(
                 "back-off {} restarting failed container={name} pod={pod}",
                 go_duration(delay)
@@ -212,13 +227,13 @@ impl Machine {
                 record.image_backoff.until(failure.at, now)?,
             ))
         });
+
         let Some((failure, until)) = waiting else {
-            (record.activity, record.requested_image) = (
-                Activity::FindingImage,
-                Some(image).filter(|image| !image.is_empty()),
-            );
+            record.activity = Activity::FindingImage;
+            record.requested_image = Some(image).filter(|image| !image.is_empty());
             return next.steps.push(Step::EnsureImage { container });
         };
+
         next.wake_at(until);
         let is_shown_as_error = matches!(
             record.run,
@@ -230,10 +245,12 @@ impl Machine {
         if failure.reason != "ErrImagePull" || !is_shown_as_error {
             return;
         }
+
         let shown_until = after(failure.at, PULL_ERROR_SHOWN);
         if shown_until > now {
             return next.wake_at(shown_until);
         }
+
         let message = format!(
             "Back-off pulling image \"{image}\": ErrImagePull: {}",
             failure.message

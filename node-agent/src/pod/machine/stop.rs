@@ -13,9 +13,11 @@ impl Machine {
     /// Runs all hooks at once, but signals sidecars last and in reverse order, because later
     /// containers may need them.
     pub(super) fn stop_containers(&mut self, now: Timestamp, next: &mut Next) {
+        // The first call sets the deadline. Later ones can only bring it closer.
         let deadline = after(now, SignedDuration::from_secs(self.stop_grace_s))
             .min(self.stop_by.unwrap_or(Timestamp::MAX));
         self.stop_by = Some(deadline);
+
         let last_active = self.containers.iter().rposition(ContainerRecord::is_active);
         let is_main_active = self
             .containers
@@ -33,6 +35,7 @@ impl Machine {
             if !record.is_running() {
                 continue;
             }
+
             record.is_ready &= may_serve;
             let is_turn = record.kind != ContainerKind::Sidecar
                 || (!is_main_active && last_active == Some(container));
@@ -40,6 +43,7 @@ impl Machine {
                 let message = format!("Stopping container {}", record.name);
                 self.note(Some(container), false, "Killing", message);
             }
+
             self.begin_stop(container, deadline, now, next);
             self.signal(container, is_turn, full_grace_s, now, next);
         }
@@ -48,7 +52,7 @@ impl Machine {
     pub(super) fn stop_for_restart(&mut self, now: Timestamp, next: &mut Next) {
         for container in 0..self.containers.len() {
             let record = &self.containers[container];
-            let Some(grace_s) = record.restart_grace_s.filter(|_| record.is_running()) else {
+            let (Some(grace_s), true) = (record.restart_grace_s, record.is_running()) else {
                 continue;
             };
             self.begin_stop(
@@ -75,13 +79,15 @@ impl Machine {
             stopping.deadline = stopping.deadline.min(deadline);
             return;
         }
+
         record.stopping = Some(Stopping {
             deadline,
             is_hook_running: runs_hook,
             issued: None,
         });
         if runs_hook {
-            let (attempt, grace_s) = (record.attempt.unwrap_or(0), seconds_until(deadline, now));
+            let attempt = record.attempt.unwrap_or(0);
+            let grace_s = seconds_until(deadline, now);
             next.steps.push(Step::PreStop {
                 container,
                 attempt,
@@ -102,13 +108,16 @@ impl Machine {
         let Some(stopping) = &mut self.containers[container].stopping else {
             return;
         };
+        // A container is stopped again only if its deadline has moved.
         if stopping.issued == Some(stopping.deadline) {
             return;
         }
         if (stopping.is_hook_running || !is_turn) && stopping.deadline > now {
             return next.wake_at(stopping.deadline);
         }
+
         stopping.issued = Some(stopping.deadline);
+        // Even if the wait has used up the grace period, the process gets a moment before SIGKILL.
         let grace_s =
             seconds_until(stopping.deadline, now).max(GRACE_AFTER_WAIT_S.min(full_grace_s));
         next.steps.push(Step::Stop { container, grace_s });

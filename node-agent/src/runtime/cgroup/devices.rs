@@ -65,6 +65,7 @@ impl DeviceRules {
         match self {
             Self::Controller(root) => {
                 let directory = root.join(path);
+                // `a` removes all inherited rules.
                 std::fs::write(directory.join("devices.deny"), "a")?;
                 let mut allow = std::fs::File::create(directory.join("devices.allow"))?;
                 rules(more).try_for_each(|rule| allow.write_all(rule.as_bytes()))
@@ -76,6 +77,7 @@ impl DeviceRules {
                 let own = (!more.is_empty())
                     .then(|| sys::load_device_program(&program(more)))
                     .transpose()?;
+
                 let flags = OFlags::RDONLY | OFlags::DIRECTORY | OFlags::CLOEXEC;
                 let cgroup = rustix::fs::open(unified.join(path), flags, Mode::empty())?;
                 sys::attach_device_program(cgroup.as_fd(), own.as_ref().unwrap_or(standard).as_fd())
@@ -108,6 +110,7 @@ fn rules(more: &[Device]) -> impl Iterator<Item = String> {
         let (kind, access) = device.letters();
         format!("{kind} {}:{} {access}", device.major, device.minor)
     });
+
     ["c *:* m".to_owned(), "b *:* m".to_owned()]
         .into_iter()
         .chain(allowed)
@@ -152,6 +155,7 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
     const CLASS_ALU64: u32 = 0x07;
     const MOVE: u32 = 0xb0;
     const EXIT: u32 = 0x95;
+
     let load = |register, offset| {
         instruction(
             libc::BPF_LDX | libc::BPF_MEM | libc::BPF_W,
@@ -175,6 +179,7 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
             value,
         )
     };
+
     // The upper half of the first word is the access, the lower half the device type.
     let mut program = vec![
         load(ACCESS, 0),
@@ -192,6 +197,8 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
         unless_equal(ACCESS, MAKE, 2),
     ];
     program.extend(return_with(1));
+
+    // The container's own devices. Each mismatch skips to the next device.
     for device in more {
         let denied =
             if device.may_read { 0 } else { READ } | if device.may_write { 0 } else { WRITE };
@@ -209,6 +216,8 @@ fn program(more: &[Device]) -> Vec<BpfInstruction> {
         ]);
         program.extend(return_with(1));
     }
+
+    // The standard devices, which are all character devices.
     program.extend([instruction(
         libc::BPF_JMP | libc::BPF_JEQ | libc::BPF_K,
         KIND,

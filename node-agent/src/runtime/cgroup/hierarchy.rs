@@ -44,24 +44,28 @@ impl Mounts {
             processes.is_some_and(|file| rustix::fs::access(&file, Access::WRITE_OK).is_ok())
         };
         Ok(Self::parse(
-            &Vec::from_iter(mountinfo.lines().filter(is_delegated)).join("\n"),
+            &mountinfo
+                .lines()
+                .filter(is_delegated)
+                .collect::<Vec<_>>()
+                .join("\n"),
         ))
     }
 
     fn parse(mountinfo: &str) -> Self {
         let mut mounts = Self::default();
         for line in mountinfo.lines() {
+            // The mount point is the fifth field. Type, source and options follow the dash.
             let Some((left, right)) = line.split_once(" - ") else {
                 continue;
             };
             let Some(mount_point) = left.split(' ').nth(4).map(PathBuf::from) else {
                 continue;
             };
+
             let mut right = right.split(' ');
-            let (kind, options) = (
-                right.next().unwrap_or_default(),
-                right.nth(1).unwrap_or_default(),
-            );
+            let kind = right.next().unwrap_or_default();
+            let options = right.nth(1).unwrap_or_default();
             match kind {
                 "cgroup2" if mounts.unified.is_none() => {
                     mounts.unified = Some(mount_point);
@@ -103,6 +107,7 @@ impl Mounts {
         {
             return Ok(());
         }
+
         let context = fspick(CWD, unified, FsPickFlags::FSPICK_CLOEXEC)?;
         for option in self
             .unified_options

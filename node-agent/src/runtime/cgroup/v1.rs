@@ -60,6 +60,7 @@ impl V1 {
             cpu_quota_us,
             pids,
         } = *limits;
+
         let mut write = |controller, file, value: Option<u64>| {
             let (Some(value), Some(file)) = (value, self.control_file(controller, path, file))
             else {
@@ -67,6 +68,7 @@ impl V1 {
             };
             set(&mut warnings, file, &value.to_string());
         };
+
         write("memory", "memory.limit_in_bytes", memory_bytes);
         write("cpu", "cpu.shares", cpu_shares);
         write(
@@ -76,6 +78,7 @@ impl V1 {
         );
         write("cpu", "cpu.cfs_quota_us", cpu_quota_us);
         write("pids", "pids.max", pids);
+
         // Absent without swap accounting.
         if let (Some(bytes), Some(file)) = (
             memory_bytes,
@@ -97,12 +100,14 @@ impl V1 {
         else {
             return Vec::new();
         };
+
         let mut directories = vec![root];
         let mut pids = Vec::new();
         while let Some(directory) = directories.pop() {
             let content =
                 std::fs::read_to_string(directory.join("cgroup.procs")).unwrap_or_default();
             pids.extend(content.lines().filter_map(|line| line.parse::<i32>().ok()));
+
             let children = std::fs::read_dir(&directory)
                 .into_iter()
                 .flatten()
@@ -122,6 +127,7 @@ impl V1 {
             let _ = std::fs::write(file, "FROZEN");
         }
         self.processes(path).into_iter().for_each(sys::kill_pid);
+        // On v1, a frozen process dies only once it is thawed.
         if let Some(file) = &freezer {
             let _ = std::fs::write(file, "THAWED");
         }
@@ -147,6 +153,7 @@ impl CgroupDriver for V1 {
             .control_file("memory", path, "memory.memsw.limit_in_bytes")
             .filter(|file| file.exists());
         if let (Some(bytes), Some(file)) = (limits.memory_bytes, with_swap) {
+            // Fails when lowering, which `set_limits` then does.
             let _ = std::fs::write(file, bytes.to_string());
         }
         self.set_limits(path, limits)
@@ -177,8 +184,13 @@ impl CgroupDriver for V1 {
             .filter(|(name, _)| is_privileged || has_limits(name))
             .map(|(name, root)| (name.clone(), root.join(path)));
 
-        let named = self.mounts.named.iter().filter(|_| is_privileged);
+        let named: &[PathBuf] = if is_privileged {
+            &self.mounts.named
+        } else {
+            &[]
+        };
         let named = named
+            .iter()
             .filter_map(|root| Some((root.file_name()?.to_str()?.to_owned(), root.join(path))));
 
         // Containers have no cpuset of their own, but Java ignores all limits unless it finds one.
@@ -189,7 +201,8 @@ impl CgroupDriver for V1 {
             .map(|root| ("cpuset".to_owned(), root));
 
         // A hierarchy may be mounted twice.
-        Vec::from_iter(BTreeMap::from_iter(named.chain(controllers).chain(cpuset)))
+        let by_name: BTreeMap<_, _> = named.chain(controllers).chain(cpuset).collect();
+        by_name.into_iter().collect()
     }
 
     fn open_tracker(&self, path: &Path) -> io::Result<Option<OwnedFd>> {
@@ -201,7 +214,7 @@ impl CgroupDriver for V1 {
     }
 
     fn attach(&self, path: &Path, pid: u32, tracked: bool) -> io::Result<()> {
-        let unified = self.mounts.unified.as_ref().filter(|_| !tracked);
+        let unified = if tracked { &None } else { &self.mounts.unified };
         for root in self.legacy.iter().chain(unified) {
             std::fs::write(root.join(path).join("cgroup.procs"), pid.to_string())?;
         }
@@ -231,6 +244,7 @@ impl CgroupDriver for V1 {
 
     fn usage(&self, path: &Path) -> Option<Usage> {
         let cpu_ns = number(&self.control_file("cpuacct", path, "cpuacct.usage")?)?;
+
         let memory = |file| self.control_file("memory", path, file);
         let used = memory("memory.usage_in_bytes")
             .and_then(|file| number(&file))
@@ -242,12 +256,14 @@ impl CgroupDriver for V1 {
             inactive_file: "total_inactive_file",
             rss: "total_rss",
         };
+
         let processes = self
             .control_file("pids", path, "pids.current")
             .and_then(|file| number(&file));
         let cpu_stat = self
             .control_file("cpu", path, "cpu.stat")
             .and_then(|file| std::fs::read_to_string(file).ok());
+
         let usage =
             Usage::new(cpu_ns, used, &stat, &keys).with_throttling(&cpu_stat.unwrap_or_default());
         let [cache_bytes, swap_bytes] =
@@ -273,7 +289,9 @@ impl CgroupDriver for V1 {
                 .and_then(|file| std::fs::read_to_string(file).ok())
                 .unwrap_or_default()
         };
-        let (times, cpu, memory) = (text("cpuacct.stat"), text("cpu.stat"), text("memory.stat"));
+        let times = text("cpuacct.stat");
+        let cpu = text("cpu.stat");
+        let memory = text("memory.stat");
         let stat = |text, key| keyed_value(text, key).unwrap_or(0);
 
         Details {
@@ -320,6 +338,7 @@ impl CgroupDriver for V1 {
             ("cpu", "CPU requests and limits are not enforced"),
             ("pids", "the number of processes is not limited"),
         ];
+
         let mut warnings: Vec<String> = wanted.into_iter().filter_map(missing).collect();
         warnings.extend(self.devices.warning());
         if self.mounts.unified.is_none() {

@@ -86,6 +86,7 @@ impl V2 {
         if missing.is_empty() {
             return;
         }
+
         // Only the real root has no type.
         if directory == self.root && directory.join("cgroup.type").exists() {
             // Beside processes, `cpu` and `pids` can be enabled, but then no child can hold a
@@ -96,6 +97,7 @@ impl V2 {
                 ));
             }
         }
+
         // A single write enables all or none. If it fails, try them one by one.
         if std::fs::write(&file, missing.join(" ")).is_err() {
             missing
@@ -112,6 +114,7 @@ impl V2 {
             if processes.is_empty() {
                 return Ok(());
             }
+
             make_directory(&leaf)?;
             // Processes of another PID namespace are listed as 0, which would move the writer
             // instead.
@@ -136,6 +139,7 @@ impl V2 {
             cpu_quota_us,
             pids,
         } = *limits;
+
         if let (Some(bytes), true) = (memory_bytes, has("memory")) {
             set(warnings, directory.join("memory.max"), &bytes.to_string());
             // Absent without swap accounting.
@@ -231,12 +235,14 @@ impl CgroupDriver for V2 {
         let directory = self.root.join(path);
         let cpu_stat = std::fs::read_to_string(directory.join("cpu.stat")).ok()?;
         let cpu_us = keyed_value(&cpu_stat, "usage_usec")?;
+
         let used = number(&directory.join("memory.current")).unwrap_or(0);
         let stat = std::fs::read_to_string(directory.join("memory.stat")).unwrap_or_default();
         let keys = MemoryKeys {
             inactive_file: "inactive_file",
             rss: "anon",
         };
+
         let processes = number(&directory.join("pids.current")).unwrap_or(0);
         let cache_bytes = keyed_value(&stat, "file").unwrap_or(0);
         let swap_bytes = number(&directory.join("memory.swap.current")).unwrap_or(0);
@@ -253,7 +259,9 @@ impl CgroupDriver for V2 {
         let directory = self.root.join(path);
         let value = |name| number(&directory.join(name));
         let text = |name| std::fs::read_to_string(directory.join(name)).unwrap_or_default();
-        let (cpu, memory, events) = (text("cpu.stat"), text("memory.stat"), text("memory.events"));
+        let cpu = text("cpu.stat");
+        let memory = text("memory.stat");
+        let events = text("memory.events");
         let stat = |text, key| keyed_value(text, key).unwrap_or(0);
 
         Details {

@@ -1,4 +1,4 @@
-//! Sees to it that CNI plugins get a DEL for every ADD.
+//! Ensures that CNI plugins get a DEL for every ADD.
 //!
 //! Plugins keep addresses on disk or in the cluster, so the record of a pod must outlast a power
 //! loss, which its state directory does not. A record without a state directory is an orphan. Its
@@ -71,13 +71,14 @@ impl Runtime {
         });
 
         let mut failures = Vec::new();
-        for uid in Vec::from_iter(uids) {
+        for uid in uids.collect::<Vec<_>>() {
             let is_orphan = || !state_dir(&inner.config.run_dir, &uid).exists();
             if !is_orphan() {
                 continue;
             }
 
             let _pod = inner.cni_records.pods.lock(uid.clone()).await;
+            // Checked again: the pod may have got a new sandbox during the wait for the lock.
             if is_orphan()
                 && let Err(error) = Cni::delete(&inner.cni_record(&uid), None).await
             {

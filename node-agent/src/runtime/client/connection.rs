@@ -86,6 +86,7 @@ impl Connection {
         let replies = Arc::new(Mutex::new(Replies::default()));
         let (closing, closed) = watch::channel(false);
         let (requests, queue) = mpsc::unbounded_channel();
+
         tokio::spawn(read_all(reader, Arc::clone(&replies), events, closing));
         tokio::spawn(write_all(writer, queue));
         Ok(Self {
@@ -119,6 +120,7 @@ impl Connection {
         ) {
             self.replies.lock().sessions.remove(&number);
         }
+
         let Reply {
             answer,
             descriptors,
@@ -145,6 +147,7 @@ impl Connection {
             }
             replies.waiting.insert(number, sender);
         }
+
         let frame = encode(&Request { number, call });
         let exchange = async {
             self.requests.send(frame).map_err(|_| CallError::Closed)?;
@@ -153,6 +156,7 @@ impl Connection {
         let result = tokio::time::timeout(SHIM_REPLY_TIMEOUT, exchange)
             .await
             .unwrap_or(Err(CallError::Timeout));
+
         if result.is_err() {
             self.replies.lock().waiting.remove(&number);
         }
@@ -191,6 +195,7 @@ async fn read_all(
             Ok(0) | Err(_) => break,
             Ok(_) => {}
         }
+
         loop {
             match decode::<Message>(&mut buffer) {
                 Ok(Some(Message::Reply { number, answer })) => {
@@ -230,6 +235,8 @@ async fn read_all(
             }
         }
     }
+
+    // Dropping the senders wakes all callers with an error.
     let mut replies = replies.lock();
     replies.closed = true;
     replies.waiting.clear();
@@ -253,12 +260,14 @@ async fn receive(
                 [MaybeUninit::uninit(); rustix::cmsg_space!(ScmRights(FRAME_DESCRIPTORS_MAX))];
             let mut control = RecvAncillaryBuffer::new(&mut space);
             let socket = reader.as_ref();
+
             let received = recvmsg(
                 socket,
                 &mut [IoSliceMut::new(&mut bytes)],
                 &mut control,
                 RecvFlags::CMSG_CLOEXEC,
             )?;
+
             for message in control.drain() {
                 if let RecvAncillaryMessage::ScmRights(received) = message {
                     descriptors.extend(received);

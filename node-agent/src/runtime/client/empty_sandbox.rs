@@ -54,6 +54,7 @@ impl Runtime {
             if let Some(dead) = dead {
                 inner.discard(&dead.name.clone(), dead).await;
             }
+
             if !self.has_spare() {
                 let plan = SandboxPlan::plain(format!("spare-{:016x}", rand::random::<u64>()));
                 match inner.create_empty(&plan).await {
@@ -61,6 +62,7 @@ impl Runtime {
                     Err(error) => tracing::debug!(%error, "cannot create a spare sandbox"),
                 }
             }
+
             inner.sandbox_wanted.notified().await;
             // Pods that are starting need the CPU more.
             while tokio::time::timeout(SPARE_DELAY, inner.sandbox_wanted.notified())
@@ -70,7 +72,6 @@ impl Runtime {
         }
     }
 
-    #[must_use]
     pub fn has_spare(&self) -> bool {
         self.inner.spare.lock().is_some()
     }
@@ -80,6 +81,7 @@ impl Inner {
     pub(super) fn take_spare(&self, plan: &SandboxPlan) -> Option<EmptySandbox> {
         self.sandbox_wanted.notify_one();
         let directory = |name: &str| state_dir(&self.config.run_dir, name);
+        // The rename hands the spare's state directory, with its socket, to the pod.
         self.spare.lock().take_if(|spare| {
             fits_spare(plan)
                 && !spare.connection.is_closed()
@@ -95,6 +97,7 @@ impl Inner {
         if started.is_err() {
             remove_directory(state_dir(&self.config.run_dir, &plan.pod_uid)).await;
         }
+
         let mut empty = started?;
         if let Err(error) = self.isolate(&mut empty, plan).await {
             self.discard(&plan.pod_uid, empty).await;
@@ -108,7 +111,8 @@ impl Inner {
         empty: &EmptySandbox,
         plan: &SandboxPlan,
     ) -> Result<Sandbox, RuntimeError> {
-        let (pod_uid, mut ips) = (plan.pod_uid.clone(), empty.ips.iter().copied());
+        let pod_uid = plan.pod_uid.clone();
+        let mut ips = empty.ips.iter().copied();
         let sandbox = Sandbox {
             pod_uid,
             ip: ips.next(),
@@ -116,6 +120,7 @@ impl Inner {
             shim_pid: empty.shim_pid,
             created_at: SystemTime::now(),
         };
+
         self.call(
             empty,
             Call::CompleteSandbox {
@@ -143,15 +148,19 @@ impl Inner {
         let directory = state_dir(&self.config.run_dir, name);
         let listener =
             listen(&directory).map_err(RuntimeError::io("cannot listen on the shim's socket"))?;
+
         // First, so that the shim always has a connection by which to notice that the agent is
         // gone.
         let connection = Connection::open(&directory, self.events.clone())
             .await
             .map_err(RuntimeError::io("cannot connect to the shim"))?;
-        let (inner, log) = (Arc::clone(self), directory.join("shim.log"));
+
+        let inner = Arc::clone(self);
+        let log = directory.join("shim.log");
         blocking(move || inner.program.spawn(&listener, &log))
             .await
             .map_err(RuntimeError::io("cannot start a shim"))?;
+
         match connection.call(Call::Hello { version: VERSION }).await {
             Ok(Answer::Hello { pid, version, .. }) => Ok(EmptySandbox {
                 connection,
@@ -182,6 +191,7 @@ impl Inner {
         if plan.network == NetworkMode::Host {
             return Ok(());
         }
+
         if self.config.cni.is_none() {
             empty.allocated = self.allocate().await?;
         }
@@ -195,7 +205,11 @@ impl Inner {
     /// Discards the spare if no address is free.
     async fn allocate(self: &Arc<Self>) -> Result<Vec<Address>, RuntimeError> {
         let allocated = self.network.allocate();
-        let Some(spare) = self.spare.lock().take_if(|_| allocated.is_err()) else {
+        if allocated.is_ok() {
+            return allocated;
+        }
+
+        let Some(spare) = self.spare.lock().take() else {
             return allocated;
         };
         self.discard(&spare.name.clone(), spare).await;
@@ -219,7 +233,9 @@ impl Inner {
                 .await
                 .map_err(RuntimeError::io("CNI"));
         }
-        let (inner, pod_uid) = (Arc::clone(self), plan.pod_uid.clone());
+
+        let inner = Arc::clone(self);
+        let pod_uid = plan.pod_uid.clone();
         let ips = addresses.iter().map(|pod| pod.address).collect();
         let connect = move || inner.network.connect(&pod_uid, shim_pid, &addresses);
         blocking(connect)

@@ -22,12 +22,14 @@ impl Runtime {
         let pod = self.inner.pod(pod_uid)?;
         let path = cgroup::pod_path(&self.inner.config.cgroup_parent, pod.plan.qos, pod_uid);
         let driver = self.inner.driver.clone();
+
         // The kernel may have to free memory first.
         let work =
             crate::io::spawn_blocking(move || resize(driver.as_ref(), &path, &limits, &containers));
         work.await
             .expect("invariant: resizing does not panic")
             .map_err(RuntimeError::Refused)?;
+
         if let Some(shares) = limits.cpu_shares {
             pod.cpu_shares.store(shares, Ordering::Relaxed);
             self.inner.weigh(pod.plan.qos);
@@ -43,6 +45,7 @@ impl Runtime {
             pids: pids.or(Some(PIDS_UNLIMITED)),
             ..CgroupLimits::default()
         };
+
         if pids.is_some() {
             let created = self.inner.driver.create(&path, &limits);
             self.inner
@@ -69,6 +72,7 @@ impl Inner {
                 .sum(),
             QosClass::BestEffort => 0,
         };
+
         let limits = CgroupLimits {
             cpu_shares: Some(shares.clamp(CPU_SHARES_MIN, CPU_SHARES_MAX)),
             ..CgroupLimits::default()
@@ -98,14 +102,16 @@ fn resize(
             ));
         }
     }
+
     // A container cannot have more than its pod: the pod grows before its containers, and shrinks
-    // after them.
+    // after them. The kernel may refuse this first write, so only the second one counts.
     driver.resize(pod, limits);
     let mut failures: Vec<String> = containers
         .iter()
         .flat_map(|(id, limits)| driver.resize(&pod.join(id), limits))
         .collect();
     failures.extend(driver.resize(pod, limits));
+
     if failures.is_empty() {
         Ok(())
     } else {

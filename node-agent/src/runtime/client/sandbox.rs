@@ -35,6 +35,7 @@ impl Runtime {
                 plan.pod_uid
             )));
         }
+
         let empty = match inner.take_spare(&plan) {
             Some(spare) => spare,
             None => inner.create_empty(&plan).await?,
@@ -82,7 +83,7 @@ impl Runtime {
         let mut qos = None;
         if let Some(pod) = pod {
             qos = Some(pod.plan.qos);
-            // If it fails, `clean_up` tries again.
+            // While the network namespace still exists. If it fails, `clean_up` tries again.
             let _ = inner.cni_delete(pod_uid, pod.shim.live_pid().await).await;
             pod.removing.store(true, Ordering::SeqCst);
             if let Err(error) = expect_done(&pod, pod.connection.call(Call::RemoveSandbox).await) {
@@ -93,6 +94,8 @@ impl Runtime {
                 pod.shim.kill();
             }
         }
+
+        // Also without a connection: the shim may have died before this agent started.
         let address = inner.clean_up(pod_uid, qos).await?;
         inner.pods.lock().remove(pod_uid);
         if let Some(class) = qos {
@@ -112,10 +115,12 @@ impl Runtime {
                 "cannot tear down the runtime while it has pods".to_owned(),
             ));
         }
+
         inner
             .network
             .tear_down()
             .map_err(RuntimeError::io("cannot remove the pod network"))?;
+
         let task = move || {
             let parent = &inner.config.cgroup_parent;
             cgroup::kill_and_remove(inner.driver.as_ref(), parent, CGROUP_EMPTY_TIMEOUT)?;
@@ -151,12 +156,14 @@ impl Inner {
             .lock()
             .insert(pod.plan.pod_uid.clone(), Arc::clone(&pod));
         self.weigh(pod.plan.qos);
+
         let inner = Arc::clone(self);
         tokio::spawn(async move {
             pod.connection.closed().await;
             if pod.removing.load(Ordering::SeqCst) {
                 return;
             }
+
             let pod_uid = pod.plan.pod_uid.clone();
             // An exiting process closes its socket shortly before its pidfd becomes readable.
             if !pod.shim.ended_within(SHIM_DEATH_DELAY).await {
@@ -166,6 +173,7 @@ impl Inner {
                 );
                 return;
             }
+
             tracing::error!(pod_uid, "a pod's shim has died; killing the pod");
             inner.kill_pod(&pod_uid, pod.plan.qos).await;
             // Fails if the agent is shutting down.
@@ -192,6 +200,7 @@ impl Inner {
                 ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default(),
             ),
         };
+
         let Some((plan, sandbox)) = state.sandbox.clone() else {
             // The previous agent died while creating this sandbox.
             if let Some((connection, _)) = connection {
@@ -203,6 +212,7 @@ impl Inner {
             }
             return None;
         };
+
         if let Some(ip) = sandbox.ip {
             self.network.reserve(ip);
         }
@@ -212,6 +222,7 @@ impl Inner {
             }
             None => self.kill_pod(&pod_uid, plan.qos).await,
         }
+
         Some(RecoveredPod {
             plan,
             sandbox,
@@ -243,6 +254,7 @@ impl Inner {
     ) -> Result<Option<IpAddr>, RuntimeError> {
         let directory = state_dir(&self.config.run_dir, pod_uid);
         let state = ShimState::read(&directory.join(FILE_NAME)).unwrap_or_default();
+        // Without a journal the class is unknown, so all three are tried.
         let classes = match qos.or(state.sandbox.as_ref().map(|(plan, _)| plan.qos)) {
             Some(class) => vec![class],
             None => vec![
@@ -251,6 +263,7 @@ impl Inner {
                 QosClass::BestEffort,
             ],
         };
+
         for class in classes {
             let path = cgroup::pod_path(&self.config.cgroup_parent, class, pod_uid);
             let driver = Arc::clone(&self.driver);
@@ -261,12 +274,14 @@ impl Inner {
                 .await
                 .map_err(RuntimeError::io("cannot remove the pod's cgroup"))?;
         }
+
         if let Err(error) = self.cni_delete(pod_uid, None).await {
             tracing::warn!(%error, pod_uid, "a CNI plugin cannot disconnect the pod");
         }
         for container in &state.containers {
             remove_directory(container.plan.scratch_dir.join(&container.plan.id)).await;
         }
+        // Last, so that a cleanup that has failed finds the journal again.
         remove_directory(directory).await;
         Ok(state.sandbox.and_then(|(_, sandbox)| sandbox.ip))
     }
@@ -286,12 +301,14 @@ fn recovered_containers(state: &ShimState, lost: bool) -> Vec<RecoveredContainer
 }
 
 fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
+    // These names become parts of paths.
     let plain = |text: &str| {
         !text.is_empty()
             && text
                 .bytes()
                 .all(|byte| byte.is_ascii_alphanumeric() || b"-_.".contains(&byte))
     };
+
     if !plain(&plan.pod_uid) || plan.pod_uid.starts_with('.') {
         return Err(RuntimeError::InvalidPlan(format!(
             "pod uid {:?} has invalid characters",
@@ -305,6 +322,7 @@ fn check(plan: &SandboxPlan) -> Result<(), RuntimeError> {
         );
         return Err(RuntimeError::InvalidPlan(reason));
     }
+
     if plan.user_namespace && plan.oci_runtime.is_some() {
         return Err(RuntimeError::InvalidPlan(
             "hostUsers: false needs the built-in runtime".to_owned(),

@@ -84,6 +84,7 @@ impl Runtime {
             tty,
         };
         let mut session = self.start_session(pod_uid, container, call).await?;
+        // A terminal always comes with its input side.
         if !stdin {
             session.stdin = None;
         }
@@ -135,7 +136,9 @@ impl Runtime {
             control,
         } = session;
         let running = EndOnDrop(Some(control.handle.clone()));
-        let (mut out, mut err) = (Vec::new(), Vec::new());
+
+        let mut out = Vec::new();
+        let mut err = Vec::new();
         let exit = {
             let reading = async {
                 let read_err = async {
@@ -155,6 +158,7 @@ impl Runtime {
                 }
             }
         };
+
         running.disarm();
         out.append(&mut err);
         out.truncate(COMMAND_OUTPUT_BYTES_MAX);
@@ -175,6 +179,7 @@ impl Runtime {
             let reason = "the pod was started by an older version of the agent, which supports neither exec nor attach";
             return Err(RuntimeError::Refused(reason.to_owned()));
         }
+
         let lost = |error: CallError| RuntimeError::ShimLost {
             pod_uid: pod_uid.to_owned(),
             reason: error.to_string(),
@@ -183,7 +188,9 @@ impl Runtime {
             pod: Arc::clone(&pod),
             number: pod.connection.next_number().map_err(lost)?,
         };
+        // If the caller gives up during the request, the shim may still start the command.
         let starting = EndOnDrop(Some(handle.clone()));
+
         let (answer, started) = pod
             .connection
             .start_session(handle.number, call)
@@ -199,6 +206,7 @@ impl Runtime {
             starting.disarm();
             return Ok(session);
         }
+
         starting.disarm();
         Err(match answer {
             Answer::NotStarted(error) => RuntimeError::Exec(error),
@@ -228,6 +236,7 @@ impl Runtime {
                 Err(error) => failures.push(error),
             }
         }
+
         let texts: Vec<String> = failures
             .iter()
             .map(kontiki_rules::errno::errno_text)
@@ -250,6 +259,7 @@ async fn socket_in(pod: &Arc<Pod>, is_ipv4: bool) -> io::Result<TcpSocket> {
             return Err(io::ErrorKind::NotConnected.into());
         };
         move_into_thread_name_spaces(shim.as_fd(), ThreadNameSpaceType::NETWORK)?;
+
         let family = if is_ipv4 {
             rustix::net::AddressFamily::INET
         } else {
@@ -263,6 +273,7 @@ async fn socket_in(pod: &Arc<Pod>, is_ipv4: bool) -> io::Result<TcpSocket> {
             None,
         )?)
     };
+
     std::thread::Builder::new()
         .name("pod-socket".to_owned())
         .spawn(move || sender.send(create()))?;
@@ -299,6 +310,7 @@ fn assemble(
             Stream::Terminal => terminal = Some(Arc::new(Terminal::new(descriptor)?)),
         }
     }
+
     let control = SessionControl {
         terminal: terminal.as_ref().map(Arc::downgrade),
         handle: handle.clone(),
@@ -306,8 +318,10 @@ fn assemble(
     };
     if let Some(terminal) = terminal {
         stdin = Some(Input::Terminal(Arc::clone(&terminal)));
+        // An attachment has a pipe for output, because the shim reads the terminal for the log.
         stdout = stdout.or(Some(Output::Terminal(terminal)));
     }
+
     let stdout = stdout.ok_or_else(|| {
         io::Error::new(
             io::ErrorKind::InvalidData,

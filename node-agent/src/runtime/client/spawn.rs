@@ -67,6 +67,7 @@ impl ShimProgram {
     pub(super) fn spawn(&self, listener: &OwnedFd, log: &Path) -> io::Result<()> {
         let log = File::options().create(true).append(true).open(log)?;
         let descriptors = [listener.as_fd(), log.as_fd()];
+
         let mut zygote = self.zygote.lock();
         if zygote
             .as_ref()
@@ -166,12 +167,14 @@ fn sealed_copy(mut program: &File) -> io::Result<OwnedFd> {
         Err(rustix::io::Errno::INVAL) => rustix::fs::memfd_create(c"kontiki-shim", flags)?,
         result => result?,
     };
+
     let mut file = File::from(copy);
     program.rewind()?;
     io::copy(
         &mut program.take(loaded_size(program).unwrap_or(u64::MAX)),
         &mut file,
     )?;
+
     let seals = SealFlags::SEAL | SealFlags::SHRINK | SealFlags::GROW | SealFlags::WRITE;
     rustix::fs::fcntl_add_seals(&file, seals)?;
     // `execve` fails with ETXTBSY while the file is open for writing.
@@ -189,8 +192,15 @@ fn loaded_size(program: &File) -> Option<u64> {
             .ok()
             .map(|()| u64::from_le_bytes(bytes))
     };
+
+    // 64 bits, little-endian.
     number(0, 6).filter(|start| start.to_le_bytes().starts_with(b"\x7fELF\x02\x01"))?;
-    let (table, entry_size, entries) = (number(0x20, 8)?, number(0x36, 2)?, number(0x38, 2)?);
+    // `e_phoff`, `e_phentsize` and `e_phnum`.
+    let table = number(0x20, 8)?;
+    let entry_size = number(0x36, 2)?;
+    let entries = number(0x38, 2)?;
+
+    // `p_offset` plus `p_filesz`.
     let end = |entry: u64| Some(number(entry + 0x08, 8)? + number(entry + 0x20, 8)?);
     (0..entries).try_fold(0, |size: u64, index| {
         Some(size.max(end(table + index * entry_size)?))

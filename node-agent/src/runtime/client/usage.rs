@@ -10,7 +10,6 @@ use crate::runtime::plan::NetworkMode;
 
 impl Runtime {
     /// What the whole machine uses.
-    #[must_use]
     pub fn node_usage(&self) -> Usage {
         let meminfo = std::fs::read_to_string("/proc/meminfo").unwrap_or_default();
         self.inner
@@ -22,7 +21,6 @@ impl Runtime {
 
     /// Limit and working set of each cgroup that contains all pods, such as that of a container in
     /// which the agent runs.
-    #[must_use]
     pub fn memory_limits(&self) -> Vec<(u64, u64)> {
         let Inner { config, driver, .. } = &*self.inner;
         let bound = |path| {
@@ -35,7 +33,6 @@ impl Runtime {
     }
 
     /// `/proc/net/dev` of a pod with its own network.
-    #[must_use]
     pub fn pod_traffic(&self, pod_uid: &str) -> Option<String> {
         let pod = self
             .inner
@@ -46,7 +43,6 @@ impl Runtime {
     }
 
     /// What a pod uses, or one of its containers. `None` if it is not running.
-    #[must_use]
     pub fn pod_usage(&self, pod_uid: &str, container_id: Option<&str>) -> Option<Usage> {
         self.inner
             .driver

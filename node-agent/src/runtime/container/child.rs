@@ -245,6 +245,7 @@ fn make_cwd(root: BorrowedFd<'_>, prepared: &Prepared, plan: &ContainerPlan) -> 
     if existing(root, target)?.is_some() {
         return Ok(());
     }
+
     if let Ok(created) = paths::make_directory(root, target)
         && !prepared.process.has_single_id
     {
@@ -264,6 +265,7 @@ fn pivot(prepared: &Prepared) -> io::Result<()> {
     if prepared.root_read_only {
         set_mount_attributes(prepared.root.as_fd(), MountAttributes::READ_ONLY)?;
     }
+
     rustix::process::fchdir(&prepared.root)?;
     // Stacks the old root on the new one and unmounts it, so the image needs no directory for it.
     rustix::process::pivot_root(c".", c".")?;
@@ -410,6 +412,7 @@ pub(super) fn exec(prepared: &PreparedProcess) -> Failure {
             }
         }
     }
+
     Failure {
         step: Step::Exec,
         index: 1,

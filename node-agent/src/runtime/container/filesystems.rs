@@ -36,6 +36,7 @@ pub(super) fn real_directory(root: BorrowedFd<'_>, name: &CStr) -> Result<OwnedF
         Ok(()) | Err(Errno::EXIST) => {}
         Err(error) => return Err(error),
     }
+
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     openat2(
         root,
@@ -82,6 +83,7 @@ pub(super) fn mount_sys(
     };
     let target = real_directory(root, c"sys")?;
     attach(new_mount(c"sysfs", &[], attributes)?, &target)?;
+
     // Shows the container its own cgroup as the root. The hierarchies of v1 are bind-mounted like
     // volumes.
     if is_unified {
@@ -149,6 +151,7 @@ pub(super) fn mask(root: BorrowedFd<'_>, target: &Target) -> Result<(), Errno> {
     let Some(found) = existing(root, target)? else {
         return Ok(());
     };
+
     let cover = if paths::is_directory(&found)? {
         open_directory(PodMounts::EMPTY)?
     } else {
@@ -172,6 +175,7 @@ pub(super) fn keep_writable(root: BorrowedFd<'_>, target: &Target) -> Result<(),
         Err(Errno::NOENT | Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG) => return Ok(()),
         found => found?,
     };
+
     let identity = |fd| rustix::fs::fstat(fd).map(|status| (status.st_dev, status.st_ino));
     if identity(found.as_fd())? == identity(root)? {
         Ok(())

@@ -41,6 +41,7 @@ pub(super) fn run(launch: &Launch<'_>, root: &OwnedFd, child: &Child) -> io::Res
     let tree = clone_tree_at(root.as_fd());
     back();
 
+    // No early return from here on: the shim must go back in any case.
     let outcome = unshare_mounts_of_thread().and_then(|()| run_on(launch, &tree?, child.pid));
     back();
     outcome
@@ -77,6 +78,7 @@ fn run_one(hook: &Hook, directory: &Path, state_file: &Path) -> io::Result<()> {
     if let [name, arguments @ ..] = hook.args.as_slice() {
         command.arg0(name).args(arguments);
     }
+
     // As with runc, a hook without variables gets those of the runtime.
     if !hook.env.is_empty() {
         command

@@ -30,6 +30,8 @@ pub(in crate::runtime) fn start_init(
     let child = mounts.spawn(proof, flags, None, &PidNamespace::New, || {
         idle(&report, ids)
     })?;
+
+    // With the shim's copy closed, the read fails if the process dies.
     drop(report);
     std::fs::File::from(ready).read_exact(&mut [0])?;
     Ok(child)
@@ -47,13 +49,16 @@ fn idle(report: &OwnedFd, ids: IdMap) {
 fn give_up_everything(report: &OwnedFd, ids: IdMap) -> io::Result<()> {
     chdir(PodMounts::EMPTY)?;
     chroot(c".")?;
+
     // Standard input is /dev/null, the others are the shim's log.
     rustix::stdio::dup2_stdout(rustix::stdio::stdin())?;
     rustix::stdio::dup2_stderr(rustix::stdio::stdin())?;
+
     rustix::thread::set_name(c"pause")?;
     sys::reset_signals();
     // Orphans of all containers become its children.
     sys::ignore_ended_children();
+
     if ids != IdMap::Single {
         rustix::thread::set_thread_groups(&[])?;
         rustix::thread::set_thread_res_gid(
@@ -67,8 +72,10 @@ fn give_up_everything(report: &OwnedFd, ids: IdMap) -> io::Result<()> {
             Uid::from_raw(USER),
         )?;
     }
+
     // After the change of user, which resets it.
     set_parent_process_death_signal(Some(Signal::KILL))?;
+
     rustix::io::write(report, &[1])?;
     sys::close_all_but(rustix::stdio::stdin())
 }

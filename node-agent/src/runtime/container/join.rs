@@ -68,6 +68,7 @@ pub(in crate::runtime) fn join(
         target.env.to_vec()
     };
     let process = prepare_process(target.plan, argv, &env)?;
+
     let cannot_open =
         |error: io::Error| StartError::io(Stage::Stdio, "cannot open the standard streams", &error);
     let (process_streams, streams) =
@@ -76,6 +77,7 @@ pub(in crate::runtime) fn join(
     process_streams
         .give_to(owner)
         .map_err(|error| cannot_open(error.into()))?;
+
     let (release, released) =
         pipe_with(PipeFlags::CLOEXEC).map_err(|error| cannot_open(error.into()))?;
     let (report, reporting) =
@@ -86,6 +88,7 @@ pub(in crate::runtime) fn join(
         report: reporting,
         streams: process_streams,
     };
+
     let in_cgroup = |error: io::Error| {
         StartError::io(Stage::Cgroup, "cannot enter the container's cgroup", &error)
     };
@@ -96,6 +99,7 @@ pub(in crate::runtime) fn join(
             .map_err(|error| StartError::io(Stage::Clone, "cannot create a process", &error))?;
         Ok((helper, tracker.is_some()))
     };
+
     // A cgroup takes no processes once the container has enabled controllers for children, as
     // systemd and Docker do. Like runc, fall back to the cgroup of the first process.
     let (helper, is_tracked) = spawn_in(target.cgroup)
@@ -105,6 +109,7 @@ pub(in crate::runtime) fn join(
         let _ = sys::signal_pidfd(helper.pidfd.as_fd(), libc::SIGKILL);
         return Err(in_cgroup(error));
     }
+
     let Child { pid, pidfd } = helper;
     adjust_oom_score(target.plan, pid);
     rustix::io::write(&released, &[1]).map_err(|error| {
@@ -165,6 +170,7 @@ fn run(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) {
 
 fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Outcome<i32> {
     at(Step::Release, 0, wait_for_release(&ends.release))?;
+
     // Network, IPC and UTS namespaces are the shim's. The PID namespace applies to the second
     // process only.
     let namespaces = ThreadNameSpaceType::MOUNT
@@ -178,6 +184,7 @@ fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Out
     if let Some(users) = &target.mounts.users {
         at(Step::Join, 1, users.become_root())?;
     }
+
     let null = match ends.streams.stdin {
         Some(_) => None,
         None => Some(at(Step::Null, 0, open_null())?),
@@ -185,6 +192,7 @@ fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Out
     at(Step::Stdio, 0, take_stdio(&ends.streams, null))?;
     // As at the container's start: a path in it must not lead through a descriptor of the node.
     at(Step::Stdio, 1, sys::close_all_but(ends.report.as_fd()))?;
+
     drop_privileges(target.plan, process)?;
     // The kernel may have made the process traceable again when its user changed.
     at(
@@ -192,6 +200,7 @@ fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Out
         3,
         rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable),
     )?;
+
     at(
         Step::Clone,
         0,
@@ -221,6 +230,7 @@ fn open_null() -> Result<OwnedFd, Errno> {
         Mode::empty(),
         ResolveFlags::NO_SYMLINKS,
     )?;
+
     let status = rustix::fs::fstat(&null)?;
     let is_null = FileType::from_raw_mode(status.st_mode) == FileType::CharacterDevice
         && status.st_rdev == rustix::fs::makedev(1, 3);

@@ -51,6 +51,8 @@ pub(super) fn launch(program: &Path, launch: &Launch<'_>) -> Result<Launched, St
                 StartError::new(Stage::Exec, format!("{}: {error}", program.display()))
             })
         });
+
+    // Whatever has failed, the shim must leave the temporary mount namespace.
     launch
         .mounts
         .node
@@ -85,15 +87,18 @@ impl OciRuntime<'_> {
             Pid::from_raw(pid.cast_signed()).ok_or(io::ErrorKind::InvalidData)?,
             PidfdFlags::empty(),
         )?;
+
         // Some runtimes leave out the unified hierarchy of a hybrid machine.
         launch.driver.attach(launch.cgroup, pid, false)?;
         adjust_oom_score(plan, pid);
+
         let (theirs, errors) = streams::open(None, false)?;
         run(
             self.command("start").arg(&plan.id).stderr(theirs.stderr),
             &errors,
             OCI_RUNTIME_TIMEOUT,
         )?;
+
         let started = Started {
             pid,
             started_at: SystemTime::now(),
@@ -112,6 +117,7 @@ impl OciRuntime<'_> {
     fn create(&self, Launch { plan, .. }: &Launch<'_>) -> io::Result<Streams> {
         let (theirs, ours) = streams::open(None, plan.stdin)?;
         theirs.give_to(plan.user.uid)?;
+
         let mut create = self.command("create");
         create
             .arg("--bundle")
@@ -125,6 +131,7 @@ impl OciRuntime<'_> {
         if !plan.tty {
             return run(create.arg(&plan.id), &ours, OCI_RUNTIME_TIMEOUT).map(|()| ours);
         }
+
         // The real path is too long for a socket.
         let directory = open_directory(self.bundle)?;
         let path = format!(
@@ -139,6 +146,8 @@ impl OciRuntime<'_> {
             &ours,
             OCI_RUNTIME_TIMEOUT,
         )?;
+
+        // The runtime has connected and sent the terminal's master before it exited.
         let [master] = receive_descriptors(&OwnedFd::from(console.accept()?.0))?
             .ok_or(io::ErrorKind::UnexpectedEof)?;
         rustix::io::ioctl_fionbio(&master, true)?;
@@ -170,10 +179,12 @@ pub(super) fn run(command: &mut Command, streams: &Streams, timeout: Duration) -
     {
         child.kill()?;
     }
+
     let status = child.wait()?;
     if status.success() {
         return Ok(());
     }
+
     let mut message = Vec::new();
     if let Some(stderr) = &streams.stderr {
         // Ends with EAGAIN.

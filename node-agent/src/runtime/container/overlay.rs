@@ -69,11 +69,8 @@ impl MountApi {
     }
 
     fn of_kernel(release: &str) -> Self {
-        let mut numbers = release
-            .split(|character: char| !character.is_ascii_digit())
-            .map(str::parse::<u32>);
-        match (numbers.next(), numbers.next()) {
-            (Some(Ok(major)), Some(Ok(minor))) if (major, minor) >= (6, 7) => Self::Fsconfig,
+        match crate::io::machine::kernel_version(release) {
+            Some(version) if version >= (6, 7) => Self::Fsconfig,
             _ => Self::Classic,
         }
     }
@@ -103,7 +100,8 @@ fn writable(
     node: &MountNamespace,
     users: Option<&UserNamespace>,
 ) -> io::Result<OwnedFd> {
-    let (upper, work) = (scratch.join("upper"), scratch.join("work"));
+    let upper = scratch.join("upper");
+    let work = scratch.join("work");
     std::fs::create_dir_all(&work)?;
     std::fs::create_dir_all(&upper)?;
     // As with containerd, whatever the layers say. The shim's umask would make it 0700.
@@ -111,6 +109,7 @@ fn writable(
     if let Some(users) = users {
         std::os::unix::fs::chown(&upper, users.on_node(0), users.on_node(0))?;
     }
+
     let directories = || {
         let upper_and_work = Some((open_directory(&upper)?, open_directory(&work)?));
         let lowers = match users {
@@ -125,6 +124,7 @@ fn writable(
     if api == MountApi::Fsconfig && users.is_none() {
         return mount_with_fsconfig(&directories()?);
     }
+
     sys::unshare_mounts_of_thread()?;
     let mounted = directories().and_then(|directories| match api {
         MountApi::Fsconfig => mount_with_fsconfig(&directories),
@@ -175,6 +175,7 @@ fn mount_with_fsconfig(directories: &Directories) -> io::Result<OwnedFd> {
     for lower in &directories.lowers {
         fsconfig_set_string(&context, "lowerdir+", link(lower))?;
     }
+
     let mut attributes = MountAttrFlags::MOUNT_ATTR_RDONLY;
     if let Some((upper, work)) = &directories.upper_and_work {
         fsconfig_set_string(&context, "upperdir", link(upper))?;
@@ -182,9 +183,11 @@ fn mount_with_fsconfig(directories: &Directories) -> io::Result<OwnedFd> {
         fsconfig_set_flag(&context, "volatile")?;
         attributes = MountAttrFlags::empty();
     }
+    // In a user namespace, overlayfs cannot use `trusted.` attributes.
     if id_map::is_rootless() {
         fsconfig_set_flag(&context, "userxattr")?;
     }
+
     fsconfig_create(&context)?;
     Ok(fsmount(
         &context,
@@ -208,10 +211,12 @@ fn mount_classic(directories: &Directories, on: &Path) -> io::Result<OwnedFd> {
     } else {
         MountFlags::empty()
     };
+
     let on = std::path::absolute(on)?;
     within(&open_directory(DESCRIPTORS)?, || {
         Ok(mount("overlay", &on, "overlay", flags, options.as_c_str())?)
     })?;
+
     let tree = open_tree(
         CWD,
         &on,
@@ -235,6 +240,7 @@ fn options(
     if id_map::is_rootless() {
         options.push_str(",userxattr");
     }
+
     if options.len() > MOUNT_OPTIONS_SIZE_MAX {
         let layers = lowers.len();
         return Err(io::Error::other(format!(

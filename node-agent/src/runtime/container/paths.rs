@@ -143,6 +143,7 @@ fn make(
         open_in(root, c".", OFlags::PATH | OFlags::DIRECTORY)?,
         PathBuf::new(),
     );
+
     // Remaining components, the next one last.
     let mut ahead = Vec::from_iter(reversed(&target.path));
     while let Some(name) = ahead.pop() {
@@ -153,6 +154,7 @@ fn make(
             OFlags::PATH
         };
         let path = so_far.join(&name);
+
         current = match open_in(root, &path, flags) {
             Err(Errno::NOENT) => {
                 if let Ok(link) = readlinkat(&current, &name, Vec::new()) {
@@ -160,6 +162,7 @@ fn make(
                     ahead.extend(reversed(Path::new(OsStr::from_bytes(link.as_bytes()))));
                     continue;
                 }
+
                 let is_new = create(&current, &name, is_directory)?;
                 let found = open_in(root, &path, flags)?;
                 if is_new {

@@ -94,9 +94,12 @@ impl PodMounts {
         users: Option<UserNamespace>,
     ) -> io::Result<Self> {
         let node = MountNamespace::current()?;
+
         unshare_mounts_of_thread()?;
+        // The shim returns to the node's namespace before it looks at the result.
         let pod = set_up(plan, on);
         node.enter()?;
+
         Ok(Self {
             node,
             pod: pod?,
@@ -141,7 +144,9 @@ impl PodMounts {
 
 /// Replaces the mounts of the current namespace, a fresh copy of the node's, with the pod's.
 fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
+    // Opened first, because there is no `/proc` after the pivot.
     let namespace = current_namespace()?;
+
     // Open to the users of a pod that has its own.
     let root = tmpfs(&TmpfsPlan {
         size: Some(EMPTY_SIZE),
@@ -149,6 +154,7 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
         group: None,
     })?;
     move_mount(&root, c"", CWD, on, MoveMountFlags::MOVE_MOUNT_F_EMPTY_PATH)?;
+
     for path in [PodMounts::DEVICES, PodMounts::ROOT] {
         create_directory(root.as_fd(), path)?;
     }
@@ -162,6 +168,7 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
             group: None,
         },
     )?;
+
     for (name, plan) in &plan.tmpfs {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
         mount(root.as_fd(), &path, plan)?;
@@ -169,6 +176,7 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
     if plan.user_namespace || is_rootless() {
         mount_kernel_views(root.as_fd())?;
     }
+
     for tree in [&empty, &root] {
         set_mount_attributes(tree.as_fd(), MountAttributes::READ_ONLY)?;
     }

@@ -65,7 +65,8 @@ pub(super) fn prepare(
     launch: &Launch<'_>,
     cgroups: &[(String, PathBuf)],
 ) -> Result<Prepared, StartError> {
-    let (plan, pod_mounts) = (launch.plan, launch.mounts);
+    let plan = launch.plan;
+    let pod_mounts = launch.mounts;
     let users = pod_mounts.users.as_ref();
     check_ids(plan, users)?;
 
@@ -79,11 +80,18 @@ pub(super) fn prepare(
     };
     let cgroups =
         cgroup_mounts(cgroups, plan.privileged).map_err(cannot_mount("/sys/fs/cgroup"))?;
-    let writable = plan.writable_paths.iter().filter(|_| plan.read_only_root);
+    let writable: &[PathBuf] = if plan.read_only_root {
+        &plan.writable_paths
+    } else {
+        &[]
+    };
 
     Ok(Prepared {
         root_read_only: plan.read_only_root,
-        writable: writable.filter_map(|path| Target::parse(path)).collect(),
+        writable: writable
+            .iter()
+            .filter_map(|path| Target::parse(path))
+            .collect(),
         shm: (pod_mounts.within(|| clone_tree(PodMounts::SHM)).flatten())
             .and_then(|shm| mapped(shm, users))
             .map_err(cannot_mount("/dev/shm"))?,
@@ -228,6 +236,7 @@ fn environment(plan: &ContainerPlan, root: &OwnedFd) -> Vec<String> {
             .iter()
             .any(|entry| entry.split('=').next() == Some(name))
     };
+
     let mut env = plan.env.clone();
     if !has("PATH") {
         env.push(DEFAULT_PATH.to_owned());
@@ -255,11 +264,13 @@ fn candidates(argv0: &str, env: &[String]) -> Result<Vec<CString>, StartError> {
     if argv0.contains('/') {
         return Ok(vec![c_string(&raw_bytes::decode(argv0))?]);
     }
+
     let path = env
         .iter()
         .rev()
         .find_map(|entry| entry.strip_prefix("PATH="))
         .unwrap_or_default();
+    // Relative entries would run programs from the working directory.
     let absolute = path
         .split(':')
         .filter(|directory| directory.starts_with('/'));
@@ -295,6 +306,7 @@ fn rlimit(limit: &crate::runtime::plan::Rlimit) -> Result<(Resource, Rlimit), St
             ));
         }
     };
+
     Ok((
         resource,
         Rlimit {
@@ -343,6 +355,6 @@ mod tests {
             [c"/a/x".to_owned(), c"/b/x".to_owned()]
         );
         assert_eq!(candidates("./x", &env).unwrap(), [c"./x".to_owned()]);
-        assert!(candidates("x\0y", &env).is_err());
+        assert_eq!(candidates("x\0y", &env).unwrap_err().stage, Stage::Plan);
     }
 }

@@ -89,6 +89,7 @@ fn actions(capabilities: CapabilitySet) -> HashMap<&'static str, Action> {
             // back to `clone`.
             ("clone3", Action::Unknown),
         ]);
+
     // The last rule for a name counts.
     let rules = rules.chain(granted.map(|(_, names)| (*names, Action::Allow)));
     rules
@@ -104,6 +105,7 @@ fn actions(capabilities: CapabilitySet) -> HashMap<&'static str, Action> {
 fn ranges(abi: &Abi, actions: &HashMap<&str, Action>) -> Vec<(u32, Action)> {
     let mut ranges = vec![(0, Action::Unknown)];
     for (number, name) in (abi.calls)() {
+        // Each call opens an unknown range behind itself, which the next number replaces.
         ranges.pop_if(|(start, _)| *start == number);
         ranges.extend([
             (
@@ -113,6 +115,7 @@ fn ranges(abi: &Abi, actions: &HashMap<&str, Action>) -> Vec<(u32, Action)> {
             (number + 1, Action::Unknown),
         ]);
     }
+
     ranges.dedup_by_key(|(_, action)| *action);
     ranges
 }
@@ -166,6 +169,7 @@ fn by_abi<'a>(
         ]);
         program.extend(start.into_iter().chain(code));
     }
+
     program.push(instruction(RETURN, libc::SECCOMP_RET_KILL_PROCESS, 0, 0));
     program
 }
@@ -176,8 +180,10 @@ fn search(ranges: &[(u32, Action)]) -> Vec<libc::sock_filter> {
     if let [(_, action)] = ranges {
         return leaf(*action);
     }
+
     let (low, high) = ranges.split_at(ranges.len() / 2);
-    let (low_code, high_code) = (search(low), search(high));
+    let low_code = search(low);
+    let high_code = search(high);
     let mut code = vec![
         instruction(JUMP_AT_LEAST, high[0].0, 0, 1),
         skip(low_code.len()),
@@ -198,6 +204,7 @@ fn leaf(action: Action) -> Vec<libc::sock_filter> {
         )
     };
     let deny = error(libc::EPERM);
+
     match action {
         Action::Allow => vec![allow],
         Action::Deny => vec![deny],

@@ -53,12 +53,14 @@ pub(super) fn open(
             },
         ));
     }
+
     let (stdin, stdin_write) = match with_stdin {
         true => pipe_with(PipeFlags::CLOEXEC).map(|(read, write)| (Some(read), Some(write)))?,
         false => (None, None),
     };
     let (stdout_read, stdout) = pipe_with(PipeFlags::CLOEXEC)?;
     let (stderr_read, stderr) = pipe_with(PipeFlags::CLOEXEC)?;
+
     // Only these ends: few programs handle EAGAIN on their standard streams.
     for ours in [Some(&stdout_read), Some(&stderr_read), stdin_write.as_ref()]
         .into_iter()
@@ -66,6 +68,7 @@ pub(super) fn open(
     {
         rustix::io::ioctl_fionbio(ours, true)?;
     }
+
     let process = ProcessStreams {
         stdin,
         stdout,

@@ -45,16 +45,15 @@ pub fn lookup_user(layers: &[PathBuf], spec: &str) -> Result<User, UserError> {
         file: "layers",
         source,
     })?;
+
     let read = |file: &'static str| match &root {
         Some(root) => {
             read_below(root.as_fd(), file).map_err(|source| UserError::Io { file, source })
         }
         None => Ok(None),
     };
-    let (passwd, group) = (
-        read("etc/passwd")?.unwrap_or_default(),
-        read("etc/group")?.unwrap_or_default(),
-    );
+    let passwd = read("etc/passwd")?.unwrap_or_default();
+    let group = read("etc/group")?.unwrap_or_default();
     resolve(&passwd, &group, spec)
 }
 
@@ -89,6 +88,7 @@ fn read_small(file: std::fs::File) -> io::Result<String> {
             "not a regular file, or too large",
         ));
     }
+
     let mut bytes = Vec::new();
     file.take(USER_FILE_SIZE_MAX).read_to_end(&mut bytes)?;
     Ok(String::from_utf8_lossy(&bytes).into_owned())
@@ -110,6 +110,7 @@ pub(crate) fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, Use
         None => (spec, None),
     };
     let user_part = if user_part.is_empty() { "0" } else { user_part };
+
     let entry = passwd
         .lines()
         .filter_map(PasswdEntry::parse)
@@ -119,6 +120,7 @@ pub(crate) fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, Use
         (None, Ok(uid)) => uid,
         (None, Err(_)) => return Err(UserError::UnknownUser(user_part.to_owned())),
     };
+
     let mut user = User {
         uid,
         gid: 0,
@@ -133,6 +135,7 @@ pub(crate) fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, Use
         // Unlike Docker, containerd keeps the user's supplementary groups.
         user.gid = find_group(group, group_part)?;
     }
+
     let gid = user.gid;
     user.groups.retain(|group| *group != gid);
     Ok(user)
@@ -148,9 +151,12 @@ struct PasswdEntry<'a> {
 impl<'a> PasswdEntry<'a> {
     fn parse(line: &'a str) -> Option<Self> {
         let mut fields = line.trim().split(':');
-        let (name, _password) = (fields.next()?, fields.next()?);
-        let (uid, gid) = (fields.next()?.parse().ok()?, fields.next()?.parse().ok()?);
-        let (_comment, home) = (fields.next(), fields.next().unwrap_or("/"));
+        let name = fields.next()?;
+        let _password = fields.next()?;
+        let uid = fields.next()?.parse().ok()?;
+        let gid = fields.next()?.parse().ok()?;
+        let _comment = fields.next();
+        let home = fields.next().unwrap_or("/");
         Some(Self {
             name,
             uid,
@@ -175,7 +181,8 @@ fn is_named(name: &str, id: u32, wanted: &str) -> bool {
 /// (name, gid, comma-separated members) of a line of `etc/group`.
 fn parse_group(line: &str) -> Option<(&str, u32, &str)> {
     let mut fields = line.trim().split(':');
-    let (name, _password) = (fields.next()?, fields.next()?);
+    let name = fields.next()?;
+    let _password = fields.next()?;
     Some((
         name,
         fields.next()?.parse().ok()?,

@@ -56,6 +56,7 @@ impl IdRange {
                 SocketFlags::CLOEXEC,
                 None,
             )?;
+
             match rustix::net::bind(&claim, &name) {
                 Ok(()) => {
                     return Ok(Self {
@@ -84,16 +85,19 @@ impl UserNamespace {
         let flags = UnshareFlags::NEWUSER | others;
         let flags =
             i32::try_from(flags.bits()).expect("invariant: namespace flags fit into an int");
+
         // Lives until `held` is closed.
         let holder = sys::clone3(proof, flags, None, || {
             let _ = sys::close_all_but(hold.as_fd());
             let _ = rustix::io::read(&hold, &mut [0_u8]);
         })?;
+
         let map = format!("0 {} {IDS}", range.first);
         for file in ["uid_map", "gid_map"] {
             std::fs::write(format!("/proc/{}/{file}", holder.pid), &map)?;
         }
         let namespace = std::fs::File::open(format!("/proc/{}/ns/user", holder.pid))?.into();
+
         let entered = [
             (UnshareFlags::NEWNET, "net", LinkNameSpaceType::Network),
             (
@@ -114,6 +118,7 @@ impl UserNamespace {
             let other = std::fs::File::open(format!("/proc/{}/ns/{name}", holder.pid))?;
             move_into_link_name_space(other.as_fd(), Some(kind))?;
         }
+
         drop(held);
         reap(&holder)?;
         Ok(Self { namespace, range })
@@ -152,14 +157,17 @@ impl UserNamespace {
                 })
                 .and_then(|()| self.become_root())
                 .and_then(|()| sys::clone_sibling(flags, run));
+            // The pid, or a negative errno.
             let number = cloned.unwrap_or_else(|error| -error.raw_os_error().unwrap_or(libc::EIO));
             let _ = rustix::io::write(&report, &number.to_le_bytes());
         })?;
+
         drop(report);
         let mut number = [0; 4];
         let received = std::fs::File::from(result).read_exact(&mut number);
         reap(&helper)?;
         received?;
+
         match i32::from_le_bytes(number) {
             number if number > 0 => {
                 let pid = Pid::from_raw(number).expect("invariant: a pid is positive");

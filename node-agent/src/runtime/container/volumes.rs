@@ -109,16 +109,19 @@ pub(super) fn mounts(
 /// cannot write. Other read-only volumes are the user's data and stay untouched, as with runc.
 /// After a failure, the mount reports it.
 fn make_nested_mount_points(plan: &ContainerPlan, prepared: &[PreparedMount]) {
-    let outers = Vec::from_iter(
-        plan.mounts
-            .iter()
-            .filter_map(|mount| Some((Target::parse(&mount.destination)?, mount))),
-    );
+    let outers: Vec<_> = plan
+        .mounts
+        .iter()
+        .filter_map(|mount| Some((Target::parse(&mount.destination)?, mount)))
+        .collect();
+
+    // The shim's own umask would close new directories to the container's users.
     let mask = rustix::process::umask(Mode::from_raw_mode(0o022));
     for inner in prepared {
         let enclosing = outers
             .iter()
             .filter_map(|(target, outer)| Some((inner.target.below(target)?, outer)));
+        // The shortest relative path belongs to the innermost enclosing volume.
         let Some((path, outer)) = enclosing.min_by_key(|(path, _)| path.depth()) else {
             continue;
         };
@@ -138,6 +141,7 @@ fn open_object_volume(source: &MountSource) -> Option<OwnedFd> {
             return None;
         }
     };
+
     let root = open_directory(root).ok()?;
     rustix::fs::readlinkat(&root, DATA_LINK, Vec::new()).ok()?;
     open_confined(
@@ -197,6 +201,7 @@ fn check_propagation(mount: &Mount, privileged: bool) -> io::Result<()> {
             "Bidirectional propagation needs a privileged container and a directory of the node",
         ));
     };
+
     let id = format!(
         "{} ",
         rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id
@@ -294,6 +299,7 @@ fn image_tree(
     let Some(sub_path) = sub_path else {
         return Ok(tree);
     };
+
     // Only an attached mount can be cloned.
     unshare_mounts_of_thread()?;
     let attached = move_mount(
@@ -306,6 +312,7 @@ fn image_tree(
     let part = attached
         .map_err(io::Error::from)
         .and_then(|()| clone_below(scratch, sub_path));
+
     pod_mounts.node.enter()?;
     part
 }
@@ -350,6 +357,7 @@ pub(super) fn tmpfs(plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     if let Some(group) = plan.group {
         fsconfig_set_string(&context, "gid", group.to_string())?;
     }
+
     fsconfig_create(&context)?;
     Ok(fsmount(
         &context,
@@ -394,5 +402,6 @@ fn make_termination_log(path: &Path) -> io::Result<()> {
     if let Some(parent) = path.parent() {
         std::fs::create_dir_all(parent)?;
     }
+    // The container may run as any user.
     std::fs::File::create(path)?.set_permissions(std::fs::Permissions::from_mode(0o666))
 }

@@ -33,7 +33,9 @@ pub async fn announce(address: IpAddr) -> io::Result<Infallible> {
     let frame = |to: &[u8], operation, target: &[u8]| {
         [to, &mac, &HEADER, &[operation], &own, target].concat()
     };
-    let (mut ticks, mut announcements) = (tokio::time::interval(ARP_ANNOUNCEMENT_INTERVAL), 0);
+
+    let mut ticks = tokio::time::interval(ARP_ANNOUNCEMENT_INTERVAL);
+    let mut announcements = 0;
     loop {
         let mut request = [0; 42];
         let answer = tokio::select! {
@@ -43,6 +45,8 @@ pub async fn announce(address: IpAddr) -> io::Result<Infallible> {
             }
             received = socket.recv(&mut request) => {
                 received?;
+
+                // The sender's MAC and IP address, and the target's IP address.
                 let (sender, wanted) = (&request[22..32], &request[38..]);
                 // A node that takes over asks for its own address.
                 if request[12..21] != HEADER || request[21] != REQUEST || !own.ends_with(wanted) || sender.ends_with(wanted) {
@@ -66,6 +70,7 @@ fn open(address: IpAddr) -> io::Result<(UdpSocket, Vec<u8>)> {
         .ok_or_else(|| io::Error::other("no link of this machine has the address's network"))?
         .interface;
     let mac = netlink.link_attribute(interface, libc::IFLA_ADDRESS)?;
+
     let socket = socket_with(
         AddressFamily::PACKET,
         SocketType::RAW,

@@ -62,7 +62,10 @@ fn write(
     boundary: &Boundary,
     create: impl Fn(&mut Transaction<'_>),
 ) -> io::Result<()> {
-    let (table, name, socket) = (table_name(bridge), interface(bridge), Socket::open()?);
+    let table = table_name(bridge);
+    let name = interface(bridge);
+    let socket = Socket::open()?;
+
     for own in boundary.own.iter() {
         let mut transaction = Transaction::new(own.family(), &table);
         create(&mut transaction);
@@ -73,6 +76,7 @@ fn write(
         }
         transaction.commit(&socket)?;
     }
+    // Only after the rules, which keep pods from the node's loopback addresses.
     sysctls::route_localnet(bridge)
 }
 
@@ -92,6 +96,7 @@ fn check_addresses(transaction: &mut Transaction<'_>, bridge: &[u8; 16], own: Ne
         priority: libc::NF_IP_PRI_RAW,
     };
     transaction.create_chain("arriving", Some(&arriving));
+
     // `rp_filter` would do the same for IPv4, but udev and administrators reset it.
     let mut forbidden = vec![E::Outside(Source, own)];
     if own.family() == Family::V4 {
@@ -129,19 +134,22 @@ fn masquerade(
     own: Network,
     pods: &BTreeSet<Network>,
 ) {
-    let (family, width) = (own.family(), transaction.width());
+    let family = own.family();
+    let width = transaction.width();
     let ranges = pods.iter().filter(|range| range.family() == family);
     let keys = ranges
         .clone()
         .map(|range| element(PODS, &[family.mask(range.prefix_length()), range.first()]));
     transaction.create_set(PODS, &[ADDRESS, ADDRESS], &Value::Nothing);
-    transaction.add_elements(&Vec::from_iter(keys));
+    transaction.add_elements(&keys.collect::<Vec<_>>());
+
     let leaving = Hook {
         kind: "nat",
         point: libc::NF_INET_POST_ROUTING,
         priority: libc::NF_IP_PRI_NAT_SRC,
     };
     transaction.create_chain("leaving", Some(&leaving));
+
     // Ranges usually have the same size, so this is one rule however many nodes there are.
     for length in ranges
         .map(|range| range.prefix_length())
@@ -166,6 +174,7 @@ fn masquerade(
         ];
         transaction.add_rule("leaving", &range);
     }
+
     let leaves = [E::Within(Source, own), E::Outside(Destination, own)];
     let elsewhere = [
         E::Meta {
@@ -190,17 +199,20 @@ fn guard_tunnels(
     machines: &BTreeSet<IpAddr>,
 ) {
     transaction.create_set(MACHINES, &[ADDRESS], &Value::Nothing);
-    transaction.add_elements(&Vec::from_iter(
-        machines
+    transaction.add_elements(
+        &machines
             .iter()
-            .map(|machine| element(MACHINES, &[*machine])),
-    ));
+            .map(|machine| element(MACHINES, &[*machine]))
+            .collect::<Vec<_>>(),
+    );
+
     let hook = |point| Hook {
         kind: "filter",
         point,
         priority: libc::NF_IP_PRI_FILTER,
     };
-    let (protocol, port) = (libc::IPPROTO_UDP.to_ne_bytes(), VXLAN_PORT.to_be_bytes());
+    let protocol = libc::IPPROTO_UDP.to_ne_bytes();
+    let port = VXLAN_PORT.to_be_bytes();
     let [load_protocol, load_port] = protocol_and_port(0);
     let is_wrapped = [
         load_protocol,
@@ -224,6 +236,7 @@ fn guard_tunnels(
             },
         ]
     };
+
     // After Services, which could lead there as well.
     transaction.create_chain("forwarded", Some(&hook(libc::NF_INET_FORWARD)));
     let forged = [
@@ -233,6 +246,7 @@ fn guard_tunnels(
         &[E::Verdict(Verdict::Drop)],
     ];
     transaction.add_rule("forwarded", &forged.concat());
+
     transaction.create_chain("wrapped", Some(&hook(libc::NF_INET_LOCAL_IN)));
     // Other agents and programs of the machine share the port, but not the identifier, which
     // follows the UDP header.
@@ -253,6 +267,7 @@ fn guard_tunnels(
         ],
     ]
     .concat();
+
     transaction.add_rule(
         "wrapped",
         &[

@@ -89,6 +89,7 @@ impl Cni {
         let mut addresses: Vec<IpAddr> = ips
             .filter_map(|ip| ip["address"].as_str()?.split('/').next()?.parse().ok())
             .collect();
+        // One address of each family, IPv4 first.
         addresses.sort_by_key(IpAddr::is_ipv6);
         addresses.dedup_by_key(|address| address.is_ipv6());
         if addresses.is_empty() {
@@ -105,9 +106,11 @@ impl Cni {
             saved => saved?,
         };
         let attachment: Attachment = serde_json::from_slice(&saved)?;
+
         let namespace = shim_pid
             .map(|pid| format!("/proc/{pid}/ns/net"))
             .unwrap_or_default();
+        // Every plugin is called, even after a failure. The record then stays for a retry.
         let mut outcome = Ok(());
         for plugin in attachment.plugins.iter().rev() {
             outcome = outcome.and(attachment.call("DEL", plugin, &namespace).await.map(drop));
@@ -136,6 +139,7 @@ impl Cni {
                 })
             })
             .min();
+
         let file = first.ok_or_else(|| {
             io::Error::other(format!(
                 "{} has no configuration",
@@ -196,9 +200,9 @@ fn plugins(configuration: &Value, offered: &[(&str, Value)]) -> Vec<Value> {
         let wanted = offered
             .iter()
             .filter(|(name, _)| plugin["capabilities"][name] == true);
-        let wanted = serde_json::Map::from_iter(
-            wanted.map(|(name, value)| ((*name).to_owned(), value.clone())),
-        );
+        let wanted: serde_json::Map<_, _> = wanted
+            .map(|(name, value)| ((*name).to_owned(), value.clone()))
+            .collect();
         if !wanted.is_empty() {
             plugin["runtimeConfig"] = wanted.into();
         }
@@ -209,7 +213,8 @@ fn plugins(configuration: &Value, offered: &[(&str, Value)]) -> Vec<Value> {
 impl Attachment {
     /// Durably, because what the plugins allocate outlasts a power loss too.
     async fn save(&self, record: &Path) -> io::Result<()> {
-        let (record, bytes) = (record.to_owned(), serde_json::to_vec(self)?);
+        let record = record.to_owned();
+        let bytes = serde_json::to_vec(self)?;
         let write = move || {
             record.parent().map_or(Ok(()), durable::create_dir)?;
             durable::write(&record, &bytes)
@@ -224,10 +229,12 @@ impl Attachment {
             .join(plugin["type"].as_str().unwrap_or_default());
         let failed =
             |why: &dyn std::fmt::Display| io::Error::other(format!("{}: {why}", program.display()));
+
         let mut input = plugin.clone();
         if let Some(result) = &self.result {
             input["prevResult"] = result.clone();
         }
+
         let mut command = Command::new(&program);
         command.envs([
             ("CNI_COMMAND", operation),
@@ -238,6 +245,7 @@ impl Attachment {
             .env("CNI_CONTAINERID", &self.pod_uid)
             .env("CNI_ARGS", &self.arguments)
             .env("CNI_PATH", &self.bin_dir);
+
         let running = async {
             let mut child = command
                 .stdin(Stdio::piped())
@@ -256,6 +264,7 @@ impl Attachment {
             .await
             .map_err(|_| failed(&"timed out"))?;
         let output = output.map_err(|error| failed(&error))?;
+
         if output.status.success() {
             return Ok(output.stdout);
         }

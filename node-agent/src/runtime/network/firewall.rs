@@ -78,6 +78,7 @@ impl BaseChain {
                 .chain(["firewall-cmd --reload".to_owned()])
                 .collect();
         }
+
         let matches = if self.is_input {
             vec![format!("iifname {bridge} ct status dnat")]
         } else {
@@ -87,6 +88,7 @@ impl BaseChain {
                 "ct status dnat".to_owned(),
             ]
         };
+
         let chain = format!(
             "{} {} {}",
             self.family.1,
@@ -101,7 +103,8 @@ impl BaseChain {
 }
 
 pub(crate) fn base_chains() -> io::Result<Vec<BaseChain>> {
-    let (socket, mut chains) = (Socket::open()?, Vec::new());
+    let socket = Socket::open()?;
+    let mut chains = Vec::new();
     for family in FAMILIES {
         list(
             &socket,
@@ -138,7 +141,9 @@ fn parse(family: (i32, &'static str), chain: &[u8]) -> Option<BaseChain> {
 fn names_interface(chain: &BaseChain, interface: &str) -> io::Result<bool> {
     let mut request = dump(libc::NFT_MSG_GETRULE, chain.family.0);
     request.string(TABLE_NAME, &chain.table);
-    let (name, mut is_named) = (format!("{interface}\0"), false);
+
+    let name = format!("{interface}\0");
+    let mut is_named = false;
     list(&Socket::open()?, &request.finish(1), |rule| {
         is_named |= rule
             .windows(name.len())
@@ -160,19 +165,25 @@ pub(crate) fn obstacle(chains: &[BaseChain], bridge: &str) -> io::Result<Option<
                 .entry(format!("{} {}", chain.family.1, escaped(&chain.table)))
                 .or_default();
             let opening = chain.opening(bridge);
+            // All chains of firewalld give the same commands, which are listed once.
             if *of_table != opening {
                 of_table.extend(opening);
             }
         }
     }
+
     let sentence = |(table, commands): (String, Vec<String>)| {
         format!(
             "the firewall's table {table} blocks by default, and has no rule for {bridge}. Run: {}",
             commands.join("; ")
         )
     };
-    Ok(
-        Some(Vec::from_iter(commands.into_iter().map(sentence)).join(". Also, "))
-            .filter(|text| !text.is_empty()),
+    Ok(Some(
+        commands
+            .into_iter()
+            .map(sentence)
+            .collect::<Vec<_>>()
+            .join(". Also, "),
     )
+    .filter(|text| !text.is_empty()))
 }

@@ -36,11 +36,14 @@ impl Ipam {
         let is_reusable = |since: Duration| now.saturating_sub(since) >= ADDRESS_REUSE_DELAY;
         self.taken
             .retain(|_, released| !released.is_some_and(is_reusable));
+
+        // Without the network's own address, the gateway and the broadcast address.
         let usable = 2..self.network.size() - 1;
         let offset = (self.cursor..usable.end)
             .chain(usable.start..self.cursor.min(usable.end))
             .find(|offset| !self.taken.contains_key(offset))
             .or_else(|| self.longest_released())?;
+
         self.taken.insert(offset, None);
         self.cursor = offset + 1;
         Some(self.network.nth(offset))

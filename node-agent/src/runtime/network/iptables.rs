@@ -88,6 +88,7 @@ impl Filter {
             .args(arguments.split(' '))
             .stdin(Stdio::null())
             .output()?;
+
         if !output.status.success() {
             let said = String::from_utf8_lossy(&output.stderr);
             return Err(io::Error::other(format!(
@@ -110,16 +111,18 @@ impl Filter {
         } else {
             "nft"
         };
+
         let path = std::env::var_os("PATH").unwrap_or_default();
-        let folders = Vec::from_iter(
-            std::env::split_paths(&path).chain(["/usr/sbin".into(), "/sbin".into()]),
-        );
+        let folders: Vec<_> = std::env::split_paths(&path)
+            .chain(["/usr/sbin".into(), "/sbin".into()])
+            .collect();
         let find = |name: &str| {
             folders
                 .iter()
                 .map(|folder| folder.join(name))
                 .find(|file| file.is_file())
         };
+
         let found = find(&format!("{plain}-{suffix}")).or_else(|| find(plain));
         found.ok_or_else(|| {
             io::Error::new(io::ErrorKind::NotFound, format!("{plain} is not installed"))
@@ -190,7 +193,9 @@ pub(crate) fn drops_by_default(listing: &str, chain: &str) -> bool {
 
 /// The arguments of the `iptables` commands that put the agent's rules in place.
 fn admission(listing: &str, bridge: &str) -> Vec<String> {
-    let (accept, mut commands) = (accept(bridge), Vec::new());
+    let accept = accept(bridge);
+    let mut commands = Vec::new();
+
     for (chain, matches) in wanted(bridge) {
         let reached = rules(listing, chain)
             .into_iter()
@@ -202,6 +207,7 @@ fn admission(listing: &str, bridge: &str) -> Vec<String> {
         if own.len() == matches.len() || !drops_by_default(listing, chain) {
             continue;
         }
+
         commands.extend(removal(listing, chain, bridge));
         let numbered = matches.iter().zip(others.len() + 1..);
         commands.extend(

@@ -1,8 +1,8 @@
 //! A minimal synchronous rtnetlink client.
 //!
-//! The agent uses it for the bridge and veth pairs, the shim for the address in its network
-//! namespace, and `kontiki bench` to isolate a member. The shim is single-threaded and has no async
-//! executor, which rules out the usual library.
+//! The agent uses it for the bridge and veth pairs, and the shim for the address in its network
+//! namespace. The shim is single-threaded and has no async executor, which rules out the usual
+//! library.
 
 mod notices;
 mod routes;
@@ -106,10 +106,12 @@ impl Netlink {
         request.string(libc::IFLA_IFNAME, name);
         request.attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
         request.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
+
         request.nested(libc::IFLA_LINKINFO, |info| {
             info.string(IFLA_INFO_KIND, "veth");
             info.nested(IFLA_INFO_DATA, |data| {
                 data.nested(VETH_INFO_PEER, |peer| {
+                    // The peer's own `struct ifinfomsg`.
                     peer.raw(&[0; 16]);
                     peer.string(libc::IFLA_IFNAME, peer_name);
                     peer.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
@@ -151,6 +153,7 @@ impl Netlink {
         const IFLA_BRPORT_MCAST_FLOOD: u16 = 27;
         const IFLA_BRPORT_BCAST_FLOOD: u16 = 30;
         const IFLA_BRPORT_ISOLATED: u16 = 33;
+
         let mut request = Encoder::new(libc::RTM_SETLINK, 0);
         request.raw(&[libc::AF_BRIDGE.to_ne_bytes()[0], 0, 0, 0]);
         request.raw(&port.to_ne_bytes());
@@ -205,6 +208,7 @@ impl Netlink {
             address,
             IPV4_BITS,
         );
+
         // `ifa_cacheinfo`: the preferred and the valid lifetime, and two time stamps.
         let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
         request.attribute(
@@ -231,10 +235,12 @@ impl Netlink {
         let octets = octets(gateway);
         let bits =
             u8::try_from(octets.len() * 8).expect("invariant: addresses have at most 128 bits");
+        // The kernel accepts a gateway only if it has a route to it.
         let mut to_gateway = route(gateway, bits, libc::RT_SCOPE_LINK);
         to_gateway.attribute(libc::RTA_DST, &octets);
         to_gateway.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
         self.exchange(to_gateway)?;
+
         let mut request = route(gateway, 0, libc::RT_SCOPE_UNIVERSE);
         request.attribute(libc::RTA_GATEWAY, &octets);
         request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
@@ -246,6 +252,7 @@ impl Netlink {
         self.sequence += 1;
         let bytes = request.finish(self.sequence);
         send(&self.socket, &bytes, SendFlags::empty())?;
+
         loop {
             let mut buffer = [0u8; 8192];
             let (length, _) = recv(&self.socket, &mut buffer[..], RecvFlags::empty())?;
@@ -278,7 +285,10 @@ fn address_request(
 
 fn route(family_of: IpAddr, destination_bits: u8, scope: u8) -> Encoder {
     let mut request = Encoder::new(libc::RTM_NEWROUTE, CREATE_OR_REPLACE);
-    let (table, protocol, kind) = (libc::RT_TABLE_MAIN, libc::RTPROT_BOOT, libc::RTN_UNICAST);
+    let table = libc::RT_TABLE_MAIN;
+    let protocol = libc::RTPROT_BOOT;
+    let kind = libc::RTN_UNICAST;
+    // A `struct rtmsg`.
     request.raw(&[
         family(family_of),
         destination_bits,
@@ -314,6 +324,7 @@ pub(crate) fn list(
     mut each: impl FnMut(&[u8]),
 ) -> io::Result<()> {
     send(socket, request, SendFlags::empty())?;
+
     let mut buffer = vec![0; 1 << 15];
     loop {
         let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
@@ -336,6 +347,7 @@ pub(crate) fn list(
 /// Splits a datagram into messages: their type, and what follows their header.
 pub(super) fn messages(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
+        // A `struct nlmsghdr` has 16 bytes, and starts with length, type and flags.
         let [a, b, c, d, kind @ .., _, _] = *bytes.first_chunk::<8>()?;
         let length = (u32::from_ne_bytes([a, b, c, d]) as usize).max(16);
         let message = bytes.get(16..length)?;
@@ -356,7 +368,8 @@ pub(crate) const NESTED: u16 = 1 << 15;
 pub(crate) fn attributes(mut bytes: &[u8]) -> impl Iterator<Item = (u16, &[u8])> {
     std::iter::from_fn(move || {
         let field = |at: usize| Some(u16::from_ne_bytes(bytes.get(at..at + 2)?.try_into().ok()?));
-        let (length, kind) = (usize::from(field(0)?), field(2)? & !NESTED);
+        let length = usize::from(field(0)?);
+        let kind = field(2)? & !NESTED;
         let value = bytes.get(4..length)?;
         bytes = bytes.get(length.next_multiple_of(4)..).unwrap_or_default();
         Some((kind, value))
@@ -400,6 +413,7 @@ impl Encoder {
     pub(crate) fn unacknowledged(kind: u16, flags: i32) -> Self {
         let flags =
             u16::try_from(libc::NLM_F_REQUEST | flags).expect("invariant: flags are 16 bits");
+        // A `struct nlmsghdr`. `finish` fills in its length and sequence number.
         let mut bytes = vec![0; 16];
         bytes[4..6].copy_from_slice(&kind.to_ne_bytes());
         bytes[6..8].copy_from_slice(&flags.to_ne_bytes());
@@ -432,9 +446,11 @@ impl Encoder {
 
     pub(crate) fn nested(&mut self, kind: u16, fill: impl FnOnce(&mut Self)) {
         let start = self.bytes.len();
+        // Room for the length, which is known only afterwards.
         self.raw(&[0; 2]);
         self.raw(&kind.to_ne_bytes());
         fill(self);
+
         let length =
             u16::try_from(self.bytes.len() - start).expect("invariant: requests are small");
         self.bytes[start..start + 2].copy_from_slice(&length.to_ne_bytes());

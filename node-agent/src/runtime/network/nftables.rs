@@ -85,8 +85,12 @@ pub(crate) struct Socket(OwnedFd);
 
 impl Socket {
     pub(crate) fn open() -> io::Result<Self> {
-        let (family, protocol) = (AddressFamily::NETLINK, Some(NETFILTER));
-        let socket = socket_with(family, SocketType::RAW, SocketFlags::CLOEXEC, protocol)?;
+        let socket = socket_with(
+            AddressFamily::NETLINK,
+            SocketType::RAW,
+            SocketFlags::CLOEXEC,
+            Some(NETFILTER),
+        )?;
         netlink::bind_as_agent(&socket)?;
         Ok(Self(socket))
     }
@@ -161,6 +165,7 @@ impl<'a> Transaction<'a> {
 
     /// Without a hook, the chain is called only by others.
     pub(crate) fn create_chain(&mut self, name: &str, hook: Option<&Hook>) {
+        // `NFTA_CHAIN_*`: 3 is the name, 4 the hook, 7 the type.
         self.message(NEW_CHAIN, libc::NLM_F_CREATE, |chain| {
             chain.string(3, name);
             if let Some(hook) = hook {
@@ -180,6 +185,7 @@ impl<'a> Transaction<'a> {
 
     pub(crate) fn add_rule(&mut self, chain: &str, expressions: &[Expression<'_>]) {
         let family = self.family;
+        // `NFTA_RULE_*`: 2 is the chain, 4 the expressions.
         self.message(NEW_RULE, libc::NLM_F_CREATE | libc::NLM_F_APPEND, |rule| {
             rule.string(2, chain);
             rule.nested(4, |list| {
@@ -193,6 +199,7 @@ impl<'a> Transaction<'a> {
     pub(crate) fn create_set(&mut self, name: &str, key: &[Field], value: &Value) {
         self.sets += 1;
         let id = self.sets;
+
         let is_ipv6 = self.family == Family::V6;
         let sized = |field: &Field| {
             if is_ipv6 && *field == ADDRESS {
@@ -208,11 +215,15 @@ impl<'a> Transaction<'a> {
                 .fold(0, |joined, field| joined << 6 | sized(field).0)
         };
         let length = |fields: &[Field]| fields.iter().map(|field| sized(field).1).sum();
+
+        // `NFTA_SET_*`: 2 is the name, 3 the flags, 4 and 5 the key's type and length, 6 and 7 the
+        // value's, 9 the size limit, 10 the id within the transaction.
         self.message(NEW_SET, libc::NLM_F_CREATE, |set| {
             set.string(2, name);
             number(set, 4, types(key));
             number(set, 5, length(key));
             number(set, 10, id);
+
             let flags = match value {
                 Value::Nothing => 0,
                 Value::Verdict => {
@@ -278,9 +289,11 @@ impl<'a> Transaction<'a> {
         let boundary =
             |kind| netfilter_message(kind, 0, libc::AF_UNSPEC, libc::NFNL_SUBSYS_NFTABLES);
         let last = u32::try_from(self.messages.len()).expect("invariant: transactions are small");
+
         let mut bytes = boundary(libc::NFNL_MSG_BATCH_BEGIN).finish(0);
         for (sequence, message) in (1..).zip(self.messages) {
             let mut message = message.finish(sequence);
+            // One acknowledgement is enough: the kernel reports the others only if they fail.
             if sequence == last {
                 let flags = libc::NLM_F_REQUEST | libc::NLM_F_ACK;
                 message[6] |=
@@ -288,6 +301,7 @@ impl<'a> Transaction<'a> {
             }
             bytes.extend(message);
         }
+
         bytes.extend(boundary(libc::NFNL_MSG_BATCH_END).finish(last + 1));
         (bytes, last)
     }
@@ -309,6 +323,7 @@ pub(crate) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::
     set_socket_send_buffer_size_force(socket, size)
         .or_else(|_| set_socket_send_buffer_size(socket, size))?;
     send(socket, bytes, SendFlags::empty())?;
+
     let mut buffer = [0u8; 8192];
     let mut result = Ok(());
     loop {
@@ -320,6 +335,7 @@ pub(crate) fn transact(Socket(socket): &Socket, bytes: &[u8], last: u32) -> io::
         let Some(answer) = acknowledgement(&buffer[..length], sequence) else {
             continue;
         };
+
         // The first failure is the cause of others.
         result = result.and(answer);
         // Errors about a whole transaction refer to its first message.

@@ -34,7 +34,6 @@ pub enum Impairment {
 
 impl Impairment {
     /// A victim can suffer one of each kind at a time.
-    #[must_use]
     pub fn kind(self) -> &'static str {
         match self {
             Self::Cut => "partition",
@@ -176,6 +175,7 @@ fn select_sockets(
         }
         rules.add_rule(chain, &[&is_own[..], &impair].concat());
     }
+
     if let Some(on_bridge) = &on_bridge {
         rules.add_rule(chain, &[&on_bridge[..], &impair].concat());
     }
@@ -183,10 +183,8 @@ fn select_sockets(
 
 fn select_forwarded(rules: &mut Transaction<'_>, bridge: &[u8]) {
     let chain = "forward";
-    let (from, to) = (
-        on(libc::NFT_META_IIFNAME, bridge),
-        on(libc::NFT_META_OIFNAME, bridge),
-    );
+    let from = on(libc::NFT_META_IIFNAME, bridge);
+    let to = on(libc::NFT_META_OIFNAME, bridge);
     let [accept, impair] = [Verdict::Accept, Verdict::Goto(IMPAIRED.to_owned())]
         .map(|verdict| [Expression::Verdict(verdict)]);
 

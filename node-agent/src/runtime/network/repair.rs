@@ -12,6 +12,7 @@ use super::{Netlink, NodeNetwork, boundary_rules, is_port, make_bridge, stable_m
 
 impl NodeNetwork {
     fn networks(&self) -> Option<Networks> {
+        // `None` until `set_up` has succeeded.
         self.gateway()?;
         Some(self.networks_of_bridge(*self.ranges.get()?))
     }
@@ -21,11 +22,11 @@ impl NodeNetwork {
         let Some(networks) = self.networks() else {
             return Ok(());
         };
-        let (bridge, mut netlink) = (make_bridge(&self.bridge, networks)?, Netlink::open()?);
-        let (is_isolated, is_outdated) = (
-            sysctls::ports_need_isolation(),
-            self.is_isolation_outdated(),
-        );
+        let bridge = make_bridge(&self.bridge, networks)?;
+        let mut netlink = Netlink::open()?;
+        let is_isolated = sysctls::ports_need_isolation();
+        let is_outdated = self.is_isolation_outdated();
+
         let needs_repair = |port: &Link| is_outdated || !port.is_up || port.bridge != Some(bridge);
         for port in self
             .own_ports(&mut netlink, bridge)?
@@ -39,13 +40,14 @@ impl NodeNetwork {
             }
         }
         *self.are_ports_isolated.lock() = Some(is_isolated);
+
         // The kernel forgets even permanent neighbours when their interface goes down.
-        let offsets = Vec::from_iter(
-            self.ipam
-                .lock()
-                .iter()
-                .flat_map(|ipam| ipam.offsets_in_use()),
-        );
+        let offsets: Vec<_> = self
+            .ipam
+            .lock()
+            .iter()
+            .flat_map(|ipam| ipam.offsets_in_use())
+            .collect();
         for address in offsets
             .into_iter()
             .filter_map(|offset| Some(networks.ipv6?.nth(offset)))
@@ -77,6 +79,7 @@ impl NodeNetwork {
         let Some(networks) = self.networks() else {
             return Ok(());
         };
+
         sysctls::forward_ipv4()?;
         if networks.ipv6.is_some() {
             sysctls::forward_ipv6()?;

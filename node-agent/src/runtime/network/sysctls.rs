@@ -15,6 +15,7 @@ pub(super) fn forward_ipv6() -> io::Result<()> {
     if has(ALL, "1") {
         return Ok(());
     }
+
     for interface in std::fs::read_dir("/proc/sys/net/ipv6/conf")? {
         // With forwarding, 1 would ignore router advertisements, and the machine would lose its own
         // default route.
@@ -25,6 +26,7 @@ pub(super) fn forward_ipv6() -> io::Result<()> {
             std::fs::write(interface.join("accept_ra"), "2")?;
         }
     }
+
     std::fs::write(ALL, "1")
 }
 

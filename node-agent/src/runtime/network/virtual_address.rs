@@ -60,6 +60,7 @@ pub async fn hold_address(address: IpAddr) -> io::Result<Infallible> {
             tokio::time::sleep(VIRTUAL_ADDRESS_LIFETIME / RENEWALS).await;
         }
     };
+
     tokio::select! {
         // The address must be here before the neighbours hear of it.
         biased;

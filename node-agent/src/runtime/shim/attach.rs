@@ -86,7 +86,9 @@ impl Shim {
         let Some((container, plan)) = self.container(name) else {
             return Err(self.not_running(name));
         };
-        let (has_terminal, ends_with_stdin) = (plan.tty, plan.tty || !plan.stdin_once);
+
+        let has_terminal = plan.tty;
+        let ends_with_stdin = plan.tty || !plan.stdin_once;
         let with_stdin = with_stdin && plan.stdin;
         let container = container.key.clone();
         let token = self.next_token;
@@ -94,6 +96,7 @@ impl Shim {
         let opened = self.open_copies(token, has_terminal);
         let (copies, mut streams) =
             opened.map_err(|error| failed(format!("cannot open a pipe: {error}")))?;
+
         let (first, running) = self
             .running
             .iter_mut()
@@ -110,6 +113,7 @@ impl Shim {
             };
             streams.extend(stdin.map(|stdin| (kind, stdin)));
         }
+
         self.attachments.insert(
             token,
             Attachment {
@@ -119,6 +123,7 @@ impl Shim {
                 exit: None,
             },
         );
+
         let (streams, descriptors) = streams.into_iter().unzip();
         let answer = Answer::Session {
             streams,
@@ -144,6 +149,7 @@ impl Shim {
         let open = |output: Output| {
             let (read, pipe) = pipe_with(PipeFlags::CLOEXEC)?;
             rustix::io::ioctl_fionbio(&pipe, true)?;
+            // Without flags, epoll still reports an error, which is a closed read end.
             epoll::add(
                 &self.epoll,
                 &pipe,
@@ -158,6 +164,7 @@ impl Shim {
                 read,
             ))
         };
+
         let (stdout, stdout_read) = open(Output::Stdout)?;
         let mut streams = vec![(Stream::Stdout, stdout_read)];
         let mut copies = [Some(stdout), None];
@@ -185,6 +192,7 @@ impl Shim {
                 is_blocked |= settle(slot, epoll, token + output as u64);
             }
         }
+
         if is_blocked && let Some(running) = self.running.get_mut(&container) {
             running.pause(output, &self.epoll);
         }
@@ -201,6 +209,7 @@ impl Shim {
         let Some(attachment) = self.attachments.get_mut(&first) else {
             return;
         };
+
         let container = attachment.container;
         let slot = &mut attachment.copies[index(output)];
         if flags.contains(EventFlags::ERR) {
@@ -208,9 +217,12 @@ impl Shim {
         } else {
             settle(slot, &self.epoll, token);
         }
+
         if attachment.copies.iter().all(Option::is_none) {
             self.detach(first);
-        } else if let Some(exit) = attachment.exit.clone().filter(|_| attachment.is_flushed()) {
+        } else if attachment.is_flushed()
+            && let Some(exit) = attachment.exit.clone()
+        {
             self.end_attachment(first, exit);
         }
         self.resume(container, output);
@@ -242,6 +254,7 @@ impl Shim {
         let Some(mut attachment) = self.attachments.remove(&token) else {
             return;
         };
+
         attachment
             .copies
             .iter_mut()
@@ -249,6 +262,7 @@ impl Shim {
         for output in [Output::Stdout, Output::Stderr] {
             self.resume(attachment.container, output);
         }
+
         self.send(&Message::SessionEnded {
             session: attachment.session,
             exit,
@@ -269,6 +283,7 @@ impl Shim {
                 ended.push(*token);
             }
         }
+
         ended
             .into_iter()
             .for_each(|token| self.end_attachment(token, exit.clone()));
@@ -286,6 +301,7 @@ fn settle(slot: &mut Option<Copy>, epoll: &OwnedFd, token: u64) -> bool {
             return false;
         }
     };
+
     if epoll::modify(epoll, &copy.pipe, EventData::new_u64(token), flags).is_err() {
         close(slot, epoll);
         return false;

@@ -78,6 +78,7 @@ impl Exec {
 
     pub(super) fn give_up(&mut self) {
         if let Some(start) = &mut self.start {
+            // A deadline in the past would make the event loop spin until the process has died.
             start.deadline += EXEC_START_TIMEOUT;
             let message = format!(
                 "exec: {:?}: did not start within {} s",
@@ -130,6 +131,7 @@ impl Shim {
         let Some(sandbox) = &self.sandbox else {
             return Err(failed("the pod has no sandbox"));
         };
+
         let target = Target {
             mounts: &sandbox.mounts,
             plan,
@@ -141,6 +143,7 @@ impl Shim {
         };
         let joining = container::join(&self.proof, self.driver.as_ref(), &target, argv, stdin, tty)
             .map_err(Answer::NotStarted)?;
+
         let token = self.next_token;
         if let Err(error) = epoll::add(
             &self.epoll,
@@ -151,6 +154,7 @@ impl Shim {
             let _ = sys::signal_pidfd(joining.helper.as_fd(), libc::SIGKILL);
             return Err(failed(&format!("cannot monitor the process: {error}")));
         }
+
         let start = Start {
             joining,
             inbox: Vec::new(),
@@ -192,6 +196,7 @@ impl Shim {
         let Some(start) = &mut exec.start else {
             return Ok(());
         };
+
         let is_complete = start.read();
         let plan = state
             .containers
@@ -219,6 +224,7 @@ impl Shim {
             };
             start.failure.get_or_insert(failure);
         }
+
         if is_complete {
             self.complete_start(token)
         } else {
@@ -243,9 +249,11 @@ impl Shim {
             streams,
             helper,
         } = joining;
+
         let _ = epoll::delete(&self.epoll, &report);
         // It has closed its end of the pipe, which it does by exiting.
         rustix::process::waitid(WaitId::PidFd(helper.as_fd()), WaitIdOptions::EXITED)?;
+
         let watch = |process: &Process| {
             epoll::add(
                 &self.epoll,
@@ -264,8 +272,10 @@ impl Shim {
                 &error.into(),
             ));
         }
+
         let killed = || StartError::new(Stage::Clone, "the process was killed during setup");
         let failure = failure.or_else(|| exec.process.is_none().then(killed));
+        // A process that has failed is still reaped, but its exit is not reported.
         let session = match failure {
             Some(_) => exec.session.take(),
             None => exec.session,
@@ -273,6 +283,7 @@ impl Shim {
         if exec.process.is_none() {
             self.execs.remove(&token);
         }
+
         let Some(number) = session else { return Ok(()) };
         match failure {
             Some(failure) => self.send(&Message::Reply {
@@ -300,11 +311,13 @@ impl Shim {
         else {
             return Ok(());
         };
+
         let status =
             rustix::process::waitid(WaitId::PidFd(process.pidfd.as_fd()), WaitIdOptions::EXITED)?;
         let status = status.expect("invariant: a readable pidfd means that the process has exited");
         if let Some(session) = session {
-            let (code, signal) = (status.exit_status(), status.terminating_signal());
+            let code = status.exit_status();
+            let signal = status.terminating_signal();
             let exit = exit_of(code, signal, false, process.started_at, SystemTime::now());
             self.send(&Message::SessionEnded { session, exit });
         }
@@ -362,6 +375,7 @@ fn named(
         stderr,
     }: Streams,
 ) -> (Vec<Stream>, Vec<OwnedFd>) {
+    // Only a terminal has no separate stderr.
     let Some(stderr) = stderr else {
         return (vec![Stream::Terminal], vec![stdout]);
     };

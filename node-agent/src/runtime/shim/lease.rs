@@ -14,7 +14,7 @@ pub(super) struct LeaseWatch {
     path: PathBuf,
     fence: Fence,
     pod: FencedPod,
-    /// Becomes readable when the lease has to be looked at.
+    /// Becomes readable when the lease has to be checked again.
     pub(super) timer: OwnedFd,
 }
 
@@ -29,12 +29,13 @@ impl LeaseWatch {
         })
     }
 
-    /// Whether the pod may go on. Sets the timer for the next look.
+    /// Whether the pod may go on. Sets the timer for the next check.
     pub(super) fn is_current(&mut self) -> io::Result<bool> {
         let Some(fence) = self.fence.follow(lease::read(&self.path), lease::now()) else {
             return Ok(false);
         };
         self.fence = fence;
+
         let once = Itimerspec {
             it_interval: lease::timespec(Duration::ZERO),
             it_value: lease::timespec(fence.deadline),
@@ -44,7 +45,7 @@ impl LeaseWatch {
         Ok(true)
     }
 
-    /// Ends the watch, and leaves word that the pod was fenced.
+    /// Ends the watch, and records that the pod was fenced.
     pub(super) fn report(self) -> io::Result<()> {
         lease::note_fenced(&self.path, &self.pod)
     }

@@ -109,6 +109,7 @@ impl LogFile {
         let (Some(parent), Some(name)) = (path.parent(), path.file_name()) else {
             return Err(io::ErrorKind::InvalidInput.into());
         };
+
         std::fs::DirBuilder::new().recursive(true).create(logs)?;
         let directory = Directory::open(logs)?.make(parent, DIRECTORY_MODE)?;
         let file = directory.append_to_file(name, FILE_MODE)?;
@@ -127,6 +128,7 @@ impl LogFile {
         if lines.is_empty() {
             return Ok(());
         }
+
         if self.size >= self.limits.file_size_max {
             self.rotate(time)?;
         }
@@ -142,9 +144,11 @@ impl LogFile {
         self.directory.rename(&self.name, &rotated)?;
         self.file = self.directory.append_to_file(&self.name, FILE_MODE)?;
         self.size = 0;
+
         let mut old = self.directory.names()?;
         old.retain(|name| is_rotated(name, &self.name));
         old.sort();
+        // The current file counts too.
         let keep = usize::try_from(self.limits.files_max.saturating_sub(1)).unwrap_or(usize::MAX);
         for name in &old[..old.len().saturating_sub(keep)] {
             self.directory.remove(name)?;
@@ -204,9 +208,12 @@ impl From<SystemTime> for Civil {
     fn from(time: SystemTime) -> Self {
         let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
         let seconds = since.as_secs();
+
+        // Since 0000-03-01. An era has 146,097 days.
         let days =
             i64::try_from(seconds / 86_400).expect("invariant: days since 1970 fit") + 719_468;
-        let (era, day_of_era) = (days / 146_097, days % 146_097);
+        let era = days / 146_097;
+        let day_of_era = days % 146_097;
         let year_of_era =
             (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
         let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);

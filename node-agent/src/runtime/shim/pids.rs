@@ -12,7 +12,7 @@ use crate::runtime::container::PidNamespace;
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::ContainerPlan;
 
-/// The PID namespace for a new container. Its present members stand still until this is dropped:
+/// The PID namespace for a new container. Its present members are frozen until this is dropped:
 /// they can see the new process, which starts with the shim's privileges, and could trace it, or
 /// stop it and the shim with it.
 pub(super) struct Pids<'a> {
@@ -56,6 +56,7 @@ impl Shim {
         let Some((first, members)) = self.shared_pids(plan, sandbox)? else {
             return Ok(pids);
         };
+
         for member in members {
             pids.driver.freeze(&member.cgroup, true).map_err(|error| {
                 StartError::io(
@@ -82,6 +83,7 @@ impl Shim {
         let Some(target) = &plan.pid_namespace_of else {
             return Ok(None);
         };
+
         let shares = |running: &&Running| {
             let record = self
                 .state
@@ -96,6 +98,7 @@ impl Shim {
                 format!("container {target:?} is not running"),
             ));
         };
+
         let members = self
             .running
             .values()

@@ -110,6 +110,7 @@ impl Running {
             EventData::new_u64(token),
             EventFlags::IN,
         )?;
+
         for (output, pipe) in [
             (Output::Stdout, &self.stdout),
             (Output::Stderr, &self.stderr),
@@ -140,6 +141,7 @@ impl Running {
         if grace.is_zero() {
             return self.kill(driver);
         }
+
         let deadline = Instant::now() + grace;
         if self.kill_at.is_none() {
             self.signal(self.stop_signal)?;
@@ -205,6 +207,7 @@ impl Running {
     ) -> Option<usize> {
         let pipe = self.pipe(output);
         let fd = pipe.fd.as_ref()?;
+
         let mut lines = Vec::new();
         let read = match rustix::io::read(fd, &mut *buffer) {
             Ok(0) => {
@@ -223,6 +226,7 @@ impl Running {
                 None
             }
         };
+
         if pipe.fd.is_none() {
             pipe.splitter.finish(time, &mut lines);
         }
@@ -254,6 +258,7 @@ pub(super) fn parse_signal(text: &str) -> i32 {
     if let Ok(number) = text.parse() {
         return number;
     }
+
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     if let Some(offset) = name.strip_prefix("RTMIN") {
@@ -270,6 +275,7 @@ pub(super) fn parse_signal(text: &str) -> i32 {
                 .and_then(|offset| offset.parse::<i32>().ok())
                 .unwrap_or(0);
     }
+
     match name {
         "HUP" => libc::SIGHUP,
         "INT" => libc::SIGINT,

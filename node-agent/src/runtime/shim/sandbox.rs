@@ -67,6 +67,8 @@ impl EmptySandbox {
             cgroup_parent,
             ..
         } = request;
+
+        // Out of the agent's cgroup, so that the shim survives the end of the service.
         let pid = std::process::id();
         let shims = cgroup::shim_path(cgroup_parent);
         let mut warnings = driver
@@ -75,6 +77,7 @@ impl EmptySandbox {
         driver
             .attach(&shims, pid, false)
             .map_err(context("cannot enter the shims' cgroup"))?;
+
         let users = match plan.user_namespace {
             true => Some(
                 UserNamespace::create(proof, pid, namespaces(plan)).map_err(context(NO_USERS))?,
@@ -85,9 +88,11 @@ impl EmptySandbox {
                 None
             }
         };
+
         let mounts = PodMounts::create(plan, state_dir, users)
             .map_err(context("cannot mount the pod's file systems"))?;
         mounts.check_users().map_err(context(NO_USERS))?;
+
         if plan.network == NetworkMode::Pod {
             network_sysctls()
                 .iter()
@@ -96,10 +101,13 @@ impl EmptySandbox {
             // (CVE-2020-10749). Fails without IPv6.
             let _ = sysctl::set("net.ipv6.conf.default.accept_ra", "0");
         }
+
+        // The pod's own come after the defaults, which they override.
         sysctl::check(plan)?;
         for (name, value) in &plan.sysctls {
             sysctl::set(name, value)?;
         }
+
         let init = plan
             .share_pids
             .then(|| container::start_init(proof, &mounts))
@@ -107,6 +115,7 @@ impl EmptySandbox {
         let init = init.map_err(context("cannot create the shared PID namespace"))?;
         let journal = Journal::create(&state_dir.join(FILE_NAME))
             .map_err(context("cannot create the journal"))?;
+
         Ok((
             Self {
                 mounts,
@@ -124,22 +133,22 @@ impl EmptySandbox {
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
     ) -> Result<(ShimSandbox, Vec<String>), String> {
-        let (
-            Self {
-                mounts,
-                init,
-                journal,
-            },
-            CreateSandbox {
-                plan,
-                cgroup_parent,
-                ..
-            },
-        ) = (self, request);
+        let Self {
+            mounts,
+            init,
+            journal,
+        } = self;
+        let CreateSandbox {
+            plan,
+            cgroup_parent,
+            ..
+        } = request;
+
         if plan.network == NetworkMode::Pod {
             rustix::system::sethostname(plan.hostname.as_bytes())
                 .map_err(|error| context("cannot set the hostname")(error.into()))?;
         }
+
         let pod_cgroup = cgroup::pod_path(cgroup_parent, plan.qos, &plan.pod_uid);
         let limits = CgroupLimits {
             pids: plan.limits.pids.or(Some(POD_PIDS_MAX)),
@@ -148,7 +157,9 @@ impl EmptySandbox {
         let warnings = driver
             .create(&pod_cgroup, &limits)
             .map_err(context("cannot create the pod's cgroup"))?;
-        let (pod_uid, oci_runtime) = (plan.pod_uid.clone(), plan.oci_runtime.clone());
+
+        let pod_uid = plan.pod_uid.clone();
+        let oci_runtime = plan.oci_runtime.clone();
         Ok((
             ShimSandbox {
                 pod_uid,
@@ -186,6 +197,7 @@ impl Shim {
         let (complete, warnings) = empty.complete(self.driver.as_ref(), &request)?;
         self.watch_lease(&request)
             .map_err(context("cannot watch the node's lease"))?;
+
         self.sandbox = Some(complete);
         self.record(Record::Sandbox {
             plan: Box::new(request.plan),

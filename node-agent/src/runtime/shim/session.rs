@@ -59,6 +59,8 @@ impl Session {
                 }
             }
         }
+
+        // Requests that arrived before the end of the file are still served.
         loop {
             match decode(&mut self.inbox) {
                 Ok(Some(request)) => requests.push(request),
@@ -92,6 +94,7 @@ impl Session {
                 Err(_) => return false,
             }
         }
+
         let is_blocked = !self.outbox.is_empty();
         if is_blocked != self.awaits_writable {
             let flags = if is_blocked {
@@ -125,6 +128,7 @@ impl Frame {
                 "invariant: the buffer has room for all descriptors of a frame"
             );
         }
+
         let sent = sendmsg(
             socket,
             &[IoSlice::new(&self.bytes)],

@@ -24,6 +24,7 @@ fn run() -> io::Result<()> {
     // A container that sees this process or a shim must not ptrace it or open its /proc/<pid>/fd
     // (CVE-2016-9962).
     rustix::process::set_dumpable_behavior(DumpableBehavior::NotDumpable)?;
+
     let agent = sys::take_stdin()?;
     // Descriptors that the agent inherited without close-on-exec must not reach containers.
     sys::close_all_but(agent.as_fd())?;
@@ -32,10 +33,12 @@ fn run() -> io::Result<()> {
         OFlags::RDWR | OFlags::CLOEXEC,
         Mode::empty(),
     )?)?;
+
     rustix::process::umask(Mode::from_raw_mode(0o077));
     let _ = rustix::thread::set_name(c"kontiki-zygote");
     let proof = SingleThreaded::check()?;
     sys::ignore_ended_children();
+
     while let Some([listener, log]) = sys::receive_descriptors(&agent)? {
         let shim = || {
             rustix::stdio::dup2_stderr(log)?;

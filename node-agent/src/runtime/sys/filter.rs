@@ -32,6 +32,7 @@ pub(in crate::runtime) fn load_device_program(program: &[BpfInstruction]) -> io:
         log_size: u32,
         log: u64,
     }
+
     let arguments = Arguments {
         kind: BPF_PROG_TYPE_CGROUP_DEVICE,
         length: u32::try_from(program.len()).expect("invariant: the program is short"),
@@ -41,6 +42,7 @@ pub(in crate::runtime) fn load_device_program(program: &[BpfInstruction]) -> io:
         log_size: 0,
         log: 0,
     };
+
     // SAFETY: the kernel only reads `arguments`, the program and the license, which outlive the
     // call.
     let result = unsafe {
@@ -64,12 +66,14 @@ pub(in crate::runtime) fn attach_device_program(
     const BPF_PROG_ATTACH: c_int = 8;
     const BPF_CGROUP_DEVICE: i32 = 6;
     const BPF_F_ALLOW_MULTI: i32 = 2;
+
     let arguments: [i32; 4] = [
         cgroup.as_raw_fd(),
         program.as_raw_fd(),
         BPF_CGROUP_DEVICE,
         BPF_F_ALLOW_MULTI,
     ];
+
     // SAFETY: the kernel only reads the arguments.
     let result = unsafe {
         libc::syscall(
@@ -91,6 +95,7 @@ pub(in crate::runtime) fn load_seccomp(program: &[libc::sock_filter]) -> io::Res
             .expect("invariant: a filter has fewer than 4096 instructions"),
         filter: program.as_ptr().cast_mut(),
     };
+
     // SAFETY: the kernel only reads the program, which outlives the call.
     let result = unsafe {
         libc::syscall(

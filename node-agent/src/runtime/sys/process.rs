@@ -53,6 +53,7 @@ pub(in crate::runtime) fn clone3(
         arguments.flags |= CLONE_INTO_CGROUP;
         arguments.cgroup = u64::from(cgroup.as_raw_fd().cast_unsigned());
     }
+
     // SAFETY: without CLONE_VM the child has a copy of this memory. The calling thread is the only
     // one, so no lock in the copy is held by a thread that does not exist there. `arguments` and
     // `pidfd` outlive the call.
@@ -63,6 +64,7 @@ pub(in crate::runtime) fn clone3(
             size_of::<libc::clone_args>(),
         )
     };
+
     match check(result)? {
         0 => {
             run();
@@ -112,6 +114,7 @@ pub(in crate::runtime) fn clone_sibling(flags: c_int, run: impl FnOnce()) -> io:
             none,
         )
     };
+
     match check(result)? {
         0 => {
             run();

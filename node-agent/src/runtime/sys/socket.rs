@@ -19,9 +19,10 @@ pub(in crate::runtime) fn receive_descriptors<const N: usize>(
         &mut control,
         RecvFlags::CMSG_CLOEXEC,
     )?;
+
     Ok(match control.drain().next() {
         Some(RecvAncillaryMessage::ScmRights(descriptors)) => {
-            Vec::from_iter(descriptors).try_into().ok()
+            descriptors.collect::<Vec<_>>().try_into().ok()
         }
         _ => None,
     })
@@ -37,10 +38,9 @@ pub(in crate::runtime) fn attach_socket_filter(
         len,
         filter: steps.as_ptr().cast_mut(),
     };
-    let (value, length) = (
-        (&raw const program).cast(),
-        size_of_val(&program) as libc::socklen_t,
-    );
+    let value = (&raw const program).cast();
+    let length = size_of_val(&program) as libc::socklen_t;
+
     // SAFETY: `program` has `length` bytes and points to `len` steps. The kernel only reads and
     // copies them.
     let result = unsafe {

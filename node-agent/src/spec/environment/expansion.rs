@@ -36,6 +36,7 @@ pub(crate) fn expand<'a>(
     while let Some(at) = rest.find('$') {
         out.push_str(&rest[..at]);
         rest = &rest[at + 1..];
+
         if let Some(after) = rest.strip_prefix('$') {
             out.push('$');
             rest = after;
@@ -59,6 +60,7 @@ pub(crate) fn expand<'a>(
             out.push('$');
         }
     }
+
     out.push_str(rest);
     Ok(out)
 }

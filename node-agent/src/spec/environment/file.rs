@@ -15,6 +15,7 @@ pub(crate) fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Ma
                 .filter(|(name, _)| !name.contains(['\n', '=']))
                 .ok_or(Malformed)?;
             let (value, after) = quoted.split_once('\'').ok_or(Malformed)?;
+            // Only a comment may follow the closing quote.
             if !after
                 .split(['\n', '#'])
                 .next()
@@ -24,11 +25,13 @@ pub(crate) fn lookup<'a>(text: &'a str, key: &str) -> Result<Option<&'a str>, Ma
             {
                 return Err(Malformed);
             }
+
             if name == key {
                 return Ok(Some(value));
             }
             rest = after;
         }
+
         rest = rest
             .split_once('\n')
             .map_or("", |(_, next)| next.trim_start());

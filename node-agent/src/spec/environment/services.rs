@@ -26,6 +26,7 @@ pub(crate) fn variables<'a>(
             visible.push((name, ip, ports));
         }
     }
+
     visible.sort_unstable_by_key(|(name, ..)| *name);
     visible
         .into_iter()
@@ -67,9 +68,12 @@ fn service_variables(name: &str, ip: &str, ports: &[ServicePort]) -> Vec<(String
             ));
         }
     }
+
+    // The variables of Docker links.
     out.push((format!("{prefix}_PORT"), url(ip, first)));
     for port in ports {
-        let (number, protocol) = (port.port, protocol(port));
+        let number = port.port;
+        let protocol = protocol(port);
         let link = format!("{prefix}_PORT_{number}_{protocol}");
         out.push((link.clone(), url(ip, port)));
         out.push((format!("{link}_PROTO"), protocol.to_ascii_lowercase()));

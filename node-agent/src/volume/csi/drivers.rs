@@ -57,6 +57,7 @@ impl Driver {
                 plugin.kind, plugin.supported_versions
             ));
         }
+
         let node = call(&socket, NODE, "NodeGetInfo", ()).await?;
         let Capabilities { capabilities } = call(&socket, NODE, "NodeGetCapabilities", ()).await?;
         let features = capabilities
@@ -112,8 +113,10 @@ impl Csi {
                 tracing::warn!(error, "cannot create a directory for CSI drivers");
             }
         }
+
         let mut announce_at = Some(Instant::now());
-        let (mut registered, mut errors) = (BTreeSet::new(), BTreeMap::new());
+        let mut registered = BTreeSet::new();
+        let mut errors = BTreeMap::new();
         loop {
             let present = registrars(&self.kubelet_dir.join("plugins_registry"));
             let gone = self
@@ -123,12 +126,13 @@ impl Csi {
                 .count();
             errors.retain(|registrar, _| present.contains(registrar));
             registered.retain(|registrar| present.contains(registrar));
+
             let mut is_changed = gone > 0;
-            for registrar in Vec::from_iter(
-                present
-                    .iter()
-                    .filter(|registrar| !registered.contains(*registrar)),
-            ) {
+            for registrar in &present {
+                if registered.contains(registrar) {
+                    continue;
+                }
+
                 let registering = self.contained(recorder, self.register(registrar, devices));
                 let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
                 match result.unwrap_or_else(|_| Err("timed out".to_owned())) {
@@ -140,6 +144,7 @@ impl Csi {
                     }
                 }
             }
+
             if is_changed || announce_at.is_some_and(|at| at <= Instant::now()) {
                 announce_at = match self
                     .contained(recorder, self.announce())
@@ -153,6 +158,7 @@ impl Csi {
                     }
                 };
             }
+
             tokio::time::sleep(CSI_POLL_INTERVAL).await;
         }
     }
@@ -185,6 +191,7 @@ impl Csi {
         } else {
             plugin.endpoint.clone().into()
         };
+
         let driver = if plugin.kind == "DevicePlugin" {
             devices
                 .add_plugin(&plugin.name, endpoint, &plugin.supported_versions)
@@ -193,12 +200,15 @@ impl Csi {
         } else {
             Driver::connect(endpoint, plugin).await.map(Some)
         };
+
+        // The registrar is told of a failure too.
         let error = driver.as_ref().err().cloned().unwrap_or_default();
         let status = RegistrationStatus {
             plugin_registered: driver.is_ok(),
             error,
         };
         let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
+
         if let Some(driver) = driver.and_then(|driver| notified.map(|()| driver))? {
             tracing::info!(driver = driver.name, "registered a CSI driver");
             self.drivers
@@ -210,20 +220,25 @@ impl Csi {
 
     /// Writes the CSINode, after the labels that it refers to.
     async fn announce(&self) -> Result<(), String> {
-        let drivers = BTreeMap::from_iter(
-            self.drivers
-                .lock()
-                .values()
-                .map(|driver| (driver.name.clone(), driver.clone())),
-        );
-        let labels = BTreeMap::from_iter(drivers.values().flat_map(|driver| driver.topology()));
+        let drivers: BTreeMap<_, _> = self
+            .drivers
+            .lock()
+            .values()
+            .map(|driver| (driver.name.clone(), driver.clone()))
+            .collect();
+
+        let labels: BTreeMap<_, _> = drivers
+            .values()
+            .flat_map(|driver| driver.topology())
+            .collect();
         let labels = Patch::Merge(json!({"metadata": {"labels": labels}}));
         let node = Api::<Node>::all(self.client.clone())
             .patch(&self.node_name, &PatchParams::default(), &labels)
             .await;
         let owner = json!({"apiVersion": "v1", "kind": "Node", "name": self.node_name, "uid": node.map_err(super::message)?.uid()});
-        let entries = Vec::from_iter(drivers.values().map(|driver| {
-            let keys = Vec::from_iter(driver.topology().map(|(key, _)| key));
+
+        let entries = drivers.values().map(|driver| {
+            let keys: Vec<_> = driver.topology().map(|(key, _)| key).collect();
             let mut entry =
                 json!({"name": driver.name, "nodeID": driver.node.node_id, "topologyKeys": keys});
             if driver.node.max_volumes_per_node > 0 {
@@ -231,7 +246,9 @@ impl Csi {
                     json!({"count": driver.node.max_volumes_per_node.min(i32::MAX.into())});
             }
             entry
-        }));
+        });
+        let entries: Vec<_> = entries.collect();
+
         let apply = |entries: &[serde_json::Value]| {
             let object = Patch::Apply(json!({
                 "apiVersion": "storage.k8s.io/v1", "kind": "CSINode",
@@ -249,6 +266,7 @@ impl Csi {
                     .await
             }
         };
+
         let applied = match apply(&entries).await {
             // Entries are immutable, so one that has changed must be removed first.
             Err(kube::Error::Api(status)) if status.code == 422 => {

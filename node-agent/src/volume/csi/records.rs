@@ -58,6 +58,8 @@ impl Records {
         if self.all.lock().contains(&record) == is_present {
             return Ok(());
         }
+
+        // Memory changes only after the disk has.
         let mut all = self.find(|other| other.target != record.target);
         all.extend(is_present.then_some(record));
         kontiki_data_dir::durable::write(&self.path, &serde_json::to_vec(&all)?)?;

@@ -92,10 +92,10 @@ impl CsiVolume {
             Access::Mount { group } => Some(MountVolume {
                 fs_type: self.source.fs_type.clone().unwrap_or_default(),
                 mount_flags: self.mount_options.clone(),
-                volume_mount_group: group
-                    .filter(|_| driver.has(Feature::MountGroup))
-                    .map(|group| group.to_string())
-                    .unwrap_or_default(),
+                volume_mount_group: match group {
+                    Some(group) if driver.has(Feature::MountGroup) => group.to_string(),
+                    _ => String::new(),
+                },
             }),
         };
         VolumeCapability {

@@ -39,17 +39,22 @@ pub(crate) fn write_around(
 ) -> io::Result<bool> {
     let volume = open_volume(path)?;
     volume.set_mode(DIRECTORY_MODE)?;
+
     let current = volume
         .read_link(OsStr::new(DATA))
         .ok()
         .filter(|name| version_number(name).is_some());
     if let Some(current) = current.filter(|current| holds(&volume, current, contents, points)) {
+        // An earlier update may have been interrupted after its rename.
         update_entries(&volume, contents, &current, points)?;
         return Ok(false);
     }
+
     let version = next_version(&volume)?;
     write_version(&volume.make(&version, DIRECTORY_MODE)?, contents, group)?;
-    let (data, new) = (OsStr::new(DATA), OsStr::new(DATA_NEW));
+
+    let data = OsStr::new(DATA);
+    let new = OsStr::new(DATA_NEW);
     volume.remove(new)?;
     volume.make_link(Path::new(&version), new)?;
     if volume.read_link(data).is_err() {
@@ -57,6 +62,7 @@ pub(crate) fn write_around(
         volume.remove(data)?;
     }
     volume.rename(new, data)?;
+
     update_entries(&volume, contents, &version, points)?;
     Ok(true)
 }
@@ -107,20 +113,22 @@ fn update_entries(
     version: &OsStr,
     points: &MountPoints,
 ) -> io::Result<()> {
-    let parents = BTreeSet::from_iter(
-        points
-            .in_volume
-            .iter()
-            .flat_map(|point| point.ancestors().skip(1)),
-    );
+    let parents: BTreeSet<_> = points
+        .in_volume
+        .iter()
+        .flat_map(|point| point.ancestors().skip(1))
+        .collect();
+
     let mut pending = vec![PathBuf::new()];
     while let Some(at) = pending.pop() {
         let directory = volume.make(&at, DIRECTORY_MODE)?;
         let below = contents
             .keys()
             .filter_map(|path| Path::new(path).strip_prefix(&at).ok()?.iter().next());
-        let mut missing = BTreeSet::from_iter(below);
-        let data = PathBuf::from_iter(at.iter().map(|_| "..")).join(DATA);
+        let mut missing: BTreeSet<_> = below.collect();
+        // The way from this directory up to `..data`.
+        let data = at.iter().map(|_| "..").collect::<PathBuf>().join(DATA);
+
         for name in directory.names()? {
             let path = at.join(&name);
             let is_parent = parents.contains(path.as_path());
@@ -135,12 +143,14 @@ fn update_entries(
                 directory.remove(&name)?;
                 continue;
             }
+
             missing.remove(name.as_os_str());
             // One container may have mounted a file where another one wants a directory.
             if is_parent && directory.enter(&name).is_ok() {
                 pending.push(path);
             }
         }
+
         for name in missing {
             let path = at.join(name);
             if parents.contains(path.as_path()) {
@@ -161,12 +171,14 @@ fn holds(volume: &Directory, version: &OsStr, contents: &Contents, points: &Moun
     let Ok(version) = volume.enter(version) else {
         return false;
     };
+
     let mut listings = BTreeMap::from([(Path::new(""), BTreeSet::new())]);
     for path in contents.keys().flat_map(|path| Path::new(path).ancestors()) {
         if let (Some(parent), Some(name)) = (path.parent(), path.file_name()) {
             listings.entry(parent).or_default().insert(name.to_owned());
         }
     }
+
     let has_names = |(path, names): (&Path, BTreeSet<OsString>)| {
         let is_expected = |name: &OsString| {
             names.contains(name) || leads_to(&points.in_version, &path.join(name))

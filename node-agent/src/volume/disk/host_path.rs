@@ -25,6 +25,7 @@ pub fn prepare(path: &Path, type_: &str) -> Result<(), HostPathError> {
     if !path.is_absolute() || path.components().any(|part| part == Component::ParentDir) {
         return Err(HostPathError::Path(text()));
     }
+
     let made = match type_ {
         "DirectoryOrCreate" => std::fs::DirBuilder::new()
             .recursive(true)
@@ -48,6 +49,7 @@ pub fn prepare(path: &Path, type_: &str) -> Result<(), HostPathError> {
         }
         _ => {}
     }
+
     let found = std::fs::metadata(path).map(|metadata| metadata.file_type());
     let is = |check: &dyn Fn(&std::fs::FileType) -> bool| found.as_ref().is_ok_and(check);
     let (is_fine, wanted) = match type_ {

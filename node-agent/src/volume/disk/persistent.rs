@@ -32,6 +32,7 @@ pub fn share(root: &Path, group: u32, if_needed: bool) -> io::Result<()> {
     let (Some(parent), Some(name)) = (root.parent(), root.file_name()) else {
         return Err(io::ErrorKind::InvalidInput.into());
     };
+
     let metadata = std::fs::metadata(root)?;
     if if_needed
         && metadata.gid() == group
@@ -39,6 +40,7 @@ pub fn share(root: &Path, group: u32, if_needed: bool) -> io::Result<()> {
     {
         return Ok(());
     }
+
     let volume = Directory::open(root)?;
     let mut pending = vec![PathBuf::new()];
     let mut failure = None;
@@ -77,6 +79,8 @@ pub fn link(path: &Path, target: &Path) -> io::Result<()> {
         .mode(0o700)
         .create(parent)?;
     let parent = Directory::open(parent)?;
+
+    // Replaced by a rename, so that a starting container never misses the link.
     let mut new = name.to_owned();
     new.push(".new");
     parent.remove(&new)?;

@@ -27,6 +27,7 @@ impl Share {
             .filter(|option| !matches!(*option, "" | "bg"))
             .map(str::to_owned)
             .collect();
+
         let server = source
             .server
             .trim_start_matches('[')
@@ -75,6 +76,7 @@ impl Share {
             Some(version) if version.starts_with('4') => &[""],
             Some(version) => return Err(format!("for NFS version {version}, {INSTALL}")),
         };
+
         let own = addresses.iter().flat_map(|ip| {
             versions
                 .iter()
@@ -91,7 +93,7 @@ impl Share {
             .cloned()
             .chain(own)
             .chain(self.is_read_only.then(|| "ro".to_owned()));
-        Vec::from_iter(all).join(",")
+        all.collect::<Vec<_>>().join(",")
     }
 
     fn value(&self, name: &str) -> Option<&str> {
@@ -132,7 +134,8 @@ mod tests {
             ]
         );
         for server in ["", "--bind", "/etc", "nas:2049", "a,b", "LABEL=x", "a b"] {
-            assert!(share(server, &[]).source().is_err(), "{server}");
+            let error = share(server, &[]).source().unwrap_err();
+            assert!(error.contains("is neither a host name"), "{error}");
         }
     }
 

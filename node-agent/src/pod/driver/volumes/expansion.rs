@@ -15,11 +15,12 @@ use crate::volume::expansion;
 
 /// A failure is an Event, and no reason to keep the pod from the data that it has.
 pub(super) async fn follow(context: &Context, pod: &Pod, volume: &Volume, state: &Mutex<State>) {
-    let Some((claim_name, _)) =
-        claim::claim_of(pod, volume).filter(|_| context.csi.may_expand(pod))
-    else {
+    let Some((claim_name, _)) = claim::claim_of(pod, volume) else {
         return;
     };
+    if !context.csi.may_expand(pod) {
+        return;
+    }
 
     // Boxed, so that the common volumes do not pay for these large futures.
     match Box::pin(persistent::bound(context, pod, volume, &claim_name)).await {
@@ -41,6 +42,7 @@ async fn expand(context: &Context, pod: &Pod, bound: Bound, state: &Mutex<State>
     else {
         return;
     };
+
     let known_bytes = *state
         .lock()
         .size_bytes
@@ -56,7 +58,8 @@ async fn expand(context: &Context, pod: &Pod, bound: Bound, state: &Mutex<State>
             group: fs_group(pod),
         }
     };
-    let (name, size_bytes) = (&csi.name, due.size_bytes);
+    let name = &csi.name;
+    let size_bytes = due.size_bytes;
     let (is_warning, reason, message) =
         match context.csi.expand(pod, (&csi, access), claim, due).await {
             Ok(true) => {
@@ -70,6 +73,7 @@ async fn expand(context: &Context, pod: &Pod, bound: Bound, state: &Mutex<State>
                 (true, "VolumeResizeFailed", message)
             }
         };
+
     context.api.record(
         pod,
         Note {

@@ -4,7 +4,7 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, Pod};
 
-use super::{IMAGES, place, with_path};
+use super::{IMAGES, locate, with_path};
 use crate::io::blocking;
 use crate::io::files::write_text;
 use crate::pod::driver::context::Context;
@@ -18,9 +18,10 @@ pub(super) async fn prepare(
     name: &str,
     source: &ImageVolumeSource,
 ) -> Result<(), String> {
-    if place(&context.files, pod, name).is_some() {
+    if locate(&context.files, pod, name).is_some() {
         return Ok(());
     }
+
     let wanted = Container {
         image: source.reference.clone(),
         image_pull_policy: source.pull_policy.clone(),
@@ -29,6 +30,7 @@ pub(super) async fn prepare(
     let image = ensure_image(context, pod, &wanted, None)
         .await
         .map_err(|none| none.message)?;
+
     let layers = serde_json::to_string(&image.layers).map_err(|error| error.to_string())?;
     let path = context.files.volume_dir(
         pod.metadata.uid.as_deref().unwrap_or_default(),

@@ -10,7 +10,7 @@ use kube::ResourceExt as _;
 use rustix::fs::StatVfs;
 use tokio::sync::Semaphore;
 
-use super::{Place, place, volumes_of};
+use super::{VolumeLocation, locate, volumes_of};
 use crate::io::files::Files;
 use crate::limits::VOLUME_STATS_TIMEOUT;
 
@@ -81,6 +81,7 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
     pods.iter()
         .flat_map(volumes_of)
         .for_each(|volume| *counts.entry(plugin(volume)).or_default() += 1);
+
     page.family("volume_manager_total_volumes", "Volumes of the node's pods");
     for (plugin, count) in counts {
         page.add(
@@ -88,9 +89,11 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
             count.into(),
         );
     }
+
     let claims =
         tokio::time::timeout(VOLUME_STATS_TIMEOUT, measure(Arc::new(files.clone()), pods)).await;
     let claims = claims.ok().flatten().unwrap_or_default();
+
     for (name, help, value) in STATS {
         page.family(&format!("kubelet_volume_stats_{name}"), help);
         for ((namespace, claim), stat) in &claims {
@@ -104,9 +107,10 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
 
 /// By namespace and name of the claim.
 async fn measure(files: Arc<Files>, pods: Vec<Pod>) -> Option<BTreeMap<(String, String), StatVfs>> {
-    let turn = MEASURING.acquire().await.ok()?;
+    let permit = MEASURING.acquire().await.ok()?;
     let measuring = crate::io::spawn_blocking(move || {
-        let _turn = turn;
+        // The thread holds the permit, so that it outlasts a scrape that has timed out.
+        let _permit = permit;
         let claims = pods.iter().flat_map(|pod| {
             volumes_of(pod)
                 .iter()
@@ -120,14 +124,11 @@ async fn measure(files: Arc<Files>, pods: Vec<Pod>) -> Option<BTreeMap<(String, 
 }
 
 fn claim(files: &Files, pod: &Pod, volume: &Volume) -> Option<((String, String), PathBuf)> {
-    let name = match &volume.persistent_volume_claim {
-        Some(source) => source.claim_name.clone(),
-        None => volume
-            .ephemeral
-            .as_ref()
-            .map(|_| format!("{}-{}", pod.name_any(), volume.name))?,
-    };
-    let (Place::Path(path) | Place::ReadOnly(path)) = place(files, pod, &volume.name)? else {
+    let (name, _) = crate::volume::claim::claim_of(pod, volume)?;
+
+    let (VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) =
+        locate(files, pod, &volume.name)?
+    else {
         return None;
     };
     // Not a block device.

@@ -77,7 +77,7 @@ pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
         .or_else(|| Some(claim::claim_of(pod, volume)?.1))
 }
 
-/// Prepares such a volume, and a link by which [`super::place`] finds it, even without the API.
+/// Prepares such a volume, and a link by which [`super::locate`] finds it, even without the API.
 pub(super) async fn prepare(
     context: &Context,
     pod: &Pod,
@@ -123,7 +123,8 @@ pub(super) async fn prepare(
         }
         Source::Local { path, is_new } => {
             // The pod's own status counts too, because the volume is marked a moment later.
-            let (own, is_new) = (context.files.persistent_dir(), is_new && !has_run(pod));
+            let own = context.files.persistent_dir();
+            let is_new = is_new && !has_run(pod);
             let make = move || match disk::make_persistent(&path, &own, is_new) {
                 Ok(()) => Ok(path),
                 Err(error) if error.kind() == ErrorKind::NotFound => Err(format!(
@@ -132,10 +133,8 @@ pub(super) async fn prepare(
                 )),
                 Err(error) => Err(with_path(&path, &error)),
             };
-            (
-                blocking(make).await?,
-                fs_group(pod).filter(|_| !is_read_only),
-            )
+            let group = if is_read_only { None } else { fs_group(pod) };
+            (blocking(make).await?, group)
         }
         Source::Nfs(mut share) => {
             share.is_read_only |= is_read_only;
@@ -158,11 +157,13 @@ pub(super) async fn prepare(
     let if_needed = security.and_then(|security| security.fs_group_change_policy.as_deref())
         == Some("OnRootMismatch");
     let link = context.files.volume_dir(uid, CLAIMS, &volume.name);
-    let (files, uid) = (context.files.clone(), uid.to_owned());
+    let files = context.files.clone();
+    let uid = uid.to_owned();
 
     blocking(move || {
         // Only once: the pod may have chosen stricter modes since.
-        if let Some(group) = group.filter(|_| !link.is_symlink())
+        if let Some(group) = group
+            && !link.is_symlink()
             && let Err(error) = disk::share(&path, group, if_needed)
         {
             // As with a kubelet, the pod starts. It may not need the file that is immutable.
@@ -172,6 +173,7 @@ pub(super) async fn prepare(
                 "cannot apply fsGroup to all files"
             );
         }
+
         if is_local {
             kubelet_dir::publish(&files, &uid, kubelet_dir::LOCAL, &name, &path);
         }

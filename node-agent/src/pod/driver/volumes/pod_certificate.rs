@@ -24,6 +24,7 @@ pub(super) struct Credential {
     refusal: Option<String>,
 }
 
+/// Hides the private keys.
 impl std::fmt::Debug for Credential {
     fn fmt(&self, formatter: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
         formatter.debug_struct("Credential").finish_non_exhaustive()
@@ -52,6 +53,7 @@ impl Credential {
                 "cannot renew the pod's certificate"
             );
         }
+
         Ok(self.current.clone().unwrap_or_default().0)
     }
 
@@ -64,6 +66,7 @@ impl Credential {
         if let Some(refusal) = &self.refusal {
             return Err(refusal.clone());
         }
+
         let (name, key) = match self.pending.clone() {
             Some(pending) => pending,
             None => {
@@ -74,11 +77,14 @@ impl Credential {
                 self.pending.insert((name, key)).clone()
             }
         };
+
         let status = api.await_certificate(pod, &name).await;
+        // The next attempt makes a new request. After other errors it waits for this one again.
         if matches!(status, Err(ApiFailure::Gone(_))) {
             self.pending = None;
         }
         let status = status.map_err(|error| format!("PodCertificateRequest {name}: {error}"))?;
+
         match certificates::verdict(&status) {
             Some(Verdict::Issued { chain, renew_at }) => {
                 *self = Self {
@@ -111,6 +117,7 @@ fn generate(key_type: &str) -> Result<(String, Vec<u8>), String> {
             ));
         }
     };
+
     let failed = |error: rcgen::Error| format!("cannot generate a key: {error}");
     let key = KeyPair::generate_for(algorithm).map_err(failed)?;
     let mut params = CertificateParams::default();

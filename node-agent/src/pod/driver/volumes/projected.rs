@@ -35,6 +35,7 @@ pub(super) async fn prepare(
         current_tokens(context, pod, volume, state)
     )?;
     tokens.extend(Box::pin(pem_files(context, pod, volume, state)).await?);
+
     let facts = context.facts(&[]);
     let inputs = plan::Inputs {
         pod,
@@ -45,6 +46,7 @@ pub(super) async fn prepare(
     let contents = plan::contents(volume, &inputs).map_err(|error| error.to_string())?;
     let contents =
         contents.ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+
     let points = MountPoints::of(spec_of(pod), &volume.name);
     let write = move || {
         disk::write_around(&path, &contents, group, &points)
@@ -66,6 +68,7 @@ async fn current_tokens(
         .projected
         .iter()
         .flat_map(|projected| projected.sources.iter().flatten());
+
     for source in projections.filter_map(|source| source.service_account_token.as_ref()) {
         let now = Timestamp::now();
         let current = state
@@ -133,6 +136,7 @@ async fn pem_files(
                 certificates::trust_anchors(source, &bundles)?,
             ));
         }
+
         if let Some(source) = &source.pod_certificate {
             let mut credential = state
                 .lock()
@@ -141,6 +145,7 @@ async fn pem_files(
                 .cloned()
                 .unwrap_or_default();
             let issued = credential.files(context.api.as_ref(), pod, source).await;
+            // Also after an error, to keep the open request and its key.
             state.lock().credentials.insert(index, credential);
             files.extend(issued?);
         }

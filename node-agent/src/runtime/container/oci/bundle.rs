@@ -64,6 +64,7 @@ pub(super) fn write(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<Path
     if plan.privileged {
         rules.clear();
     }
+    // The default for all devices, which later rules override.
     rules.insert(0, json!({"allow": plan.privileged, "access": "rwm"}));
 
     let mut config = json!({
@@ -79,8 +80,8 @@ pub(super) fn write(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<Path
             "resources": {"devices": rules},
             "devices": nodes,
             "rootfsPropagation": if is_shared { "rshared" } else { "rslave" },
-            "maskedPaths": Vec::from_iter(prepared.masked.iter().map(ToString::to_string)),
-            "readonlyPaths": Vec::from_iter(prepared.read_only.iter().map(ToString::to_string)),
+            "maskedPaths": prepared.masked.iter().map(ToString::to_string).collect::<Vec<_>>(),
+            "readonlyPaths": prepared.read_only.iter().map(ToString::to_string).collect::<Vec<_>>(),
         },
     });
     if let Some(profile) = seccomp::oci::profile(plan)? {
@@ -101,18 +102,17 @@ fn hooks(plan: &ContainerPlan) -> BTreeMap<Moment, Vec<Hook>> {
 
 /// The device node, and its rule for the cgroup.
 fn device(device: &Device) -> (Value, Value) {
-    let (
-        Device {
-            path,
-            major,
-            minor,
-            mode,
-            uid,
-            gid,
-            ..
-        },
-        (kind, access),
-    ) = (device, device.letters());
+    let Device {
+        path,
+        major,
+        minor,
+        mode,
+        uid,
+        gid,
+        ..
+    } = device;
+    let (kind, access) = device.letters();
+
     (
         json!({"path": path, "type": kind, "major": major, "minor": minor, "fileMode": mode, "uid": uid, "gid": gid}),
         json!({"allow": true, "type": kind, "major": major, "minor": minor, "access": access}),
@@ -123,17 +123,23 @@ fn process(plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Value> {
     let capabilities = plan
         .capabilities
         .names_within(rustix::thread::capabilities(None)?.permitted.bits());
-    let groups = Vec::from_iter(prepared.process.groups.iter().map(|group| group.as_raw()));
+    let groups: Vec<_> = prepared
+        .process
+        .groups
+        .iter()
+        .map(|group| group.as_raw())
+        .collect();
     let rlimits = plan
         .rlimits
         .iter()
         .map(|limit| json!({"type": limit.name, "soft": limit.soft, "hard": limit.hard}));
+
     Ok(json!({
         "args": raw_bytes::lossy(&plan.argv), "env": raw_bytes::lossy(&prepared.env),
         "cwd": prepared.process.cwd.to_string_lossy(), "terminal": plan.tty,
         "user": {"uid": plan.user.uid, "gid": plan.user.gid, "additionalGids": groups, "umask": 0o022},
         "capabilities": {"bounding": capabilities, "effective": capabilities, "permitted": capabilities},
-        "noNewPrivileges": plan.no_new_privileges, "rlimits": Vec::from_iter(rlimits),
+        "noNewPrivileges": plan.no_new_privileges, "rlimits": rlimits.collect::<Vec<_>>(),
     }))
 }
 
@@ -142,6 +148,7 @@ fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
         PidNamespace::New => Some(json!({"type": "pid"})),
         PidNamespace::Node => None,
         PidNamespace::Of(pidfd) => {
+            // The runtime needs a path, and so the pid behind the pidfd.
             let about = fs::read_to_string(format!("/proc/self/fdinfo/{}", pidfd.as_raw_fd()))?;
             let pid = about
                 .lines()
@@ -159,8 +166,10 @@ fn namespaces(pids: &PidNamespace<'_>) -> io::Result<Vec<Value>> {
 fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Result<Vec<Value>> {
     let new = |kind: &str, destination: &str, options: &[&str]| json!({"destination": destination, "type": kind, "source": kind, "options": ([&["nosuid", "noexec"], options].concat())});
     let bind = |tree: &OwnedFd, destination: &str, is_directory: bool| -> io::Result<Value> {
+        // The descriptor's number serves as a unique name.
         let source = bundle.join(tree.as_raw_fd().to_string());
         mount(tree, &source, is_directory)?;
+
         let wanted = plan
             .mounts
             .iter()
@@ -175,6 +184,7 @@ fn mounts(bundle: &Path, plan: &ContainerPlan, prepared: &Prepared) -> io::Resul
             json!({"destination": destination, "type": "bind", "source": source, "options": options}),
         )
     };
+
     let access = if plan.privileged { "rw" } else { "ro" };
     let mut mounts = vec![
         new("proc", "/proc", &["nodev"]),

@@ -77,6 +77,7 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, ProfileError> {
     {
         return Err(ProfileError::Flag(flag.clone()));
     }
+
     let is_named = |abi: &str| {
         profile
             .architectures
@@ -84,6 +85,7 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, ProfileError> {
             .flatten()
             .any(|name| name == abi)
     };
+    // The machine's own ABI is always included.
     let abis = ABIS
         .iter()
         .take(1)
@@ -108,11 +110,11 @@ pub(super) fn compile(json: &str) -> Result<Vec<sock_filter>, ProfileError> {
 impl Profile {
     fn compile(&self, abi: &Abi) -> Result<Vec<sock_filter>, ProfileError> {
         let otherwise = verdict(&self.default_action, self.default_errno_ret)?;
-        let numbers = BTreeMap::from_iter(
-            (abi.calls)()
-                .into_iter()
-                .map(|(number, name)| (name, number)),
-        );
+        let numbers: BTreeMap<_, _> = (abi.calls)()
+            .into_iter()
+            .map(|(number, name)| (name, number))
+            .collect();
+
         let mut calls: BTreeMap<u32, Vec<sock_filter>> = BTreeMap::new();
         for rule in self.syscalls.iter().flatten() {
             let code = rule.compile()?;
@@ -125,18 +127,23 @@ impl Profile {
                 calls.entry(*number).or_default().extend(&code);
             }
         }
-        let (mut program, newest) = (Vec::new(), calls.keys().next_back().copied());
+
+        let mut program = Vec::new();
+        let newest = calls.keys().next_back().copied();
         for (number, code) in calls {
             program.extend([instruction(JUMP_EQUAL, number, 1, 0), skip(code.len() + 1)]);
             program.extend(code.into_iter().chain([otherwise]));
         }
+
         // As in runc: libc has a fallback for calls that are newer than the profile, but only uses
         // it after ENOSYS.
         let is_permissive = matches!(
             self.default_action.as_str(),
             "SCMP_ACT_ALLOW" | "SCMP_ACT_LOG" | "SCMP_ACT_TRACE"
         );
-        if let Some(newest) = newest.filter(|_| !is_permissive) {
+        if let Some(newest) = newest
+            && !is_permissive
+        {
             let unknown = verdict("SCMP_ACT_ERRNO", Some(libc::ENOSYS as u16))?;
             program.extend([instruction(JUMP_ABOVE, newest, 0, 1), unknown]);
         }
@@ -156,6 +163,7 @@ impl Rule {
         {
             return Err(ProfileError::Conditional);
         }
+
         let verdict = verdict(&self.action, self.errno_ret)?;
         let conditions = self.args.as_deref().unwrap_or_default();
         // As in runc, conditions are alternatives if two of them are on the same argument.
@@ -167,6 +175,7 @@ impl Rule {
                 .map(|condition| condition.guard(vec![verdict]));
             return Ok(each.collect::<Result<Vec<_>, _>>()?.concat());
         }
+
         conditions
             .iter()
             .try_fold(vec![verdict], |code, condition| condition.guard(code))
@@ -180,6 +189,7 @@ impl Condition {
         if self.index >= ARGUMENTS {
             return Err(ProfileError::Argument(self.index));
         }
+
         let (jump, is_negated) = match self.op.as_str() {
             "SCMP_CMP_EQ" | "SCMP_CMP_MASKED_EQ" => (JUMP_EQUAL, false),
             "SCMP_CMP_NE" => (JUMP_EQUAL, true),
@@ -189,19 +199,20 @@ impl Condition {
             "SCMP_CMP_LT" => (JUMP_AT_LEAST, true),
             other => return Err(ProfileError::Operator(other.to_owned())),
         };
+
         let is_masked = self.op == "SCMP_CMP_MASKED_EQ";
         let (mask, value) = if is_masked {
             (self.value, self.value_two & self.value)
         } else {
             (u64::MAX, self.value)
         };
-        let (high, offset) = (
-            |number: u64| (number >> 32) as u32,
-            FIRST_ARGUMENT + 8 * self.index,
-        );
+        let high = |number: u64| (number >> 32) as u32;
+        let offset = FIRST_ARGUMENT + 8 * self.index;
+
         // Distances from the last comparison: 0 skips the code, 1 runs it.
         let (yes, no) = if is_negated { (0, 1) } else { (1, 0) };
         let above = if jump == JUMP_EQUAL { no } else { yes };
+        // The upper half decides, unless it is equal.
         let test = [
             instruction(LOAD, offset + 4, 0, 0),
             instruction(AND, high(mask), 0, 0),

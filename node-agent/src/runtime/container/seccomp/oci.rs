@@ -25,14 +25,14 @@ pub(in crate::runtime::container) fn profile(
                 .iter()
                 .flat_map(|abi| (abi.calls)())
                 .map(|(_, name)| name);
-            let calls = BTreeMap::from_iter(
-                names.map(|name| (name, *actions.get(name).unwrap_or(&Action::Unknown))),
-            );
-            let rules = Vec::from_iter(
-                calls
-                    .into_iter()
-                    .flat_map(|(name, action)| rules(name, action)),
-            );
+            let calls: BTreeMap<_, _> = names
+                .map(|name| (name, *actions.get(name).unwrap_or(&Action::Unknown)))
+                .collect();
+            let rules: Vec<_> = calls
+                .into_iter()
+                .flat_map(|(name, action)| rules(name, action))
+                .collect();
+
             let architectures = ABIS.map(|abi| abi.name);
             Ok(Some(
                 json!({"defaultAction": "SCMP_ACT_ERRNO", "architectures": architectures, "syscalls": rules}),
@@ -57,6 +57,7 @@ fn rules(name: &str, action: Action) -> Vec<Value> {
             })
             .collect()
     };
+
     let (index, allowed) = match action {
         Action::Deny => return Vec::new(),
         Action::Allow => return vec![json!({"names": [name], "action": "SCMP_ACT_ALLOW"})],
@@ -76,6 +77,7 @@ fn rules(name: &str, action: Action) -> Vec<Value> {
         Action::IoctlWithoutTerminalInput => (1, all_but(TERMINAL_INPUT)),
         Action::HarmlessSocket => (0, all_but(DANGEROUS_SOCKETS)),
     };
+
     let allow = |Pattern { mask, value }| {
         let condition =
             json!({"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value});

@@ -40,6 +40,7 @@ impl Notices {
     /// would overflow it again.
     pub(crate) fn of_rules() -> io::Result<Self> {
         let notices = Self::open(Some(NETFILTER), 1 << (libc::NFNLGRP_NFTABLES - 1))?;
+
         // Classic BPF loads in network byte order.
         let loaded = |value: u32| u32::from_be_bytes(value.to_ne_bytes());
         let step = |code: u32, jf, k| libc::sock_filter {
@@ -63,6 +64,7 @@ impl Notices {
             step(libc::BPF_RET | libc::BPF_K, 0, 0),
             step(libc::BPF_RET | libc::BPF_K, 0, u32::MAX),
         ];
+
         sys::attach_socket_filter(notices.socket.as_fd(), &program)?;
         Ok(notices)
     }

@@ -92,6 +92,7 @@ impl Netlink {
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<OwnAddress>> {
         let mut request = dump(libc::RTM_GETADDR);
         request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0]);
+
         let mut found = Vec::new();
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<8>() else {
@@ -125,17 +126,20 @@ impl Netlink {
     pub(crate) fn default_interface(&mut self) -> io::Result<Option<u32>> {
         let mut request = dump(libc::RTM_GETROUTE);
         request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
+
         let mut by_metric = BTreeMap::new();
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<12>() else {
                 return;
             };
-            let (prefix_length, table) = (header[1], header[4]);
+            let prefix_length = header[1];
+            let table = header[4];
             let value = |kind| find(rest, &[kind]).and_then(number);
             if prefix_length == 0
                 && table == libc::RT_TABLE_MAIN
                 && let Some(interface) = value(libc::RTA_OIF)
             {
+                // An absent metric is 0, and `None` sorts first.
                 by_metric
                     .entry(value(libc::RTA_PRIORITY))
                     .or_insert(interface);
@@ -165,6 +169,7 @@ impl Netlink {
             },
             false,
         );
+
         request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
         match self.exchange(request) {
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
@@ -187,6 +192,7 @@ impl Netlink {
     ) -> io::Result<Option<Vec<u8>>> {
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
+
         let mut value = None;
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<16>() else {
@@ -203,12 +209,14 @@ impl Netlink {
     pub(crate) fn routes(&mut self, metric: u32) -> io::Result<Vec<Route>> {
         let mut request = dump(libc::RTM_GETROUTE);
         request.raw(&[0; 12]);
+
         let mut found = Vec::new();
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<12>() else {
                 return;
             };
-            let (prefix_length, protocol) = (header[1], header[5]);
+            let prefix_length = header[1];
+            let protocol = header[5];
             let values: BTreeMap<u16, &[u8]> = attributes(rest).collect();
             let value = |kind: u16| values.get(&kind).copied();
             if protocol == PROTOCOL && value(libc::RTA_PRIORITY).and_then(number) == Some(metric) {
@@ -238,6 +246,7 @@ impl Netlink {
                 }
             ),
         );
+
         let (gateway, interface) = match via {
             Via::Neighbour(address, interface) => (Some(address), interface),
             Via::Tunnel {
@@ -297,6 +306,7 @@ impl Netlink {
         };
         let mut request = dump(libc::RTM_GETLINK);
         request.raw(&[0; 16]);
+
         let mut is_same = false;
         self.list(request, |message| {
             let Some((header, rest)) = message.split_first_chunk::<16>() else {
@@ -304,7 +314,9 @@ impl Netlink {
             };
             let inner = |bytes, wanted| find(bytes, &[wanted]);
             let data = find(rest, &[libc::IFLA_LINKINFO, IFLA_INFO_DATA]);
-            if let Some(data) = data.filter(|_| header[4..8] == interface.to_ne_bytes()) {
+            if header[4..8] == interface.to_ne_bytes()
+                && let Some(data) = data
+            {
                 let is_mac = inner(rest, libc::IFLA_ADDRESS) == Some(&own.mac);
                 let is_ours = inner(data, VXLAN_ID).and_then(number) == Some(own.vni);
                 let is_port = inner(data, VXLAN_PORT) == Some(&port.to_be_bytes());
@@ -367,6 +379,7 @@ impl Netlink {
         let mut forwarding = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, interface);
         forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
         self.exchange(forwarding)?;
+
         let mut neighbour = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_INET, interface);
         neighbour.attribute(NEIGHBOUR_ADDRESS, &octets(end));
         self.exchange(neighbour)
@@ -389,7 +402,8 @@ fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
         metric,
     } = route;
     let mut request = Encoder::new(kind, flags);
-    let (table, scope) = (libc::RT_TABLE_MAIN, libc::RT_SCOPE_UNIVERSE);
+    let table = libc::RT_TABLE_MAIN;
+    let scope = libc::RT_SCOPE_UNIVERSE;
     request.raw(&[
         code(destination.family()),
         destination.prefix_length(),
@@ -400,6 +414,7 @@ fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
         scope,
         libc::RTN_UNICAST,
     ]);
+
     // No address of the interface shares a network with the other end.
     let flags = if is_tunnel { ON_LINK } else { 0 };
     request.raw(&flags.to_ne_bytes());

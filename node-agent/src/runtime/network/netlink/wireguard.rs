@@ -56,6 +56,7 @@ impl WireGuard {
         let interface = netlink
             .index(name)?
             .ok_or_else(|| io::Error::other("the interface disappeared"))?;
+
         let socket = socket_with(
             AddressFamily::NETLINK,
             SocketType::RAW,
@@ -67,6 +68,7 @@ impl WireGuard {
             ..Netlink::open()?
         };
         let id = family_id(&mut generic)?;
+
         let mut device = Self {
             generic,
             id,
@@ -82,6 +84,7 @@ impl WireGuard {
             })?;
             device.read()?;
         }
+
         // Fails if another program has the port.
         netlink.set_up(interface)?;
         Ok(device)
@@ -96,6 +99,7 @@ impl WireGuard {
         range: Network,
     ) -> io::Result<()> {
         let kind = u16::from(family(endpoint.ip())).to_ne_bytes();
+        // A `struct sockaddr_in`.
         let socket_address = [
             &kind[..],
             &endpoint.port().to_be_bytes(),
@@ -103,10 +107,12 @@ impl WireGuard {
             &[0; 8],
         ]
         .concat();
+
         self.change_peer(key, |peer| {
             peer.attribute(PEER_ENDPOINT, &socket_address);
             peer.nested(PEER_RANGES | NESTED, |ranges| {
                 ranges.nested(NESTED, |allowed| {
+                    // `WGALLOWEDIP_A_FAMILY`, `_IPADDR` and `_CIDR_MASK`.
                     allowed.attribute(1, &u16::from(code(range.family())).to_ne_bytes());
                     allowed.attribute(2, &octets(range.first()));
                     allowed.attribute(3, &[range.prefix_length()]);
@@ -144,9 +150,11 @@ impl WireGuard {
         let mut request = dump(self.id);
         request.raw(&GET_DEVICE);
         request.attribute(DEVICE_INDEX, &self.interface.to_ne_bytes());
+
         let key = |bytes: &[u8], kind| PublicKey::try_from(find(bytes, &[kind])?).ok();
         self.generic.list(request, |message| {
             let device = message.get(GET_DEVICE.len()..).unwrap_or_default();
+            // A device with many peers takes several messages, of which only one has the key.
             self.key = key(device, DEVICE_PUBLIC_KEY).unwrap_or(self.key);
             let peers = attributes(find(device, &[DEVICE_PEERS]).unwrap_or_default());
             self.peers
@@ -158,6 +166,7 @@ impl WireGuard {
 fn family_id(generic: &mut Netlink) -> io::Result<u16> {
     let mut request = dump(CONTROLLER);
     request.raw(&GET_FAMILY);
+
     let mut id = None;
     generic.list(request, |message| {
         let family = message.get(GET_FAMILY.len()..).unwrap_or_default();

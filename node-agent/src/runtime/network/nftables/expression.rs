@@ -149,6 +149,7 @@ impl Expression<'_> {
         const ADDRESS_TYPE: u32 = 3;
         const OF_DESTINATION: u32 = 2;
         const VERDICT_REGISTER: u32 = libc::NFT_REG_VERDICT.cast_unsigned();
+
         match *self {
             Self::Verdict(ref verdict) => {
                 expression(out, "immediate", &[(1, VERDICT_REGISTER)], |data| {
@@ -242,10 +243,8 @@ impl Expression<'_> {
                 );
             }
             Self::Redirect { from } => {
-                let (kind, port) = (
-                    libc::NFT_NAT_DNAT.cast_unsigned(),
-                    register(from + width(family)),
-                );
+                let kind = libc::NFT_NAT_DNAT.cast_unsigned();
+                let port = register(from + width(family));
                 numbers(
                     out,
                     "nat",
