@@ -58,8 +58,10 @@ pub(crate) struct Slot {
     pub(crate) watch_id: i64,
     /// Whether the watcher is in its stream's queue, because it may have events to read.
     pub(crate) queued: AtomicBool,
-    /// The watcher has seen everything before this revision, even if its cursor is older. Set when
-    /// the contents are replaced.
+    /// No revision in `quiet_from..synced_before` matches, so a cursor in that range may skip to
+    /// its end. Set when the contents are replaced.
+    pub(crate) quiet_from: AtomicI64,
+    /// Stored after `quiet_from` and loaded before it, so that a race only narrows the range.
     pub(crate) synced_before: AtomicI64,
     pub(crate) signal: Arc<Signal>,
 }
@@ -195,10 +197,16 @@ impl Hub {
         inner.ring.reset(revision);
 
         for group in inner.groups.values_mut() {
+            let quiet_from = group
+                .matched
+                .back()
+                .map_or(group.complete_from, |last| last + 1);
             group.matched.clear();
             group.complete_from = revision + 1;
             for slot in group.watchers.values() {
                 if !slot.queued.load(Ordering::SeqCst) {
+                    // It need not be synced: a watcher is also in no queue while it is served.
+                    slot.quiet_from.store(quiet_from, Ordering::Release);
                     slot.synced_before.store(synced_before, Ordering::Release);
                     slot.enqueue();
                 }

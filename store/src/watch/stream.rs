@@ -395,6 +395,7 @@ impl WatchStream {
         let slot = Arc::new(Slot {
             watch_id,
             queued: AtomicBool::new(false),
+            quiet_from: AtomicI64::new(0),
             synced_before: AtomicI64::new(0),
             signal: self.signal.clone(),
         });
@@ -506,9 +507,11 @@ fn serve(
     shared: &mut Option<SharedEvents>,
     budget: Option<Budget>,
 ) -> Served {
-    watcher.next = watcher
-        .next
-        .max(watcher.slot.synced_before.load(Ordering::Acquire));
+    let synced_before = watcher.slot.synced_before.load(Ordering::Acquire);
+    let quiet_from = watcher.slot.quiet_from.load(Ordering::Acquire);
+    if (quiet_from..synced_before).contains(&watcher.next) {
+        watcher.next = synced_before;
+    }
 
     // Fast path: consecutive watchers are usually at the same position and get the same events,
     // unless a new revision was published meanwhile.
@@ -610,5 +613,33 @@ impl Drop for WatchStream {
         for watcher in self.watchers.values() {
             self.hub.unregister(watcher.registration);
         }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::state::testing::Harness;
+
+    #[test]
+    fn a_watcher_that_is_being_served_during_a_snapshot_keeps_its_history() {
+        let mut harness = Harness::new();
+        let revision = harness.put("a", "1");
+        let mut stream = harness.reader().watch().stream();
+        stream.create(pb::WatchCreateRequest {
+            key: "a".into(),
+            start_revision: revision,
+            ..pb::WatchCreateRequest::default()
+        });
+        assert!(stream.ready().unwrap().decoded().created);
+
+        // The first steps of serving a watcher, which the snapshot interrupts.
+        let watch_id = stream.next_queued().unwrap();
+        let slot = &stream.watchers[&watch_id].slot;
+        slot.queued.store(false, Ordering::SeqCst);
+        stream.hub.reset(revision);
+
+        let response = stream.ready().expect("the history is sent").decoded();
+        assert_eq!(response.events.len(), 1);
     }
 }
