@@ -1,6 +1,7 @@
 //! Keys for signed tokens, random letters for simple ones, and password hashing.
 
 use std::path::Path;
+use std::sync::Arc;
 
 use bcrypt::Version;
 use tokio::sync::Semaphore;
@@ -50,7 +51,7 @@ pub fn token_letters(random: &dyn Random) -> String {
 /// passwords run and wait at once.
 #[derive(Debug)]
 pub struct PasswordWork {
-    running: Semaphore,
+    running: Arc<Semaphore>,
     waiting: Semaphore,
     cost: u32,
 }
@@ -58,7 +59,7 @@ pub struct PasswordWork {
 impl PasswordWork {
     pub fn new(cost: u32) -> Self {
         Self {
-            running: Semaphore::new(limits::PASSWORDS_RUNNING),
+            running: Arc::new(Semaphore::new(limits::PASSWORDS_RUNNING)),
             waiting: Semaphore::new(limits::PASSWORDS_WAITING),
             cost,
         }
@@ -102,12 +103,18 @@ impl PasswordWork {
             .waiting
             .try_acquire()
             .map_err(|_| StoreError::TooManyRequests)?;
-        let _turn = self
+        let permit = self
             .running
-            .acquire()
+            .clone()
+            .acquire_owned()
             .await
             .map_err(|_| StoreError::Stopped)?;
 
+        // The work holds the permit, because it runs on when the call is cancelled.
+        let work = move || {
+            let _running = permit;
+            work()
+        };
         tokio::task::spawn_blocking(work)
             .await
             .map_err(|_| StoreError::Stopped)
@@ -164,5 +171,19 @@ mod tests {
         };
         let error = load(&options).unwrap_err().to_string();
         assert!(error.starts_with("--auth-token: /nowhere/key: "), "{error}");
+    }
+
+    #[tokio::test]
+    async fn a_cancelled_call_counts_as_running_until_its_work_ends() {
+        let work = PasswordWork::new(4);
+        let (_release, released) = std::sync::mpsc::sync_channel::<()>(0);
+        let mut call = Box::pin(work.run(move || released.recv()));
+        assert!(futures::poll!(&mut call).is_pending());
+
+        drop(call);
+        assert_eq!(
+            work.running.available_permits(),
+            limits::PASSWORDS_RUNNING - 1
+        );
     }
 }
