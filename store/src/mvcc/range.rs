@@ -183,11 +183,16 @@ impl<'a> Shape<'a> {
             || request.min_create_revision != 0
             || request.max_create_revision != 0;
         let order = request.sort_order();
+        let target = request.sort_target();
+        let reads_in_key_order = matches!(
+            (order, target),
+            (SortOrder::None, _) | (SortOrder::Ascend, SortTarget::Key)
+        );
         Self {
             request,
             order,
-            target: request.sort_target(),
-            wants_all: filtered || order != SortOrder::None,
+            target,
+            wants_all: filtered || !reads_in_key_order,
         }
     }
 
@@ -233,4 +238,24 @@ impl<'a> Shape<'a> {
 
 fn as_i64(count: usize) -> i64 {
     i64::try_from(count).expect("fewer than 2^63 keys")
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_page_in_key_order_reads_only_its_own_keys() {
+        let fetched = |order: SortOrder, target: SortTarget| {
+            fetched_max(&RangeRequest {
+                limit: 10,
+                sort_order: order.into(),
+                sort_target: target.into(),
+                ..RangeRequest::default()
+            })
+        };
+        assert_eq!(fetched(SortOrder::Ascend, SortTarget::Key), 11);
+        assert_eq!(fetched(SortOrder::Descend, SortTarget::Key), usize::MAX);
+        assert_eq!(fetched(SortOrder::Ascend, SortTarget::Mod), usize::MAX);
+    }
 }
