@@ -152,6 +152,7 @@ impl Kv for Edge {
         self.refuse_limited()?;
         let (sender, request) = split(request);
         check::delete_range(&request)?;
+        self.check_size(request.encoded_len())?;
 
         let caller = self.caller(&sender).await?;
         let command = Command::DeleteRange(request);

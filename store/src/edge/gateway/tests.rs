@@ -387,6 +387,23 @@ fn failures_have_the_codes_of_grpc_and_http() {
 }
 
 #[test]
+fn a_delete_above_the_request_limit_is_refused() {
+    run(async {
+        let alone = Alone::start().await;
+        let config = EdgeConfig {
+            max_request_bytes: 100,
+            ..EdgeConfig::default()
+        };
+        let router = Edge::new(alone.member.clone(), config).router();
+
+        let large = format!(r#"{{"key":"{}"}}"#, "YWFh".repeat(50));
+        let (_, text) = post(&router, "/v3/kv/deleterange", &large).await;
+        assert!(text.contains("etcdserver: request is too large"), "{text}");
+        alone.member.shutdown().await;
+    });
+}
+
+#[test]
 fn a_disabled_gateway_is_not_found() {
     run(async {
         let alone = Alone::start().await;
