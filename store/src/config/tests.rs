@@ -443,6 +443,13 @@ fn auto_compaction_takes_a_duration_or_a_number() {
 }
 
 #[test]
+fn zero_concurrent_streams_means_no_limit() {
+    let limit = |words| good(words).requests.concurrent_streams_max;
+    assert_eq!(limit("--max-concurrent-streams 0"), u32::MAX);
+    assert_eq!(limit("--max-concurrent-streams 1"), 1);
+}
+
+#[test]
 fn out_of_range_values_are_corrected_with_a_warning() {
     let (settings, warnings) =
         settled("--name a --bcrypt-cost 40 --watch-progress-notify-interval 50ms --max-request-bytes 20971520")

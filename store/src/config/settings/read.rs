@@ -348,10 +348,11 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
         quota_backend_bytes,
         txn_ops_max: size("max-txn-ops")?,
         request_bytes_max: size("max-request-bytes")?,
-        concurrent_streams_max: values
-            .text("max-concurrent-streams")
-            .parse()
-            .unwrap_or(u32::MAX),
+        concurrent_streams_max: match values.text("max-concurrent-streams").parse() {
+            // As in grpc-go, 0 means no limit.
+            Ok(0) | Err(_) => u32::MAX,
+            Ok(streams) => streams,
+        },
         watch_progress_notify_interval: progress,
         warning_apply_duration: values.duration("warning-apply-duration"),
         warning_unary_request_duration: values.duration("warning-unary-request-duration"),
