@@ -194,7 +194,7 @@ impl Incoming {
             .files
             .get(number)
             .ok_or_else(|| invalid("chunk of an unknown file"))?;
-        if offset + body.len() as u64 > part.size {
+        if offset.saturating_add(body.len() as u64) > part.size {
             return Err(invalid("chunk beyond the end of its file"));
         }
 
@@ -422,5 +422,25 @@ mod tests {
         let manifest = codec::encode(&Manifest { parts });
         let error = receiver.begin(FROM, &manifest).unwrap_err();
         assert_eq!(error.to_string(), "a path leaves the snapshot");
+    }
+
+    #[test]
+    fn a_chunk_at_the_largest_offset_is_rejected() {
+        let (_guard, receiver) = receiver();
+        let parts = vec![Part {
+            path: "a".to_owned(),
+            size: 4,
+        }];
+        receiver
+            .begin(FROM, &codec::encode(&Manifest { parts }))
+            .unwrap();
+
+        let mut chunk = BytesMut::new();
+        chunk.put_u32_le(0);
+        chunk.put_u32_le(crc32c::crc32c(b"data"));
+        chunk.put_u64_le(u64::MAX);
+        chunk.put_slice(b"data");
+        let error = receiver.chunk(FROM, chunk.freeze()).unwrap_err();
+        assert_eq!(error.to_string(), "chunk beyond the end of its file");
     }
 }
