@@ -256,7 +256,7 @@ impl State {
             mut batch,
             revision,
             floor,
-            records: _,
+            records,
             blocks,
             lease_changes,
             members_changed,
@@ -265,6 +265,19 @@ impl State {
             auth,
             token_changes,
         } = mem::replace(&mut self.stage, fresh);
+
+        let last_staged = blocks.last().map(|block| block.revision);
+        assert_eq!(
+            records.last().map(|(stamp, _)| stamp.main),
+            last_staged,
+            "the stored records and the watchers' events end at the same revision"
+        );
+        assert!(
+            last_staged.is_none_or(|last| last == revision),
+            "the committed revision is that of the last change"
+        );
+        // The batch has its own copy.
+        drop(records);
 
         let watermark = Watermark {
             revision,

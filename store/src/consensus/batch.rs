@@ -139,11 +139,16 @@ impl<M: StateMachine> Applier<M> {
 
     fn commit(&self, batch: Batch) -> Reached {
         let Batch {
-            entries: _,
+            entries,
             answers,
             completed,
             reached,
         } = batch;
+        assert!(
+            entries.is_empty(),
+            "a batch is committed only when all its entries are applied"
+        );
+
         // The encoding of `Mark`, without encoding the membership again.
         let mut consensus = BytesMut::from(&codec::encode(&reached.last)[..]);
         consensus.extend_from_slice(&reached.membership);

@@ -42,7 +42,9 @@ where
             .scan(true, move |continues, response| {
                 ready(continues.then(|| {
                     let mut in_flight = in_flight.lock();
-                    in_flight.pop_front();
+                    in_flight
+                        .pop_front()
+                        .expect("every response belongs to an append in flight");
                     *continues = matches!(response, Ok((_, true)));
                     let is_superseded = *continues && in_flight.front() == Some(&true);
                     (!is_superseded).then(|| response.map(|(result, _)| result))

@@ -61,7 +61,11 @@ impl Requests {
             let mut state = self.state.lock();
             state.next = state.next.wrapping_add(1);
             let number = state.next;
-            state.waiting.insert(number, sender);
+            let replaced = state.waiting.insert(number, sender);
+            assert!(
+                replaced.is_none(),
+                "pending proposals have distinct numbers"
+            );
             number
         };
 

@@ -36,9 +36,11 @@ impl Retention {
 impl Drop for Retained {
     fn drop(&mut self) {
         let mut in_flight = self.retention.0.lock();
-        if let Some(own) = in_flight.iter().position(|after| *after == self.after) {
-            in_flight.swap_remove(own);
-        }
+        let own = in_flight
+            .iter()
+            .position(|after| *after == self.after)
+            .expect("a snapshot is listed until its guard is dropped");
+        in_flight.swap_remove(own);
     }
 }
 

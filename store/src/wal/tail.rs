@@ -205,6 +205,12 @@ impl Tail {
 
     /// Evicts the oldest written entries while the cache is over budget.
     pub(crate) fn evict(&mut self) {
+        assert_eq!(
+            self.cache.is_empty(),
+            self.cache_bytes == 0,
+            "only cached entries count towards the cache's size"
+        );
+
         while self.cache_bytes > self.cache_bytes_max {
             let Some(entry) = self.cache.front() else {
                 return;

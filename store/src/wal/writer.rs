@@ -143,6 +143,10 @@ impl Writer {
 
     /// Reports what the last step has synced, and writes what was queued meanwhile.
     fn step(&mut self, cause: Cause) -> Next {
+        assert!(
+            self.builder.is_empty() && self.placed.is_empty(),
+            "a job is reported only after its records are written"
+        );
         self.report();
 
         let jobs = std::mem::take(&mut *self.shared.queue.lock());
@@ -248,10 +252,16 @@ impl Writer {
     }
 
     fn write(&mut self, sync: bool) {
+        assert!(!self.builder.is_empty(), "a frame has at least one record");
+
         let length = self.builder.length() as u64;
         if self.active.end + length > self.active.size {
             self.rotate(length);
         }
+        assert!(
+            self.active.end + length <= self.active.size,
+            "a frame ends within its segment"
+        );
 
         self.write_frame(sync);
         self.publish_positions(length);
@@ -268,6 +278,11 @@ impl Writer {
             end,
             ..
         } = &self.active;
+        assert!(
+            self.synced <= *end,
+            "a frame declares only bytes before it durable"
+        );
+
         // Without syncs nothing is durable, so recovery must never report lost data.
         let durable = match self.options.fsync {
             true => Offset {
