@@ -73,7 +73,8 @@ const GROUPS: [(&str, &[Entry]); 5] = [
 /// Stands in for clap's template of the program's own help.
 pub fn template() -> StyledStr {
     let styles = clap::builder::Styles::default();
-    let (heading, literal) = (styles.get_header(), styles.get_literal());
+    let heading = styles.get_header();
+    let literal = styles.get_literal();
 
     let mut template = "{about-with-newline}\n{usage-heading} {usage}\n".to_owned();
     for (title, entries) in GROUPS {

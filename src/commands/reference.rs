@@ -74,21 +74,25 @@ fn argument_row(argument: &Arg) -> String {
         .flatten()
         .map(|alias| format!("--{alias}, "));
     let takes_value = argument.get_action().takes_values();
-    let defaults = argument
-        .get_default_values()
+    let defaults = if takes_value {
+        argument.get_default_values()
+    } else {
+        &[]
+    };
+    let defaults: Vec<_> = defaults
         .iter()
-        .filter(|_| takes_value)
-        .map(|value| value.to_string_lossy());
+        .map(|value| value.to_string_lossy())
+        .collect();
+
     let mut help = argument
         .get_help()
         .map(ToString::to_string)
         .unwrap_or_default();
-    let values = Vec::from_iter(
-        argument
-            .get_possible_values()
-            .iter()
-            .map(|value| format!("`{}`", value.get_name())),
-    );
+    let values: Vec<_> = argument
+        .get_possible_values()
+        .iter()
+        .map(|value| format!("`{}`", value.get_name()))
+        .collect();
     if takes_value && !values.is_empty() {
         write!(help, " ({})", values.join(", ")).unwrap();
     }
@@ -98,9 +102,10 @@ fn argument_row(argument: &Arg) -> String {
     if argument.is_hide_set() {
         help.push_str(" (*hidden*)");
     }
+
     row(
         &format!("{short}{}{argument}", String::from_iter(aliases)),
-        &Vec::from_iter(defaults).join(","),
+        &defaults.join(","),
         help.trim(),
     )
 }
@@ -133,6 +138,7 @@ fn section(name: &str, command: &Command) -> String {
         .get_about()
         .map(|about| format!("{about}."))
         .unwrap_or_default();
+
     let is_etcds = |argument: &&Arg| argument.get_long().and_then(flags::find).is_some();
     let is_elsewhere = |argument: &&Arg| match name {
         "kontiki server" => is_etcds(argument),
@@ -147,6 +153,7 @@ fn section(name: &str, command: &Command) -> String {
         "kontiki store" => store_flags().map(store_row).collect(),
         _ => arguments.map(argument_row).collect(),
     };
+
     if name == "kontiki server" {
         about.push_str(
             " It also takes the flags of [`kontiki store`](#kontiki-store). Its defaults differ: TLS, the host",
@@ -167,6 +174,7 @@ fn section(name: &str, command: &Command) -> String {
     if command.is_hide_set() {
         about.push_str(" (*hidden*)");
     }
+
     let table = if rows.is_empty() {
         rows
     } else {
@@ -188,8 +196,9 @@ fn the_reference_is_current() {
 
 #[test]
 fn the_flags_of_every_recorded_release_are_accepted() {
-    let mut accepted =
-        BTreeSet::from_iter(store_flags().map(|flag| format!("kontiki store --{}", flag.name)));
+    let mut accepted = store_flags()
+        .map(|flag| format!("kontiki store --{}", flag.name))
+        .collect::<BTreeSet<_>>();
     for (name, command) in all_commands() {
         for argument in command.get_arguments() {
             let names = argument
@@ -199,6 +208,7 @@ fn the_flags_of_every_recorded_release_are_accepted() {
             accepted.extend(names.map(|flag| format!("{name} --{flag}")));
         }
     }
+
     for recording in std::fs::read_dir(repository().join("tests/compatibility/fixtures")).unwrap() {
         let file = recording.unwrap().path().join("flags.gz");
         let mut recorded = String::new();
@@ -209,7 +219,10 @@ fn the_flags_of_every_recorded_release_are_accepted() {
             recorded.contains("kontiki node-agent --data-dir\n"),
             "{file:?} has no flags"
         );
-        let gone = Vec::from_iter(recorded.lines().filter(|flag| !accepted.contains(*flag)));
+        let gone: Vec<_> = recorded
+            .lines()
+            .filter(|flag| !accepted.contains(*flag))
+            .collect();
         assert!(gone.is_empty(), "{file:?} has {gone:#?}");
     }
 }

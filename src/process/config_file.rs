@@ -53,11 +53,13 @@ pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result
     else {
         return Ok(words);
     };
-    let line = Line(Vec::from_iter(
+
+    let line = Line(
         words[2..]
             .iter()
-            .map(|word| word.to_string_lossy().into_owned()),
-    ));
+            .map(|word| word.to_string_lossy().into_owned())
+            .collect::<Vec<_>>(),
+    );
     if line
         .0
         .iter()
@@ -65,6 +67,7 @@ pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result
     {
         return Ok(words);
     }
+
     let default =
         Some(DEFAULT_FILE).filter(|file| !line.has("data-dir") && Path::new(file).exists());
     let etcds = line
@@ -76,6 +79,7 @@ pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result
         (line.value("config").or(default), Dialect::Own),
         (etcds.as_deref(), Dialect::Etcd),
     ];
+
     let mut line = line.clone();
     for (file, dialect) in files {
         let Some(file) = file else { continue };
@@ -92,6 +96,7 @@ pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result
         });
         let added = added.with_context(|| format!("the configuration file {file}"))?;
         words.splice(2..2, added.iter().map(OsString::from));
+        // So that a file read earlier takes precedence over the next.
         line.0.extend(added);
     }
     Ok(words)
@@ -141,6 +146,7 @@ impl Reader<'_> {
             self.dialect == Dialect::Own
                 || (flags::find(key).is_none() && self.find(self.name, key).is_some())
         };
+
         let mut words = Vec::new();
         for (key, entry) in entries::read(text, &is_wanted)? {
             match self.find(self.name, &key) {
@@ -152,6 +158,7 @@ impl Reader<'_> {
                 None => bail!("unknown key {key:?}{}", self.advice(&key)),
             }
         }
+
         // Parsed alone, so that a wrong value is blamed on the file.
         let alone = ["kontiki", self.name]
             .into_iter()
@@ -177,16 +184,19 @@ impl Reader<'_> {
     }
 
     fn find(&self, command: &str, key: &str) -> Option<&Arg> {
+        if NOT_KEYS.contains(&key) {
+            return None;
+        }
         let mut all = self.program.find_subcommand(command)?.get_arguments();
         all.find(|flag| names(flag).any(|name| name == key))
-            .filter(|_| !NOT_KEYS.contains(&key))
     }
 
     fn is_overridden(&self, flag: &Arg) -> bool {
-        let etcds = flag
-            .get_long()
-            .and_then(flags::find)
-            .filter(|_| self.name != "node-agent");
+        let etcds = if self.name == "node-agent" {
+            None
+        } else {
+            flag.get_long().and_then(flags::find)
+        };
         let variable = flag
             .get_env()
             .map(ToOwned::to_owned)

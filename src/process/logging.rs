@@ -63,6 +63,7 @@ pub fn etcd(settings: &LogSettings) -> Result<()> {
         LogLevel::Error => "error",
         LogLevel::Fatal => "fatal",
     };
+
     let writer = Queue::of(outputs::Outputs::open(settings)?)?;
     let format = EtcdLine {
         format: settings.format,
@@ -73,6 +74,7 @@ pub fn etcd(settings: &LogSettings) -> Result<()> {
         .event_format(format)
         .init();
     escaping::escape_panics();
+
     if settings.outputs.contains(&LogOutput::Journal) {
         tracing::info!(
             "--log-outputs=systemd/journal writes to standard error, which systemd collects"
@@ -105,6 +107,7 @@ pub fn text(level: &str) -> Result<()> {
         );
     }
     let level = if is_level { level } else { "info" };
+
     let colour = std::io::IsTerminal::is_terminal(&std::io::stderr());
     let writer = Queue::of(std::io::stderr())?;
     let log = tracing_subscriber::fmt()
@@ -153,6 +156,7 @@ impl Line {
             path.rsplit_once("src/").map_or(path, |(_, rest)| rest)
         });
         let caller = format!("{file}:{}", metadata.line().unwrap_or(0));
+
         match format {
             LogFormat::Json => {
                 let mut line = Map::new();

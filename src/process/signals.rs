@@ -30,6 +30,7 @@ pub fn shutdown() -> Result<CancellationToken> {
     let mut terminate = signal(SignalKind::terminate()).context("cannot listen for SIGTERM")?;
     let token = CancellationToken::new();
     let cancelled = token.clone();
+
     tokio::spawn(async move {
         for times in 1.. {
             let kind = tokio::select! {
@@ -95,6 +96,7 @@ pub fn end_with_parent() -> Result<()> {
     ENDS_WITH_PARENT.store(true, Ordering::Relaxed);
     rustix::process::set_parent_process_death_signal(Some(rustix::process::Signal::TERM))
         .context("cannot set the parent death signal")?;
+
     let parent = rustix::process::Pid::as_raw(rustix::process::getppid());
     if std::env::var(PARENT_VARIABLE).map_or(parent <= 1, |expected| expected != parent.to_string())
     {

@@ -37,6 +37,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if arguments.all_namespaces && !name.is_empty() {
         bail!("an object has one namespace: use --namespace");
     }
+
     let (subject, found) = net::current_thread()?.block_on(async {
         let (client, namespace) = arguments.access.connect().await?;
         let namespace = if arguments.all_namespaces {
@@ -54,10 +55,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             api::get(&client, &path(&subject, &since, RECORDS_CHANGES_MAX)).await?;
         anyhow::Ok((subject, found))
     })?;
+
     if matches!(arguments.output, Format::Json) {
         print(serde_json::to_string(&found)? + "\n");
         return Ok(());
     }
+
     if found.is_off {
         eprintln!("The cluster records no changes: its --history-size is 0.");
     } else if found.changes.is_empty() && subject.namespace.is_empty() {
@@ -68,6 +71,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             escaped(&subject.namespace)
         );
     }
+
     for change in &found.changes {
         print(text(change, !name.is_empty()));
     }
@@ -90,11 +94,9 @@ fn text(
     }: &Change,
     is_single: bool,
 ) -> String {
-    let (time, verb, title) = (
-        local(*time, "%F %T"),
-        write.verb.name(),
-        title(&write.kind, subject),
-    );
+    let time = local(*time, "%F %T");
+    let verb = write.verb.name();
+    let title = title(&write.kind, subject);
     let head = format!(
         "{time}  version {version}  {verb} {title}  by {}",
         author(&write.user)

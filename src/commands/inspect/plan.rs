@@ -141,6 +141,7 @@ fn text(plan: &Plan) -> String {
             diff::text(&object.before, &object.after)
         );
     }
+
     for workload in &plan.workloads {
         out += &format!("pods of {}\n", escaped(&workload.title));
         out.extend(

@@ -42,6 +42,7 @@ fn draw(stages: &[Stage]) -> String {
         .map(|(stage, _)| stage.len())
         .max()
         .unwrap_or(0);
+
     let line = |index: usize| {
         let start = column(index.saturating_sub(1));
         let bar = "█".repeat(column(index).saturating_sub(start));

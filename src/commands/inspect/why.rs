@@ -63,7 +63,7 @@ async fn everything(client: &Client, namespace: &str) -> Result<()> {
     };
     show(
         &diagnosis,
-        Vec::from_iter(diagnosis.findings().filter(is_here)),
+        diagnosis.findings().filter(is_here).collect(),
         &format!("in {place}"),
     );
     Ok(())
@@ -78,24 +78,24 @@ async fn object(client: &Client, kind: &str, namespace: &str, name: &str) -> Res
         );
     };
     let own = if is_namespaced { namespace } else { "" };
+    // Fails for a mistyped name, with which nothing would be found wrong.
     let _: serde_json::Value = api::get(client, &api::object_path(collection, own, name)).await?;
 
     let diagnosis = diagnose(client, if kind == "Namespace" { name } else { own }).await?;
     let object = Name::new(kind, own, name);
     show(
         &diagnosis,
-        Vec::from_iter(diagnosis.about(&object)),
+        diagnosis.about(&object).collect(),
         &format!("with {object}"),
     );
     Ok(())
 }
 
 fn show(diagnosis: &Diagnosis, findings: Vec<&Finding>, place: &str) {
-    let texts = Vec::from_iter(
-        findings
-            .iter()
-            .map(|finding| finding.text(Timestamp::now())),
-    );
+    let texts: Vec<_> = findings
+        .iter()
+        .map(|finding| finding.text(Timestamp::now()))
+        .collect();
     match texts.is_empty() {
         true => print(format!("Found nothing wrong {}.\n", escaped(place))),
         false => print(texts.join("\n")),
@@ -110,17 +110,17 @@ fn show(diagnosis: &Diagnosis, findings: Vec<&Finding>, place: &str) {
 
 async fn pod(client: &Client, namespace: &str, name: &str) -> Result<()> {
     let pod: Pod = read_pod(client, namespace, name).await.map_err(plain)?;
-    let (diagnosis, object) = (
-        diagnose(client, namespace).await?,
-        Name::new("Pod", namespace, name),
-    );
+    let diagnosis = diagnose(client, namespace).await?;
+    let object = Name::new("Pod", namespace, name);
     let finding = diagnosis.about(&object).next();
 
     let placement = match (read_cluster(client).await, finding) {
         (Ok(mut cluster), _) => format!("{}\n", explain(&mut cluster, &pod)),
+        // The finding is of use even to someone who may not read the whole cluster.
         (Err(_), Some(_)) => String::new(),
         (Err(error), None) => return Err(plain(error)),
     };
+
     let now = Timestamp::now();
     print(match finding {
         // The nodes say it better.

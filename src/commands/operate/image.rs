@@ -109,6 +109,7 @@ fn pull(images: &PullingStore, name: &str, docker_config: Option<&Path>) -> Resu
         }
         None => Vec::new(),
     };
+
     let report = |progress| eprintln!("pulling {name}: {progress}");
     let runtime = tokio::runtime::Builder::new_current_thread()
         .enable_all()
@@ -143,6 +144,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let pinned = || {
         pinned_images::list(&arguments.data_dir).context("cannot find out which images pods use")
     };
+
     match &arguments.action {
         Action::Pull {
             name,
@@ -167,6 +169,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             for image in import_with_warnings(&store, path, name.as_deref(), &warn)? {
                 println!("{} {}", image.repo_tags.join(","), image.id);
             }
+
             let is_default = arguments.data_dir == Path::new(kontiki_admin::layout::AGENT_DIR);
             if is_default
                 && !arguments
@@ -193,6 +196,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
                 println!("{}", serde_json::Value::Array(rows.collect()));
                 return Ok(());
             }
+
             let rows = images.iter().map(|image| {
                 let id = image
                     .id
@@ -216,7 +220,8 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             );
         }
         Action::Prune { all } => {
-            let (mut images, pinned) = (store.list()?, pinned()?);
+            let mut images = store.list()?;
+            let pinned = pinned()?;
             images.retain(|image| {
                 (*all || image.origin == Origin::Pulled) && !pinned.contains(&image.id)
             });

@@ -58,6 +58,7 @@ pub async fn ready_nodes(path: &Path, servers: usize) -> Result<usize> {
             file.contexts.len()
         );
     }
+
     let mut ready = usize::MAX;
     for context in &file.contexts {
         let options = KubeConfigOptions {

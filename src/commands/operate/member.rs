@@ -75,14 +75,15 @@ fn find<'a>(members: &'a [Member], wanted: &str) -> Result<&'a Member> {
     found
         .or_else(|| members.iter().find(|member| member.label() == wanted))
         .with_context(|| {
-            let all = Vec::from_iter(members.iter().map(Member::label));
+            let all: Vec<_> = members.iter().map(Member::label).collect();
             format!("no member {wanted}: the cluster has {}", all.join(", "))
         })
 }
 
 /// Says what the removal does, unless it cannot succeed.
 pub fn plan(members: &[Member], member: &Member) -> Result<String> {
-    let (name, quorum) = (member.label(), Quorum::of(members));
+    let name = member.label();
+    let quorum = Quorum::of(members);
     if quorum.is_stalled() {
         bail!("cannot remove {name} while servers stall: see `kontiki status`");
     }
@@ -91,6 +92,7 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
             "cannot remove {name} without quorum: start the other servers, or run `kontiki recover` if they are lost"
         );
     }
+
     let voters = quorum.voters - usize::from(member.is_voter);
     let working = quorum.voters_working() - usize::from(member.counts_for_quorum());
     if voters == 0 {
@@ -115,6 +117,7 @@ pub fn plan(members: &[Member], member: &Member) -> Result<String> {
             "without {name} there is no quorum, since {down} is down: start it, or run `kontiki member remove {down}`"
         );
     }
+
     Ok(kontiki_rules::text::escaped(&format!(
         "Server {name} at {} leaves the cluster for good, and its copy of the data becomes useless. \
          Servers left: {voters}, of which {} may fail.",
@@ -131,6 +134,7 @@ pub async fn remove(server: &local::Server, member: &Member) -> Result<()> {
     };
     let mut cluster = ClusterClient::new(server.store().await?);
     let begun = Instant::now();
+
     loop {
         match cluster.member_remove(request).await {
             Ok(_) => return Ok(()),

@@ -45,6 +45,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let stopped = Stopped::lock(&arguments.server.data_dir, arguments.wal_dir.as_deref())?;
     arguments.server.announce();
     eprintln!("Reading the server's data");
+
     // In a runtime of its own, whose end releases the state database.
     let agreed = net::current_thread()?.block_on(async {
         let member = stopped.start().await?;
@@ -56,7 +57,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         println!("This server is the only member, so it has a quorum. Nothing was changed.");
         return Ok(());
     };
+
     net::current_thread()?.block_on(remove_others(&stopped, &own))?;
+
     println!(
         "Recovered: {} is the only member. Next:",
         escaped(&own.name)
@@ -104,6 +107,7 @@ impl Arguments {
         if is_alone(member) && member.read_barrier().await.is_ok() {
             return Ok(None);
         }
+
         let id = member.status().id.0;
         let (mut own, others): (Vec<_>, Vec<_>) = member
             .members()
@@ -112,6 +116,7 @@ impl Arguments {
         let own = own.pop().context(
             "this server is not a member: it has been removed, or has never finished joining",
         )?;
+
         let revision = member.reader().revision();
         let mut plan = format!(
             "This makes {} the only member, and removes for good:\n",
@@ -121,7 +126,8 @@ impl Arguments {
             futures::future::join_all(others.iter().map(|other| listens(&other.peer_ur_ls))).await;
         for (other, is_up) in others.iter().zip(answers) {
             let state = if is_up { STILL_RUNNING } else { "no answer" };
-            let (name, urls) = (escaped(&other.name), other.peer_ur_ls.join(","));
+            let name = escaped(&other.name);
+            let urls = other.peer_ur_ls.join(",");
             plan += &format!("  {name} ({:x}) at {}: {state}\n", other.id, escaped(&urls));
         }
         plan += &format!(
@@ -129,6 +135,7 @@ impl Arguments {
              survivors\nrecover the one with the highest revision. A backup is taken first."
         );
         self.confirm.ask(&plan)?;
+
         let saved =
             kontiki_backup::before_recovery(member, &own.name, &self.server.data_dir, &self.backup)
                 .await;

@@ -69,6 +69,7 @@ impl Found {
             marked(dir, kontiki_admin::layout::AGENT)
                 || has(dir, &[footprint::FILE, "agent.kubeconfig"])
         };
+
         if is_server(dir) || is_agent(dir) {
             let if_so = |is: bool| is.then(|| dir.to_owned());
             return Ok(Self {
@@ -77,16 +78,15 @@ impl Found {
                 agent: if_so(is_agent(dir)),
             });
         }
+
         // Elsewhere, a directory of that name may be somebody else's.
         let is_default = dir == Path::new(kontiki_admin::layout::UP_DIR);
         let below = |role: &str, is: &dyn Fn(&Path) -> bool| {
             Some(dir.join(role))
                 .filter(|dir| dir.is_dir() && (is_default || is(dir) || has(dir, &["format"])))
         };
-        let (server, agent) = (
-            below(kontiki_admin::layout::SERVER, &is_server),
-            below(kontiki_admin::layout::AGENT, &is_agent),
-        );
+        let server = below(kontiki_admin::layout::SERVER, &is_server);
+        let agent = below(kontiki_admin::layout::AGENT, &is_agent);
         if server.is_none() && agent.is_none() && !is_default && !entries(dir).is_empty() {
             bail!("{} is not a data directory of Kontiki", dir.display());
         }
@@ -113,6 +113,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         ));
         return Ok(());
     }
+
     if found.agent.is_some() && !rustix::process::geteuid().is_root() {
         bail!("removing pods needs root: use sudo");
     }
@@ -120,6 +121,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         .into_iter()
         .flatten()
         .try_for_each(|dir| format::check(dir))?;
+
     let footprint = match &found.agent {
         Some(dir) => Some(Footprint::read(dir)?.map_or_else(|| Footprint::assumed(dir), Ok)?),
         None => None,
@@ -134,14 +136,18 @@ impl Arguments {
             Some(dir) if !self.keep_data => Leaving::prepare(dir, node).await?,
             _ => None,
         };
+
         if let Some(data_dir) = found.server.clone() {
             local::Server { data_dir }.announce();
         }
         self.confirm.ask(&self.plan(found, leaving.as_ref()))?;
+
+        // Leaving goes through this machine's server, so that stops only afterwards.
         if let Some(leaving) = &leaving {
             leaving.leave().await?;
         }
         let _locks = stop::all(found, self.server).await?;
+
         if let Some((dir, footprint)) = found.agent.as_ref().zip(footprint) {
             print("Removing pods, links, rules and cgroups\n");
             let config = footprint.config(dir);
@@ -163,6 +169,7 @@ impl Arguments {
                 delete(dir, kontiki_admin::layout::AGENT)?;
             }
         }
+
         if self.keep_data {
             print(format!(
                 "Done. The data stays in {}.\n",
@@ -170,14 +177,18 @@ impl Arguments {
             ));
             return Ok(());
         }
+
         found
             .server
             .iter()
             .try_for_each(|dir| delete(dir, kontiki_admin::layout::SERVER))?;
         remove_if_empty(found.root.as_deref());
         self.remove_mount_marks();
+
         print("Done.\n");
-        if let Some(node) = node.filter(|_| found.server.is_none()) {
+        if found.server.is_none()
+            && let Some(node) = node
+        {
             print(format!(
                 "If the cluster lives on, run: kubectl delete node {}\n",
                 escaped(node)
@@ -226,7 +237,9 @@ impl Arguments {
             }
         }
 
-        if let Some(dir) = found.server.as_ref().filter(|_| !self.keep_data) {
+        if !self.keep_data
+            && let Some(dir) = &found.server
+        {
             let Contents { backups, kept, .. } = Contents::of(dir, kontiki_admin::layout::SERVER);
             steps.push(format!(
                 "Delete the server's files in {}: the store, the keys, and backups ({backups})",
@@ -237,9 +250,13 @@ impl Arguments {
             steps.extend(wal_dir.map(|dir| format!("Delete the store's log in {}", dir.display())));
             steps.extend(leaving.is_none().then(|| leave::consequence(dir)));
         }
+
         format!(
             "This will:\n{}",
-            String::from_iter(steps.iter().map(|step| format!("  - {}\n", escaped(step))))
+            steps
+                .iter()
+                .map(|step| format!("  - {}\n", escaped(step)))
+                .collect::<String>()
         )
     }
 }
@@ -308,7 +325,7 @@ fn entries(dir: &Path) -> Vec<PathBuf> {
         .flatten()
         .flatten()
         .map(|entry| entry.path());
-    let mut all = Vec::from_iter(all.filter(|path| !path.ends_with("lost+found")));
+    let mut all: Vec<_> = all.filter(|path| !path.ends_with("lost+found")).collect();
     all.sort();
     all
 }

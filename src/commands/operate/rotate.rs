@@ -58,6 +58,7 @@ impl Arguments {
         let state = State::read(&storage)
             .await
             .context("the cluster needs a quorum of its servers")?;
+
         if let Some(record) = state
             .record
             .as_ref()
@@ -80,6 +81,7 @@ impl Arguments {
             }
             return Ok(());
         }
+
         self.confirm
             .ask(&plan(&wanted, state.encrypts(), self.force))?;
         self.start(&storage, &wanted).await?;
@@ -115,6 +117,7 @@ impl Arguments {
                     return Ok(());
                 }
                 Some(_) if laggards.is_empty() => {
+                    // If a key cannot be rotated, this deletes the record of the check.
                     let possible = self.possible(&state, wanted);
                     let record = possible
                         .as_ref()
@@ -167,7 +170,8 @@ impl Arguments {
 
     /// Prints each change until the rotation is over. Outlasts restarts of this machine's server.
     async fn follow(&self, mut storage: Storage) {
-        let (mut shown, mut shown_at) = (String::new(), Instant::now());
+        let mut shown = String::new();
+        let mut shown_at = Instant::now();
         loop {
             let (step, line) = match self.progress(&storage).await {
                 Ok(Some(record)) => (record.doing(), record.to_string()),
@@ -181,6 +185,8 @@ impl Arguments {
                     )
                 }
             };
+
+            // A new step is shown at once, and its details only if it takes long.
             let next = if shown.starts_with(&step) {
                 line
             } else {
@@ -188,10 +194,12 @@ impl Arguments {
             };
             if next != shown && (next == step || shown_at.elapsed() > REPEAT_INTERVAL) {
                 println!("{}", escaped(&next));
-                (shown, shown_at) = (next, Instant::now());
+                shown = next;
+                shown_at = Instant::now();
             }
             tokio::time::sleep(POLL_INTERVAL).await;
         }
+
         let end_s = State::read(&storage)
             .await
             .ok()
@@ -252,12 +260,20 @@ fn plan(targets: &[Target], encrypts: bool, is_forced: bool) -> String {
              pods have renewed theirs, usually within an hour."
         }
     };
+
     let lines = targets
         .iter()
         .map(|target| format!("{target}: {}", effect(target)));
-    Vec::from_iter(lines.chain(is_forced.then(|| FORCE.to_owned()))).join("\n")
+    lines
+        .chain(is_forced.then(|| FORCE.to_owned()))
+        .collect::<Vec<_>>()
+        .join("\n")
 }
 
 fn names(targets: &[Target]) -> String {
-    Vec::from_iter(targets.iter().map(|target| target.name())).join(" ")
+    targets
+        .iter()
+        .map(|target| target.name())
+        .collect::<Vec<_>>()
+        .join(" ")
 }

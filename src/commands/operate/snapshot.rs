@@ -129,8 +129,11 @@ async fn save(arguments: &Save) -> Result<()> {
         !endpoints.contains(','),
         "snapshot must be requested to one selected node, not multiple {endpoints}"
     );
+
     let connection = access.connect(endpoints).await?;
     kontiki_admin::local::ensure_replaceable(file)?;
+
+    // An interrupted download must not replace an earlier snapshot.
     let mut part = file.clone().into_os_string();
     part.push(".part");
     let part = PathBuf::from(part);
@@ -140,6 +143,7 @@ async fn save(arguments: &Save) -> Result<()> {
         let _ = fs::remove_file(&part);
     }
     let version = saved?;
+
     fs::rename(&part, file)
         .with_context(|| format!("could not rename {} to {}", part.display(), file.display()))?;
     let parent = file
@@ -149,10 +153,12 @@ async fn save(arguments: &Save) -> Result<()> {
     File::open(parent)
         .and_then(|dir| dir.sync_all())
         .with_context(|| format!("cannot sync {}", parent.display()))?;
+
     println!("Snapshot saved at {}", file.display());
     if !version.is_empty() {
         println!("Server version {version}");
     }
+
     let keys = tokio::time::timeout(KEYS_TIMEOUT, async {
         rotation::State::read(&Storage::over(connection)).await
     });
@@ -179,6 +185,7 @@ async fn fetch(mut client: MaintenanceClient<Connection>, part: &Path) -> Result
     let file = file
         .as_mut()
         .map_err(|error| anyhow::anyhow!("could not open {}: {error}", part.display()))?;
+
     let mut stream = client
         .snapshot(pb::SnapshotRequest {})
         .await
@@ -188,7 +195,9 @@ async fn fetch(mut client: MaintenanceClient<Connection>, part: &Path) -> Result
         last_shown: Instant::now(),
         terminal: std::io::stderr().is_terminal(),
     };
-    let (mut size, mut version) = (0, String::new());
+
+    let mut size = 0;
+    let mut version = String::new();
     while let Some(message) = stream
         .message()
         .await
@@ -200,6 +209,7 @@ async fn fetch(mut client: MaintenanceClient<Connection>, part: &Path) -> Result
         version = message.version;
         progress.show(size, size + message.remaining_bytes);
     }
+
     ensure!(
         trailer::is_present(size),
         "sha256 checksum not found [bytes: {size}]"
@@ -293,6 +303,7 @@ fn restore_to(arguments: &RestoreTo) -> Result<()> {
     if arguments.mark_compacted != (arguments.bump_revision > 0) {
         bail!("--mark-compacted required if --bump-revision > 0");
     }
+
     let data_dir = arguments
         .data_dir
         .clone()
@@ -308,6 +319,7 @@ fn restore_to(arguments: &RestoreTo) -> Result<()> {
         bump_revision: arguments.bump_revision.into(),
         mark_compacted: arguments.mark_compacted,
     })?;
+
     for (id, Peer { name, peer_urls }) in &place.peers {
         println!("added member {id} ({name}) at {}", peer_urls.join(","));
     }

@@ -118,6 +118,7 @@ pub async fn issue(
         .transpose()
         .context("--ttl")?;
     let secret: Secret = serde_json::from_value(token.object(role, expires, description))?;
+
     let secrets = Api::<Secret>::namespaced(client.clone(), NAMESPACE);
     let begun = std::time::Instant::now();
     loop {
@@ -169,6 +170,7 @@ async fn server(client: &kube::Client, runs_here: bool) -> Result<String> {
         {
             return Ok(url);
         }
+
         if begun.elapsed() > RETRY_TIMEOUT {
             bail!("no API server has registered its address yet");
         }

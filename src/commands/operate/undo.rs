@@ -149,7 +149,11 @@ fn recover(
     cluster: &Chosen,
     recovery: &Recovery,
 ) -> Result<()> {
-    let mut plan = String::from_iter(recovery.steps.iter().map(|(_, undo)| text(undo) + "\n"));
+    let mut plan: String = recovery
+        .steps
+        .iter()
+        .map(|(_, undo)| text(undo) + "\n")
+        .collect();
     for left in &recovery.left_out {
         let line = format!(
             "LEFT OUT: {}: {}",
@@ -162,7 +166,8 @@ fn recover(
         plan += &format!("{}\n", undo::HIDDEN_NOTE);
     }
 
-    let (count, left_out) = (recovery.steps.len(), recovery.left_out.len());
+    let count = recovery.steps.len();
+    let left_out = recovery.left_out.len();
     if count == 0 {
         print(plan + "Nothing to take back.\n");
         return Ok(());
@@ -181,6 +186,7 @@ fn recover(
             Err(why) => eprintln!("{title} is not restored: {why}"),
         }
     }));
+
     if remaining > 0 {
         bail!("{remaining} of {count} are not restored; repeat the command to go on");
     }
@@ -192,11 +198,11 @@ fn title(undo: &Undo) -> String {
 }
 
 fn text(undo: &Undo) -> String {
-    let caveats = String::from_iter(
-        undo.caveats
-            .iter()
-            .map(|caveat| format!("{}\n", escaped(caveat))),
-    );
+    let caveats: String = undo
+        .caveats
+        .iter()
+        .map(|caveat| format!("{}\n", escaped(caveat)))
+        .collect();
     let diff = diff::text(&undo.present, &undo.restored);
     format!(
         "{} will be {}:\n{diff}{caveats}",

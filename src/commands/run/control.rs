@@ -144,8 +144,10 @@ impl Settings {
         let mut config = ControlConfig::new(self.api_listen.unwrap_or(listen), data_dir);
         config.listen_for_pods = self.api_listen_for_pods;
         config.advertise.clone_from(&self.api_advertise);
+
         let authentication = self.authentication_config.clone().unwrap_or_default();
-        (config.providers, config.anonymous) = (authentication.providers, authentication.anonymous);
+        config.providers = authentication.providers;
+        config.anonymous = authentication.anonymous;
         config
             .encryption
             .clone_from(&self.encryption_provider_config);
@@ -172,6 +174,7 @@ impl Settings {
         shutdown: &CancellationToken,
     ) -> Result<Option<Running>> {
         config.audit = self.audit.open()?;
+
         let server = format!("{}:{}", net::host_name()?, config.listen.port());
         let check = |flags: &Flags| shared::apply(flags, &mut config.clone());
         let given = self.shared.flags();
@@ -196,17 +199,19 @@ pub fn write_kubeconfig(control: &Running, path: &Path) -> Result<SystemTime> {
     let identity = control
         .issue_own_admin()
         .context("cannot issue the administrator's certificate")?;
+
     // `local` relies on this order.
     let shared = control
         .api_address()
         .map(|address| format!("https://{address}"));
-    let servers = Vec::from_iter(shared.into_iter().chain([control.url()]));
+    let servers: Vec<_> = shared.into_iter().chain([control.url()]).collect();
     let text = pki::kubeconfig(
         control.pki().ca_pem(),
         "kubernetes-admin",
         &identity,
         &servers,
     );
+
     pki::write_private(path, &text)?;
     Ok(pki::renewal_time(&identity.cert_pem)?)
 }
@@ -218,6 +223,7 @@ pub async fn keep_kubeconfig(control: &Running, path: &Path, mut due: SystemTime
         // In a rotation, they may have changed since the file was written.
         due = SystemTime::UNIX_EPOCH;
     }
+
     loop {
         let renewing = machine::keep_renewed("the administrator's kubeconfig", due, || {
             write_kubeconfig(control, path)
@@ -256,6 +262,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         &arguments.data_dir.join(FORMAT_1_KEYS),
         &arguments.data_dir.join("pki"),
     )?;
+
     if arguments.settings.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -272,6 +279,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .collect();
         let storage =
             Storage::connect_by(&endpoints, arguments.etcd_tls()?).context("--etcd-servers")?;
+
         // This process cannot tell whether others run controllers on the same store; conditional
         // writes keep that safe.
         let (_always, leads) = watch::channel(true);
@@ -285,6 +293,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         else {
             return Ok(());
         };
+
         match &arguments.settings.kubeconfig {
             Some(path) => {
                 let due = write_kubeconfig(&running, path)?;

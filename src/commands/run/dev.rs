@@ -183,17 +183,17 @@ pub fn run(arguments: &Arguments) -> Result<ExitCode> {
         Command::Delete(name) => named::delete(name),
         Command::Logs(arguments) => logs::run(arguments),
         Command::Load(arguments) => load::run(arguments),
-        Command::Kill(victim) => victim.suffer(Fault::Kill),
-        Command::Pause(victim) => victim.suffer(Fault::Pause),
-        Command::Partition(victim) => victim.suffer(Fault::Partition),
+        Command::Kill(victim) => victim.inject(Fault::Kill),
+        Command::Pause(victim) => victim.inject(Fault::Pause),
+        Command::Partition(victim) => victim.inject(Fault::Partition),
         Command::Delay { victim, duration } => {
-            victim.suffer(Fault::Impair(Impairment::Delay(*duration)))
+            victim.inject(Fault::Impair(Impairment::Delay(*duration)))
         }
         Command::Loss { victim, percent } => {
-            victim.suffer(Fault::Impair(Impairment::Loss { percent: *percent }))
+            victim.inject(Fault::Impair(Impairment::Loss { percent: *percent }))
         }
         Command::Mtu { victim, bytes } => {
-            victim.suffer(Fault::Impair(Impairment::Mtu { bytes: *bytes }))
+            victim.inject(Fault::Impair(Impairment::Mtu { bytes: *bytes }))
         }
         Command::StallDisk { server, cluster } => control::tell(
             &cluster.find()?,
@@ -251,7 +251,7 @@ impl Start {
 }
 
 impl Victim {
-    fn suffer(&self, fault: Fault) -> Result<()> {
+    fn inject(&self, fault: Fault) -> Result<()> {
         control::tell(
             &self.cluster.find()?,
             &Request::Fault(self.process.clone(), fault),

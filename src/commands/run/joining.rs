@@ -77,6 +77,7 @@ impl Join {
         {
             return false;
         }
+
         let is_own = fingerprints(ca_pem).contains(&token.authority);
         if is_own {
             self.remember(data_dir);
@@ -98,6 +99,7 @@ impl Join {
         let Some(url) = self.join.clone() else {
             return Ok(None);
         };
+
         let text = match (&self.token_file, &self.token) {
             (Some(path), _) => {
                 let text = std::fs::read(path).and_then(kontiki_encodings::text::decode);

@@ -182,6 +182,7 @@ impl Arguments {
                 "{name} is in both --enable-admission-plugins and --disable-admission-plugins"
             );
         }
+
         for name in disabled {
             ensure!(
                 is_known(name),

@@ -244,11 +244,13 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         std::fs::read_to_string(path)
             .with_context(|| format!("--resolv-conf {}", path.display()))?;
     }
+
     // A mistake in these files must not keep pods from being removed.
     let registries = (!arguments.only_remove_pods)
         .then(|| arguments.registries.read())
         .transpose()?;
     format::check(&arguments.data_dir)?;
+
     if arguments.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -262,19 +264,23 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         for image in &arguments.image {
             image::import_argument(&arguments.data_dir, image)?;
         }
+
         let config = tokio::select! {
             config = arguments.config(&shutdown) => config?,
             // Joining may wait for the cluster.
             () = shutdown.cancelled() => return Ok(()),
         };
+
         // Only now, so that a refused join leaves nothing behind.
         local::open_agent_dir(&arguments.data_dir)?;
         let Some(registries) = registries else {
             return agent::remove_pods(&config).await.context("node agent");
         };
+
         let _lock = local::lock_to_run(&arguments.data_dir).await?;
         Footprint::record(&config)?;
         let images = registries.open_store(&arguments.data_dir)?;
+
         // Not later, or an agent whose servers are away would hold up the machine's boot.
         notify::State::Ready.send();
         let ended = match agent::run(config.clone(), Arc::new(images), shutdown.clone()).await {
@@ -285,6 +291,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             }
             ended => ended.context("node agent"),
         };
+
         if arguments.remove_pods_at_exit && !signals::is_restarting() {
             agent::remove_pods(&config).await.context("node agent")?;
         }
@@ -313,6 +320,7 @@ impl Arguments {
             None if self.only_remove_pods => Ipv4Addr::LOCALHOST.into(),
             None => follow_address(cluster.clone(), lost, shutdown).await?,
         };
+
         let shutdown = shutdown.clone();
         match renewal {
             Renewal::None => {}
@@ -342,6 +350,7 @@ impl Arguments {
         config.ingress_http = (!self.no_ingress).then_some(self.ingress_http_address);
         config.ingress_https = (!self.no_ingress).then_some(self.ingress_https_address);
         config.ingress_trusted_proxies = self.ingress_trusted_proxies.clone();
+
         // Other data directories are for several agents on one machine.
         let or_usual = |given: &Option<PathBuf>, usual: &str| {
             let usual = (self.data_dir.as_os_str() == AGENT_DIR).then(|| usual.into());
@@ -349,6 +358,7 @@ impl Arguments {
         };
         config.log_dir = or_usual(&self.log_dir, LOG_DIR).context("--log-dir")?;
         config.kubelet_dir = or_usual(&self.kubelet_dir, KUBELET_DIR).context("--kubelet-dir")?;
+
         config.shutdown_grace = Duration::from_secs(self.shutdown_grace_period.into());
         config.manifest_dir.clone_from(&self.pod_manifest_path);
         config.labels = self.node_labels.iter().cloned().collect();
@@ -366,6 +376,7 @@ impl Arguments {
         config
             .unsafe_sysctls
             .clone_from(&self.allowed_unsafe_sysctls);
+
         config.resolv_conf.clone_from(&self.resolv_conf);
         config.network = self.network;
         config.cni.config_dir = self.cni_conf_dir.clone().unwrap_or(config.cni.config_dir);
@@ -394,6 +405,7 @@ impl Arguments {
                 Renewal::None,
             ));
         }
+
         if let Some(path) = &self.kubeconfig {
             let (sender, access) = watch::channel(
                 ClusterAccess::from_kubeconfig(path)
@@ -406,6 +418,7 @@ impl Arguments {
                 Renewal::ServerCertificate(sender),
             ));
         }
+
         let credentials = Credentials::open(
             &self.data_dir,
             &self.join,
@@ -436,13 +449,12 @@ async fn follow_address(
     shutdown: &CancellationToken,
 ) -> Result<IpAddr> {
     let find = move || {
-        let urls = Vec::from_iter(
-            cluster
-                .borrow()
-                .servers
-                .iter()
-                .map(|server| server.cluster_url.to_string()),
-        );
+        let urls: Vec<_> = cluster
+            .borrow()
+            .servers
+            .iter()
+            .map(|server| server.cluster_url.to_string())
+            .collect();
         let mut found = Err(anyhow::anyhow!("there is no API server"));
         for url in urls {
             // Loopback is the last resort: the first server may be on this machine.
@@ -453,6 +465,7 @@ async fn follow_address(
         }
         found
     };
+
     let mut is_logged = false;
     loop {
         match lost.returned().map_or_else(&find, Ok) {

@@ -41,7 +41,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::member_thread::{leads, start_store};
 use self::membership::{Joining, Membership};
-use self::place::Place;
+use self::place::AdvertisedAddress;
 pub use self::settings::default_text;
 use super::joining::Join;
 use super::{control, store};
@@ -89,12 +89,14 @@ pub fn run(arguments: &Arguments) -> Result<()> {
         true => logging::etcd(&LogSettings::from_values(&values)?)?,
         false => logging::text(values.text("log-level"))?,
     }
+
     if let Some(dir) = membership::find_format_1_directory(&values) {
         tracing::warn!(
             "using the data of an earlier release in {dir}: set --data-dir, whose default is now {SERVER_DIR}"
         );
         settings::default(&mut values, "data-dir", &dir);
     }
+
     if arguments.control.end_with_parent {
         signals::end_with_parent()?;
     }
@@ -141,6 +143,7 @@ fn gather(values: Values, notices: &mut Vec<Notice>) -> Result<Values> {
         .collect();
     let read = |path: &Path| std::fs::read(path).and_then(kontiki_encodings::text::decode);
     let values = config::gather(values, &variables, read, notices)?;
+
     // Keys of `--config-file` that etcd lacks, and that `config_file` has read.
     let own = |key: &str| {
         let server = <Arguments as clap::Args>::augment_args(clap::Command::new("server"));
@@ -166,11 +169,10 @@ impl Arguments {
         } else {
             SERVER_DIR
         });
-        let (host_name, place) = (
-            net::host_name()?,
-            Place::find(&self.place, self.join.url(), &data_dir, &shutdown)?,
-        );
+        let host_name = net::host_name()?;
+        let place = AdvertisedAddress::find(&self.place, self.join.url(), &data_dir, &shutdown)?;
         self.backup.check()?;
+
         let stop_store = CancellationToken::new();
         // A new directory is created, and locked, only once the server has been admitted.
         let mut lock = if data_dir.is_dir() {
@@ -178,6 +180,7 @@ impl Arguments {
         } else {
             None
         };
+
         ballast::release_if_full(&data_dir);
         let started = self.start_member(
             values,
@@ -197,6 +200,7 @@ impl Arguments {
         else {
             return Ok(());
         };
+
         let files = membership
             .store
             .as_ref()
@@ -228,6 +232,7 @@ impl Arguments {
         founding::mark_mounts(&data_dir);
         tokio::spawn(ballast::keep(data_dir));
         tokio::spawn(quota::relieve(member.clone(), storage.clone()));
+
         tokio::select! {
             () = member.ready() => {}
             () = shutdown.cancelled() => {}
@@ -238,16 +243,19 @@ impl Arguments {
                 &membership.data_dir,
             ))
             .await;
+
         let _backups = self.backup.start(&member, &membership.data_dir);
         tokio::spawn(member_hooks::lock_out_removed(
             member.clone(),
             storage.clone(),
         ));
         let removal = tokio::spawn(readiness::end_on_removal(member.clone(), shutdown.clone()));
+
         let mut api = self.api(&membership, host_name, &place);
         api.member = Some(std::sync::Arc::new(encryption::Embedded::new(
             member.clone(),
         )));
+
         let served = match self
             .control
             .start(api, storage, leads(&member), &shutdown)
@@ -266,6 +274,8 @@ impl Arguments {
             Ok(None) => Ok(()),
             Err(error) => Err(error),
         };
+
+        // The store has a token of its own, so that it outlives the control plane that uses it.
         shutdown.cancel();
         removal.await?;
         stop_store.cancel();
@@ -282,15 +292,17 @@ impl Arguments {
         &self,
         given: Values,
         notices: Vec<Notice>,
-        (host_name, place): (&str, &Place),
+        (host_name, place): (&str, &AdvertisedAddress),
         lock: &mut Option<File>,
         (stop, shutdown): (&CancellationToken, &CancellationToken),
     ) -> Result<Option<Started>> {
         for attempt in 1.. {
-            let (mut values, mut notices) = (given.clone(), notices.clone());
+            let mut values = given.clone();
+            let mut notices = notices.clone();
             settings::complete(&mut values, host_name, place);
             kontiki_backup::finish_restore(&values)?;
             crate::commands::operate::recover::force_only_once(&mut values)?;
+
             let lifetime = self.control.certificate_lifetime();
             let mut joining = Joining {
                 join: &self.join,
@@ -309,6 +321,7 @@ impl Arguments {
             else {
                 return Ok(None);
             };
+
             if lock.is_none() {
                 *lock = Some(local::lock(&membership.data_dir)?);
             }
@@ -317,6 +330,7 @@ impl Arguments {
                     membership.has_founded && self.control.encryption_provider_config.is_none();
                 encryption::prepare(&membership.data_dir, creates_key)?;
             }
+
             let settings = StoreSettings::from_values(values, &mut notices)?;
             store::log_notices(&notices);
             let edge = StoreConfig::new(&settings)?.edge;
@@ -330,6 +344,7 @@ impl Arguments {
                 .iter()
                 .map(ToString::to_string)
                 .collect();
+
             match start_store(settings, stop.clone(), shutdown.clone()).await {
                 Ok((member, thread)) => {
                     return Ok(Some(Started {
@@ -358,7 +373,12 @@ impl Arguments {
         )
     }
 
-    fn api(&self, membership: &Membership, host_name: String, place: &Place) -> ControlConfig {
+    fn api(
+        &self,
+        membership: &Membership,
+        host_name: String,
+        place: &AdvertisedAddress,
+    ) -> ControlConfig {
         let everywhere = SocketAddr::new(Ipv4Addr::UNSPECIFIED.into(), API_PORT);
         let mut config = self.control.config(everywhere, &membership.data_dir);
         config.address = place.address;
@@ -387,6 +407,7 @@ impl Arguments {
                 .context("--data-dir")?,
         };
         let due = control::write_kubeconfig(control, &kubeconfig)?;
+
         let manifests = async {
             readiness::report_ready(&control.client()).await;
             manifests::follow(
@@ -403,6 +424,7 @@ impl Arguments {
                 tracing::error!("cannot print how other machines join: {error:#}");
             }
         };
+
         let admin = control::keep_kubeconfig(control, &kubeconfig, due);
         let keeping = async { tokio::join!(welcome, manifests, admin, findings.follow(control)) };
         control::serve(control, shutdown, keeping).await

@@ -58,6 +58,7 @@ pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
             return ExitCode::from(2);
         }
     };
+
     if line.help {
         print(
             std::io::stdout(),
@@ -72,6 +73,7 @@ pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
         print(std::io::stdout(), &version());
         return ExitCode::SUCCESS;
     }
+
     let mut notices = Vec::new();
     let settings = settings(line.values, &mut notices).and_then(|settings| {
         logging::etcd(&settings.logs).map_err(|error| ConfigError(format!("{error:#}")))?;
@@ -86,6 +88,7 @@ pub fn main(arguments: &Arguments, program: &str) -> ExitCode {
             return ExitCode::FAILURE;
         }
     };
+
     tracing::info!(
         json = serde_json::json!({ "args": words }).to_string(),
         "Running: "

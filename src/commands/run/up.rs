@@ -39,6 +39,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     if !rustix::process::geteuid().is_root() {
         bail!("running pods needs root: use sudo, or `kontiki server` for a server alone");
     }
+
     let dir = &arguments.data_dir;
     if dir.join("format").exists() {
         bail!(
@@ -46,6 +47,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             dir.display()
         );
     }
+
     durable::create_dir(dir).with_context(|| format!("--data-dir {}", dir.display()))?;
     let _lock = local::lock(dir)?;
     net::current_thread()?.block_on(async {
@@ -71,14 +73,17 @@ struct Up<'a> {
 
 impl Up<'_> {
     async fn supervise(&self, shutdown: &CancellationToken) -> Result<()> {
-        let (stop_server, stop_agent) = (CancellationToken::new(), CancellationToken::new());
-        let (server_ended, agent_ended) = (CancellationToken::new(), CancellationToken::new());
+        let stop_server = CancellationToken::new();
+        let stop_agent = CancellationToken::new();
+        let server_ended = CancellationToken::new();
+        let agent_ended = CancellationToken::new();
         let ending = async |work: Result<()>, ended: &CancellationToken| {
             ended.cancel();
             work.inspect_err(|_| shutdown.cancel())
         };
         let server = async { ending(self.keep_server(&stop_server).await, &server_ended).await };
         let agent = async { ending(self.keep_agent(&stop_agent).await, &agent_ended).await };
+
         let stopping = async {
             shutdown.cancelled().await;
             // Normally the agent stops last, so that the node is silent as briefly as possible. At
@@ -92,6 +97,7 @@ impl Up<'_> {
                 ended.cancelled().await;
             }
         };
+
         let (server, agent, ..) = tokio::join!(
             server,
             agent,
@@ -144,6 +150,7 @@ impl Up<'_> {
             .data_dir
             .join(AGENT)
             .join(kontiki_admin::layout::CREDENTIALS);
+
         // With credentials it starts at once, since other servers may be there before this one.
         let mut must_join = !credentials.exists();
         let mut is_checked = must_join;
@@ -153,6 +160,7 @@ impl Up<'_> {
                 return Ok(());
             };
             let token = token.map(|token| OsString::from(token.reveal()));
+
             let interrupt = stop.child_token();
             let check = async {
                 let is_refused = !is_checked && self.is_locked_out(&credentials).await;
@@ -172,6 +180,7 @@ impl Up<'_> {
                 exit = self.agent.run(&self.arguments.agent, token.as_deref(), &interrupt) => exit?,
                 never = check => never,
             };
+
             match exit {
                 None if stop.is_cancelled() => return Ok(()),
                 Some(status) if self.agent.state() > State::Starting => {
@@ -226,7 +235,8 @@ impl Up<'_> {
         self.server.reached(State::Ready).await;
         let issue = async || {
             let config = self.local_access(self.admin_kubeconfig()).await?;
-            let (authority, client) = (token::authority(&config)?, kube::Client::try_from(config)?);
+            let authority = token::authority(&config)?;
+            let client = kube::Client::try_from(config)?;
             token::issue(
                 &client,
                 authority,
@@ -236,6 +246,7 @@ impl Up<'_> {
             )
             .await
         };
+
         let mut is_logged = false;
         loop {
             match issue().await {

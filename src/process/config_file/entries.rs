@@ -27,6 +27,7 @@ pub fn read(text: &[u8], is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<(String
         Value::Object(shapes) => shapes,
         _ => bail!("expected keys and values, such as `name: first`"),
     };
+
     let entries = yaml::from_slice_seed(
         text,
         Texts {
@@ -34,6 +35,7 @@ pub fn read(text: &[u8], is_wanted: &dyn Fn(&str) -> bool) -> Result<Vec<(String
             is_wanted,
         },
     )?;
+
     let is_repeated =
         |(key, _): &(String, Entry)| entries.iter().filter(|(other, _)| other == key).count() > 1;
     if let Some((key, _)) = entries.iter().find(|entry| is_repeated(entry)) {
@@ -72,6 +74,7 @@ impl<'de> Visitor<'de> for Texts<'_> {
                 map.next_value::<IgnoredAny>()?;
                 continue;
             }
+
             let pairs = |pairs: BTreeMap<String, String>| {
                 pairs.iter().map(|(k, v)| format!("{k}={v}")).collect()
             };

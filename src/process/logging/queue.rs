@@ -61,6 +61,7 @@ impl Queue {
         let (sender, messages) = mpsc::channel();
         let backlog = Arc::new(Backlog::default());
         let shared = backlog.clone();
+
         let write = move || {
             for message in messages {
                 match message {
@@ -78,6 +79,7 @@ impl Queue {
                 }
             }
         };
+
         thread::Builder::new()
             .name("log".into())
             .spawn(write)

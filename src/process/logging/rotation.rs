@@ -49,6 +49,7 @@ impl LogFile {
         {
             self.rotate(&rotation)?;
         }
+
         self.file.write_all(line)?;
         self.bytes += length;
         Ok(())
@@ -64,10 +65,13 @@ impl LogFile {
         let old = self
             .path
             .with_file_name(Name::of(&self.path).old(&now.strftime(TIME_FORMAT).to_string()));
+
         fs::rename(&self.path, old)?;
         self.file = append(&self.path, self.file.metadata()?.mode())?;
         self.bytes = 0;
-        let (path, rotation) = (self.path.clone(), rotation.clone());
+
+        let path = self.path.clone();
+        let rotation = rotation.clone();
         // In the background, because compression is slow. If no thread can start, the next rotation
         // does it.
         let clean_up = move || {
@@ -98,6 +102,7 @@ fn clean_up(path: &Path, rotation: &LogRotation, now: DateTime) -> io::Result<()
         .filter_map(|entry| entry.ok()?.file_name().into_string().ok())
         .collect();
     let sorted = Name::of(path).sort(&names, rotation, now);
+
     for name in sorted.remove {
         fs::remove_file(dir.join(name))?;
     }
@@ -116,6 +121,7 @@ fn compress(path: &Path) -> io::Result<()> {
         .truncate(true)
         .mode(path.metadata()?.mode())
         .open(target)?;
+
     let mut encoder = GzEncoder::new(target, Compression::default());
     io::copy(&mut File::open(path)?, &mut encoder)?;
     encoder.finish()?;
@@ -172,8 +178,14 @@ impl Name {
             .collect();
         old.sort();
         old.reverse();
+
         let days = i32::try_from(rotation.age_max_days).unwrap_or(i32::MAX);
-        let oldest = now.checked_sub(days.days()).ok().filter(|_| days > 0);
+        let oldest = if days > 0 {
+            now.checked_sub(days.days()).ok()
+        } else {
+            None
+        };
+
         let mut sorted = Sorted::default();
         for (kept, (time, name)) in old.into_iter().enumerate() {
             let too_many = rotation.backups_max > 0 && kept >= rotation.backups_max;

@@ -15,7 +15,7 @@ use kontiki_auth::pki::API_SERVER_NAME;
 
 use super::probe::{Probed, probe};
 use crate::commands::inspect::status::report::NodeRow;
-use crate::commands::inspect::status::survey::{Access, Asked};
+use crate::commands::inspect::status::survey::{Access, SurveyedMember};
 
 /// Further machines wait for their turn.
 const PROBES_RUNNING_MAX: usize = 64;
@@ -30,7 +30,7 @@ pub struct Directories {
 #[derive(Default)]
 pub struct Measured {
     pub machines: Vec<Probed>,
-    pub members: Vec<Asked>,
+    pub members: Vec<SurveyedMember>,
     /// Why the nodes are not among the machines.
     pub nodes_error: Option<String>,
 }
@@ -77,11 +77,11 @@ impl Directories {
 
 async fn targets_of_server(
     access: &Access,
-    members: &[Asked],
+    members: &[SurveyedMember],
     nodes: &[Node],
 ) -> Result<Vec<Target>> {
     let mut targets = Vec::new();
-    for Asked { member, .. } in members {
+    for SurveyedMember { member, .. } in members {
         if let Some(url) = member.peer_urls.first() {
             let name = if member.name.is_empty() {
                 url
@@ -93,6 +93,7 @@ async fn targets_of_server(
     }
 
     for (name, url) in nodes.iter().filter_map(agent_url) {
+        // A machine with a server has been added by its peer port.
         if targets
             .iter()
             .any(|(_, known)| known.cluster_url.host() == url.host())

@@ -127,5 +127,7 @@ async fn compare_clock(config: kube::Config) -> Result<i64> {
         .ok()
         .context("its answer has an invalid date")?
         .as_second();
+
+    // The date was written between the two readings, so only its distance from them is skew.
     Ok(there_s - there_s.max(before_s).min(after_s))
 }

@@ -11,7 +11,7 @@ use super::probe::{Path, Probed};
 use crate::commands::inspect::status::note::Note;
 use crate::commands::inspect::status::silence::Silence;
 use crate::commands::inspect::status::stall::DISK_WAIT_MAX;
-use crate::commands::inspect::status::survey::Asked;
+use crate::commands::inspect::status::survey::SurveyedMember;
 
 /// HTTP's dates have whole seconds, and servers cache them for one.
 const CLOCK_SKEW_MAX_S: u64 = 2;
@@ -127,7 +127,7 @@ fn unread_clock(name: &str, why: &str) -> Finding {
 }
 
 /// The servers time the fsyncs of their logs. One of this command's own would hang with the disk.
-fn fsync(asked: &Asked) -> Option<Outcome> {
+fn fsync(asked: &SurveyedMember) -> Option<Outcome> {
     let name = &asked.member.name;
     let overview = asked.overview()?;
     if overview.disk_wait > DISK_WAIT_MAX {
@@ -188,7 +188,7 @@ mod tests {
                 note: serde_json::json!({"fsync": Duration::from_millis(mean_ms)}),
                 ..Overview::default()
             };
-            let asked = Asked {
+            let asked = SurveyedMember {
                 member: ListedMember {
                     id: MemberId(1),
                     name: "a".to_owned(),

@@ -111,10 +111,11 @@ fn pack(file: &Path, parts: Vec<(String, Result<String>)>) -> io::Result<()> {
         .truncate(true)
         .mode(0o600)
         .open(file)?;
-    // A file that exists keeps its mode. A pipe or a terminal has to.
+    // `mode` applies only to a new file. A pipe or a terminal keeps its own.
     if file.metadata()?.is_file() {
         file.set_permissions(Permissions::from_mode(0o600))?;
     }
+
     let mut archive = tar::Builder::new(GzEncoder::new(file, Compression::default()));
 
     for (name, text) in parts {
@@ -163,21 +164,18 @@ async fn pods(server: &local::Server) -> Result<String> {
         .await?;
 
     let line = |pod: Pod| {
-        let (namespace, name) = (
-            pod.metadata.namespace.unwrap_or_default(),
-            pod.metadata.name.unwrap_or_default(),
-        );
-        let (node, status) = (
-            pod.spec.and_then(|spec| spec.node_name),
-            pod.status.unwrap_or_default(),
-        );
+        let namespace = pod.metadata.namespace.unwrap_or_default();
+        let name = pod.metadata.name.unwrap_or_default();
+        let node = pod.spec.and_then(|spec| spec.node_name);
+        let status = pod.status.unwrap_or_default();
         let restarts: i64 = status
             .container_statuses
             .iter()
             .flatten()
             .map(|it| i64::from(it.restart_count))
             .sum();
-        let (node, phase) = (node.unwrap_or_default(), status.phase.unwrap_or_default());
+        let node = node.unwrap_or_default();
+        let phase = status.phase.unwrap_or_default();
         format!("{namespace}/{name} node={node} phase={phase} restarts={restarts}\n")
     };
     Ok(pods.into_iter().map(line).collect())
@@ -204,11 +202,10 @@ fn describe(dir: &Path) -> Result<String> {
     };
     let format = fs::read_to_string(dir.join("format"))
         .with_context(|| format!("no data in {}", dir.display()))?;
-    let lines = String::from_iter(
-        files
-            .iter()
-            .map(|(path, size)| format!("{size:12} {path:?}\n")),
-    );
+    let lines: String = files
+        .iter()
+        .map(|(path, size)| format!("{size:12} {path:?}\n"))
+        .collect();
     Ok(format!("cluster {identity}\nformat {format}{lines}"))
 }
 
@@ -223,7 +220,8 @@ fn redirected_log(dir: &Path) -> Result<String> {
         "it does not log to a file: see journal.log"
     );
 
-    let (mut file, mut tail) = (File::open(log)?, Vec::new());
+    let mut file = File::open(log)?;
+    let mut tail = Vec::new();
     file.seek(SeekFrom::Start(about.len().saturating_sub(LOG_BYTES_MAX)))?;
     file.take(LOG_BYTES_MAX).read_to_end(&mut tail)?;
     Ok(String::from_utf8_lossy(&tail).into_owned())

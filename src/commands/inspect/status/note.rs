@@ -82,11 +82,10 @@ pub struct Expiry {
 
 /// Keeps the member's note up to date. Never returns.
 pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings: Findings) {
-    let (mut manifests, mut undecryptable) = (
-        findings.manifest_errors.subscribe(),
-        findings.undecryptable.subscribe(),
-    );
-    let (started_unix_s, mut rotation) = (Timestamp::now().as_second(), None);
+    let mut manifests = findings.manifest_errors.subscribe();
+    let mut undecryptable = findings.undecryptable.subscribe();
+    let started_unix_s = Timestamp::now().as_second();
+    let mut rotation = None;
     let mut fsyncs = Fsyncs::default();
     loop {
         let dir = data_dir.clone();
@@ -98,6 +97,7 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
         let encryption = Some(findings.encryption.clone());
         let histogram = &member.metrics().wal.fsync;
         let fsync = fsyncs.recent_mean(histogram.get_sample_count(), histogram.get_sample_sum());
+
         let note = Note {
             release,
             fsync,
@@ -105,18 +105,17 @@ pub async fn keep(member: Member, storage: Storage, data_dir: PathBuf, findings:
             rotation,
             manifest_errors,
             encryption,
+            undecryptable: undecryptable.borrow_and_update().clone(),
             ..on_disk
         };
-        let note = Note {
-            undecryptable: undecryptable.borrow_and_update().clone(),
-            ..note
-        };
         member.set_note(serde_json::to_value(note).unwrap_or_default());
+
         tokio::select! {
             () = tokio::time::sleep(INTERVAL) => {}
             Ok(()) = manifests.changed() => {}
             Ok(()) = undecryptable.changed() => {}
         }
+        // Last, so that the first note does not wait for a store without quorum.
         rotation = tokio::time::timeout(STORE_TIMEOUT, rotation::in_progress(&storage))
             .await
             .ok()
@@ -139,6 +138,7 @@ impl Fsyncs {
 
         let is_full = self.0.len() == FSYNC_INTERVALS;
         let (old_count, old_sum_s) = if is_full { self.0[0] } else { (0, 0.0) };
+        // Without any fsync, the quotient is NaN, which gives `None`.
         Duration::try_from_secs_f64((sum_s - old_sum_s) / (count - old_count) as f64).ok()
     }
 }

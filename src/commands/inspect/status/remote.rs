@@ -153,12 +153,12 @@ async fn best_view(servers: Vec<kube::Config>) -> Result<(Report, kube::Config)>
     let mut best = views.next().await.context("the kubeconfig has no server")?;
 
     loop {
-        let patience = match &best {
+        let wait_max = match &best {
             Ok((report, _)) if report.quorum.has_quorum => return best,
             Ok(_) => OTHER_VIEW_TIMEOUT,
             Err(_) => Duration::MAX,
         };
-        let Ok(Some(next)) = timeout(patience, views.next()).await else {
+        let Ok(Some(next)) = timeout(wait_max, views.next()).await else {
             return best;
         };
 

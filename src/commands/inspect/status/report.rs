@@ -10,7 +10,7 @@ use serde::{Deserialize, Serialize};
 use super::note::{Expiry, Note};
 use super::silence::{Silence, remedy_without_quorum};
 use super::stall::Stall;
-use super::survey::{Answer, Asked, newest};
+use super::survey::{Answer, SurveyedMember, newest};
 use crate::version::{VERSION, Version};
 
 /// Entries that a member may be behind. Under load, answers that are milliseconds apart differ by
@@ -139,14 +139,15 @@ fn critical(message: impl Into<String>, remedy: impl Into<String>) -> Problem {
 }
 
 impl Member {
-    pub fn all(asked: &[Asked]) -> Vec<Self> {
+    pub fn all(asked: &[SurveyedMember]) -> Vec<Self> {
         let committed = asked
             .iter()
-            .filter_map(Asked::overview)
+            .filter_map(SurveyedMember::overview)
             .map(|overview| overview.committed.0)
             .max();
-        let row = |one: &Asked| {
-            let (listed, overview) = (&one.member, one.overview());
+        let row = |one: &SurveyedMember| {
+            let listed = &one.member;
+            let overview = one.overview();
             let is_voter = newest(asked).map_or(!listed.name.is_empty(), |newest| {
                 newest.voters.contains(&listed.id)
             });
@@ -162,6 +163,7 @@ impl Member {
             };
             let release =
                 overview.map_or_else(|| OLDER.to_owned(), |overview| Note::of(overview).release);
+
             Self {
                 name: listed.name.clone(),
                 id: listed.id.to_string(),
@@ -237,9 +239,10 @@ impl Quorum {
         } else {
             0
         };
+
         Self {
             has_quorum,
-            leader: leader.filter(|_| has_quorum),
+            leader: if has_quorum { leader } else { None },
             voters,
             voters_up,
             voters_stalled: voters_up - working,
@@ -272,6 +275,7 @@ impl Quorum {
                 .collect();
             return Some(critical(message, remedy_without_quorum(&silent, voters)));
         }
+
         if self.is_stalled() {
             let message = format!(
                 "no quorum: {} of {voters} servers store entries, and writes need {}",
@@ -280,12 +284,14 @@ impl Quorum {
             );
             return Some(critical(message, "mend one of the servers below"));
         }
+
         if !self.has_quorum {
             return Some(critical(
                 "the servers have no leader",
                 "run `kontiki check` on each: port 2380 must be open, also for large packets",
             ));
         }
+
         let remedy = "add a third with the command of `kontiki token create --role server`";
         (voters == 2).then(|| {
             warning(
@@ -298,7 +304,7 @@ impl Quorum {
 
 impl Report {
     pub fn new(
-        asked: &[Asked],
+        asked: &[SurveyedMember],
         nodes: Result<Vec<Node>, String>,
         local_backup_s: Option<u64>,
         now: Timestamp,
@@ -308,12 +314,16 @@ impl Report {
         report
     }
 
-    pub fn of_servers(asked: &[Asked], local_backup_s: Option<u64>, now: Timestamp) -> Self {
+    pub fn of_servers(
+        asked: &[SurveyedMember],
+        local_backup_s: Option<u64>,
+        now: Timestamp,
+    ) -> Self {
         let members = Member::all(asked);
         let quorum = Quorum::of(&members);
         let notes: Vec<Note> = asked
             .iter()
-            .filter_map(Asked::overview)
+            .filter_map(SurveyedMember::overview)
             .map(Note::of)
             .collect();
         let last_backup = notes
@@ -329,6 +339,7 @@ impl Report {
         }
         problems.extend(differing_keys(&notes));
         problems.extend(overdue_backup(&notes, last_backup, now));
+
         let authority = notes.iter().filter_map(|note| note.authority.clone()).min();
         problems.extend(
             authority
@@ -364,7 +375,9 @@ impl Report {
 
     /// `installed` is the version of a program that the cluster is meant to run.
     pub fn add_nodes(&mut self, nodes: Result<Vec<Node>, String>, installed: Option<&str>) {
-        if let (Err(why), true) = (&nodes, self.quorum.has_quorum) {
+        if self.quorum.has_quorum
+            && let Err(why) = &nodes
+        {
             self.add([critical(
                 format!("no API server answers: {why}"),
                 "read the servers' logs",
@@ -460,11 +473,12 @@ fn stalled(name: &str, stall: Stall) -> Problem {
 
 fn problems_of_member(
     member: &Member,
-    asked: &Asked,
+    asked: &SurveyedMember,
     quorum: &Quorum,
     now: Timestamp,
 ) -> Vec<Problem> {
-    let (name, urls) = (member.label(), member.peer_urls.join(","));
+    let name = member.label();
+    let urls = member.peer_urls.join(",");
     let remove = member.removal();
     let overview = match &asked.answer {
         _ if member.name.is_empty() => {
@@ -491,7 +505,9 @@ fn problems_of_member(
         Answer::Older => return Vec::new(),
         Answer::Overview(overview) => overview,
     };
-    let (note, read_log) = (Note::of(overview), format!("read the log of {name}"));
+
+    let note = Note::of(overview);
+    let read_log = format!("read the log of {name}");
     let mut problems = Vec::new();
     problems.extend(asked.stall.map(|stall| stalled(name, stall)));
     if quorum.has_quorum && overview.leader.is_none() {
@@ -505,6 +521,7 @@ fn problems_of_member(
             "check its disk and network",
         ));
     }
+
     let make_room = "delete objects, or restart the servers with a larger --quota-backend-bytes";
     for alarm in &overview.alarms {
         let remedy = match alarm.as_str() {
@@ -526,6 +543,7 @@ fn problems_of_member(
             remedy,
         ));
     }
+
     let percent = overview
         .quota_bytes
         .and_then(|quota| overview.size_bytes.saturating_mul(100).checked_div(quota));
@@ -544,6 +562,7 @@ fn problems_of_member(
             "free disk space there",
         ));
     }
+
     let put_back = "put the key back; an object that is lost for good can be deleted by name";
     problems.extend(
         note.undecryptable
@@ -575,6 +594,7 @@ fn expiring(expiry: &Expiry, warning_s: i64, now: Timestamp, remedy: &str) -> Op
             remedy,
         ));
     }
+
     let message = format!(
         "the certificate {} expires in {} days",
         expiry.file,
@@ -599,6 +619,7 @@ fn overdue_backup(notes: &[Note], last_s: Option<i64>, now: Timestamp) -> Option
         .filter_map(|note| i64::try_from(note.backup.interval_s?).ok())
         .min()?;
     let started_s = notes.iter().map(|note| note.started_unix_s).min()?;
+
     let due_s = last_s
         .map_or(0, |last| last.saturating_add(interval_s.saturating_mul(2)))
         .max(started_s + FIRST_BACKUP_S);
@@ -642,13 +663,13 @@ fn skew(members: &[Member], nodes: &[NodeRow], installed: Option<&str>) -> Optio
     let servers = members
         .iter()
         .filter_map(|member| Some((&member.name, member.release.as_ref()?)));
-    let mut all = Vec::from_iter(
-        servers.chain(
+    let mut all: Vec<_> = servers
+        .chain(
             nodes
                 .iter()
                 .filter_map(|node| Some((&node.name, node.release.as_ref()?))),
-        ),
-    );
+        )
+        .collect();
 
     // This program may have been installed, but not started yet. Commits have no order, so it also
     // wins among builds of the same release, by coming last.
@@ -679,7 +700,7 @@ fn skew(members: &[Member], nodes: &[NodeRow], installed: Option<&str>) -> Optio
 
 /// `None` for none.
 fn listed<'a>(names: impl Iterator<Item = &'a str>) -> Option<String> {
-    let names = Vec::from_iter(names);
+    let names: Vec<_> = names.collect();
     let (shown, further) = names.split_at(names.len().min(NAMES_MAX));
     let further = if further.is_empty() {
         String::new()
@@ -707,6 +728,7 @@ impl NodeRow {
         let runtime = status
             .and_then(|status| status.node_info.as_ref())
             .map(|info| &info.container_runtime_version);
+
         Self {
             name: node.metadata.name.clone().unwrap_or_default(),
             address: addresses

@@ -50,9 +50,9 @@ impl Silence {
                 false,
             ),
         };
-        match removal.filter(|_| may_be_lost) {
-            Some(removal) => format!("{remedy}; if it is lost, run {removal}"),
-            None => remedy.to_owned(),
+        match removal {
+            Some(removal) if may_be_lost => format!("{remedy}; if it is lost, run {removal}"),
+            _ => remedy.to_owned(),
         }
     }
 }

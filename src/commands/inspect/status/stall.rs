@@ -1,4 +1,5 @@
-//! Finds members that answer, but make no entry durable, and so do not count for the quorum.
+//! Finds members that answer, but cannot be relied on to store entries, and so do not count for the
+//! quorum.
 
 use std::time::Duration;
 
@@ -55,11 +56,12 @@ impl Stall {
             return None;
         }
 
-        let patience = stretched(PROGRESS_TIMEOUT, round_trip);
-        let deadline = Instant::now() + patience;
+        let wait_max = stretched(PROGRESS_TIMEOUT, round_trip);
+        let deadline = Instant::now() + wait_max;
+        // No answer, `None`, compares below every index, so it is no progress.
         while committed().await <= Some(overview.committed) {
             if Instant::now() > deadline {
-                return Some(Self::Replication(patience));
+                return Some(Self::Replication(wait_max));
             }
             tokio::time::sleep(PROGRESS_INTERVAL).await;
         }

@@ -52,7 +52,7 @@ pub struct Access {
 }
 
 #[derive(Clone, Debug)]
-pub struct Asked {
+pub struct SurveyedMember {
     pub member: ListedMember,
     pub answer: Answer,
     pub stall: Option<Stall>,
@@ -71,7 +71,7 @@ pub enum Answer {
     Silent(Silence, String),
 }
 
-impl Asked {
+impl SurveyedMember {
     pub fn overview(&self) -> Option<&Overview> {
         match &self.answer {
             Answer::Overview(overview) => Some(overview),
@@ -85,10 +85,10 @@ impl Asked {
 }
 
 /// The overview of the member that has applied the most.
-pub fn newest(members: &[Asked]) -> Option<&Overview> {
+pub fn newest(members: &[SurveyedMember]) -> Option<&Overview> {
     members
         .iter()
-        .filter_map(Asked::overview)
+        .filter_map(SurveyedMember::overview)
         .max_by_key(|overview| overview.applied)
 }
 
@@ -104,7 +104,7 @@ impl Access {
     }
 
     /// The members, ordered by name.
-    pub async fn members(&self) -> Result<Vec<Asked>> {
+    pub async fn members(&self) -> Result<Vec<SurveyedMember>> {
         let dir = &self.server.data_dir;
         let absent = || {
             format!(
@@ -125,6 +125,7 @@ impl Access {
                 "the members tell their state only over mutual TLS, which their peer URLs lack: use etcdctl"
             );
         }
+
         let ask_all = async |members: Vec<ListedMember>| {
             join_all(
                 members
@@ -141,15 +142,17 @@ impl Access {
         {
             asked = ask_all(newer).await;
         }
+
         asked.sort_by(|one, other| one.member.name.cmp(&other.member.name));
         self.find_stalls(&mut asked, saved.cluster).await;
         Ok(asked)
     }
 
-    async fn find_stalls(&self, asked: &mut [Asked], cluster: ClusterId) {
+    async fn find_stalls(&self, asked: &mut [SurveyedMember], cluster: ClusterId) {
+        // A deposed leader may still name itself.
         let leader = asked
             .iter()
-            .filter_map(Asked::overview)
+            .filter_map(SurveyedMember::overview)
             .filter(|overview| overview.leader == Some(overview.id))
             .max_by_key(|leader| leader.committed)
             .cloned();
@@ -163,7 +166,7 @@ impl Access {
             .unwrap_or_default();
 
         let mut examinations = Vec::new();
-        for Asked {
+        for SurveyedMember {
             member,
             answer,
             stall,
@@ -185,7 +188,7 @@ impl Access {
         Some(self.ask(member, cluster).await.overview()?.committed)
     }
 
-    async fn ask(&self, member: ListedMember, cluster: ClusterId) -> Asked {
+    async fn ask(&self, member: ListedMember, cluster: ClusterId) -> SurveyedMember {
         let mut answer = Answer::Silent(Silence::Unreachable, "it has no address".to_owned());
         let mut round_trip = Duration::ZERO;
         for url in &member.peer_urls {
@@ -200,7 +203,8 @@ impl Access {
                 break;
             }
         }
-        Asked {
+
+        SurveyedMember {
             member,
             answer,
             stall: None,
@@ -222,8 +226,9 @@ impl Access {
             Ok(Some(overview)) => Answer::Overview(Box::new(overview)),
             Ok(None) => Answer::Older,
             Err(error) => {
+                // A bare connection tells a closed port or a dead machine from a TLS failure.
                 let why = error.root_cause().to_string();
-                match knock(url).await {
+                match tcp_probe(url).await {
                     Ok(_) => Answer::Silent(Silence::of_failure(&why), why),
                     Err(silence) => Answer::Silent(silence, why),
                 }
@@ -241,7 +246,7 @@ impl Access {
     }
 
     /// Whether the member on this machine is known not to be among `members`.
-    pub fn is_removed(&self, members: &[Asked]) -> bool {
+    pub fn is_removed(&self, members: &[SurveyedMember]) -> bool {
         let dir = &self.server.data_dir;
         let log = std::fs::read_link(dir.join(kontiki_admin::layout::WAL_LINK))
             .unwrap_or_else(|_| dir.join("member/log"));
@@ -285,7 +290,7 @@ impl Access {
 
     /// From the first API server that answers: that of this machine, or one beside a running
     /// member. Their caches answer without quorum too.
-    pub async fn nodes(&self, members: &[Asked]) -> Result<Vec<Node>, String> {
+    pub async fn nodes(&self, members: &[SurveyedMember]) -> Result<Vec<Node>, String> {
         let first = async {
             let own = self.server.api_config().await?;
             let port = own.cluster_url.port_u16().unwrap_or(443);
@@ -303,6 +308,8 @@ impl Access {
                 .filter(|asked| asked.is_up())
                 .flat_map(|asked| &asked.member.peer_urls);
             let others: Vec<kube::Config> = running.filter_map(beside).collect();
+
+            // This machine's server may only be slow, so it also takes part in the race.
             match timeout(MEMBER_TIMEOUT, list_nodes(own.clone())).await {
                 Ok(Ok(nodes)) => Ok(nodes),
                 Ok(Err(error)) if others.is_empty() => Err(error),
@@ -316,6 +323,7 @@ impl Access {
                 .0),
             }
         };
+
         let nodes = timeout(NODES_TIMEOUT, first).await;
         let nodes = nodes.unwrap_or_else(|_| Err(anyhow!("no answer within {NODES_TIMEOUT:?}")));
         nodes.map_err(|error| error.root_cause().to_string())
@@ -338,19 +346,19 @@ pub async fn connect(url: &str) -> io::Result<TcpStream> {
 /// Returns when a request that has just begun is overdue.
 async fn give_up(url: &str) -> Answer {
     let begun = Instant::now();
-    // Not for a member that answers in time, since it logs each knock.
+    // Not for a member that answers in time, since it logs each probe.
     sleep(MEMBER_TIMEOUT - KNOCK_TIMEOUT).await;
 
-    let (silence, patience) = match knock(url).await {
+    let (silence, wait_max) = match tcp_probe(url).await {
         Ok(round_trip) => (Silence::Hung, stretched(MEMBER_TIMEOUT, round_trip)),
         Err(silence) => (silence, MEMBER_TIMEOUT),
     };
-    sleep(patience.saturating_sub(begun.elapsed())).await;
-    Answer::Silent(silence, format!("no answer within {patience:.0?}"))
+    sleep(wait_max.saturating_sub(begun.elapsed())).await;
+    Answer::Silent(silence, format!("no answer within {wait_max:.0?}"))
 }
 
 /// The round trip of a bare TCP connection, for which only the other machine's kernel has to work.
-async fn knock(url: &str) -> Result<Duration, Silence> {
+async fn tcp_probe(url: &str) -> Result<Duration, Silence> {
     let begun = Instant::now();
     match timeout(KNOCK_TIMEOUT, connect(url)).await {
         Ok(Ok(_)) => Ok(begun.elapsed().min(ROUND_TRIP_MAX)),

@@ -19,6 +19,7 @@ pub fn report(report: &Report, now: Timestamp) -> String {
             .filter(|all| (1..=NODE_ROWS_MAX).contains(&all.len()))
             .map(nodes),
     );
+
     let ready = |all: &Vec<NodeRow>| {
         format!(
             "{} of {} ready",
@@ -35,6 +36,7 @@ pub fn report(report: &Report, now: Timestamp) -> String {
         date(report.certificate_expiry),
         date(report.authority_expiry)
     );
+
     parts.push(table(&[
         ["Servers:".to_owned(), quorum(&report.quorum)],
         [
@@ -47,6 +49,7 @@ pub fn report(report: &Report, now: Timestamp) -> String {
         ],
         ["Certificates expire:".to_owned(), expiry],
     ]));
+
     let problems = report.problems.iter().map(|problem| {
         let severity = if problem.severity == Severity::Critical {
             "CRITICAL"
@@ -78,6 +81,7 @@ fn quorum(quorum: &Quorum) -> String {
         0 => String::new(),
         count => format!(", {count} stalled"),
     };
+
     format!(
         "{} of {} up{stalled}; {further}",
         quorum.voters_up, quorum.voters

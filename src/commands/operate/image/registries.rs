@@ -57,6 +57,7 @@ fn trusted_key(argument: &str) -> Result<TrustedKey, String> {
 
 impl Arguments {
     pub fn read(&self) -> Result<Settings<'_>> {
+        // A dangling link counts as present, so that it is an error instead of being ignored.
         let default = Some(Path::new(DEFAULT_FILE)).filter(|path| path.symlink_metadata().is_ok());
         let registries = self
             .registries_config
@@ -67,6 +68,7 @@ impl Arguments {
             .transpose()
             .map_err(Error::msg)?
             .unwrap_or_default();
+
         let providers = match (
             &self.image_credential_provider_config,
             &self.image_credential_provider_bin_dir,
@@ -92,6 +94,7 @@ impl Settings<'_> {
         for error in proxies.errors() {
             tracing::warn!(%error, "pulls through this proxy will fail");
         }
+
         let store = PullingStore::open(&super::store_dir(data_dir))
             .context("cannot open the image store")?;
         Ok(store

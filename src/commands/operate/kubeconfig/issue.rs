@@ -79,13 +79,15 @@ fn lifetime(text: &str) -> Result<Duration, String> {
 }
 
 pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
-    let login = arguments
-        .user
-        .as_deref()
-        .filter(|_| arguments.group.is_empty());
-    let Some(cluster) = login.and_then(|login| cluster.with_login(login)) else {
+    // `--user` used to name the user of the store.
+    let logged_in = match &arguments.user {
+        Some(user) if arguments.group.is_empty() => cluster.with_login(user),
+        _ => None,
+    };
+    let Some(cluster) = logged_in else {
         return issue(arguments, cluster).await;
     };
+
     eprintln!(
         "kontiki: warning: --user has a password, so it is taken for --etcd-user; if it is the name of a kubeconfig's \
          user, add --group system:authenticated"
@@ -104,6 +106,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     if arguments.user.is_some() && arguments.node.is_some() {
         bail!("--user and --node exclude each other");
     }
+
     let keys = cluster.keys().await?;
     cluster.announce();
     let authority = keys.ca_pem();
@@ -116,6 +119,8 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
         ],
         given => given.to_vec(),
     };
+
+    // A failure is only a warning below: kubeconfigs are needed while the store is down too.
     let store = reach(cluster, arguments.node.as_deref()).await;
     let (identity, text) = if let Some(node) = &arguments.node {
         let epoch = store.as_ref().map_or(0, |(_, epoch)| *epoch);
@@ -138,6 +143,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     let Some(certificate) = Certificate::from_pem(identity.cert_pem.as_bytes()) else {
         bail!("cannot read the new certificate");
     };
+
     // First, so that an interruption leaves no working kubeconfig that is not listed.
     let registered = match store {
         Ok((store, _)) => in_time(records::register(&store, &certificate)).await,
@@ -153,6 +159,7 @@ async fn issue(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             );
         }
     }
+
     match &arguments.out {
         // A rename would replace a pipe, or a link such as /dev/stdout.
         Some(path)

@@ -38,6 +38,7 @@ pub async fn list(cluster: &Cluster) -> Result<()> {
     let mut issued = in_time(records::issued(&store)).await?;
     let (revoked, _) = in_time(records::revoked(&store)).await?;
     issued.sort_by(|a, b| (&a.user, a.expires_s).cmp(&(&b.user, b.expires_s)));
+
     let now_s = Timestamp::now().as_second().unsigned_abs();
     let state = |certificate: &Certificate| match revoked.check(certificate) {
         Err(_) => "revoked",
@@ -76,6 +77,7 @@ pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
     cluster.check_intent()?;
     let from_file = arguments.file.as_deref().map(certificate_in).transpose()?;
     let store = cluster.store().await?;
+
     let chosen = match from_file {
         Some(certificate) => {
             let own = certificate_in(&cluster.server.data_dir.join(local::KUBECONFIG)).ok();
@@ -93,6 +95,7 @@ pub async fn run(arguments: &Arguments, cluster: &Cluster) -> Result<()> {
             arguments.user.as_deref(),
         )?,
     };
+
     for certificate in &chosen {
         in_time(records::revoke(&store, certificate)).await?;
         println!(
@@ -136,6 +139,7 @@ fn choose(
             escaped(unknown)
         );
     }
+
     issued.retain(|certificate| ids.contains(&certificate.id) || user == Some(&certificate.user));
     if issued.is_empty() {
         bail!(
@@ -154,6 +158,7 @@ fn certificate_in(path: &Path) -> Result<Certificate> {
     if let Some(certificate) = Certificate::from_pem(text.as_bytes()) {
         return Ok(certificate);
     }
+
     let file = Kubeconfig::from_yaml(&text).ok();
     let file = file.with_context(|| {
         format!(
@@ -161,17 +166,18 @@ fn certificate_in(path: &Path) -> Result<Certificate> {
             path.display()
         )
     })?;
+
     let of_user = |user: AuthInfo| match user.client_certificate_data {
         Some(data) => Certificate::from_pem(&STANDARD.decode(data.trim()).ok()?),
         None => Certificate::from_pem(
             &std::fs::read(path.parent()?.join(user.client_certificate?)).ok()?,
         ),
     };
-    let mut found = Vec::from_iter(
-        file.auth_infos
-            .into_iter()
-            .filter_map(|user| of_user(user.auth_info?)),
-    );
+    let mut found: Vec<_> = file
+        .auth_infos
+        .into_iter()
+        .filter_map(|user| of_user(user.auth_info?))
+        .collect();
     found.dedup();
     if found.len() > 1 {
         bail!(

@@ -60,6 +60,7 @@ impl Cluster {
             let pki = ClusterPki::fetch(self.store().await?.kv(), CERTIFICATE_LIFETIME).await;
             return pki.context("cannot read the cluster's keys");
         }
+
         let data_dir = &self.server.data_dir;
         kontiki_data_dir::format::check(data_dir)?;
         ClusterPki::cached(&data_dir.join("pki"), CERTIFICATE_LIFETIME)?.with_context(|| {
@@ -77,6 +78,7 @@ impl Cluster {
                 connecting.context("the server on this machine does not answer")??,
             ));
         }
+
         let Some((last, others)) = self.etcd_servers.split_last() else {
             let context = format!(
                 "no server in {SERVER_DIR}: give its --data-dir, or the store with --etcd-servers"
@@ -85,6 +87,8 @@ impl Cluster {
                 self.access.connect(LOCAL_STORE).await.context(context)?,
             ));
         };
+
+        // Only the last endpoint's error is reported.
         for endpoint in others {
             if let Ok(connection) = self.access.connect(endpoint.trim()).await {
                 return Ok(Storage::over(connection));
@@ -96,8 +100,8 @@ impl Cluster {
     /// The cluster with `user` logged in to its store, if that is what `--user` meant before it
     /// named a kubeconfig's user.
     pub fn with_login(&self, user: &str) -> Option<Self> {
-        let access = self.access.with_login(user).filter(|_| self.is_remote())?;
-        Some(Self {
+        let access = self.access.with_login(user)?;
+        self.is_remote().then(|| Self {
             access,
             ..self.clone()
         })

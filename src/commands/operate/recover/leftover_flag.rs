@@ -24,11 +24,13 @@ const PENDING: &str = "force-new-cluster.pending";
 pub fn force_only_once(values: &mut Values) -> Result<()> {
     let data_dir = Path::new(values.text("data-dir")).to_owned();
     kontiki_data_dir::format::check(&data_dir)?;
-    let (used, pending) = (data_dir.join(USED), data_dir.join(PENDING));
+    let used = data_dir.join(USED);
+    let pending = data_dir.join(PENDING);
     remove(&pending)?;
     if !values.bool(FLAG) {
         return remove(&used);
     }
+
     let log = if values.text("wal-dir").is_empty() {
         data_dir.join("member/log")
     } else {
@@ -39,6 +41,7 @@ pub fn force_only_once(values: &mut Values) -> Result<()> {
     if !used.exists() && !is_new {
         return mark(&pending);
     }
+
     let why = if is_new {
         "this server has no data yet"
     } else {
@@ -60,6 +63,7 @@ pub async fn record_forcing(member: &Member, data_dir: &Path) {
     if !data_dir.join(PENDING).exists() {
         return;
     }
+
     while !super::is_alone(member) {
         tokio::time::sleep(super::POLL_INTERVAL).await;
     }

@@ -142,11 +142,10 @@ impl Contents {
 
     fn add(&mut self, entry: PathBuf, is_own: bool) {
         if is_own && !may_be_mount_point(&entry) {
-            &mut self.own
+            self.own.push(entry);
         } else {
-            &mut self.kept
+            self.kept.push(entry);
         }
-        .push(entry);
     }
 
     fn descend(&mut self, folder: PathBuf, is_own: impl Fn(&Path) -> bool) {

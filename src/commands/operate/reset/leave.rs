@@ -39,6 +39,7 @@ impl Leaving {
             {
                 return None;
             }
+
             let members = Member::all(&asked);
             let status = MaintenanceClient::new(server.store().await.ok()?)
                 .status(pb::StatusRequest {})
@@ -52,13 +53,16 @@ impl Leaving {
             (members.len() > 1 && (quorum.has_quorum || quorum.is_stalled()))
                 .then_some((members, own))
         };
+
         let Some((mut members, own)) = survey.await else {
             return Ok(None);
         };
+        // The others are learners, and the only voter cannot leave.
         if members[own].is_voter && Quorum::of(&members).voters == 1 {
             return Ok(None);
         }
         member::plan(&members, &members[own]).context("nothing was changed")?;
+
         Ok(Some(Self {
             server,
             member: members.swap_remove(own),

@@ -58,6 +58,7 @@ async fn stop_unit(unit: &str, stays_enabled: bool) -> Result<()> {
     {
         return Ok(());
     }
+
     let words: &[&str] = if stays_enabled {
         &["stop"]
     } else {
@@ -81,6 +82,7 @@ async fn stop_holder(dir: &Path) {
         if kill_process(pid, signal).is_err() {
             return;
         }
+
         let begun = Instant::now();
         while begun.elapsed() < STOP_TIMEOUT && local::holder(dir).is_some() {
             tokio::time::sleep(local::LOCK_POLL_INTERVAL).await;

@@ -48,6 +48,7 @@ impl Settings {
                 sink: Arc::new(Output::Stdout),
             }));
         }
+
         let rotation = LogRotation {
             size_max_mb: self.audit_log_maxsize.into(),
             age_max_days: self.audit_log_maxage,
@@ -55,6 +56,7 @@ impl Settings {
             local_time: false,
             compress: self.audit_log_compress,
         };
+
         // Events may contain Secrets.
         let created = OpenOptions::new()
             .create(true)

@@ -81,9 +81,13 @@ fn ipv4_network(text: &str) -> Result<Network, &'static str> {
 impl Settings {
     /// Those that are given.
     pub fn flags(&self) -> Flags {
-        let pool =
-            Vec::from_iter(self.load_balancer_pool.iter().map(ToString::to_string)).join(",");
-        let disabled = Disabled::from_iter(self.disable.iter().copied());
+        let pool = self
+            .load_balancer_pool
+            .iter()
+            .map(ToString::to_string)
+            .collect::<Vec<_>>()
+            .join(",");
+        let disabled: Disabled = self.disable.iter().copied().collect();
         let all = [
             (
                 DISABLE,
@@ -114,6 +118,7 @@ impl Settings {
                 self.history_retention.map(duration::format),
             ),
         ];
+
         all.into_iter()
             .filter_map(|(flag, value)| Some((flag.to_owned(), value?)))
             .collect()
@@ -130,7 +135,8 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
         .zip(services.iter())
         .any(|(pods, services)| pods.overlaps(services))
     {
-        let (pods, services) = (text_of(pods.0), text_of(services));
+        let pods = text_of(pods.0);
+        let services = text_of(services);
         return Err(format!(
             "--pod-network and --service-network overlap: {pods} and {services}"
         ));
@@ -140,6 +146,7 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
             "--service-network has an IPv6 network, so --pod-network needs one too".to_owned(),
         );
     }
+
     let pool = flags
         .get(POOL)
         .into_iter()
@@ -155,20 +162,21 @@ pub fn apply(flags: &Flags, config: &mut ControlConfig) -> Result<(), String> {
     config.controllers.disabled = disabled;
 
     let grace = Duration::from_secs(parse(flags, NODE_GRACE)?.unwrap_or(NODE_GRACE_S));
-    (config.ranges.pods, config.ranges.services) = (Some(pods), services);
+    config.ranges.pods = Some(pods);
+    config.ranges.services = services;
     config.ranges.load_balancers.clone_from(&pool);
     config.api_address = parse(flags, API_ADDRESS)?;
     if let Some(address) = config.api_address {
         check_api_address(address, config)
             .map_err(|reason| format!("--{API_ADDRESS} {address} {reason}"))?;
     }
+
     config.controllers.load_balancer_pool = pool;
-    (
-        config.controllers.node_grace,
-        config.controllers.force_remove_after,
-    ) = (grace, Some(grace));
+    config.controllers.node_grace = grace;
+    config.controllers.force_remove_after = Some(grace);
     config.stretches_heartbeats = !flags.contains_key(NODE_GRACE);
     config.controllers.unreachable_toleration_s = parse(flags, TOLERATION)?;
+
     if let Some(size) = parse::<u16>(flags, HISTORY_SIZE)? {
         config.history_size_max = usize::from(size) << 20;
     }

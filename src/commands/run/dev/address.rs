@@ -21,17 +21,20 @@ pub struct HeldAddress {
 
 impl HeldAddress {
     pub fn add(name: &str, address: IpAddr) -> io::Result<Self> {
+        // On a thread of its own, because `unshare` moves the calling thread.
         let create =
             || unshare_network_of_thread().and_then(|()| File::open("/proc/thread-self/ns/net"));
         let namespace = std::thread::spawn(create)
             .join()
             .expect("invariant: system calls do not panic")?;
+
         let mut netlink = Netlink::open()?;
         let no_bridge = 0;
         netlink.create_veth(name, no_bridge, "peer", namespace.as_fd())?;
         let interface = netlink.index(name)?.ok_or(io::ErrorKind::NotFound)?;
         netlink.add_address(interface, address, 32)?;
         netlink.set_up(interface)?;
+
         Ok(Self {
             netlink,
             interface,

@@ -25,7 +25,7 @@ impl Account {
             .ok()?;
 
         String::from_utf8_lossy(&text).lines().find_map(|line| {
-            match Vec::from_iter(line.split(':'))[..] {
+            match line.split(':').collect::<Vec<_>>()[..] {
                 [name, _, id, _, _, home, ..] if id.parse() == Ok(uid) => Some(Self {
                     name: name.to_owned(),
                     home: home.into(),
@@ -64,10 +64,10 @@ pub fn give(path: &Path) -> Result<()> {
 
 /// Creates a private directory and its missing parents, all as the caller's.
 pub fn create_dir(dir: &Path) -> Result<()> {
-    let missing = Vec::from_iter(
-        dir.ancestors()
-            .take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists()),
-    );
+    let missing: Vec<_> = dir
+        .ancestors()
+        .take_while(|dir| !dir.as_os_str().is_empty() && !dir.exists())
+        .collect();
     for dir in missing.into_iter().rev() {
         match std::fs::DirBuilder::new().mode(0o700).create(dir) {
             Err(error) if error.kind() == ErrorKind::AlreadyExists => {}

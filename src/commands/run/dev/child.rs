@@ -17,7 +17,7 @@ use crate::process::signals;
 /// Time between SIGTERM and SIGKILL.
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// How much of a log's end is searched for the reason of a failure.
-const LAST_WORDS_SIZE_MAX: u64 = 8 << 10;
+const LOG_TAIL_SIZE_MAX: u64 = 8 << 10;
 
 /// How to run this program again as a server or an agent.
 #[derive(Clone)]
@@ -43,6 +43,7 @@ impl Program {
         let path = std::env::current_exe().context("cannot locate this program's executable")?;
         let mut command = match &self.cgroup {
             Some(cgroup) => {
+                // The shell joins the cgroup before the program can open a socket.
                 let mut shell = Command::new("/bin/sh");
                 shell
                     .args(["-c", r#"echo $$ >"$0/cgroup.procs"; exec "$@""#])
@@ -118,6 +119,7 @@ impl Child {
             (false, false, true) => "partitioned",
             (false, false, false) => "running",
         };
+
         Process {
             name: self.name().to_owned(),
             pid: self.pid,
@@ -134,10 +136,10 @@ impl Child {
         }
     }
 
-    pub fn last_words(&self) -> String {
+    pub fn last_error(&self) -> String {
         File::open(&self.program.log)
             .ok()
-            .and_then(last_words)
+            .and_then(last_error)
             .unwrap_or_else(|| "its log is empty".to_owned())
     }
 
@@ -151,10 +153,8 @@ impl Child {
 
     /// Not after its exit has been seen: the pid may then be another process's.
     pub fn signal(&mut self, signal: Signal) {
-        if let Some(pid) = i32::try_from(self.pid)
-            .ok()
-            .and_then(Pid::from_raw)
-            .filter(|_| self.exit.is_none())
+        if self.exit.is_none()
+            && let Some(pid) = i32::try_from(self.pid).ok().and_then(Pid::from_raw)
         {
             // Fails if it has just exited by itself.
             let _ = kill_process(pid, signal);
@@ -186,7 +186,9 @@ impl Child {
         if self.exit.is_some() {
             return;
         }
+
         self.signal(Signal::TERM);
+        // A paused process handles SIGTERM only once it runs again.
         self.signal(Signal::CONT);
         if tokio::time::timeout(STOP_TIMEOUT, self.process.wait())
             .await
@@ -221,7 +223,7 @@ impl Child {
                     say(format_args!(
                         "{how}; some resources of {} may be left over: {}",
                         self.name(),
-                        again.last_words()
+                        again.last_error()
                     ));
                 }
             }
@@ -231,14 +233,9 @@ impl Child {
 }
 
 /// The error with which this program has ended a log, or else the log's last line.
-pub fn last_words(mut log: File) -> Option<String> {
-    let (start, mut end) = (
-        log.metadata()
-            .ok()?
-            .len()
-            .saturating_sub(LAST_WORDS_SIZE_MAX),
-        Vec::new(),
-    );
+pub fn last_error(mut log: File) -> Option<String> {
+    let start = log.metadata().ok()?.len().saturating_sub(LOG_TAIL_SIZE_MAX);
+    let mut end = Vec::new();
     log.seek(SeekFrom::Start(start))
         .and_then(|_| log.read_to_end(&mut end))
         .ok()?;

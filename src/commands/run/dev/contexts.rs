@@ -106,10 +106,8 @@ fn edit(path: &Path, change: impl FnOnce(&mut Value)) -> Result<()> {
 
 /// Takes the lock file that kubectl takes.
 fn lock(path: &Path) -> Result<PathBuf> {
-    let (lock, deadline) = (
-        path.with_added_extension("lock"),
-        Instant::now() + LOCK_TIMEOUT,
-    );
+    let lock = path.with_added_extension("lock");
+    let deadline = Instant::now() + LOCK_TIMEOUT;
     loop {
         match File::create_new(&lock) {
             Ok(_) => return Ok(lock),

@@ -54,6 +54,8 @@ pub fn lock(root: &Path) -> Result<()> {
         }
         std::thread::sleep(POLL_INTERVAL);
     }
+
+    // The lock lasts as long as the descriptor stays open.
     std::mem::forget(file);
     Ok(())
 }
@@ -72,7 +74,8 @@ pub fn serve(root: &Path, shutdown: CancellationToken) -> Result<mpsc::Receiver<
     let (calls, called) = mpsc::channel(1);
     std::thread::spawn(move || {
         for client in listener.incoming().flatten() {
-            let (calls, shutdown) = (calls.clone(), shutdown.clone());
+            let calls = calls.clone();
+            let shutdown = shutdown.clone();
             // A failure means that the client or the cluster has gone.
             std::thread::spawn(move || answer(&client, &calls, &shutdown));
         }

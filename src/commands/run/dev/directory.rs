@@ -29,6 +29,7 @@ pub fn claim(root: &Path) -> Result<()> {
         Err(error) if error.kind() == ErrorKind::AlreadyExists => reuse(root)?,
         created => created.with_context(|| format!("cannot create {}", root.display()))?,
     }
+
     durable::write(&root.join(MARKER), b"").context("cannot write to the cluster's directory")?;
     format::open(root)?;
     caller::give(root)?;
@@ -55,6 +56,7 @@ fn reuse(root: &Path) -> Result<()> {
             root.display()
         );
     }
+
     format::check(root)?;
     // Keys are written to the servers' directories before the servers check them.
     for entry in fs::read_dir(root).with_context(unreadable)? {
@@ -135,6 +137,7 @@ mod tests {
         }
         fs::write(open.join(MARKER), "").unwrap();
         std::os::unix::fs::symlink(&open, &link).unwrap();
-        assert!(claim(&link).is_err(), "a link");
+        let error = claim(&link).unwrap_err().to_string();
+        assert!(error.contains("is not a development cluster"), "{error}");
     }
 }

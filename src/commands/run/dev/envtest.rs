@@ -15,10 +15,8 @@ pub fn prepare(dir: &Path) -> Result<()> {
     let program = std::env::current_exe().context("cannot locate this program's executable")?;
     let mut links = vec![("etcd", program.clone()), (kube_apiserver::NAME, program)];
 
-    let (dir, path) = (
-        std::path::absolute(dir)?,
-        std::env::var_os("PATH").unwrap_or_default(),
-    );
+    let dir = std::path::absolute(dir)?;
+    let path = std::env::var_os("PATH").unwrap_or_default();
     let elsewhere =
         std::env::split_paths(&path).filter(|listed| listed.is_absolute() && *listed != dir);
     match elsewhere
@@ -38,6 +36,7 @@ pub fn prepare(dir: &Path) -> Result<()> {
             link.display()
         );
     }
+
     std::fs::create_dir_all(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
     for (name, target) in links {
         // Another suite may be starting from the same directory.

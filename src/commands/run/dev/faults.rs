@@ -52,9 +52,9 @@ impl Injected {
 
 impl Faults {
     pub fn new(wants_cgroups: bool) -> Self {
-        let parent = unified()
-            .filter(|_| wants_cgroups)
-            .map(|root| root.join(format!("kontiki-dev-{}-processes", std::process::id())));
+        let root = if wants_cgroups { unified() } else { None };
+        let parent =
+            root.map(|root| root.join(format!("kontiki-dev-{}-processes", std::process::id())));
         Self {
             cgroups: parent.filter(|parent| fs::create_dir_all(parent).is_ok()),
             victims: BTreeMap::new(),
@@ -231,7 +231,11 @@ fn freeze_pods(name: &str, layout: &Layout, is_frozen: bool) {
 }
 
 fn find<'a>(name: &str, children: &'a mut [Child]) -> Result<&'a mut Child> {
-    let names = Vec::from_iter(children.iter().map(Child::name)).join(", ");
+    let names = children
+        .iter()
+        .map(Child::name)
+        .collect::<Vec<_>>()
+        .join(", ");
     let child = children.iter_mut().find(|child| child.name() == name);
     child.with_context(|| format!("the cluster has no {name:?}, only {names}"))
 }

@@ -99,6 +99,7 @@ impl Layout {
                 Mode::Named(name) => contexts::name(name),
                 Mode::Foreground(_) | Mode::OneCommand => contexts::name(&fingerprint(root)),
             },
+            // One of the 1,024 networks of this size in 10.128.0.0/10.
             pod_network: format!("10.{}.{}.0/20", 128 + pid % 64, pid / 64 % 16 * 16),
             address_for_pods: (shape.agent_count() > 0).then(|| IpAddr::from([10, 192, high, low])),
             ingress: ports.ingress,
@@ -122,15 +123,16 @@ impl Layout {
     /// Gives all servers the same keys, and writes the credentials of their clients.
     pub fn write_keys(&self) -> Result<()> {
         let folder = self.root.join("pki");
-        let folders = Vec::from_iter(
-            self.servers
-                .iter()
-                .map(|server| server.data_dir.join("pki")),
-        );
+        let folders: Vec<_> = self
+            .servers
+            .iter()
+            .map(|server| server.data_dir.join("pki"))
+            .collect();
         let held = folders
             .iter()
             .map(|folder| ServerKeys::read(folder))
             .collect::<Result<Vec<_>, _>>()?;
+
         // The servers' keys are newer if they have been rotated.
         match held.iter().flatten().next() {
             Some(keys) => keys.write(&folder)?,
@@ -143,18 +145,18 @@ impl Layout {
             }
             None => {}
         }
+
         let keys = ServerKeys::open(&folder)?;
         for (server, _) in folders.iter().zip(&held).filter(|(_, held)| held.is_none()) {
             keys.write(server)?;
         }
+
         let store = StorePki::new(&keys, &folder, CERTIFICATE_LIFETIME)?;
         store.write_client()?;
         self.write_store_access(&store.files())?;
 
-        let (pki, apis) = (
-            self.pki()?,
-            Vec::from_iter(self.servers.iter().map(Server::api_url)),
-        );
+        let pki = self.pki()?;
+        let apis: Vec<_> = self.servers.iter().map(Server::api_url).collect();
         // No store runs yet. An epoch is the time of a deletion, and the servers have this
         // machine's clock.
         let epoch = k8s_openapi::jiff::Timestamp::now()
@@ -192,11 +194,10 @@ impl Layout {
     /// server. Once `is_ready`, a copy of the first has a name of its own, and is current.
     pub fn write_kubeconfig(&self, proxy: Option<SocketAddr>, is_ready: bool) -> Result<()> {
         let proxy = proxy.map(|address| format!("https://{address}"));
-        let urls = Vec::from_iter(
-            proxy
-                .into_iter()
-                .chain(self.servers.iter().map(Server::api_url)),
-        );
+        let urls: Vec<_> = proxy
+            .into_iter()
+            .chain(self.servers.iter().map(Server::api_url))
+            .collect();
 
         let mut text = self.pki()?.admin_kubeconfig(&urls)?;
         if is_ready {
@@ -247,10 +248,11 @@ impl Layout {
 
     /// `processes` are the servers and then the agents. The web view and the time are left out.
     pub fn describe(&self, mut processes: Vec<Process>) -> Ready {
-        let (agents, files) = (processes.split_off(self.servers.len()), self.store_files());
+        let agents = processes.split_off(self.servers.len());
+        let files = self.store_files();
         for (process, server) in processes.iter_mut().zip(&self.servers) {
-            (process.client_url, process.api_url) =
-                (Some(server.client_url()), Some(server.api_url()));
+            process.client_url = Some(server.client_url());
+            process.api_url = Some(server.api_url());
         }
 
         Ready {
@@ -277,11 +279,11 @@ impl Layout {
     }
 
     pub fn server_program(&self, server: &Server, cgroup: Option<PathBuf>) -> Program {
-        let cluster = Vec::from_iter(
-            self.servers
-                .iter()
-                .map(|server| format!("{}={}", server.name, server.peer_url)),
-        );
+        let cluster: Vec<_> = self
+            .servers
+            .iter()
+            .map(|server| format!("{}={}", server.name, server.peer_url))
+            .collect();
 
         let mut words = ArgumentList::new("server", &self.shape.server_flag);
         words.pair("--name", &server.name);

@@ -154,6 +154,7 @@ fn load(root: &Path, source: &Source<'_>, mut name: Option<String>) -> Result<Ve
         }
     };
 
+    // Errors name what the user has given, not the temporary copy.
     let path = copy.path().to_owned();
     let hidden = path.display().to_string();
     ask(root, ImageFile { name, path })
@@ -219,8 +220,12 @@ fn spellings(name: &str) -> Vec<String> {
 
 /// Imports the images of `--image`. Returns notes for the user.
 pub async fn at_start(agent_dirs: Vec<PathBuf>, images: Vec<ImageFile>) -> Result<Vec<String>> {
+    if agent_dirs.is_empty() {
+        return Ok(Vec::new());
+    }
+
     let mut notes = Vec::new();
-    for file in images.into_iter().filter(|_| !agent_dirs.is_empty()) {
+    for file in images {
         // A kept cluster is often started with the same command line, long after its first start.
         if let Some(name) = file
             .name
@@ -233,6 +238,7 @@ pub async fn at_start(agent_dirs: Vec<PathBuf>, images: Vec<ImageFile>) -> Resul
             ));
             continue;
         }
+
         let lines = into_all(agent_dirs.clone(), file)
             .await
             .context("--image")?;
@@ -274,6 +280,7 @@ pub async fn into_all(agent_dirs: Vec<PathBuf>, file: ImageFile) -> Result<Vec<S
         });
         async { importing.await? }
     });
+
     // All of them end first, so that none writes to a directory that is being removed.
     let mut imported: Vec<_> = join_all(imports).await.into_iter().collect::<Result<_>>()?;
     imported.pop().context("the cluster has no nodes")

@@ -30,7 +30,11 @@ pub fn run(Arguments { name, of, follow }: &Arguments) -> Result<()> {
     let root = named::find(name.as_deref())?;
     let mut logs = files(&root.join("logs"))?;
     if let Some(wanted) = of {
-        let names = Vec::from_iter(logs.keys().map(String::as_str)).join(", ");
+        let names = logs
+            .keys()
+            .map(String::as_str)
+            .collect::<Vec<_>>()
+            .join(", ");
         logs.retain(|process, _| process == wanted);
         ensure!(
             !logs.is_empty(),
@@ -40,6 +44,7 @@ pub fn run(Arguments { name, of, follow }: &Arguments) -> Result<()> {
 
     let mut printed = vec![0; logs.len()];
     loop {
+        // Checked before reading, so that the last lines of a cluster that stops are printed too.
         let goes_on = *follow && control::is_running(&root);
         for ((process, path), offset) in logs.iter().zip(&mut printed) {
             let prefix = if of.is_some() {
@@ -77,7 +82,8 @@ fn print_from(path: &Path, offset: &mut u64, prefix: &str) -> io::Result<()> {
     let mut log = BufReader::new(File::open(path)?);
     log.seek(SeekFrom::Start(*offset))?;
 
-    let (mut out, mut line) = (io::stdout().lock(), Vec::new());
+    let mut out = io::stdout().lock();
+    let mut line = Vec::new();
     while log.read_until(b'\n', &mut line)? > 0
         && let Some(text) = line.strip_suffix(b"\n")
     {

@@ -76,7 +76,7 @@ fn all() -> Result<Vec<(String, PathBuf)>> {
             && control::is_running(root)
     });
 
-    let mut all = Vec::from_iter(named.chain(temporary));
+    let mut all: Vec<_> = named.chain(temporary).collect();
     all.sort();
     Ok(all)
 }
@@ -88,7 +88,10 @@ pub fn find(given: Option<&str>) -> Result<PathBuf> {
     }
 
     let all = all()?;
-    let running = Vec::from_iter(all.iter().filter(|(_, root)| control::is_running(root)));
+    let running: Vec<_> = all
+        .iter()
+        .filter(|(_, root)| control::is_running(root))
+        .collect();
     let wanted = match (given, running.as_slice()) {
         (Some(name), _) => name,
         (None, [(only, _)]) => only,
@@ -100,7 +103,10 @@ pub fn find(given: Option<&str>) -> Result<PathBuf> {
         None if all.is_empty() => bail!("there is no cluster: `kontiki dev start` makes one"),
         None => bail!(
             "there is no cluster {wanted:?}: name one of {}",
-            Vec::from_iter(all.iter().map(|(name, _)| name.as_str())).join(", ")
+            all.iter()
+                .map(|(name, _)| name.as_str())
+                .collect::<Vec<_>>()
+                .join(", ")
         ),
     }
 }
@@ -142,7 +148,8 @@ impl Name {
 }
 
 pub fn start(named: &Name, mut shape: Shape, output: Output) -> Result<()> {
-    let (Name { name }, (root, _turn)) = (named, named.lock()?);
+    let name = &named.name;
+    let (root, _lock) = named.lock()?;
 
     // An interrupted start goes on by itself, and so does an interrupted stop.
     let running: Option<Ready> = control::ask(&root, &Request::Describe).ok();
@@ -155,6 +162,7 @@ pub fn start(named: &Name, mut shape: Shape, output: Output) -> Result<()> {
         .map(|record| record.shape)
         .unwrap_or_default();
     let shape = shape.or(&kept);
+
     let ready = match running {
         Some(ready) => {
             let Shape {
@@ -169,6 +177,7 @@ pub fn start(named: &Name, mut shape: Shape, output: Output) -> Result<()> {
                 is_same,
                 "{name} is running with other flags: stop it first, with `kontiki dev stop {name}`"
             );
+
             shape
                 .image
                 .into_iter()
@@ -195,6 +204,7 @@ pub fn start(named: &Name, mut shape: Shape, output: Output) -> Result<()> {
             format!("kubectl --kubeconfig {}", ready.kubeconfig.display())
         }
     };
+
     let last = format!(
         "`kontiki dev stop {name}` stops the cluster, and `kontiki dev delete {name}` removes it."
     );
@@ -218,13 +228,14 @@ fn share_context(root: &Path, ready: &Ready) -> Result<()> {
 
 pub fn stop(named: &Name) -> Result<()> {
     let root = find(Some(&named.name))?;
-    // Before its turn, so that it also ends a start that takes too long.
+    // Without the lock, so that it also ends a start that takes too long.
     control::stop(&root);
     Ok(())
 }
 
 pub fn delete(named: &Name) -> Result<()> {
-    let (Name { name }, root) = (named, state_dir()?.join(&named.name));
+    let name = &named.name;
+    let root = state_dir()?.join(name);
     let has_root = rustix::process::geteuid().is_root();
     if !has_root
         && Record::read(&root).is_ok_and(|record| record.is_some_and(|record| record.has_root))
@@ -232,8 +243,10 @@ pub fn delete(named: &Name) -> Result<()> {
         bail!("{name} was made with root: run `sudo kontiki dev delete {name}`");
     }
 
+    // The first stop ends a start that holds the lock. The second ends one that has got it in
+    // between.
     control::stop(&root);
-    let _turn = named.lock()?;
+    let _lock = named.lock()?;
     control::stop(&root);
     await_orphans(&root);
 
@@ -247,12 +260,14 @@ pub fn delete(named: &Name) -> Result<()> {
     // After the rename it is gone, even if this command is interrupted.
     let remains = root.with_added_extension("deleted");
     if root.exists() {
-        let place = remains.join(std::process::id().to_string());
+        let target = remains.join(std::process::id().to_string());
         caller::create_dir(&remains)?;
-        fs::rename(&root, place).with_context(|| format!("cannot move {}", root.display()))?;
+        fs::rename(&root, target).with_context(|| format!("cannot move {}", root.display()))?;
     } else if !remains.exists() {
         say(format_args!("there is no cluster {name:?}"));
     }
+
+    // Files of subordinate ids can be removed only inside a user namespace.
     directory::remove(&remains).or_else(|error| rootless::remove(&remains).map_err(|_| error))
 }
 
@@ -270,11 +285,10 @@ fn await_orphans(root: &Path) {
 }
 
 pub fn list(output: Output) -> Result<()> {
-    let listed = Vec::from_iter(
-        all()?
-            .into_iter()
-            .map(|(name, root)| Listed::of(name, root)),
-    );
+    let listed: Vec<_> = all()?
+        .into_iter()
+        .map(|(name, root)| Listed::of(name, root))
+        .collect();
     if output == Output::Json {
         print(format_args!("{}\n", serde_json::json!(listed)));
         return Ok(());

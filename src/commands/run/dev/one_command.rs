@@ -54,7 +54,8 @@ pub fn run(Arguments { shape, command }: &Arguments) -> Result<ExitCode> {
 async fn execute(command: &[OsString], root: &Path, ready: &Ready) -> Result<u8> {
     // The terminal sends Ctrl-C to the command itself, which may need the cluster to clean up.
     let _interrupts = signal(SignalKind::interrupt())?;
-    let (mut terminate, hangup) = (signal(SignalKind::terminate())?, signals::hangup()?);
+    let mut terminate = signal(SignalKind::terminate())?;
+    let hangup = signals::hangup()?;
     let mut hangup = std::pin::pin!(futures::FutureExt::fuse(hangup));
 
     let mut process = tokio::process::Command::new(&command[0]);
@@ -65,6 +66,7 @@ async fn execute(command: &[OsString], root: &Path, ready: &Ready) -> Result<u8>
     if let Some(ingress) = &ready.ingress {
         process.env("KONTIKI_INGRESS_URL", &ingress.http);
     }
+
     let mut process = match process.spawn() {
         Ok(process) => process,
         Err(error) => {
@@ -90,6 +92,7 @@ async fn execute(command: &[OsString], root: &Path, ready: &Ready) -> Result<u8>
             let _ = kill_process(pid, passed_on);
         }
     };
+
     let code = status
         .code()
         .or(status.signal().map(|signal| SIGNALLED + signal));

@@ -59,11 +59,12 @@ impl Ports {
             .map(server)
             .collect::<Result<_>>()?;
 
-        let usual = INGRESS_PORTS
-            .into_iter()
-            .filter(|_| is_for_people && shape.agent_count() > 0);
-        let mut wanted = kept.map(|kept| kept.ingress).into_iter().chain(usual);
+        let mut wanted = Vec::from_iter(kept.map(|kept| kept.ingress));
+        if is_for_people && shape.agent_count() > 0 {
+            wanted.extend(INGRESS_PORTS);
+        }
         let ingress = match wanted
+            .into_iter()
             .find(|ports| claim(ports.http).and_then(|()| claim(ports.https)).is_ok())
         {
             Some(ports) => ports,

@@ -93,11 +93,9 @@ impl Ready {
     }
 
     fn lines(&self, kubectl: &str) -> Vec<String> {
-        let (servers, agents, took_s) = (
-            self.servers.len(),
-            self.agents.len(),
-            self.ready_ms as f64 / 1e3,
-        );
+        let servers = self.servers.len();
+        let agents = self.agents.len();
+        let took_s = self.ready_ms as f64 / 1e3;
         let mut lines = vec![
             format!("{servers} servers and {agents} node agents are ready after {took_s:.1} s.\n"),
             format!("  web view    {}", self.ui),

@@ -23,7 +23,7 @@ use rustix::mount::{MountFlags, UnmountFlags, mount, unmount};
 use rustix::thread::UnshareFlags;
 use tokio::net::TcpStream;
 
-use self::way_out::WayOut;
+use self::way_out::Uplink;
 use super::ports::Ports;
 use super::{control, directory};
 
@@ -38,7 +38,7 @@ pub struct Rootless {
     /// In the machine's network namespace.
     listeners: Vec<(TcpListener, Option<OnlyUser>)>,
     run_dir: PathBuf,
-    way_out: Result<WayOut>,
+    way_out: Result<Uplink>,
 }
 
 /// The web view tells local users apart, but to it all relayed connections are the supervisor's.
@@ -70,12 +70,14 @@ pub fn ask_for_cgroup() {
         ]);
         command
     };
+
+    // Try it first: after `exec`, a failure of systemd-run would end the cluster.
     let works = scope()
         .arg("true")
         .stderr(Stdio::null())
         .status()
         .is_ok_and(|status| status.success());
-    if let (true, Ok(program)) = (works, std::env::current_exe()) {
+    if works && let Ok(program) = std::env::current_exe() {
         // Returns only on failure. Then the cluster does without.
         let _ = scope()
             .arg(program)
@@ -187,11 +189,10 @@ impl Rootless {
 
         let offered = std::fs::read_to_string(Path::new(CGROUPS).join("cgroup.controllers"))
             .unwrap_or_default();
-        let missing = Vec::from_iter(
-            ["cpu", "memory", "pids"]
-                .into_iter()
-                .filter(|name| !offered.split_whitespace().any(|offer| offer == *name)),
-        );
+        let missing: Vec<_> = ["cpu", "memory", "pids"]
+            .into_iter()
+            .filter(|name| !offered.split_whitespace().any(|offer| offer == *name))
+            .collect();
         if !missing.is_empty() {
             notes.push(format!(
                 "limits on {} are not enforced: that needs a delegated cgroup v2",

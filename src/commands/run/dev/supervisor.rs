@@ -57,7 +57,7 @@ pub fn spawn(launch: &Launch) -> Result<(std::process::Child, Ready)> {
     directory::claim(&launch.root)?;
     let path = launch.root.join("logs/dev.log");
     let log = File::create(&path).with_context(|| format!("cannot create {}", path.display()))?;
-    // A temporary directory is gone after a failure.
+    // Opened now, because a temporary directory is gone after a failure.
     let said = File::open(&path)?;
 
     let mut supervisor = Command::new(std::env::current_exe()?)
@@ -74,7 +74,7 @@ pub fn spawn(launch: &Launch) -> Result<(std::process::Child, Ready)> {
             return Ok((supervisor, ready));
         }
         if supervisor.try_wait()?.is_some() {
-            bail!(child::last_words(said).unwrap_or_else(|| "the cluster was stopped".to_owned()));
+            bail!(child::last_error(said).unwrap_or_else(|| "the cluster was stopped".to_owned()));
         }
         std::thread::sleep(control::POLL_INTERVAL);
     }
@@ -163,12 +163,14 @@ async fn supervise(
     mut rootless: Option<Rootless>,
     started: Instant,
 ) -> Result<()> {
-    let (shutdown, hangup) = (signals::shutdown()?, signals::hangup()?);
+    let shutdown = signals::shutdown()?;
+    let hangup = signals::hangup()?;
     let on_hangup = shutdown.clone();
     tokio::spawn(async move {
         hangup.await;
         on_hangup.cancel();
     });
+
     let calls = control::serve(&launch.root, shutdown.clone())?;
     if let Some(rootless) = &mut rootless {
         rootless.forward_ports()?;
@@ -183,6 +185,7 @@ async fn supervise(
         children: Vec::new(),
         notes: rootless.as_ref().map(Rootless::notes).unwrap_or_default(),
     };
+
     let result = shutdown
         .run_until_cancelled(cluster.run(launch, record, calls, started))
         .await;
@@ -217,7 +220,8 @@ impl Cluster {
         caller::give(&record.write(&launch.root)?)?;
         let (view, mut controls) = view::bind(&self.layout, record.ports.view).await?;
 
-        let (link, took) = (view.links(), started.elapsed());
+        let link = view.links();
+        let took = started.elapsed();
         if let Mode::Foreground(output) = launch.mode {
             let kubectl = format!(
                 "kubectl --kubeconfig {}",
@@ -243,6 +247,7 @@ impl Cluster {
             }
             say("no process is left");
         };
+
         tokio::select! {
             () = watch => Ok(()),
             served = view.serve() => served,
@@ -260,6 +265,7 @@ impl Cluster {
                 .server_program(server, self.faults.cgroup_for(&server.name));
             self.children.push(Child::spawn(program)?);
         }
+
         // While the servers elect a leader.
         self.notes
             .extend(load::at_start(self.layout.agent_dirs(), shape.image.clone()).await?);
@@ -276,11 +282,11 @@ impl Cluster {
                 let said = self
                     .children
                     .iter()
-                    .map(|child| format!("\n{}: {}", child.name(), child.last_words()));
+                    .map(|child| format!("\n{}: {}", child.name(), child.last_error()));
                 bail!(
                     "the cluster was not ready after {} s{}",
                     START_TIMEOUT.as_secs(),
-                    String::from_iter(said)
+                    said.collect::<String>()
                 )
             }
         }
@@ -288,7 +294,8 @@ impl Cluster {
 
     /// Waits until every API server responds and reports all nodes as ready.
     async fn await_nodes(&mut self) -> Result<()> {
-        let (path, layout) = (self.layout.kubeconfig(), &self.layout);
+        let path = self.layout.kubeconfig();
+        let layout = &self.layout;
         let ready = async {
             loop {
                 match kubeconfig::ready_nodes(&path, layout.servers.len()).await {
@@ -306,7 +313,7 @@ impl Cluster {
             () = ready => return Ok(()),
             (exit, index, _) = exits => (exit, index),
         };
-        bail!("{exit}: {}", self.children[index].last_words())
+        bail!("{exit}: {}", self.children[index].last_error())
     }
 
     /// With it, kubectl keeps working when a server dies.

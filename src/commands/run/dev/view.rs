@@ -24,7 +24,8 @@ pub async fn bind(layout: &Layout, port: u16) -> Result<(View, Controls)> {
     let config = kubeconfig::load(Some(&layout.kubeconfig())).await?;
     let server = |server: &super::layout::Server| {
         let mut own = config.clone();
-        (own.cluster_url, own.default_retry) = (server.api_url().parse()?, false);
+        own.cluster_url = server.api_url().parse()?;
+        own.default_retry = false;
         let api = own.try_into().context("invalid kubeconfig")?;
         anyhow::Ok(Server {
             name: server.name.clone(),
@@ -33,11 +34,11 @@ pub async fn bind(layout: &Layout, port: u16) -> Result<(View, Controls)> {
         })
     };
     let servers = layout.servers.iter().map(server).collect::<Result<_>>()?;
-    let (files, (asked, faults), processes) = (
-        layout.store_files(),
-        mpsc::channel(FAULTS_WAITING_MAX),
-        watch::Sender::default(),
-    );
+
+    let files = layout.store_files();
+    let (asked, faults) = mpsc::channel(FAULTS_WAITING_MAX);
+    let processes = watch::Sender::default();
+
     let store = etcd::Access::default().with_certificate(files.authority, files.client);
     let drill = Drill::new(servers, store, asked, processes.subscribe());
     let view = View::bind(port, config, Some(drill)).await?;

@@ -54,6 +54,7 @@ impl Credentials {
         let is_new = !data_dir.join(CREDENTIALS).exists();
         let mut opened = Self::read_or_fetch(data_dir, join, node_name, host_name).await?;
         opened.front = Front::open(data_dir, join.url());
+
         // A unit may name a server that is long gone, so an address that has not answered yet comes
         // last.
         let servers = opened
@@ -86,6 +87,7 @@ impl Credentials {
         } else {
             Some(Self::read(&file).await?)
         };
+
         match kept {
             Some(kept) if kept.is_valid()? => {
                 kept.check_name(node_name)?;
@@ -105,6 +107,7 @@ impl Credentials {
             ),
             None => {}
         }
+
         let target = join.target()?.context(
             "this node agent has not joined a cluster: pass --join and --token, as printed by `kontiki token create` on a \
 server, or --kubeconfig",
@@ -130,6 +133,7 @@ server, or --kubeconfig",
     async fn fetch(file: PathBuf, target: &Target, node_name: &str) -> Result<Self> {
         let joined =
             retry(async || join_agent(&target.url, &target.token, node_name).await).await?;
+
         file.parent()
             .map(kontiki_admin::local::open_agent_dir)
             .transpose()?;
@@ -169,12 +173,14 @@ server, or --kubeconfig",
                 }
             })
         });
+
         let answer =
             tokio::time::timeout(REVOCATION_CHECK_TIMEOUT, futures::future::select_ok(asking))
                 .await;
         let Ok(Ok((Some((message, timeout)), _))) = answer else {
             return self;
         };
+
         tracing::warn!("{message}: joining again");
         let joined = Self::fetch_when_free(&self.file, target, &self.node_name, timeout).await;
         joined
@@ -246,6 +252,7 @@ server, or --kubeconfig",
         let node_name = node_name
             .with_context(|| format!("{} has no node's credentials", file.display()))?
             .to_owned();
+
         let joined = Joined {
             cluster: known_cluster(file),
             ..joined_of(&access)
@@ -295,6 +302,7 @@ server, or --kubeconfig",
         // Asked for once, since a server that does not see us at this address never grants it.
         let mut lacks_address =
             !address.is_loopback() && !names_address(&self.joined.identity.cert_pem, address);
+
         // Starts short and backs off: more servers are likely to join while a cluster is being set
         // up.
         let intervals = Backoff::new(REFRESH_INTERVAL_FIRST, REFRESH_INTERVAL);
@@ -327,6 +335,7 @@ server, or --kubeconfig",
                 }
                 Err(error) => tracing::debug!(%error, "cannot refresh the list of API servers"),
             }
+
             pause = self
                 .pause(SystemTime::now())
                 .min(intervals.delay(unchanged));
@@ -340,10 +349,8 @@ server, or --kubeconfig",
             time.and_then(|time| time.duration_since(now).ok())
                 .unwrap_or_default()
         };
-        let (due, end) = (
-            until(renewal_time(certificate).ok()),
-            until(expiry(certificate).ok()),
-        );
+        let due = until(renewal_time(certificate).ok());
+        let end = until(expiry(certificate).ok());
         // Overdue means that the last attempt failed: each retry waits a tenth of the time left.
         let pause = if due.is_zero() { end / 10 } else { due };
         pause.max(REFRESH_INTERVAL_MIN)
@@ -352,16 +359,18 @@ server, or --kubeconfig",
     /// Returns new credentials, or `None` when nothing has changed.
     async fn refresh(&self, is_due: bool, address: IpAddr) -> Result<Option<Joined>, JoinError> {
         let (registered, answering_front) = self.registered().await?;
-        let known = Vec::from_iter(
-            self.joined
-                .servers
-                .iter()
-                .map(|url| url.trim_end_matches('/').to_owned()),
-        );
+        let known: Vec<_> = self
+            .joined
+            .servers
+            .iter()
+            .map(|url| url.trim_end_matches('/').to_owned())
+            .collect();
+
         if answering_front.is_some_and(|front| front.is_balancer(&registered)) {
             // Brings a client back that has failed over to a server behind it.
             self.access.send_modify(|_| ());
         }
+
         // None is registered while a cluster starts.
         let direct = if registered.is_empty() {
             known.clone()
@@ -377,6 +386,7 @@ server, or --kubeconfig",
             servers: arrange(answering_front.is_some()),
             ..self.joined.clone()
         };
+
         if is_due || Agent(&current).has_old_authority().await {
             // Only a direct connection proves the node's address.
             let renewed = Agent(&Joined {

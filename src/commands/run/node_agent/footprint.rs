@@ -42,6 +42,7 @@ pub struct Before {
 impl Footprint {
     /// Call before the agent changes anything.
     pub fn record(config: &AgentConfig) -> Result<()> {
+        // Only the first start has seen the machine unchanged.
         let before = Self::read(&config.data_dir)
             .ok()
             .flatten()
@@ -51,6 +52,7 @@ impl Footprint {
             run_dir,
             ..Self::of(config, before)
         })?;
+
         let file = config.data_dir.join(FILE);
         if std::fs::read(&file).is_ok_and(|old| old == text) {
             return Ok(());
@@ -83,7 +85,8 @@ impl Footprint {
             Path::new(super::RUN_DIR),
         );
         config.cgroup_parent = super::CGROUP_PARENT.into();
-        (config.log_dir, config.kubelet_dir) = (usual(super::LOG_DIR), usual(super::KUBELET_DIR));
+        config.log_dir = usual(super::LOG_DIR);
+        config.kubelet_dir = usual(super::KUBELET_DIR);
         Ok(Self::of(&config, Before::default()))
     }
 
@@ -105,8 +108,8 @@ impl Footprint {
         config.log_dir.clone_from(&self.log_dir);
         config.kubelet_dir.clone_from(&self.kubelet_dir);
         if let Some(dirs) = &self.cni {
-            (config.network, (config.cni.config_dir, config.cni.bin_dir)) =
-                (Mode::Cni, dirs.clone());
+            config.network = Mode::Cni;
+            (config.cni.config_dir, config.cni.bin_dir) = dirs.clone();
         }
         config
     }
@@ -143,6 +146,7 @@ impl Before {
         if !links().is_subset(&self.links) {
             return Ok(());
         }
+
         let was_off = |path: &&&str| {
             self.sysctls
                 .get(**path)

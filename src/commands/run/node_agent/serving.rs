@@ -26,7 +26,8 @@ pub async fn keep_address(access: watch::Sender<ClusterAccess>, address: IpAddr)
         return;
     }
 
-    let (intervals, mut failures) = (Backoff::new(RETRY_INTERVAL_FIRST, RETRY_INTERVAL_MAX), 0);
+    let intervals = Backoff::new(RETRY_INTERVAL_FIRST, RETRY_INTERVAL_MAX);
+    let mut failures = 0;
     loop {
         let pause = match Agent(&own)
             .renew_at(Some(address))
@@ -36,7 +37,8 @@ pub async fn keep_address(access: watch::Sender<ClusterAccess>, address: IpAddr)
             Ok(Identity { cert_pem, key_pem }) if names_address(&cert_pem, address) => {
                 let due = renewal_time(&cert_pem).unwrap_or(SystemTime::UNIX_EPOCH);
                 access.send_modify(|access| {
-                    (access.certificate, access.key) = (cert_pem.into(), key_pem.into())
+                    access.certificate = cert_pem.into();
+                    access.key = key_pem.into();
                 });
                 failures = 0;
 

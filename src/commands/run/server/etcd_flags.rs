@@ -61,6 +61,7 @@ fn argument(flag: &'static Flag) -> Arg {
     } else {
         flag.help
     };
+
     let is_common = COMMON.contains(&flag.name);
     let argument = Arg::new(flag.name)
         .long(flag.name)
@@ -69,9 +70,11 @@ fn argument(flag: &'static Flag) -> Arg {
         .hide_short_help(!is_common)
         .hide(flag.group == Group::Hidden)
         .action(ArgAction::Set)
+        // As in etcd, the last value of a repeated flag counts.
         .overrides_with(flag.name)
         .value_parser(check)
         .value_name("VALUE");
+
     match kind {
         Kind::Bool => argument
             .num_args(0..=1)

@@ -37,7 +37,8 @@ pub fn ensure_first_start(data_dir: &Path, member_name: &str) -> Result<()> {
         return Ok(());
     };
 
-    let (trace, remedies) = (trace.display(), remedies(member_name));
+    let trace = trace.display();
+    let remedies = remedies(member_name);
     bail!(
         "this server has no store, but {trace} shows that the machine has been in a cluster, so it founds no new one.\n{remedies}"
     )
@@ -54,7 +55,8 @@ pub fn explain_refusal(
         return refusal;
     };
 
-    let (trace, remedies) = (trace.display(), remedies(member_name));
+    let trace = trace.display();
+    let remedies = remedies(member_name);
     anyhow::anyhow!(
         "{refusal:#}\nThis server has no store, but {trace} shows that the machine has been in a cluster.\n{remedies}"
     )

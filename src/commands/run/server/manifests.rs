@@ -42,7 +42,8 @@ struct File {
 pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Vec<String>>) {
     let mut files: BTreeMap<PathBuf, File> = BTreeMap::new();
     loop {
-        let (root, mut all_errors) = (dir.clone(), Vec::new());
+        let root = dir.clone();
+        let mut all_errors = Vec::new();
         let listed = tokio::task::spawn_blocking(move || list(&root, 0))
             .await
             .map_err(io::Error::other)
@@ -51,6 +52,8 @@ pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Ve
             all_errors.push(format!("{}: {error}", dir.display()));
             BTreeMap::new()
         });
+
+        // A changed file is forgotten here, and so read and applied again below.
         files.retain(|path, file| listed.get(path) == Some(&file.stamp));
         for (path, stamp) in listed {
             if !files.contains_key(&path) {
@@ -66,6 +69,7 @@ pub async fn follow(client: kube::Client, dir: PathBuf, errors: watch::Sender<Ve
                     .map(|error| format!("{}: {error}", path.display())),
             );
         }
+
         all_errors.truncate(ERRORS_SHOWN_MAX);
         errors.send_if_modified(|shown| std::mem::replace(shown, all_errors.clone()) != all_errors);
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -80,6 +84,7 @@ fn list(dir: &Path, depth: usize) -> io::Result<BTreeMap<PathBuf, Stamp>> {
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(files),
         entries => entries?,
     };
+
     for entry in entries
         .flatten()
         .filter(|entry| !entry.file_name().as_encoded_bytes().starts_with(b"."))
@@ -115,6 +120,7 @@ impl File {
         let read = read.inspect_err(
             |error| tracing::error!(file = %path.display(), error, "cannot read a manifest"),
         );
+
         let errors = Vec::from_iter(read.as_ref().err().cloned());
         Self {
             stamp,
@@ -129,6 +135,7 @@ impl File {
         if self.pending.is_empty() || Instant::now() < self.due {
             return;
         }
+
         let mut errors = Vec::new();
         for object in std::mem::take(&mut self.pending) {
             if let Err(error) = object.apply(client).await {
@@ -136,14 +143,17 @@ impl File {
                 self.pending.push(object);
             }
         }
+
         self.due =
             Instant::now() + Backoff::new(POLL_INTERVAL, RETRY_INTERVAL_MAX).delay(self.attempts);
         self.attempts = self.attempts.saturating_add(1);
         if errors.is_empty() {
             tracing::info!(file = %path.display(), "applied a manifest");
+        // Too early to report: what the objects depend on may be in a later file.
         } else if self.attempts <= QUIET_ATTEMPTS {
             return;
         }
+
         for error in errors.iter().filter(|error| !self.errors.contains(error)) {
             tracing::error!(file = %path.display(), error, "cannot apply a manifest, retrying");
         }

@@ -51,22 +51,23 @@ pub async fn lock_out_removed(member: Member, storage: Storage) {
     while let Err(failure) = records::readmit_member(&storage, member.status().id.0).await {
         retry(&failure).await;
     }
+
     let mut done = BTreeSet::new();
     loop {
         changes.mark_unchanged();
-        let removed = Vec::from_iter(
-            member
-                .reader()
-                .members()
-                .removed()
-                .filter(|id| !done.contains(id)),
-        );
+        let removed: Vec<_> = member
+            .reader()
+            .members()
+            .removed()
+            .filter(|id| !done.contains(id))
+            .collect();
         for id in removed {
             while let Err(failure) = records::revoke_member(&storage, id.0).await {
                 retry(&failure).await;
             }
             done.insert(id);
         }
+
         if changes.changed().await.is_err() {
             return std::future::pending().await;
         }

@@ -40,6 +40,7 @@ pub async fn start_store(
             }
         })
         .context("cannot start the store's thread")?;
+
     let member = starting
         .await
         .context("the store's thread ended during startup")??;

@@ -72,9 +72,11 @@ pub async fn establish(
     lifetime: Duration,
 ) -> Result<Membership> {
     let data_dir = PathBuf::from(values.text("data-dir"));
-    let (folder, invitation) = (data_dir.join("pki"), data_dir.join("initial-cluster"));
+    let folder = data_dir.join("pki");
+    let invitation = data_dir.join("initial-cluster");
     format::check(&data_dir)?;
     adopt_keys(&data_dir.join(FORMAT_1_KEYS), &folder)?;
+
     let is_member = has_log(values, &data_dir)?;
     if is_member {
         refuse_other_cluster(join, &data_dir)?;
@@ -87,19 +89,22 @@ pub async fn establish(
                     "--join and --initial-cluster exclude each other: the cluster provides its member list"
                 );
             }
-            let (name, urls) = (values.text("name").to_owned(), urls(values));
+            let name = values.text("name").to_owned();
+            let urls = urls(values);
             let grant = retry(async || {
                 join_server(&target.url, &target.token, (&name, &urls), shared).await
             })
             .await;
             let grant =
                 grant.map_err(|refusal| founding::explain_refusal(refusal, &data_dir, &name))?;
+
             // First, or a crash would leave the cluster's keys to a server that founds another one.
             private_folder(&folder)?;
             write_private(&invitation, &grant.initial_cluster)?;
             grant.keys.write(&folder)?;
             join.remember(&data_dir);
         }
+
         // Resumes an earlier attempt that was admitted but never started its member. Needs no
         // token.
         match fs::read_to_string(&invitation) {
@@ -113,6 +118,7 @@ pub async fn establish(
             founding::ensure_first_start(&data_dir, values.text("name"))?;
         }
     }
+
     link_wal_dir(values, &data_dir)
         .with_context(|| format!("--data-dir {}", data_dir.display()))?;
     let uncertified = Uncertified::of(values);
@@ -121,6 +127,7 @@ pub async fn establish(
         settings::default(values, "initial-cluster-token", &token);
     }
     let is_joining = !is_member && invitation.exists();
+
     let membership = Membership {
         data_dir,
         has_founded,
@@ -131,6 +138,7 @@ pub async fn establish(
     if !uncertified.any() {
         return Ok(membership);
     }
+
     let keys = match ServerKeys::read(&folder)? {
         Some(keys) => keys,
         None if settings::has_other_members(values) => bail!(
@@ -142,6 +150,7 @@ the others with --join, or copy {} from one server to all, or set --peer-cert-fi
     };
     private_folder(&folder)?;
     uncertified.certify(values, &StoreFiles::in_folder(&folder));
+
     let (names, addresses) = settings::certificate_names(values, host_name, address);
     let pki = StorePki::new(&keys, &folder, lifetime)?;
     let mut store = StoreCertificates {
@@ -182,6 +191,7 @@ fn link_wal_dir(values: &Values, data_dir: &Path) -> std::io::Result<()> {
     if fs::read_link(&link).ok() == wanted {
         return Ok(());
     }
+
     let _ = fs::remove_file(&link);
     wanted.map_or(Ok(()), |dir| std::os::unix::fs::symlink(dir, link))
 }

@@ -45,7 +45,7 @@ fn dns_name(text: &str) -> Result<String, &'static str> {
 }
 
 #[derive(Clone, Debug)]
-pub struct Place {
+pub struct AdvertisedAddress {
     pub address: IpAddr,
     pub name: Option<String>,
     /// The address and the name in the file.
@@ -54,7 +54,7 @@ pub struct Place {
     join_url: Option<String>,
 }
 
-impl Place {
+impl AdvertisedAddress {
     /// Also arranges for a restart when the address changes.
     pub fn find(
         flags: &Flags,
@@ -64,13 +64,15 @@ impl Place {
     ) -> Result<Self> {
         let file = data_dir.join(ADDRESS_FILE);
         let earlier = std::fs::read_to_string(&file).unwrap_or_default();
-        let mut earlier = Vec::from_iter(earlier.split_whitespace().map(str::to_owned));
+        let mut earlier: Vec<_> = earlier.split_whitespace().map(str::to_owned).collect();
+
         // The default route may have moved to a VPN, or may not be there yet.
         let kept = earlier.first().and_then(|address| address.parse().ok());
         let mut lost = LostAddress::open(data_dir);
         let known = lost
             .returned()
             .or(kept.filter(|kept| machine::is_own(*kept)));
+
         let address = match (flags.address.or(known), join_url) {
             (Some(address), _) => address,
             (None, Some(url)) if earlier.is_empty() => {
@@ -140,6 +142,7 @@ impl Place {
                 .as_deref()
                 .and_then(host)
                 .map(|host| format!("https://{host}:{PEER_PORT}"));
+
             loop {
                 match member.move_to(&wanted, seed.as_slice()).await {
                     Ok(()) => break,
@@ -154,7 +157,11 @@ impl Place {
             }
             tracing::info!("the cluster has recorded this server's new address");
         }
-        let now = Vec::from_iter([self.address.to_string()].into_iter().chain(self.name));
+
+        let now: Vec<_> = [self.address.to_string()]
+            .into_iter()
+            .chain(self.name)
+            .collect();
         if now != self.earlier
             && !self.address.is_loopback()
             && let Err(error) = durable::write(&self.file, now.join("\n").as_bytes())
@@ -197,7 +204,7 @@ fn host(url: &str) -> Option<String> {
 }
 
 #[cfg(test)]
-impl Place {
+impl AdvertisedAddress {
     pub fn at(address: &str) -> Self {
         let address = address.parse().unwrap();
         Self {
@@ -216,9 +223,9 @@ mod tests {
 
     #[test]
     fn only_urls_that_came_from_the_earlier_address_follow_it() {
-        let place = Place {
+        let place = AdvertisedAddress {
             earlier: vec!["10.0.0.1".to_owned(), "fd00::1".to_owned()],
-            ..Place::at("10.0.0.2")
+            ..AdvertisedAddress::at("10.0.0.2")
         };
         for (listed, wanted, has_moved) in [
             ("https://10.0.0.1:2380", "https://10.0.0.2:2380", true),

@@ -35,6 +35,7 @@ pub async fn relieve(member: Member, storage: Storage) {
         alarms.retain(|alarm| alarm.alarm() == pb::AlarmType::Nospace);
         let percent = used_percent(&member);
         if percent >= NEAR_PERCENT {
+            // Once the alarm is raised, space matters more than history.
             compactor
                 .tick(if alarms.is_empty() {
                     RETENTION

@@ -12,12 +12,12 @@ use kontiki_store::config::flags;
 use kontiki_store::config::values::{Origin, Values};
 use kontiki_store::url::{Address, Url};
 
-use super::place::Place;
+use super::place::AdvertisedAddress;
 
 const CLIENT_PORT: u16 = 2379;
 
 /// Sets the default directory, name and URLs.
-pub fn complete(values: &mut Values, host_name: &str, place: &Place) {
+pub fn complete(values: &mut Values, host_name: &str, place: &AdvertisedAddress) {
     default(values, "data-dir", SERVER_DIR);
     default(values, "name", host_name);
     default(
@@ -27,6 +27,7 @@ pub fn complete(values: &mut Values, host_name: &str, place: &Place) {
     );
     let loopback = SocketAddr::new(Ipv4Addr::LOCALHOST.into(), CLIENT_PORT);
     default(values, "listen-client-urls", &format!("https://{loopback}"));
+
     for (advertised, listened) in [
         ("initial-advertise-peer-urls", "listen-peer-urls"),
         ("advertise-client-urls", "listen-client-urls"),
@@ -42,7 +43,7 @@ pub fn complete(values: &mut Values, host_name: &str, place: &Place) {
 
 /// The URL to advertise for a listen URL: this machine's address, or an unspecified one such as
 /// 0.0.0.0, becomes its name or address.
-fn advertised_url(url: &Url, place: &Place) -> String {
+fn advertised_url(url: &Url, place: &AdvertisedAddress) -> String {
     match url.bind() {
         Ok(Address::Tcp(bound))
             if bound.ip().is_unspecified()
@@ -103,20 +104,18 @@ impl Uncertified {
 
     /// Sets the store's own certificates, and requires client certificates.
     pub fn certify(self, values: &mut Values, files: &StoreFiles) {
-        let (member, authority) = (
-            files.member.to_string_lossy(),
-            files.authority.to_string_lossy(),
-        );
-        for prefix in [("", self.clients), ("peer-", self.peers)]
-            .into_iter()
-            .filter(|(_, is_uncertified)| *is_uncertified)
-        {
-            let prefix = prefix.0;
+        let member = files.member.to_string_lossy();
+        let authority = files.authority.to_string_lossy();
+        for (prefix, is_uncertified) in [("", self.clients), ("peer-", self.peers)] {
+            if !is_uncertified {
+                continue;
+            }
             default(values, &format!("{prefix}cert-file"), &member);
             default(values, &format!("{prefix}key-file"), &member);
             default(values, &format!("{prefix}trusted-ca-file"), &authority);
             default(values, &format!("{prefix}client-cert-auth"), "true");
         }
+
         if self.peers {
             default(values, "peer-cert-allowed-cn", MEMBER_NAME);
             // A peer may connect from any address of its machine; its common name identifies it.
@@ -137,6 +136,7 @@ pub fn certificate_names(
         Ipv6Addr::LOCALHOST.into(),
         address,
     ];
+
     for flag in [
         "listen-client-urls",
         "advertise-client-urls",
@@ -151,6 +151,7 @@ pub fn certificate_names(
             }
         }
     }
+
     names.sort();
     names.dedup();
     addresses.sort();
@@ -198,7 +199,7 @@ mod tests {
                 .set(flags::find(name).unwrap(), text, Origin::CommandLine)
                 .unwrap();
         }
-        complete(&mut values, "first", &Place::at("10.0.0.1"));
+        complete(&mut values, "first", &AdvertisedAddress::at("10.0.0.1"));
         values
     }
 

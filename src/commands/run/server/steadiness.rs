@@ -32,7 +32,8 @@ pub fn follow(member: Member) -> watch::Receiver<Option<u64>> {
 }
 
 async fn await_outage(member: &Member) {
-    let (leadership, mut led_at) = (member.leadership(), Instant::now());
+    let leadership = member.leadership();
+    let mut led_at = Instant::now();
     while led_at.elapsed() < OUTAGE_MIN {
         if leadership.borrow().leader.is_some() {
             led_at = Instant::now();

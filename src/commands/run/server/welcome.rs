@@ -25,6 +25,7 @@ pub async fn print(control: &Running, kubeconfig: &Path, servers_run_pods: bool)
         );
         return Ok(());
     }
+
     let authority = fingerprint_of_pem(control.pki().ca_pem())
         .context("cannot read the cluster's CA certificate")?;
     let url = control.url();
@@ -43,6 +44,7 @@ pub async fn print(control: &Running, kubeconfig: &Path, servers_run_pods: bool)
         let command = token::command(&url, &token, role, servers_run_pods);
         kontiki_output::reveal(format_args!("  {command}\n"));
     }
+
     println!("\n`kontiki token create` creates further tokens. To use the cluster:\n");
     println!("  export KUBECONFIG={}", kubeconfig.display());
     println!("  kubectl get nodes");

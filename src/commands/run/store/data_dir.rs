@@ -24,6 +24,7 @@ snapshot restore`, and use that directory as --data-dir",
             dir.display()
         );
     }
+
     let log = wal_dir.map_or_else(|| member.join("log"), Path::to_owned);
     let has_log = fs::read_dir(&log).is_ok_and(|mut entries| entries.next().is_some());
     for dir in [Some(dir), Some(&*member), wal_dir].into_iter().flatten() {

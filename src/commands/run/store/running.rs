@@ -37,12 +37,14 @@ impl Running {
         let initialised = data_dir::prepare(&settings.data_dir, settings.wal_dir.as_deref())?;
         let fields = serde_json::Value::Object(dump::fields(settings, &config.member, initialised));
         tracing::info!(json = fields.to_string(), "starting an etcd server");
+
         let certificates = certificates(&config, &settings.data_dir)?;
         let mut sockets = Vec::new();
         for listener in config.listeners {
             let socket = listen(&listener.address, settings.socket_reuse_port)?;
             sockets.push((listener, socket));
         }
+
         let attributes = (
             config.member.name.clone(),
             config.member.client_urls.clone(),
@@ -59,6 +61,7 @@ impl Running {
             "local-server-version" = edge::ETCD_VERSION,
             "started the member"
         );
+
         let stop = CancellationToken::new();
         let mut serving = Vec::new();
         let mut addresses = Vec::new();
@@ -71,9 +74,15 @@ impl Running {
             };
             let acceptor = Acceptor {
                 plaintext: listener.plaintext,
-                tls: certificates.clone().filter(|_| listener.tls),
+                tls: if listener.tls {
+                    certificates.clone()
+                } else {
+                    None
+                },
             };
-            let (member, edge, stop) = (member.clone(), config.edge.clone(), stop.clone());
+            let member = member.clone();
+            let edge = config.edge.clone();
+            let stop = stop.clone();
             serving.push(tokio::spawn(async move {
                 // Connections wait in the backlog until then, so that no client reads stale data.
                 member.ready().await;
@@ -111,6 +120,7 @@ impl Running {
                 }
             }));
         }
+
         let ready = CancellationToken::new();
         tokio::spawn(log_ready(
             member.clone(),
@@ -134,8 +144,10 @@ impl Running {
             () = shutdown.cancelled() => {}
             () = self.member.removed() => {}
         }
+
         tracing::info!(name = self.name, "closing etcd server");
         self.member.hand_over().await;
+
         // Send GOAWAY before ending streams, or clients reopen them on the same connection.
         self.stop.cancel();
         tokio::task::yield_now().await;
@@ -144,6 +156,7 @@ impl Running {
             // Fails only for a task that panicked, which has been logged.
             let _ = serving.await;
         }
+
         self.member.shutdown().await;
         tracing::info!(name = self.name, "closed etcd server");
     }
@@ -159,6 +172,7 @@ fn certificates(config: &StoreConfig, data_dir: &Path) -> Result<Option<Arc<Cert
     if secure.is_empty() {
         return Ok(None);
     }
+
     let host = |listener: &&Listener| match &listener.address {
         Address::Tcp(address) => Some(address.ip().to_string()),
         Address::Unix(_) => None,
@@ -185,7 +199,8 @@ fn listen(address: &Address, reuse_port: bool) -> Result<Socket> {
 }
 
 fn log_listener(listener: &Listener) {
-    let (traffic, address) = (listener.serves.traffic(), &listener.address);
+    let traffic = listener.serves.traffic();
+    let address = &listener.address;
     if listener.serves == Serves::Metrics {
         tracing::info!(%address, "serving metrics");
         return;
@@ -214,12 +229,14 @@ async fn log_ready(
     {
         return;
     }
+
     let status = member.status();
     while member.reader().member_attributes(status.id).as_ref() != Some(&attributes)
         || member.read_barrier().await.is_err()
     {
         tokio::time::sleep(PUBLISHED_POLL_INTERVAL).await;
     }
+
     tracing::info!(
         "local-member-id" = %status.id,
         "cluster-id" = %status.cluster_id,

@@ -62,12 +62,11 @@ pub struct Arguments {
 /// The flags of the server, and the further ones of the agent.
 fn flags_of_parts() -> (Vec<Arg>, Vec<Arg>) {
     let of = |command: Command| {
-        Vec::from_iter(
-            command
-                .get_arguments()
-                .filter(|flag| !LEFT_OUT.contains(&name(flag)))
-                .cloned(),
-        )
+        command
+            .get_arguments()
+            .filter(|flag| !LEFT_OUT.contains(&name(flag)))
+            .cloned()
+            .collect::<Vec<_>>()
     };
     let server = of(server::Arguments::augment_args(Command::new(SERVER)));
     let mut agent = of(node_agent::Arguments::augment_args(Command::new(AGENT)));
@@ -88,6 +87,7 @@ impl Args for Arguments {
         let data_dir = data_dir
             .default_value(UP_DIR)
             .help("Parent of the directories `server` and `node-agent`");
+
         let (server, agent) = flags_of_parts();
         let agent = agent.into_iter().map(|flag| flag.help_heading("Node"));
         let all = server.into_iter().chain(agent).map(|flag| {
@@ -130,6 +130,7 @@ impl FromArgMatches for Arguments {
                 .filter(|flag| !KEPT.contains(&name(flag)))
                 .flat_map(given),
         );
+
         let mut agent = vec![
             word("data-dir", data_dir.join(AGENT).as_os_str()),
             word("join", local_url.as_ref()),
@@ -145,6 +146,7 @@ impl FromArgMatches for Arguments {
         if let (None, Some(name)) = (first("node_name"), first("name")) {
             agent.push(word("node-name", &name));
         }
+
         let kubeconfig = first("kubeconfig").map(PathBuf::from);
         Ok(Self {
             data_dir,

@@ -46,6 +46,7 @@ impl Part {
         let _ = std::fs::remove_file(&path);
         let socket = UnixDatagram::bind(&path)
             .with_context(|| format!("cannot create a socket in {}", dir.display()))?;
+
         let program = std::env::current_exe().context("cannot locate this program's executable")?;
         let state = watch::Sender::new(State::Starting);
         Ok(Self {
@@ -82,6 +83,7 @@ impl Part {
         if stop.is_cancelled() {
             return Ok(None);
         }
+
         let mut command = tokio::process::Command::new(&self.program);
         command
             .args([self.name, "--end-with-parent"])
@@ -93,14 +95,17 @@ impl Part {
         command
             .env_remove(joining::TOKEN_VARIABLE)
             .envs(token.map(|token| (joining::TOKEN_VARIABLE, token)));
+
         // Its own process group, so that Ctrl-C does not reach it: the parts are stopped in order.
         let mut child = command
             .process_group(0)
             .spawn()
             .with_context(|| format!("cannot start the {}", self.name))?;
-        let (begun, mut message) = (Instant::now(), [0; 256]);
+        let begun = Instant::now();
+        let mut message = [0; 256];
         let status = loop {
             tokio::select! {
+                // A last notification is read before the exit.
                 biased;
                 Ok(size) = self.socket.recv(&mut message) => if let Some(state) = State::parse(&message[..size]) {
                     self.state.send_modify(|furthest| *furthest = state.max(*furthest));
@@ -116,6 +121,7 @@ impl Part {
                 }
             }
         };
+
         if begun.elapsed() > RESTART_DELAY_MAX {
             self.failures.store(0, Ordering::Relaxed);
         }

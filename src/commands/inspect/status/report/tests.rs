@@ -12,7 +12,7 @@ use crate::commands::inspect::status::text;
 const NOW_S: i64 = 1_800_000_000;
 
 /// Healthy servers `a`, `b` and so on, of which `a` leads.
-fn servers(count: u64) -> Vec<Asked> {
+fn servers(count: u64) -> Vec<SurveyedMember> {
     let listed = |n: u64| ListedMember {
         id: MemberId(n),
         name: char::from(b'a' + u8::try_from(n).unwrap() - 1).to_string(),
@@ -36,7 +36,7 @@ fn servers(count: u64) -> Vec<Asked> {
         ..Overview::default()
     };
     (1..=count)
-        .map(|n| Asked {
+        .map(|n| SurveyedMember {
             member: listed(n),
             answer: Answer::Overview(Box::new(overview(n))),
             stall: None,
@@ -45,7 +45,7 @@ fn servers(count: u64) -> Vec<Asked> {
         .collect()
 }
 
-fn overview(asked: &mut Asked) -> &mut Overview {
+fn overview(asked: &mut SurveyedMember) -> &mut Overview {
     let Answer::Overview(overview) = &mut asked.answer else {
         panic!("it is silent")
     };
@@ -61,7 +61,12 @@ fn node(name: &str, ready: &str, release: &str) -> Node {
     serde_json::from_value(json!({"metadata": {"name": name}, "status": status})).unwrap()
 }
 
-fn check(asked: &[Asked], nodes: Result<Vec<Node>, String>, status: Severity, expected: &Expect) {
+fn check(
+    asked: &[SurveyedMember],
+    nodes: Result<Vec<Node>, String>,
+    status: Severity,
+    expected: &Expect,
+) {
     let now = Timestamp::from_second(NOW_S).unwrap();
     let report = Report::new(asked, nodes, None, now);
     expected.assert_eq(&text::report(&report, now));
@@ -102,7 +107,7 @@ fn a_cluster_survives_the_failures_that_leave_a_majority() {
 #[test]
 fn a_stalled_server_does_not_count() {
     let now = Timestamp::from_second(NOW_S).unwrap();
-    let verdict = |asked: &[Asked]| {
+    let verdict = |asked: &[SurveyedMember]| {
         let text = text::report(&Report::new(asked, Ok(Vec::new()), None, now), now);
         let starts = ["Servers:", "CRITICAL", "WARNING", "  Fix"];
         text.split_inclusive('\n')

@@ -71,7 +71,7 @@ impl Gated {
         anyhow::bail!(
             "{} has failed: {}",
             self.program,
-            Vec::from_iter(said.lines()).join("; ")
+            said.lines().collect::<Vec<_>>().join("; ")
         )
     }
 }

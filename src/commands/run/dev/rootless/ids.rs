@@ -20,10 +20,8 @@ const SWITCHES: [(&str, &str, &str); 3] = [
 
 /// Also enters the `further` namespaces. This process must have only one thread.
 pub fn enter(further: UnshareFlags) -> Result<()> {
-    let (uid, gid) = (
-        rustix::process::geteuid().as_raw(),
-        rustix::process::getegid().as_raw(),
-    );
+    let uid = rustix::process::geteuid().as_raw();
+    let gid = rustix::process::getegid().as_raw();
     // A new namespace has limits of its own.
     let advice =
         advice(|name| fs::read_to_string(format!("/proc/sys/{}", name.replace('.', "/"))).ok());
@@ -52,6 +50,7 @@ fn mappers(uid: u32, gid: u32) -> Option<[Gated; 2]> {
     ];
     let mapper = |program, file, own: u32| {
         let (first, count) = subordinate(&fs::read_to_string(file).ok()?, &owners)?;
+        // The process, then two ranges of inner id, outer id and count: the user becomes root.
         let numbers = [std::process::id(), 0, own, 1, 1, first, count];
         Gated::spawn(program, &numbers.map(|number| number.to_string())).ok()
     };
@@ -63,13 +62,14 @@ fn mappers(uid: u32, gid: u32) -> Option<[Gated; 2]> {
 
 /// The first id and the number of ids in the first range of one of the `owners`.
 fn subordinate(file: &str, owners: &[Option<String>]) -> Option<(u32, u32)> {
-    file.lines()
-        .find_map(|line| match Vec::from_iter(line.trim().split(':'))[..] {
+    file.lines().find_map(
+        |line| match line.trim().split(':').collect::<Vec<_>>()[..] {
             [owner, first, count] if owners.iter().flatten().any(|name| name == owner) => {
                 first.parse().ok().zip(count.parse().ok())
             }
             _ => None,
-        })
+        },
+    )
 }
 
 fn map_only_own(uid: u32, gid: u32) -> Result<()> {

@@ -17,7 +17,7 @@ const RESOLVER: &str = "10.0.2.3";
 pub struct Helpers(Vec<Gated>);
 
 /// Its helper ends when this is dropped.
-pub struct WayOut {
+pub struct Uplink {
     _helper: Gated,
 }
 
@@ -31,7 +31,10 @@ pub fn prepare() -> Helpers {
     let slirp = format!("--configure --mtu=65520 --disable-host-loopback --ready-fd=1 {pid} tap0");
 
     let helpers = [("pasta", pasta), ("slirp4netns", slirp)].map(|(program, line)| {
-        Gated::spawn_service(program, &Vec::from_iter(line.split(' ').map(str::to_owned)))
+        Gated::spawn_service(
+            program,
+            &line.split(' ').map(str::to_owned).collect::<Vec<_>>(),
+        )
     });
     Helpers(helpers.into_iter().flatten().collect())
 }
@@ -39,7 +42,7 @@ pub fn prepare() -> Helpers {
 impl Helpers {
     /// Uses the first that works: pasta needs a default route. `run_dir` takes the namespace's
     /// resolver configuration.
-    pub fn start(self, run_dir: &Path) -> Result<WayOut> {
+    pub fn start(self, run_dir: &Path) -> Result<Uplink> {
         let mut started = Err(anyhow!("install pasta or slirp4netns"));
         for helper in self.0 {
             started = started.or_else(|_| await_ready(helper));
@@ -47,7 +50,7 @@ impl Helpers {
         let helper = started?;
 
         use_resolver(run_dir).with_context(|| format!("cannot replace {RESOLV_CONF}"))?;
-        Ok(WayOut { _helper: helper })
+        Ok(Uplink { _helper: helper })
     }
 }
 
@@ -69,7 +72,7 @@ fn use_resolver(run_dir: &Path) -> Result<()> {
     let kept = of_machine
         .lines()
         .filter(|line| !line.trim_start().starts_with("nameserver"));
-    let lines = Vec::from_iter(kept).join("\n");
+    let lines = kept.collect::<Vec<_>>().join("\n");
 
     let own = run_dir.join("resolv.conf");
     std::fs::write(&own, format!("nameserver {RESOLVER}\n{lines}\n"))?;
