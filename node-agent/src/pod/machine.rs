@@ -7,6 +7,7 @@
 
 mod container;
 mod input;
+mod invariants;
 mod resize;
 mod restart;
 mod restore;
@@ -311,6 +312,7 @@ impl Machine {
         } else {
             self.start_up(now, &mut next);
         }
+        self.assert_invariants();
 
         // Events first, so that they do not lag behind the pod's state.
         let mut steps: Vec<Step> = self.notes.drain(..).map(Step::RecordEvent).collect();
