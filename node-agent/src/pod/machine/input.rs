@@ -318,6 +318,26 @@ impl Machine {
             return;
         }
 
+        // A restarted agent also gets the exits of instances that have been replaced since.
+        let is_replaced = match &record.run {
+            RunState::Running { container_id, .. } => {
+                *container_id != termination.container_id
+                    && record.attempt > Some(termination.attempt)
+            }
+            RunState::Terminated(ended) => ended.attempt > termination.attempt,
+            RunState::Waiting { .. } => false,
+        };
+        if is_replaced {
+            if record
+                .last
+                .as_ref()
+                .is_none_or(|last| last.attempt <= termination.attempt)
+            {
+                record.last = Some(termination);
+            }
+            return;
+        }
+
         record.last = record.terminated().cloned().or(record.last.take());
         record.attempt = Some(record.attempt.unwrap_or(0).max(termination.attempt));
         record.run = RunState::Terminated(termination);

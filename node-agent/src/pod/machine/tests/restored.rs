@@ -178,3 +178,32 @@ fn probe_results_are_kept_only_for_the_same_instance() {
         );
     }
 }
+
+/// The container has restarted while the API was down, so its first exit is not acknowledged.
+#[test]
+fn a_repeated_exit_of_an_earlier_instance_does_not_end_the_running_one() {
+    let mut before = Replay::new(one("Always"));
+    before.prepared(0).started(1, 0, 0);
+
+    let mut found = running(&[("c", "id1"), ("c", "id2")]);
+    found.containers[0].state = RestoredState::Exited {
+        exit_code: 1,
+        is_oom: false,
+        finished_at: Some(at(2)),
+    };
+    found.containers[1].attempt = 1;
+    let termination = termination::unknown(0, "id1".into(), Some(at(1)), at(2));
+
+    let mut replay = before.restarted(100, &found);
+    replay.see(
+        100,
+        Input::Exited {
+            container: 0,
+            termination: termination.clone(),
+        },
+    );
+
+    let record = &replay.machine.containers[0];
+    assert!(record.is_running(), "{}", replay.status(100));
+    assert_eq!(record.last, Some(termination));
+}
