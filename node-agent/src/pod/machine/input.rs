@@ -194,6 +194,12 @@ impl Machine {
             return;
         }
 
+        // The shim's death has overtaken its reply, so no exit will be reported.
+        if matches!(self.sandbox, Sandbox::Lost | Sandbox::Removing) {
+            let ended = termination::unknown(attempt, container_id, Some(at), at);
+            return self.on_exited(container, ended);
+        }
+
         record.last = record.terminated().cloned().or(record.last.take());
         record.run = RunState::Running {
             container_id,

@@ -709,3 +709,18 @@ fn a_pod_can_be_deleted_while_a_hook_runs() {
         5: RemoveSandbox
     "#]]);
 }
+
+#[test]
+fn a_start_that_is_reported_after_the_loss_of_its_sandbox_has_ended() {
+    let mut replay = Replay::new(one("Always"));
+    replay
+        .prepared(0)
+        .see(1, Input::SandboxLost)
+        .started(1, 0, 0);
+
+    let ended = replay.machine.containers[0].ended();
+    assert_eq!(
+        ended.map(|ended| ended.reason.as_str()),
+        Some(termination::STATUS_UNKNOWN)
+    );
+}
