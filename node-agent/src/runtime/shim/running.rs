@@ -255,6 +255,15 @@ impl Running {
 
 /// Parses a number, or a name with or without `SIG`. Anything else is SIGTERM.
 pub(super) fn parse_signal(text: &str) -> i32 {
+    let number = signal_number(text);
+    if (1..=libc::SIGRTMAX()).contains(&number) {
+        number
+    } else {
+        libc::SIGTERM
+    }
+}
+
+fn signal_number(text: &str) -> i32 {
     if let Ok(number) = text.parse() {
         return number;
     }
@@ -262,18 +271,18 @@ pub(super) fn parse_signal(text: &str) -> i32 {
     let upper = text.to_ascii_uppercase();
     let name = upper.strip_prefix("SIG").unwrap_or(&upper);
     if let Some(offset) = name.strip_prefix("RTMIN") {
-        return libc::SIGRTMIN()
-            + offset
-                .strip_prefix('+')
-                .and_then(|offset| offset.parse::<i32>().ok())
-                .unwrap_or(0);
+        let offset = offset
+            .strip_prefix('+')
+            .and_then(|offset| offset.parse::<i32>().ok())
+            .unwrap_or(0);
+        return libc::SIGRTMIN().saturating_add(offset);
     }
     if let Some(offset) = name.strip_prefix("RTMAX") {
-        return libc::SIGRTMAX()
-            - offset
-                .strip_prefix('-')
-                .and_then(|offset| offset.parse::<i32>().ok())
-                .unwrap_or(0);
+        let offset = offset
+            .strip_prefix('-')
+            .and_then(|offset| offset.parse::<i32>().ok())
+            .unwrap_or(0);
+        return libc::SIGRTMAX().saturating_sub(offset);
     }
 
     match name {
@@ -323,5 +332,19 @@ mod tests {
         assert_eq!(parse_signal("SIGRTMIN+3"), libc::SIGRTMIN() + 3);
         assert_eq!(parse_signal("SIGRTMAX-2"), libc::SIGRTMAX() - 2);
         assert_eq!(parse_signal("SIGTSTP"), libc::SIGTSTP);
+    }
+
+    #[test]
+    fn a_number_that_is_no_signal_means_sigterm() {
+        for text in [
+            "999",
+            "-1",
+            "0",
+            "SIGRTMIN+99",
+            "SIGRTMAX-99",
+            "SIGRTMIN+2147483647",
+        ] {
+            assert_eq!(parse_signal(text), libc::SIGTERM, "{text}");
+        }
     }
 }
