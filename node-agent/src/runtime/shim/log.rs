@@ -141,7 +141,11 @@ impl LogFile {
     fn rotate(&mut self, time: SystemTime) -> io::Result<()> {
         let mut rotated = self.name.clone();
         rotated.push(format!(".{}", rotation_stamp(time)));
-        self.directory.rename(&self.name, &rotated)?;
+        match self.directory.rename(&self.name, &rotated) {
+            // It has been deleted, or the last rotation could not create it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            result => result?,
+        }
         self.file = self.directory.append_to_file(&self.name, FILE_MODE)?;
         self.size = 0;
 
@@ -337,5 +341,22 @@ mod tests {
             ]
         );
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "line5\n");
+    }
+
+    #[test]
+    fn a_deleted_log_is_back_after_the_next_rotation() {
+        let directory = tempfile::tempdir().unwrap();
+        let path = directory.path().join("pod/c/0.log");
+        let limits = LogLimits {
+            file_size_max: 4,
+            files_max: 3,
+        };
+        let mut log = LogFile::open(&path, limits).unwrap();
+        log.write(b"first\n", at(0, 0)).unwrap();
+
+        std::fs::remove_file(&path).unwrap();
+        log.write(b"second\n", at(1, 0)).unwrap();
+
+        assert_eq!(std::fs::read_to_string(&path).unwrap(), "second\n");
     }
 }
