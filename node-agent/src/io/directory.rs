@@ -147,8 +147,9 @@ impl Directory {
     pub fn write_file(&self, name: &OsStr, bytes: &[u8], mode: u32) -> io::Result<()> {
         match self.open_regular(Path::new(name), OFlags::WRONLY) {
             Ok(mut file) => {
-                file.set_len(0)?;
-                file.write_all(bytes)
+                // Truncated afterwards, so that readers never find it empty.
+                file.write_all(bytes)?;
+                file.set_len(bytes.len() as u64)
             }
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 self.write_new_file(name, bytes, mode, None, None)

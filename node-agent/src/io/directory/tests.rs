@@ -182,3 +182,24 @@ fn foreign_and_shared_directories_are_rejected() {
     );
     assert_eq!(mode(&shared), 0o1777, "the mode of /tmp must not change");
 }
+
+/// Each start of a container writes the `resolv.conf` that the others are reading.
+#[test]
+fn a_file_that_is_written_again_is_never_empty() {
+    let fixture = fixture();
+    let write = |text: &[u8]| {
+        fixture
+            .shared
+            .write_file(OsStr::new("file"), text, 0o644)
+            .unwrap()
+    };
+    write(b"a longer text");
+    write(b"text");
+
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| (0..5000).for_each(|_| write(b"text")));
+        while !writer.is_finished() {
+            assert_eq!(std::fs::read(fixture.path("file")).unwrap(), b"text");
+        }
+    });
+}
