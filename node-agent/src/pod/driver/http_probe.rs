@@ -62,7 +62,13 @@ pub(crate) async fn call_hook(
     match follow(action, url.clone(), "lifecycle").await {
         Err(_) if url.scheme == "https" => {
             url.scheme = "http".to_owned();
-            follow(action, url, "lifecycle").await.map(drop)
+
+            // Credentials that were meant for TLS must not travel in plain text.
+            let mut action = action.clone();
+            if let Some(headers) = &mut action.http_headers {
+                headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
+            }
+            follow(&action, url, "lifecycle").await.map(drop)
         }
         result => result.map(drop),
     }
@@ -413,5 +419,38 @@ mod tests {
             "{request}"
         );
         assert!(request.contains("/a%20b/c\r\n"), "the referer: {request}");
+    }
+
+    #[tokio::test]
+    async fn a_hook_that_falls_back_to_http_sends_no_credentials() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let header = k8s_openapi::api::core::v1::HTTPHeader {
+            name: "Authorization".to_owned(),
+            value: "Bearer secret".to_owned(),
+        };
+        let action = HTTPGetAction {
+            scheme: Some("HTTPS".to_owned()),
+            port: IntOrString::Int(listener.local_addr().unwrap().port().into()),
+            http_headers: Some(vec![header]),
+            ..HTTPGetAction::default()
+        };
+        // The first connection brings a TLS handshake.
+        let serve = async {
+            loop {
+                let (mut socket, _) = listener.accept().await.unwrap();
+                let mut head = [0; 4096];
+                let length = socket.read(&mut head).await.unwrap();
+                socket.write_all(b"HTTP/1.1 204 OK\r\n\r\n").await.unwrap();
+                if head.starts_with(b"GET") {
+                    return String::from_utf8_lossy(&head[..length]).into_owned();
+                }
+            }
+        };
+
+        let container = Container::default();
+        let call = async { call_hook(&action, "127.0.0.1", &container).await.unwrap() };
+        let ((), request) = tokio::join!(call, serve);
+
+        assert!(!request.contains("secret"), "{request}");
     }
 }
