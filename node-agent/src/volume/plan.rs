@@ -126,25 +126,42 @@ pub fn contents(volume: &Volume, inputs: &Inputs<'_>) -> Result<Option<Contents>
         return Ok(None);
     };
 
-    let mut out = Contents::new();
+    let mut out = Projected::default();
     for source in &sources {
         project(&mut out, inputs, source, mode)?;
     }
 
     let clean = out
+        .files
         .into_iter()
         .map(|(path, file)| clean_path(path).map(|path| (path, file)));
-    let out = clean.collect::<Result<Contents, _>>()?;
-    let total: usize = out.values().map(|file| file.bytes.len()).sum();
-    if total > PROJECTED_BYTES_MAX {
-        Err(VolumeError::TooLarge)
-    } else {
-        Ok(Some(out))
+    clean.collect::<Result<_, _>>().map(Some)
+}
+
+/// The files of a volume so far. The limit applies as they are added, because a small spec can
+/// name a large key thousands of times.
+#[derive(Default)]
+struct Projected {
+    files: Contents,
+    size_bytes: usize,
+}
+
+impl Projected {
+    fn insert(&mut self, path: String, file: FileContent) -> Result<(), VolumeError> {
+        self.size_bytes += file.bytes.len();
+        if let Some(replaced) = self.files.insert(path, file) {
+            self.size_bytes -= replaced.bytes.len();
+        }
+
+        if self.size_bytes > PROJECTED_BYTES_MAX {
+            return Err(VolumeError::TooLarge);
+        }
+        Ok(())
     }
 }
 
 fn project(
-    out: &mut Contents,
+    out: &mut Projected,
     inputs: &Inputs<'_>,
     source: &VolumeProjection,
     mode: i32,
@@ -169,8 +186,8 @@ fn project(
                     source.items.as_deref(),
                     mode,
                     is_optional,
-                )
-                .map_err(VolumeError::NoConfigKey)?;
+                    VolumeError::NoConfigKey,
+                )?;
             }
             None if is_optional => {}
             None => return Err(VolumeError::NoConfigMap(source.name.clone())),
@@ -192,8 +209,8 @@ fn project(
                     source.items.as_deref(),
                     mode,
                     is_optional,
-                )
-                .map_err(VolumeError::NoSecretKey)?;
+                    VolumeError::NoSecretKey,
+                )?;
             }
             None if is_optional => {}
             None => return Err(VolumeError::NoSecret(source.name.clone())),
@@ -212,14 +229,14 @@ fn project(
             }
             (None, None) => String::new(),
         };
-        put(out, &item.path, text.as_bytes(), item.mode.unwrap_or(mode));
+        put(out, &item.path, text.as_bytes(), item.mode.unwrap_or(mode))?;
     }
 
     if let Some(source) = &source.service_account_token {
-        put_issued(out, inputs, &source.path, None, mode);
+        put_issued(out, inputs, &source.path, None, mode)?;
     }
     if let Some(source) = &source.cluster_trust_bundle {
-        put_issued(out, inputs, &source.path, source.user, mode);
+        put_issued(out, inputs, &source.path, source.user, mode)?;
     }
     if let Some(source) = &source.pod_certificate {
         let paths = [
@@ -230,15 +247,21 @@ fn project(
         paths
             .into_iter()
             .flatten()
-            .for_each(|path| put_issued(out, inputs, path, source.user, mode));
+            .try_for_each(|path| put_issued(out, inputs, path, source.user, mode))?;
     }
     Ok(())
 }
 
 /// Adds one of [`Inputs::tokens`]. If its reader is known, nobody else may read it.
-fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<i64>, mode: i32) {
+fn put_issued(
+    out: &mut Projected,
+    inputs: &Inputs<'_>,
+    path: &str,
+    user: Option<i64>,
+    mode: i32,
+) -> Result<(), VolumeError> {
     let Some(text) = inputs.tokens.get(path) else {
-        return;
+        return Ok(());
     };
 
     let spec = spec_of(inputs.pod);
@@ -258,9 +281,9 @@ fn put_issued(out: &mut Contents, inputs: &Inputs<'_>, path: &str, user: Option<
                 mode: 0o600,
                 owner,
             },
-        );
+        )
     } else {
-        put(out, path, text.as_bytes(), mode);
+        put(out, path, text.as_bytes(), mode)
     }
 }
 
@@ -274,26 +297,27 @@ fn only_user(spec: &PodSpec) -> Option<u32> {
     u32::try_from(first).ok()
 }
 
-/// Adds the selected `items`, or all keys if there are none. The error is a missing key.
+/// Adds the selected `items`, or all keys if there are none. `missing` reports an absent key.
 fn select(
-    out: &mut Contents,
+    out: &mut Projected,
     data: &BTreeMap<&str, &[u8]>,
     items: Option<&[KeyToPath]>,
     mode: i32,
     is_optional: bool,
-) -> Result<(), String> {
+    missing: fn(String) -> VolumeError,
+) -> Result<(), VolumeError> {
     match items.filter(|items| !items.is_empty()) {
         None => {
             for (key, bytes) in data {
-                put(out, key, bytes, mode);
+                put(out, key, bytes, mode)?;
             }
         }
         Some(items) => {
             for item in items {
                 match data.get(item.key.as_str()) {
-                    Some(bytes) => put(out, &item.path, bytes, item.mode.unwrap_or(mode)),
+                    Some(bytes) => put(out, &item.path, bytes, item.mode.unwrap_or(mode))?,
                     None if is_optional => {}
-                    None => return Err(item.key.clone()),
+                    None => return Err(missing(item.key.clone())),
                 }
             }
         }
@@ -303,7 +327,7 @@ fn select(
 
 /// Clears set-user-id bits, which would let anyone with write access to a ConfigMap create programs
 /// that run as root.
-fn put(out: &mut Contents, path: &str, bytes: &[u8], mode: i32) {
+fn put(out: &mut Projected, path: &str, bytes: &[u8], mode: i32) -> Result<(), VolumeError> {
     let bytes = bytes.to_vec();
     out.insert(
         path.to_owned(),
@@ -312,7 +336,7 @@ fn put(out: &mut Contents, path: &str, bytes: &[u8], mode: i32) {
             mode: u32::try_from(mode).unwrap_or(0o644) & 0o777,
             owner: None,
         },
-    );
+    )
 }
 
 /// Normalises a path. Rejects one that leaves the volume or collides with its `..data` link.
@@ -679,5 +703,30 @@ mod tests {
             Err(VolumeError::NoValue("EMPTY, UNSET".into()))
         );
         assert_eq!(expand("$$(UNSET)/$(SET)").unwrap(), "$(UNSET)/x");
+    }
+
+    /// The last item would be another error, if it were reached.
+    #[test]
+    fn copying_stops_at_the_size_limit() {
+        let text = "x".repeat(PROJECTED_BYTES_MAX / 16);
+        let map = serde_json::from_value(json!({"data": {"a": text}})).unwrap();
+        let copies = (0..17).map(|copy| json!({"key": "a", "path": copy.to_string()}));
+        let items: Vec<_> = copies
+            .chain([json!({"key": "absent", "path": "last"})])
+            .collect();
+        let volume = json!({"name": "v", "configMap": {"name": "m", "items": items}});
+        let inputs = Inputs {
+            pod: &Pod::default(),
+            facts: &Facts::default(),
+            objects: &Objects {
+                config_maps: BTreeMap::from([("m".to_owned(), map)]),
+                ..Objects::default()
+            },
+            tokens: &BTreeMap::new(),
+        };
+
+        let result = contents(&serde_json::from_value(volume).unwrap(), &inputs);
+
+        assert_eq!(result.err(), Some(VolumeError::TooLarge));
     }
 }
