@@ -104,6 +104,20 @@ impl Reference {
     }
 }
 
+/// Gives all spellings of the registry in `REGISTRY/PATH` one form, for comparisons.
+pub(super) fn normalize_registry(name: &str) -> String {
+    let (registry, path) = name.split_once('/').unwrap_or((name, ""));
+    let (host, port) = split_port(registry);
+
+    let host = host.to_ascii_lowercase();
+    let host = match host.as_str() {
+        DEFAULT_REGISTRY_HOST | "index.docker.io" => DEFAULT_REGISTRY,
+        host => host,
+    };
+    let port = port.unwrap_or("443").trim_start_matches('0');
+    format!("{host}:{port}/{path}")
+}
+
 impl fmt::Display for Reference {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}/{}", self.registry, self.repository)?;

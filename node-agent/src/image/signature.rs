@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::limits::{SIGNATURE_BYTES_MAX, SIGNATURES_MAX};
 use super::oci::{Descriptor, Index, Manifest};
-use super::reference::Reference;
+use super::reference::{Reference, normalize_registry};
 use super::registry::Session;
 use super::{PullError, digest};
 
@@ -25,7 +25,7 @@ const STATEMENT: &str = "application/vnd.in-toto+json";
 /// enough.
 #[derive(Debug, Clone)]
 pub struct TrustedKey {
-    /// A prefix of canonical names that ends with a slash; empty for all images.
+    /// A prefix of normalized names that ends with a slash; empty for all images.
     scope: String,
     point: Vec<u8>,
 }
@@ -56,20 +56,13 @@ impl TrustedKey {
             return Err(format!("{scope:?} is neither * nor REGISTRY[/PATH]"));
         }
         Ok(Self {
-            scope: format!("{scope}/"),
+            scope: normalize_registry(&format!("{scope}/")),
             point,
         })
     }
 
     pub(super) fn covers(&self, reference: &Reference) -> bool {
-        let registry = reference.registry.to_ascii_lowercase();
-        let registry = registry.trim_end_matches(":443").trim_end_matches('.');
-        [
-            format!("{}/", reference.name()),
-            format!("{registry}/{}/", reference.repository),
-        ]
-        .iter()
-        .any(|name| name.starts_with(&self.scope))
+        normalize_registry(&format!("{}/", reference.name())).starts_with(&self.scope)
     }
 
     pub(super) fn fingerprint(&self) -> String {
@@ -222,5 +215,26 @@ mod tests {
         );
         let error = TrustedKey::new("team", KEY).unwrap_err();
         assert!(error.contains("neither * nor REGISTRY"), "{error}");
+    }
+
+    #[test]
+    fn no_spelling_of_a_registry_escapes_its_scope() {
+        let covers = |scope: &str, name: &str| {
+            let key = TrustedKey::new(scope, KEY).unwrap();
+            key.covers(&Reference::parse(name).unwrap())
+        };
+
+        let mut escaped = vec![
+            ("r.example", "r.example:0443/app"),
+            ("r.example:443", "r.example/app"),
+            ("R.example/team", "r.example/team/app"),
+            ("r.example:5000", "r.example:05000/app"),
+            ("docker.io/team", "registry-1.docker.io/team/app"),
+        ];
+        escaped.retain(|(scope, name)| !covers(scope, name));
+        assert!(escaped.is_empty(), "{escaped:?}");
+
+        assert!(covers("*", "r.example/app"));
+        assert!(!covers("r.example", "r.example:5000/app"));
     }
 }
