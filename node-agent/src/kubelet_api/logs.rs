@@ -196,8 +196,8 @@ fn attempt(status: &PodStatus, pod: &str, container: &str, previous: bool) -> Re
         (None, false, _) => Ok(own.restart_count),
         (Some(waiting), false, false) => {
             let reason = match waiting.reason.as_deref().unwrap_or_default() {
-                "ErrImagePull" => "trying and failing to pull image",
-                "ImagePullBackOff" => "image can't be pulled",
+                "ErrImagePull" => "image can't be pulled",
+                "ImagePullBackOff" => "trying and failing to pull image",
                 reason => reason,
             };
             Err(format!(
@@ -305,5 +305,17 @@ mod tests {
             parse_query(&query("tailLines=x"), now).unwrap_err(),
             "invalid value for \"tailLines\": \"x\""
         );
+    }
+
+    #[test]
+    fn failed_pulls_are_worded_as_by_the_kubelet() {
+        for (reason, text) in [
+            ("ErrImagePull", "image can't be pulled"),
+            ("ImagePullBackOff", "trying and failing to pull image"),
+        ] {
+            let waiting = container(0, json!({"waiting": {"reason": reason}}), json!({}));
+            let error = check(waiting, false).unwrap_err();
+            assert!(error.ends_with(text), "{reason}: {error}");
+        }
     }
 }
