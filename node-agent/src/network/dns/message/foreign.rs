@@ -51,9 +51,11 @@ impl UpstreamAnswer {
         bytes
     }
 
-    /// All addresses with their lifetimes.
+    /// The addresses in the answer section, with their lifetimes. Those in later sections belong
+    /// to other names, such as name servers.
     pub(crate) fn addresses(&self) -> impl Iterator<Item = (IpAddr, u32)> {
-        self.records.iter().filter_map(|record| {
+        let answer_count = number(&self.bytes, 6).map_or(0, usize::from);
+        self.records.iter().take(answer_count).filter_map(|record| {
             let data = &self.bytes[record.data.clone()];
             let address = match record.kind {
                 A => IpAddr::V4(Ipv4Addr::from(<[u8; 4]>::try_from(data).ok()?)),

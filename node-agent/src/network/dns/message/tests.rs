@@ -165,3 +165,21 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn glue_records_are_no_addresses_of_the_name() {
+    let bytes = query("a.b", A, &[]);
+    let mut sections = addresses(1);
+    sections.additional.push(Record {
+        name: Name::new("ns.b"),
+        ttl_s: 30,
+        data: Data::Address([192, 0, 2, 53].into()),
+    });
+
+    let parsed = Query::parse(&bytes).unwrap();
+    let answer = parsed.answer(Code::Success, &sections, 512);
+    let answer = UpstreamAnswer::parse(answer, &bytes).unwrap();
+
+    let found: Vec<_> = answer.addresses().collect();
+    assert_eq!(found, [(IpAddr::from([10, 0, 0, 0]), 30)]);
+}
