@@ -65,15 +65,16 @@ struct Endpoints {
 
 #[derive(Debug, Clone, Default, Deserialize)]
 struct Endpoint {
+    /// As wide as in the API: one Node that cannot be read fails the list of all.
     #[serde(rename = "Port", default)]
-    port: u16,
+    port: i32,
 }
 
 /// Where a node is.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub(crate) struct Location {
     pub node: table::Node,
-    /// Port of the agent's server. `None` for a kubelet.
+    /// Port of the agent's server. `None` for a kubelet, or if it is out of range.
     pub agent: Option<u16>,
 }
 
@@ -110,9 +111,10 @@ impl Node {
                 .and_then(|key| STANDARD.decode(key).ok()?.try_into().ok()),
             link: link.and_then(Network::parse),
         };
+        let port = u16::try_from(self.status.daemon_endpoints.kubelet_endpoint.port).ok();
         Some(Location {
             node,
-            agent: (!is_kubelet).then_some(self.status.daemon_endpoints.kubelet_endpoint.port),
+            agent: if is_kubelet { None } else { port },
         })
     }
 }
@@ -195,6 +197,23 @@ mod tests {
             let mut node = whole.clone();
             node.as_object_mut().unwrap().remove(part);
             assert_eq!(location(&node), None, "without {part}");
+        }
+    }
+
+    #[test]
+    fn a_node_with_an_impossible_port_is_still_read() {
+        for port in [-1, 70_000] {
+            let node = json!({
+                "metadata": {"name": "a"},
+                "spec": {"podCIDRs": ["10.244.1.0/24"]},
+                "status": {
+                    "addresses": [{"type": "InternalIP", "address": "192.0.2.7"}],
+                    "daemonEndpoints": {"kubeletEndpoint": {"Port": port}},
+                },
+            });
+
+            let node: Node = serde_json::from_value(node).unwrap();
+            assert_eq!(node.location().unwrap().agent, None);
         }
     }
 }
