@@ -66,7 +66,11 @@ impl LogFile {
             .path
             .with_file_name(Name::of(&self.path).old(&now.strftime(TIME_FORMAT).to_string()));
 
-        fs::rename(&self.path, old)?;
+        match fs::rename(&self.path, old) {
+            // Someone else has moved or deleted it.
+            Err(error) if error.kind() == io::ErrorKind::NotFound => {}
+            renamed => renamed?,
+        }
         self.file = append(&self.path, self.file.metadata()?.mode())?;
         self.bytes = 0;
 
@@ -269,5 +273,21 @@ mod tests {
             assert!(Instant::now() < deadline, "{:?}", names());
             std::thread::yield_now();
         }
+    }
+
+    #[test]
+    fn logging_goes_on_after_the_file_was_deleted() {
+        let dir = tempfile::tempdir().unwrap();
+        let path = dir.path().join("etcd.log");
+        let rotation = LogRotation {
+            size_max_mb: 1,
+            ..Default::default()
+        };
+        let mut log = LogFile::open(&path, Some(rotation)).unwrap();
+        log.write_line(&vec![b'x'; 1 << 20]).unwrap();
+
+        fs::remove_file(&path).unwrap();
+        log.write_line(b"next\n").unwrap();
+        assert_eq!(fs::read_to_string(&path).unwrap(), "next\n");
     }
 }
