@@ -6,7 +6,6 @@
 
 pub mod access;
 mod auth;
-pub mod authority;
 mod browser;
 mod cluster;
 mod concurrency;
@@ -42,6 +41,8 @@ use kontiki_api::etcdserverpb::lease_server::LeaseServer;
 use kontiki_api::etcdserverpb::maintenance_server::MaintenanceServer;
 use kontiki_api::v3electionpb::election_server::ElectionServer;
 use kontiki_api::v3lockpb::lock_server::LockServer;
+#[doc(hidden)]
+pub use kontiki_connections::authority;
 use tonic::codec::CompressionEncoding;
 use tonic::service::Routes;
 use tonic_health::pb::health_server::HealthServer;

@@ -15,8 +15,11 @@
 //!
 //! [`strangers`] limits what clients occupy before they have authenticated.
 //!
+//! [`authority`] makes `h2` accept what Go's gRPC clients send.
+//!
 //! [`ports`] finds ports for child processes.
 
+pub mod authority;
 mod connection;
 mod gate;
 pub mod limits;

@@ -1,8 +1,7 @@
 //! Serves the kubelet's gRPC services on Unix sockets.
 //!
 //! Most clients dial with Go's library and a bare path, which it then sends as `:authority`. That is
-//! no valid authority, so the `h2` crate would reset every such request. The frames of a client
-//! therefore pass a filter that removes it.
+//! no valid authority, so the `h2` crate would reset every such request without [`UrlAuthority`].
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
@@ -11,18 +10,13 @@ use std::io;
 use std::os::unix::fs::FileTypeExt as _;
 use std::path::Path;
 
-use bytes::Bytes;
-use futures::{FutureExt as _, SinkExt as _, StreamExt as _};
-use h2::Codec;
-use h2::frame::{Data, Frame, Headers};
+use futures::{FutureExt as _, StreamExt as _};
 use hyper::body::Incoming;
 use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
 use kontiki_connections::Connection;
+use kontiki_connections::authority::UrlAuthority;
 use prost::Message;
-use tokio::io::{
-    AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _, duplex, empty, join, sink,
-};
 use tokio::net::{UnixListener, UnixStream};
 use tokio_stream::wrappers::UnixListenerStream;
 use tonic::Status;
@@ -32,8 +26,6 @@ use crate::limits::{DEVICE_REGISTRATIONS_MAX, DEVICE_REQUEST_BYTES_MAX, DEVICE_R
 
 pub(crate) type Call = http::Request<Incoming>;
 pub(crate) type Reply = http::Response<tonic::body::Body>;
-
-const PREFACE: &[u8; 24] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 
 /// Serves `kubelet.sock` in `dir`. Returns only if that is impossible.
 pub(crate) async fn serve<F>(
@@ -106,72 +98,20 @@ async fn serve_connection<F>(
 where
     F: Future<Output = Reply> + Send + 'static,
 {
-    let (from_client, to_client) = connection.into_split();
-    let (filtered, to_server) = duplex(DEVICE_REQUEST_BYTES_MAX);
-
     let service = hyper::service::service_fn(move |call| route(call).map(Ok::<_, Infallible>));
     let builder = auto::Builder::new(TokioExecutor::new()).http2_only();
-    let serving = Connection::new(&builder, join(filtered, to_client), service);
 
-    tokio::select! {
-        served = serving => served.map_err(io::Error::other),
-        ended = filter(from_client, to_server) => ended,
-    }
-}
-
-/// Copies a client's frames until it closes the connection.
-async fn filter(
-    mut client: impl AsyncRead + Unpin,
-    mut server: impl AsyncWrite + Unpin,
-) -> io::Result<()> {
-    let mut preface = [0; PREFACE.len()];
-    client.read_exact(&mut preface).await?;
-    server.write_all(&preface).await?;
-
-    let mut frames = Codec::<_, Bytes>::new(join(client, sink()));
-    frames.set_max_recv_header_list_size(DEVICE_REQUEST_BYTES_MAX);
-    let mut server = Codec::<_, Bytes>::new(join(empty(), server));
-
-    while let Some(frame) = frames.next().await {
-        let frame = frame.map_err(|error| io::Error::other(error.to_string()))?;
-        if matches!(&frame, Frame::Headers(headers) if headers.is_over_size()) {
-            return Err(io::Error::other("the request's headers are too large"));
-        }
-        if let Some(frame) = without_authority(frame) {
-            server.send(frame).await.map_err(io::Error::other)?;
-        }
-    }
-    Ok(())
-}
-
-/// Builds frames anew, because the codec writes neither padding nor priorities, but keeps their flags.
-fn without_authority(frame: Frame) -> Option<Frame> {
-    match frame {
-        Frame::Headers(old) => {
-            let stream = old.stream_id();
-            let is_last = old.is_end_stream();
-            let (mut pseudo, fields) = old.into_parts();
-            pseudo.authority = None;
-
-            let mut new = Headers::new(stream, pseudo, fields);
-            if is_last {
-                new.set_end_stream();
-            }
-            Some(new.into())
-        }
-        Frame::Data(old) => {
-            let mut new = Data::new(old.stream_id(), old.payload().clone());
-            new.set_end_stream(old.is_end_stream());
-            Some(new.into())
-        }
-        Frame::Priority(_) | Frame::PushPromise(_) => None,
-        other => Some(other),
-    }
+    Connection::new(&builder, UrlAuthority::new(connection), service)
+        .await
+        .map_err(io::Error::other)
 }
 
 #[cfg(test)]
 mod tests {
     use std::time::Duration;
+
+    use kontiki_connections::authority::PREFACE;
+    use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
     use super::*;
     use crate::io::grpc;
@@ -225,6 +165,7 @@ mod tests {
         const DATA: u8 = 0;
         const HEADERS: u8 = 1;
         const SETTINGS: u8 = 4;
+        const WINDOW_UPDATE: u8 = 8;
         const END_STREAM: u8 = 1;
         const END_HEADERS: u8 = 4;
         const PADDED: u8 = 8;
@@ -260,34 +201,21 @@ mod tests {
         ];
         client.write_all(&frames.concat()).await.unwrap();
 
-        let mut replies = Codec::<_, Bytes>::new(client);
         let data = loop {
-            match replies.next().await.unwrap().unwrap() {
-                Frame::Data(data) => break data.into_payload(),
-                Frame::Settings(_) | Frame::WindowUpdate(_) => {}
-                Frame::Headers(head) if !head.is_end_stream() => {}
-                other => panic!("{other:?}"),
+            let mut head = [0; 9];
+            client.read_exact(&mut head).await.unwrap();
+            let [_, high, low, kind, flags, ..] = head;
+            let mut payload = vec![0; u16::from_be_bytes([high, low]).into()];
+            client.read_exact(&mut payload).await.unwrap();
+
+            match kind {
+                DATA => break payload,
+                SETTINGS | WINDOW_UPDATE => {}
+                HEADERS if flags & END_STREAM == 0 => {}
+                _ => panic!("{head:?} {payload:?}"),
             }
         };
         assert_eq!(String::decode(&data[5..]).unwrap(), "x".repeat(1000));
-    }
-
-    #[tokio::test]
-    async fn oversized_headers_close_the_connection() {
-        let filtered = async |length| {
-            let value = "x".repeat(length).parse().unwrap();
-            let fields = http::HeaderMap::from_iter([(http::header::USER_AGENT, value)]);
-            let headers = Headers::new(1.into(), h2::frame::Pseudo::default(), fields);
-
-            let mut sent = PREFACE.to_vec();
-            let mut codec = Codec::<_, Bytes>::new(join(empty(), &mut sent));
-            codec.send(headers.into()).await.unwrap();
-            drop(codec);
-            filter(&sent[..], sink()).await
-        };
-
-        assert!(filtered(DEVICE_REQUEST_BYTES_MAX / 2).await.is_ok());
-        assert!(filtered(DEVICE_REQUEST_BYTES_MAX * 2).await.is_err());
     }
 
     #[tokio::test]
@@ -295,7 +223,9 @@ mod tests {
         let dir = tempfile::tempdir().unwrap();
         let first = listen(dir.path()).await.unwrap();
         let _plugin = UnixListener::bind(dir.path().join("plugin.sock")).unwrap();
-        assert!(listen(dir.path()).await.is_err() && dir.path().join("plugin.sock").exists());
+        let refusal = listen(dir.path()).await.unwrap_err();
+        assert!(refusal.to_string().starts_with("another agent"));
+        assert!(dir.path().join("plugin.sock").exists());
 
         // Unlike closing, this also reaches the copies in children that other tests are starting.
         rustix::net::shutdown(&first, rustix::net::Shutdown::Both).unwrap();

@@ -1,5 +1,5 @@
-//! Accepts gRPC requests whose `:authority` is no host and port, which etcd ignores and `h2` would
-//! reset.
+//! Accepts gRPC requests whose `:authority` is no host and port, which grpc-go ignores and `h2`
+//! would reset.
 //!
 //! etcdctl 3.4 sends a URL there, the Go client 3.5.0 `#initially=[ENDPOINTS]`, and clients on a
 //! Unix socket its path. Such a value is overwritten before `h2` reads it. A client whose first
@@ -16,7 +16,8 @@ use std::task::{Context, Poll, ready};
 use bytes::BytesMut;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
-pub(crate) const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
+/// What an HTTP/2 client sends first.
+pub const PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n";
 const FRAME_HEAD_BYTES: usize = 9;
 /// HTTP/2's default, which the server does not raise.
 const FRAME_BYTES_MAX: usize = 16 << 10;
@@ -159,7 +160,7 @@ impl<I: AsyncRead + Unpin> AsyncRead for UrlAuthority<I> {
 }
 
 impl<I: AsyncWrite + Unpin> AsyncWrite for UrlAuthority<I> {
-    kontiki_connections::forward_writes!();
+    crate::forward_writes!();
 }
 
 #[cfg(test)]
