@@ -35,6 +35,7 @@ const GUARDS: &[&str] = &[
     "auth-url",
     "basic-auth-secret",
     "jwt-key",
+    "mutual-authentication",
     "oauth",
     "plugins",
     "router.middlewares",
@@ -205,17 +206,51 @@ pub(super) fn uncommented(snippet: &str) -> String {
 }
 
 fn is_harmless(snippet: &str) -> bool {
-    // Headers often have semicolons in their quoted values.
-    let unquoted: String = uncommented(snippet).split('"').step_by(2).collect();
-    let mut directives = unquoted
-        .split([';', '{', '}'])
-        .map(str::trim)
-        .filter(|directive| !directive.is_empty());
-    directives.all(|directive| {
-        HARMLESS_DIRECTIVES
-            .iter()
-            .any(|start| directive.starts_with(start))
-    })
+    let mut rest = snippet.trim_ascii_start();
+    let mut is_directive = true;
+
+    while let Some(first) = rest.chars().next() {
+        let length = match first {
+            '#' => rest.find('\n').unwrap_or(rest.len()),
+            ';' | '{' | '}' => {
+                is_directive = true;
+                1
+            }
+            _ => {
+                let is_known = HARMLESS_DIRECTIVES
+                    .iter()
+                    .any(|start| rest.starts_with(start));
+                if is_directive && !is_known {
+                    return false;
+                }
+                is_directive = false;
+
+                let Some(length) = word_length(rest) else {
+                    return false;
+                };
+                length
+            }
+        };
+        rest = rest[length..].trim_ascii_start();
+    }
+    true
+}
+
+/// Of the first word, as nginx reads it: only a quote at its start counts. `None` if that one is
+/// never closed.
+fn word_length(text: &str) -> Option<usize> {
+    let mut bytes = text.bytes().enumerate().peekable();
+    let quote = bytes.next_if(|(_, byte)| b"\"'".contains(byte));
+
+    while let Some((at, byte)) = bytes.next() {
+        match quote {
+            _ if byte == b'\\' => _ = bytes.next(),
+            Some((_, quote)) if byte == quote => return Some(at + 1),
+            None if b" \t\r\n;{".contains(&byte) => return Some(at),
+            _ => {}
+        }
+    }
+    quote.is_none().then_some(text.len())
 }
 
 #[cfg(test)]

@@ -132,6 +132,24 @@ fn a_restriction_that_is_not_enforced_closes_the_ingress() {
 }
 
 #[test]
+fn a_quote_hides_no_directive_of_a_snippet() {
+    for value in [
+        r#"'a"b'"#,
+        r#""a\"b""#,
+        r#"a"b"#,
+        "'a;b'",
+        "a #\"\n",
+        "\"a\n#\"",
+    ] {
+        let header = format!("add_header A {value};");
+        check(&[("server-snippet", &header)], "+++", &["no effect"]);
+
+        let guarded = format!("{header} deny all; {header}");
+        check(&[("server-snippet", &guarded)], "---", &["not supported"]);
+    }
+}
+
+#[test]
 fn the_client_cannot_choose_who_authenticates_it() {
     let mut ingress = ingress(&[("auth-url", "https://$host/oauth2/auth")]);
     assert_eq!(annotation_warnings(&ingress), [""; 0]);
