@@ -9,7 +9,7 @@ pub const REDACTED: &str = "REDACTED";
 /// What comes before a word. An escape of JSON is taken whole, so that no match starts inside it.
 const START: &str = r"(^|[^0-9a-z\\]|\\[bfnrt\\]|\\u[0-9a-f]{4})";
 
-/// The first group of each stays. None takes a quote, so that a string of JSON keeps its end.
+/// The first group and `after` stay. No quote is removed, so a string of JSON keeps its end.
 static PATTERNS: LazyLock<[Regex; 5]> = LazyLock::new(|| {
     [
         // A join token, and the bootstrap token in it.
@@ -17,9 +17,10 @@ static PATTERNS: LazyLock<[Regex; 5]> = LazyLock::new(|| {
         &format!(r"{START}[0-9a-z]{{6}}\.(?<secret>[0-9a-z]{{16,}})"),
         // A JSON Web Token.
         &format!(r"{START}eyJ[0-9A-Za-z_-]+\.[0-9A-Za-z_.-]+"),
-        r#"()-----BEGIN [A-Z ]*PRIVATE KEY-----[^"]*?-----END [A-Z ]*PRIVATE KEY-----"#,
-        // The user and the password in a URL.
-        r#"(://)[^/@:" \n]*:[^/@" \n]+(?<after>@)"#,
+        // A private key, also one that is cut off.
+        r#"()-----BEGIN [A-Z ]*PRIVATE KEY-----[^"]*?(?:-----END [A-Z ]*PRIVATE KEY-----|(?<after>\\*"|$))"#,
+        // The user and the password in a URL. The host follows the last `@`.
+        r#"(://)[^/:" \n]*:[^/" \n]+(?<after>@)"#,
     ]
     .map(|pattern| Regex::new(pattern).expect("the patterns are valid"))
 });
@@ -73,6 +74,11 @@ mod tests {
             (
                 "https://ann:horse@proxy:3128/a",
                 "https://REDACTED@proxy:3128/a",
+            ),
+            ("https://ann@a.org:h@rse@proxy", "https://REDACTED@proxy"),
+            (
+                r#"["-----BEGIN PRIVATE KEY-----\nMHc",1]"#,
+                r#"["REDACTED",1]"#,
             ),
         ] {
             assert_eq!(redacted(text), expected);
