@@ -80,7 +80,7 @@ impl Access {
         (self.user.is_none() && access.credentials().is_ok()).then_some(access)
     }
 
-    /// Connects, and logs in if a user is set. `endpoint` is a URL, or `host:port` for plain TCP.
+    /// Connects, and logs in if a user is set. `endpoint` is a URL, or `host:port`.
     ///
     /// # Errors
     /// When a file cannot be read, the endpoint cannot be reached, or the login fails.
@@ -112,13 +112,19 @@ impl Access {
         Box::pin(self.open_channel(endpoint))
     }
 
-    async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
-        let scheme = if endpoint.contains("://") {
-            ""
+    /// As in etcdctl, `host:port` means TLS if there are certificates.
+    pub(crate) fn url(&self, endpoint: &str) -> String {
+        if endpoint.contains("://") {
+            endpoint.to_owned()
+        } else if self.cacert.is_some() || self.cert.is_some() {
+            format!("https://{endpoint}")
         } else {
-            "http://"
-        };
-        let url = format!("{scheme}{endpoint}");
+            format!("http://{endpoint}")
+        }
+    }
+
+    async fn open_channel(&self, endpoint: &str) -> Result<Channel> {
+        let url = self.url(endpoint);
         let not_a_url = || format!("{endpoint:?} is not a URL");
 
         // The connector below does the TLS handshake, so tonic must not.
@@ -203,5 +209,19 @@ impl Interceptor for Token {
             request.metadata_mut().insert("token", token.clone());
         }
         Ok(request)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn certificates_turn_on_tls_unless_the_endpoint_has_a_scheme() {
+        let secure = Access::default().with_certificate("ca.crt".into(), "client.pem".into());
+
+        assert_eq!(secure.url("a:2379"), "https://a:2379");
+        assert_eq!(secure.url("http://a:2379"), "http://a:2379");
+        assert_eq!(Access::default().url("a:2379"), "http://a:2379");
     }
 }

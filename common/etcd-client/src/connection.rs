@@ -61,8 +61,7 @@ enum Transport {
     Secure(access::Connection),
 }
 
-/// Connects to one member, and logs in if a user is set. `endpoint` is a URL, or `host:port` for
-/// plain TCP.
+/// Connects to one member, and logs in if a user is set. `endpoint` is a URL, or `host:port`.
 ///
 /// # Errors
 /// When a file cannot be read, the endpoint cannot be reached, or the login fails.
@@ -150,7 +149,7 @@ impl Transport {
     }
 
     async fn open(access: &Access, endpoint: &str) -> Result<Self> {
-        if endpoint.starts_with("https://") {
+        if access.url(endpoint).starts_with("https://") {
             return access.connect(endpoint).await.map(Self::Secure);
         }
 
