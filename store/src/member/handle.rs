@@ -370,8 +370,11 @@ impl Member {
     /// A consistent copy of the applied state, made of hard links and deleted on drop.
     ///
     /// # Errors
-    /// When it cannot be written.
+    /// When it cannot be written, or the member is quarantined: a backup would keep its corruption.
     pub async fn checkpoint(&self) -> std::io::Result<CheckpointDir> {
+        if self.is_quarantined() {
+            return Err(std::io::Error::other(StoreError::Corrupt));
+        }
         self.parts.snapshots.checkpoint().await
     }
 }

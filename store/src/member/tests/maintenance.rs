@@ -544,6 +544,27 @@ fn two_differing_members_reject_writes_until_an_operator_decides() {
     });
 }
 
+#[test]
+fn a_quarantined_member_is_not_backed_up() {
+    run(async {
+        // Alone, so that nobody rebuilds it.
+        let cluster = Cluster::start(1).await;
+        let member = &cluster.members[&MemberId(1)];
+        let quarantine = Quarantine {
+            member: 1,
+            raised: true,
+        };
+        within(member.propose(Command::Quarantine(quarantine)))
+            .await
+            .unwrap();
+        until(async || member.is_quarantined()).await;
+
+        let refusal = member.checkpoint().await.err().unwrap();
+        assert_eq!(refusal.to_string(), StoreError::Corrupt.to_string());
+        stop_all(&cluster).await;
+    });
+}
+
 /// Flips bytes in every table file of a stopped member.
 fn damage_tables(cluster: &Cluster, id: MemberId) {
     let dir = cluster.config(id).data_dir.join("member/state");
