@@ -17,18 +17,39 @@ const DAMAGED: &str = "damaged";
 /// The current generation of the database under `dir`, as recorded in its `current` file.
 ///
 /// # Errors
-/// When an I/O error occurs.
+/// When an I/O error occurs. `InvalidData` if the file is garbled or lost.
 pub fn current_generation(dir: &Path) -> io::Result<Option<u64>> {
+    let damaged = |what: &str| {
+        io::Error::new(
+            io::ErrorKind::InvalidData,
+            format!("the file `{CURRENT}` is {what}"),
+        )
+    };
     match disk().read_text(&dir.join(CURRENT)) {
         Ok(text) => {
-            let number = text
+            return text
                 .trim()
                 .parse()
-                .map_err(|_| io::Error::other("the file `current` is damaged"))?;
-            Ok(Some(number))
+                .map(Some)
+                .map_err(|_| damaged("damaged"));
         }
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(None),
-        Err(error) => Err(error),
+        Err(error) if error.kind() != io::ErrorKind::NotFound => return Err(error),
+        Err(_) => {}
+    }
+
+    // Only the first generation is created before the file. Starting afresh would delete any other.
+    let names = match disk().list(dir) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(None),
+        listed => listed?,
+    };
+    let mut numbers = names
+        .iter()
+        .filter_map(|name| name.strip_prefix(GENERATION));
+    match numbers.find(|number| *number != "1") {
+        Some(number) => Err(damaged(&format!(
+            "missing; to use {GENERATION}{number}, write {number} into it"
+        ))),
+        None => Ok(None),
     }
 }
 

@@ -28,9 +28,11 @@ use crate::wal_format::segment::{Owner, SEGMENT_HEADER, SegmentHeader};
 /// # Errors
 /// When the directory cannot be read, or a newer release has written to it.
 pub fn owner(disk: &dyn Disk, dir: &Path) -> io::Result<Option<Owner>> {
-    if disk.stat(dir).is_err() {
-        return Ok(None);
-    }
+    let absent = [io::ErrorKind::NotFound, io::ErrorKind::NotADirectory];
+    match disk.stat(dir) {
+        Err(error) if absent.contains(&error.kind()) => return Ok(None),
+        found => found?,
+    };
 
     // Read-only, because another process may be using the log; that is detected when it is opened.
     let names = disk.list(dir)?;

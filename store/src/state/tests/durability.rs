@@ -3,9 +3,28 @@ use kontiki_api::etcdserverpb as pb;
 use crate::command::Command;
 use crate::ids::{LogIndex, MemberId};
 use crate::state::testing::{Harness, pairs, range};
+use crate::state::{State, StateOptions};
 
 fn everything(harness: &Harness) -> String {
     pairs(&harness.reader().range(&range("\0", "\0")).unwrap().kvs).join(" ")
+}
+
+#[test]
+#[allow(clippy::disallowed_methods, reason = "damages files")]
+fn a_lost_or_garbled_current_file_is_damage_and_deletes_nothing() {
+    let dir = tempfile::tempdir().unwrap();
+    let installed = dir.path().join("db.2");
+    std::fs::create_dir(&installed).unwrap();
+    let refusal = || {
+        State::open(dir.path(), StateOptions::default())
+            .err()
+            .unwrap()
+    };
+
+    assert!(refusal().is_damage());
+    std::fs::write(dir.path().join("current"), "x").unwrap();
+    assert!(refusal().is_damage());
+    assert!(installed.exists());
 }
 
 #[test]
