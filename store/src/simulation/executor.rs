@@ -347,6 +347,7 @@ pub(crate) fn between(least: Duration, most: Duration) -> Duration {
 /// Between `least` and `most` milliseconds. Each order of magnitude is equally likely, because
 /// races exist at all.
 pub(super) fn millis(least: u32, most: u32) -> Duration {
+    assert!(least > 0, "a logarithmic scale has no zero");
     let factor = (f64::from(most) / f64::from(least)).powf(executor().random.fraction());
     Duration::from_micros((f64::from(least) * factor * 1e3) as u64)
 }

@@ -237,7 +237,7 @@ pub(super) async fn lose_log(cluster: &Rc<Cluster>, machine: &Machine) {
     machine.hold(wipe).await;
     cluster
         .switch
-        .block(&machine.links().concat(), millis(0, 2000))
+        .block(&machine.links().concat(), millis(1, 2000))
         .await;
 
     let end = now() + 2 * TIMEOUT;
