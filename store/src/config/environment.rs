@@ -24,6 +24,12 @@ pub fn overlay(
         .iter()
         .filter(|(name, _)| name.starts_with("ETCD_"))
     {
+        // Charts pass variables such as ETCD_ROOT_PASSWORD to their scripts, and so to the store.
+        let shown = if variable.contains("PASSWORD") {
+            "REDACTED"
+        } else {
+            value.as_str()
+        };
         let flag = TABLE
             .iter()
             .find(|flag| flag.environment() == *variable && flag.class != Class::FileOnly);
@@ -45,7 +51,7 @@ pub fn overlay(
 
                 let fields = [
                     ("variable-name", variable.as_str()),
-                    ("variable-value", value.as_str()),
+                    ("variable-value", shown),
                 ];
                 notices.push(Notice::info(
                     "recognized and used environment variable",
@@ -61,7 +67,7 @@ pub fn overlay(
             }
             None if TOLERATED.contains(&variable.as_str()) => {}
             None => {
-                let given = format!("{variable}={value}");
+                let given = format!("{variable}={shown}");
                 let fields = [("environment-variable", given.as_str())];
                 notices.push(Notice::warn("unrecognized environment variable", &fields));
             }

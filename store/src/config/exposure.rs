@@ -1,8 +1,9 @@
-//! Warns about ports that are reachable from other machines without TLS: the risk, and the flags
+//! Warns about ports that are less protected than their operator may think: the risk, and the flags
 //! that remove it.
 
 use super::listen::{Listener, Serves};
 use super::notice::Notice;
+use crate::tls::settings::TlsSettings;
 use crate::url::{Address, Url};
 
 /// At most one warning for the client ports and one for the peer ports.
@@ -38,6 +39,15 @@ pub fn warnings(clients: &[Listener], peers: &[Url]) -> Vec<Notice> {
     );
 
     open_to_clients.into_iter().chain(open_to_peers).collect()
+}
+
+/// Without the authority of `flag`, a port asks for no certificate, so it cannot restrict any.
+pub(super) fn unverified(tls: &TlsSettings, flag: &str) -> Option<Notice> {
+    let restricts =
+        !tls.allowed_cn.is_empty() || !tls.allowed_hostname.is_empty() || tls.crl_file.is_some();
+    let message = format!("allowed names and revocation lists keep nobody out without {flag}");
+
+    (restricts && tls.trusted_ca_file.is_none()).then(|| Notice::warn(message, &[]))
 }
 
 fn is_exposed(address: &Address) -> bool {

@@ -473,6 +473,36 @@ fn out_of_range_values_are_corrected_with_a_warning() {
 }
 
 #[test]
+fn values_that_would_stop_the_cluster_are_corrected() {
+    let settings = good("--max-request-bytes 100000000 --downgrade-check-time 0");
+    assert_eq!(settings.requests.request_bytes_max, 62 << 20);
+    assert_eq!(
+        settings.checks.downgrade_check_time,
+        good("").checks.downgrade_check_time
+    );
+}
+
+#[test]
+fn allowed_names_without_an_authority_cause_a_warning() {
+    let warnings = |more| {
+        settled(&format!("--name a --peer-cert-allowed-cn b {more}"))
+            .unwrap()
+            .1
+    };
+    assert!(warnings("")[0].ends_with("without --peer-trusted-ca-file"));
+    assert_eq!(warnings("--peer-trusted-ca-file ca"), [""; 0]);
+}
+
+#[test]
+fn passwords_in_the_environment_are_not_logged() {
+    let mut values = command_line::parse(&[]).unwrap().values;
+    let variables = [("ETCD_ROOT_PASSWORD".to_owned(), "horse".to_owned())];
+
+    let notices = environment::overlay(&mut values, &variables).unwrap();
+    assert_eq!(notices[0].fields[0].1, "ETCD_ROOT_PASSWORD=REDACTED");
+}
+
+#[test]
 fn peer_urls_are_all_http_or_all_https() {
     let peers = |urls: &str| {
         let words = format!("--peer-auto-tls --listen-peer-urls {urls}");

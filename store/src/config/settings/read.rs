@@ -28,6 +28,9 @@ const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
 /// etcd warns above these.
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
 const QUOTA_BYTES_RECOMMENDED: i64 = 8 << 30;
+/// A request must fit into one frame, with the entries that are read before it.
+const REQUEST_BYTES_MAX: usize = limits::PEER_FRAME_BYTES_MAX - 2 * limits::LOG_READ_BYTES_MAX;
+const VERSION_CHECK_TIME_DEFAULT: Duration = Duration::from_secs(5);
 const BCRYPT_COSTS: std::ops::RangeInclusive<u64> = 4..=31;
 const BCRYPT_COST_DEFAULT: u32 = 10;
 
@@ -130,6 +133,11 @@ impl StoreSettings {
         notices.extend(exposure::warnings(
             &self.client_listeners,
             &self.peer_listen_urls,
+        ));
+        notices.extend(exposure::unverified(&self.client_tls, "--trusted-ca-file"));
+        notices.extend(exposure::unverified(
+            &self.peer_tls,
+            "--peer-trusted-ca-file",
         ));
         for name in wiring::gates_without_effect(&self.gates) {
             let message = format!("the feature gate {name} is accepted and has no effect");
@@ -331,6 +339,16 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
         notices.push(Notice::warn("exceeded recommended request limit", &fields));
     }
 
+    let mut request_bytes_max = size("max-request-bytes")?;
+    if request_bytes_max > REQUEST_BYTES_MAX {
+        request_bytes_max = REQUEST_BYTES_MAX;
+        let fields = [("max-request-bytes", &*REQUEST_BYTES_MAX.to_string())];
+        notices.push(Notice::warn(
+            "lowering the request limit to what a log entry can hold",
+            &fields,
+        ));
+    }
+
     let mut progress = values.duration("watch-progress-notify-interval");
     if progress < PROGRESS_INTERVAL_MIN {
         let fields = [(
@@ -347,7 +365,7 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
     Ok(RequestSettings {
         quota_backend_bytes,
         txn_ops_max: size("max-txn-ops")?,
-        request_bytes_max: size("max-request-bytes")?,
+        request_bytes_max,
         concurrent_streams_max: match values.text("max-concurrent-streams").parse() {
             // As in grpc-go, 0 means no limit.
             Ok(0) | Err(_) => u32::MAX,
@@ -426,7 +444,11 @@ fn checks(values: &Values) -> Result<CheckSettings, ConfigError> {
     Ok(CheckSettings {
         corrupt_check_time: values.duration("corrupt-check-time"),
         compact_hash_check_time,
-        downgrade_check_time: values.duration("downgrade-check-time"),
+        downgrade_check_time: match values.duration("downgrade-check-time") {
+            // In etcd, 0 turns the check off. Here it also finishes upgrades.
+            Duration::ZERO => VERSION_CHECK_TIME_DEFAULT,
+            given => given,
+        },
     })
 }
 
