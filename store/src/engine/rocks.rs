@@ -204,10 +204,11 @@ impl Database for Rocks {
         let slice = (last - first) / COMPACT_SLICES + 1;
         let mut from = first;
         while from <= last && !stop() {
-            let start = Stamp::first(from).to_bytes();
+            // The first slice is open, since compacted records mostly lie before the first live one.
+            let start = (from > first).then(|| Stamp::first(from).to_bytes());
             let end = Stamp::first(from + slice).to_bytes();
             self.db
-                .compact_range_cf_opt(family, Some(start), Some(end), &options);
+                .compact_range_cf_opt(family, start, Some(end), &options);
             from += slice;
         }
     }
