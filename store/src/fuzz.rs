@@ -66,7 +66,10 @@ pub const PEER: Target = (peer, || {
 
     let append = wire::encode_append(AppendEntriesRequest {
         vote,
-        prev_log_id: None,
+        prev_log_id: Some(log_id(wal::EntryId {
+            index: ID.index - 1,
+            ..ID
+        })),
         entries,
         leader_commit: Some(id),
     });

@@ -63,8 +63,15 @@ pub fn decode_append(mut bytes: Bytes) -> Result<AppendEntriesRequest, WireError
     let count = bytes.get_u32_le() as usize;
     // The count is the peer's claim: reserve no more than the bytes can hold.
     let mut entries = Vec::with_capacity(count.min(bytes.len() / ID_LENGTH));
+    let mut next_index = prev_log_id.map_or(Some(0), |id| id.index.checked_add(1));
     for _ in 0..count {
         let id = get_id(&mut bytes)?;
+        // The log asserts this.
+        if next_index != Some(id.index) {
+            return Err(WireError("the entries are not consecutive"));
+        }
+        next_index = id.index.checked_add(1);
+
         need(&bytes, 5)?;
         let kind = bytes.get_u8();
         let length = bytes.get_u32_le() as usize;
@@ -372,6 +379,15 @@ mod tests {
     fn an_append_round_trips() {
         let back = decode_append(encode_append(request())).unwrap();
         assert_eq!(format!("{back:?}"), format!("{:?}", request()));
+    }
+
+    #[test]
+    fn an_append_with_a_gap_is_an_error() {
+        let mut request = request();
+        request.entries.remove(0);
+
+        let refusal = decode_append(encode_append(request)).unwrap_err();
+        assert_eq!(refusal.0, "the entries are not consecutive");
     }
 
     #[test]
