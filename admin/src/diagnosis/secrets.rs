@@ -4,7 +4,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use futures::{StreamExt as _, stream};
+use futures::{StreamExt as _, TryStreamExt as _, stream};
 use kontiki_control::secrets::Values;
 use kontiki_schema::typed;
 use kube::Client;
@@ -12,7 +12,7 @@ use serde_json::Value;
 
 use super::snapshot::Snapshot;
 use super::{Cause, Finding, Name, pods};
-use crate::api;
+use crate::api::{self, Failure};
 
 /// Only these causes quote output that may contain a Secret's value.
 const QUOTING: [Cause; 4] = [Cause::Exit, Cause::Probe, Cause::Refused, Cause::NotReady];
@@ -37,7 +37,11 @@ pub fn values<'a>(object: &Value, secrets: impl IntoIterator<Item = &'a Value>) 
     )
 }
 
-pub(super) async fn hide(client: &Client, snapshot: &Snapshot, findings: &mut [Finding]) {
+pub(super) async fn hide(
+    client: &Client,
+    snapshot: &Snapshot,
+    findings: &mut [Finding],
+) -> Result<(), Failure> {
     let quoted = |finding: &Finding| {
         if !QUOTING.contains(&finding.cause) {
             return None;
@@ -56,7 +60,7 @@ pub(super) async fn hide(client: &Client, snapshot: &Snapshot, findings: &mut [F
     };
 
     let wanted: BTreeSet<String> = findings.iter().filter_map(quoted).flat_map(paths).collect();
-    let secrets = read(client, wanted).await;
+    let secrets = read(client, wanted).await?;
 
     for finding in findings {
         let Some(object) = quoted(finding) else {
@@ -67,18 +71,47 @@ pub(super) async fn hide(client: &Client, snapshot: &Snapshot, findings: &mut [F
             .filter_map(|path| secrets.get(&path));
         finding.sentence = values(object, own).hidden_in(&finding.sentence);
     }
+    Ok(())
 }
 
-/// Leaves out those that cannot be read.
-async fn read(client: &Client, paths: BTreeSet<String>) -> BTreeMap<String, Value> {
-    let read_one = |path: String| async move {
-        let secret = api::get::<Value>(client, &path).await.ok()?;
-        Some((path, secret))
-    };
-    let found: Vec<_> = stream::iter(paths)
+async fn read(
+    client: &Client,
+    paths: BTreeSet<String>,
+) -> Result<BTreeMap<String, Value>, Failure> {
+    let read_one =
+        |path: String| async move { get(client, &path).await.map(|secret| (path, secret)) };
+    stream::iter(paths)
         .map(read_one)
         .buffer_unordered(READS_IN_FLIGHT_MAX)
-        .collect()
-        .await;
-    found.into_iter().flatten().collect()
+        .try_collect()
+        .await
+}
+
+/// `null` if the Secret is missing or forbidden. Other failures must not unmask its values.
+pub async fn get(client: &Client, path: &str) -> Result<Value, Failure> {
+    match api::get(client, path).await {
+        Err(failure) if !failure.is_passing() => Ok(Value::Null),
+        read => read,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn an_outage_is_not_taken_for_a_refusal() {
+        for (code, expected) in [(403, Ok(Value::Null)), (500, Err(Some(500)))] {
+            let server = tower::service_fn(move |_| {
+                std::future::ready(
+                    http::Response::builder()
+                        .status(code)
+                        .body(kube::client::Body::empty()),
+                )
+            });
+
+            let read = get(&Client::new(server, "a"), "/secret").await;
+            assert_eq!(read.map_err(|failure| failure.code), expected);
+        }
+    }
 }

@@ -1,12 +1,14 @@
 //! Reads what a diagnosis needs, with the user's own rights. What is forbidden is left out.
 
 use std::collections::BTreeSet;
+use std::sync::LazyLock;
 
 use futures::future::join_all;
 use http::header::ACCEPT;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_control::history::{Change, Changes, Subject, Verb};
 use kontiki_control::limits::RECORDS_CHANGES_MAX;
+use kontiki_kinds::catalog::{self, Kind};
 use kontiki_schema::typed::{self, networking_v1};
 use kube::Client;
 use serde_json::Value;
@@ -24,103 +26,83 @@ const METADATA: &str = "application/json;as=PartialObjectMetadataList;g=meta.k8s
 
 struct Source {
     kind: &'static str,
-    collection: &'static str,
-    short_name: &'static str,
-    is_namespaced: bool,
+    collection: String,
+    definition: &'static Kind,
 }
 
-const fn namespaced(
-    kind: &'static str,
-    collection: &'static str,
-    short_name: &'static str,
-) -> Source {
-    Source {
-        kind,
-        collection,
-        short_name,
-        is_namespaced: true,
-    }
-}
-
-const fn global(kind: &'static str, collection: &'static str, short_name: &'static str) -> Source {
-    Source {
-        kind,
-        collection,
-        short_name,
-        is_namespaced: false,
-    }
-}
-
-const SOURCES: [Source; 19] = [
-    namespaced("Pod", "v1/pods", "po"),
-    namespaced("Event", "v1/events", "ev"),
-    namespaced("Deployment", "apps/v1/deployments", "deploy"),
-    namespaced("ReplicaSet", "apps/v1/replicasets", "rs"),
-    namespaced("ReplicationController", "v1/replicationcontrollers", "rc"),
-    namespaced("StatefulSet", "apps/v1/statefulsets", "sts"),
-    namespaced("DaemonSet", "apps/v1/daemonsets", "ds"),
-    namespaced("Job", "batch/v1/jobs", "job"),
-    namespaced("CronJob", "batch/v1/cronjobs", "cj"),
-    namespaced("Service", "v1/services", "svc"),
-    namespaced("Ingress", "networking.k8s.io/v1/ingresses", "ing"),
-    namespaced("PersistentVolumeClaim", "v1/persistentvolumeclaims", "pvc"),
-    global("Namespace", "v1/namespaces", "ns"),
-    global("Node", "v1/nodes", "no"),
-    global("PersistentVolume", "v1/persistentvolumes", "pv"),
-    global("StorageClass", "storage.k8s.io/v1/storageclasses", "sc"),
-    global(
+static SOURCES: LazyLock<[Source; 19]> = LazyLock::new(|| {
+    [
+        "Pod",
+        "Event",
+        "Deployment",
+        "ReplicaSet",
+        "ReplicationController",
+        "StatefulSet",
+        "DaemonSet",
+        "Job",
+        "CronJob",
+        "Service",
+        "Ingress",
+        "PersistentVolumeClaim",
+        "Namespace",
+        "Node",
+        "PersistentVolume",
+        "StorageClass",
         "IngressClass",
-        "networking.k8s.io/v1/ingressclasses",
-        "ingressclass",
-    ),
-    global(
         "MutatingWebhookConfiguration",
-        "admissionregistration.k8s.io/v1/mutatingwebhookconfigurations",
-        "",
-    ),
-    global(
         "ValidatingWebhookConfiguration",
-        "admissionregistration.k8s.io/v1/validatingwebhookconfigurations",
-        "",
-    ),
-];
+    ]
+    .map(Source::of)
+});
 /// Only their names, and only for the certificates of Ingresses.
-const SECRETS: Source = namespaced("Secret", "v1/secrets", "");
+static SECRETS: LazyLock<Source> = LazyLock::new(|| Source::of("Secret"));
 
 impl Source {
-    fn plural(&self) -> &'static str {
-        self.collection.rsplit('/').next().unwrap_or_default()
+    fn of(kind: &'static str) -> Self {
+        // Of the two kinds named Event, that of the core group comes first.
+        let definition = catalog::kinds()
+            .iter()
+            .find(|one| one.kind == kind)
+            .expect("the kind is built in");
+        let api_version = definition.api_version();
+
+        Self {
+            kind,
+            collection: format!("{api_version}/{}", definition.resource),
+            definition,
+        }
+    }
+
+    /// As kubectl, this takes `NAME`, `NAME.GROUP` and `NAME.VERSION.GROUP`, and a group's prefix.
+    fn is_named(&self, given: &str) -> bool {
+        let definition = self.definition;
+        let (name, qualifier) = given.split_once('.').unwrap_or((given, ""));
+
+        let has_name = name == definition.resource
+            || name.eq_ignore_ascii_case(self.kind)
+            || definition.short_names.iter().any(|short| short == name);
+        let versioned = format!("{}.{}", definition.version, definition.group);
+        has_name && (definition.group.starts_with(qualifier) || versioned.starts_with(qualifier))
     }
 }
 
 /// The kind, its collection and whether it is namespaced, for a name as kubectl takes it. `None` if
 /// a diagnosis does not read it.
 pub fn kind_named(given: &str) -> Option<(&'static str, &'static str, bool)> {
-    let name = given
-        .split('.')
-        .next()
-        .filter(|name| !name.is_empty())?
-        .to_lowercase();
-
-    let is_it = |source: &&Source| {
-        [
-            source.plural(),
-            source.short_name,
-            &source.kind.to_lowercase(),
-        ]
-        .contains(&&*name)
-    };
-    SOURCES
-        .iter()
-        .find(is_it)
-        .map(|source| (source.kind, source.collection, source.is_namespaced))
+    let given = given.to_lowercase();
+    let source = SOURCES.iter().find(|source| source.is_named(&given))?;
+    Some((
+        source.kind,
+        &source.collection,
+        source.definition.namespaced,
+    ))
 }
 
 pub(super) fn collection_of(kind: &str) -> Option<&'static str> {
     SOURCES
         .iter()
         .find(|source| source.kind == kind)
-        .map(|source| source.collection)
+        .map(|source| source.collection.as_str())
 }
 
 /// An empty `namespace` is the whole cluster.
@@ -132,12 +114,12 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
 
     let has_tls = |ingress: &Value| !networking_v1::Ingress::of(ingress).spec().tls().is_empty();
     if snapshot.all("Ingress").any(has_tls) {
-        read(client, [&SECRETS].into_iter(), namespace, &mut snapshot).await?;
+        read(client, [&*SECRETS].into_iter(), namespace, &mut snapshot).await?;
     }
 
     snapshot.now = Timestamp::now();
     snapshot.scope = BTreeSet::from([namespace.to_owned()]);
-    let diagnosis = conclude(client, &snapshot).await;
+    let diagnosis = conclude(client, &snapshot).await?;
     if namespace.is_empty()
         || diagnosis
             .findings()
@@ -154,7 +136,7 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
         let unread = std::mem::take(&mut snapshot.unread);
         read(
             client,
-            SOURCES.iter().filter(|source| source.is_namespaced),
+            SOURCES.iter().filter(|source| source.definition.namespaced),
             &other,
             &mut snapshot,
         )
@@ -164,17 +146,17 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
         }
     }
 
-    let mut diagnosis = conclude(client, &snapshot).await;
+    let mut diagnosis = conclude(client, &snapshot).await?;
     for finding in &mut diagnosis.findings {
         finding.is_quiet |= !["", namespace].contains(&&*finding.object.namespace);
     }
     Ok(diagnosis)
 }
 
-async fn conclude(client: &Client, snapshot: &Snapshot) -> Diagnosis {
+async fn conclude(client: &Client, snapshot: &Snapshot) -> Result<Diagnosis, Failure> {
     let mut diagnosis = Diagnosis::of(snapshot);
-    secrets::hide(client, snapshot, &mut diagnosis.findings).await;
-    diagnosis
+    secrets::hide(client, snapshot, &mut diagnosis.findings).await?;
+    Ok(diagnosis)
 }
 
 async fn read(
@@ -189,7 +171,7 @@ async fn read(
             Ok(objects) => snapshot.add(source.kind, objects),
             Err(Failure {
                 code: Some(403), ..
-            }) => snapshot.unread.push(source.plural()),
+            }) => snapshot.unread.push(&source.definition.resource),
             Err(Failure {
                 code: Some(404), ..
             }) => {}
@@ -201,8 +183,12 @@ async fn read(
 
 async fn list(client: &Client, source: &Source, namespace: &str) -> Result<Vec<Value>, Failure> {
     let path = api::collection_path(
-        source.collection,
-        if source.is_namespaced { namespace } else { "" },
+        &source.collection,
+        if source.definition.namespaced {
+            namespace
+        } else {
+            ""
+        },
     );
     let selector = if source.kind == "Event" {
         "type=Warning"
@@ -301,4 +287,29 @@ async fn deleting(client: &Client, changes: &[Change]) -> Vec<(String, Value)> {
         .into_iter()
         .flatten()
         .collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_kind_of_another_group_is_not_taken_for_a_built_in_one() {
+        for (given, collection) in [
+            ("Event", Some("v1/events")),
+            ("deploy.v1.apps", Some("apps/v1/deployments")),
+            (
+                "ingresses.networking",
+                Some("networking.k8s.io/v1/ingresses"),
+            ),
+            ("services.serving.knative.dev", None),
+            ("", None),
+        ] {
+            assert_eq!(
+                kind_named(given).map(|found| found.1),
+                collection,
+                "{given}"
+            );
+        }
+    }
 }

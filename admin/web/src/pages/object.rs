@@ -89,9 +89,8 @@ fn hidden_values(screen: &Screen<'_>, object: &Value) -> Loaded<Values> {
         .iter()
         .map(|path| secret(screen, path))
         .collect();
-    let answers: Vec<_> = asked.into_iter().collect::<Option<_>>()?;
-    let readable = answers.iter().flatten().map(Arc::as_ref);
-    Some(Ok(Arc::new(secrets::values(object, readable))))
+    let answers: Result<Vec<_>, _> = asked.into_iter().collect::<Option<_>>()?;
+    Some(answers.map(|read| Arc::new(secrets::values(object, read.iter().map(Arc::as_ref)))))
 }
 
 /// `null` if it is missing or forbidden, which is no reason to ask again sooner.
@@ -100,7 +99,7 @@ fn secret(screen: &Screen<'_>, path: &str) -> Loaded<Value> {
     screen.app.feed(&format!("secret {path}"), move |app| {
         let path = own.clone();
         async move {
-            let secret: Value = api::get(&app.client, &path).await.unwrap_or_default();
+            let secret = secrets::get(&app.client, &path).await?;
             Ok((secret, after(SECRETS_INTERVAL)))
         }
     })
