@@ -101,7 +101,9 @@ impl Failover {
                     Err(error) => {
                         // Probably out of file descriptors. Retry when a connection has ended.
                         tracing::warn!(%error, "cannot accept a connection");
-                        connections.next().await;
+                        if connections.next().await.is_none() {
+                            sleep(CHECK_INTERVAL).await;
+                        }
                     }
                 },
                 Some(()) = connections.next() => {}

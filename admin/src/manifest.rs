@@ -148,11 +148,13 @@ impl Object {
     }
 
     pub async fn apply(&self, client: &kube::Client) -> Result<(), String> {
-        let unknown = |_| {
-            format!(
+        let unknown = |error| match error {
+            kube::Error::Api(status) if status.code != 404 => status.message,
+            kube::Error::Api(_) | kube::Error::Discovery(_) => format!(
                 "the cluster does not serve this kind in {}",
                 self.kind.api_version()
-            )
+            ),
+            error => error.to_string(),
         };
         let (resource, capabilities) = pinned_kind(client, &self.kind).await.map_err(unknown)?;
 

@@ -82,7 +82,8 @@ impl Input {
         }
 
         let entries = std::fs::read_dir(path).with_context(name)?;
-        let mut entries: Vec<_> = entries.flatten().map(|entry| entry.path()).collect();
+        let paths = entries.map(|entry| entry.map(|entry| entry.path()));
+        let mut entries: Vec<_> = paths.collect::<Result<_, _>>().with_context(name)?;
         entries.sort();
         for entry in entries {
             // A link to a directory could lead in a circle.
