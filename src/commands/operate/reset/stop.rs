@@ -5,8 +5,8 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result};
-use kontiki_admin::local;
 use kontiki_admin::text::print;
+use kontiki_admin::{layout, local};
 use rustix::process::{Signal, kill_process};
 
 use super::Found;
@@ -22,13 +22,13 @@ pub async fn all(found: &Found, is_server_only: bool) -> Result<Vec<File>> {
     let mut locks = Vec::new();
     // The parent's holder is `kontiki up`, which would restart the others.
     let dirs = [
-        (&found.root, "kontiki"),
-        (&found.agent, "kontiki-node-agent"),
-        (&found.server, "kontiki-server"),
+        (&found.root, "kontiki", layout::UP_DIR),
+        (&found.agent, "kontiki-node-agent", layout::AGENT_DIR),
+        (&found.server, "kontiki-server", layout::SERVER_DIR),
     ];
-    for (dir, unit) in dirs {
+    for (dir, unit, default_dir) in dirs {
         let Some(dir) = dir else { continue };
-        if dir.starts_with(kontiki_admin::layout::UP_DIR) || runs_in(unit, dir) {
+        if dir == Path::new(default_dir) || runs_in(unit, dir) {
             stop_unit(unit, is_server_only).await?;
         }
         stop_holder(dir).await;

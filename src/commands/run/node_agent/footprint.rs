@@ -5,7 +5,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::{Path, PathBuf};
 
-use anyhow::{Context, Result};
+use anyhow::{Context, Result, ensure};
 use kontiki_data_dir::durable;
 use kontiki_node_agent::agent::ClusterAccess;
 use kontiki_node_agent::config::{AgentConfig, Mode};
@@ -76,9 +76,15 @@ impl Footprint {
 
     /// That of an agent with default flags, for one that has left no record.
     pub fn assumed(data_dir: &Path) -> Result<Self> {
-        let usual = |dir: &str| {
-            (data_dir == Path::new(kontiki_admin::layout::AGENT_DIR)).then(|| dir.into())
-        };
+        let usual_dir = Path::new(kontiki_admin::layout::AGENT_DIR);
+        ensure!(
+            data_dir == usual_dir || !usual_dir.join(FILE).exists(),
+            "{} has no record of its pods, and those in the default places belong to the agent in {}: delete the directory by hand",
+            data_dir.display(),
+            usual_dir.display()
+        );
+
+        let usual = |dir: &str| (data_dir == usual_dir).then(|| dir.into());
         let mut config = offline_config(
             &kontiki_admin::net::host_name()?,
             data_dir,
