@@ -88,6 +88,10 @@ impl Credentials {
             Some(Self::read(&file).await?)
         };
 
+        // An expired certificate still names the Node, even if the host has been renamed since.
+        let kept_name = kept.as_ref().map(|kept| kept.node_name.clone());
+        let name = node_name.or(kept_name.as_deref()).unwrap_or(host_name);
+
         match kept {
             Some(kept) if kept.is_valid()? => {
                 kept.check_name(node_name)?;
@@ -127,7 +131,7 @@ server, or --kubeconfig",
         } else {
             NAME_RELEASE_TIMEOUT
         };
-        Self::fetch_when_free(&file, &target, node_name.unwrap_or(host_name), timeout).await
+        Self::fetch_when_free(&file, &target, name, timeout).await
     }
 
     async fn fetch(file: PathBuf, target: &Target, node_name: &str) -> Result<Self> {
