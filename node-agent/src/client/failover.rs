@@ -264,8 +264,8 @@ impl Failover {
 
     /// The server for the next request, and the token that ends reads on it.
     async fn current(&self) -> (Server, CancellationToken) {
-        let search = self.state.lock().search.clone();
-        if let Some(search) = search {
+        let running_search = || self.state.lock().search.clone();
+        while let Some(search) = running_search() {
             let found = search.clone().await;
             let mut state = self.state.lock();
             // A newer search may have replaced this one, and the list that `found` indexes.
