@@ -2,6 +2,14 @@
 
 use std::borrow::Cow;
 
+use k8s_openapi::api::{
+    admissionregistration, apps, autoscaling, batch, certificates, coordination, core, discovery,
+    networking, policy, rbac, storage,
+};
+use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
+use k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
+use k8s_openapi::{ClusterResourceScope, NamespaceResourceScope};
+
 /// A resource, with all that is needed for URLs and objects.
 #[derive(Clone, Debug, PartialEq, Eq, Hash, PartialOrd, Ord)]
 pub struct Resource {
@@ -13,123 +21,70 @@ pub struct Resource {
     pub namespaced: bool,
 }
 
-impl Resource {
-    const fn built_in(
-        group: &'static str,
-        kind: &'static str,
-        plural: &'static str,
-        namespaced: bool,
-    ) -> Self {
-        Self::versioned(group, "v1", kind, plural, namespaced)
-    }
+trait Scope {
+    const IS_NAMESPACED: bool;
+}
 
-    const fn versioned(
-        group: &'static str,
-        version: &'static str,
-        kind: &'static str,
-        plural: &'static str,
-        namespaced: bool,
-    ) -> Self {
+impl Scope for NamespaceResourceScope {
+    const IS_NAMESPACED: bool = true;
+}
+
+impl Scope for ClusterResourceScope {
+    const IS_NAMESPACED: bool = false;
+}
+
+impl Resource {
+    const fn of<K: k8s_openapi::Resource<Scope: Scope>>() -> Self {
         Self {
-            group: Cow::Borrowed(group),
-            version: Cow::Borrowed(version),
-            kind: Cow::Borrowed(kind),
-            plural: Cow::Borrowed(plural),
-            namespaced,
+            group: Cow::Borrowed(K::GROUP),
+            version: Cow::Borrowed(K::VERSION),
+            kind: Cow::Borrowed(K::KIND),
+            plural: Cow::Borrowed(K::URL_PATH_SEGMENT),
+            namespaced: K::Scope::IS_NAMESPACED,
         }
     }
 
-    pub const POD: Self = Self::built_in("", "Pod", "pods", true);
-    pub const NODE: Self = Self::built_in("", "Node", "nodes", false);
-    pub const NAMESPACE: Self = Self::built_in("", "Namespace", "namespaces", false);
-    pub const REPLICATION_CONTROLLER: Self =
-        Self::built_in("", "ReplicationController", "replicationcontrollers", true);
-    pub const DEPLOYMENT: Self = Self::built_in("apps", "Deployment", "deployments", true);
-    pub const REPLICA_SET: Self = Self::built_in("apps", "ReplicaSet", "replicasets", true);
-    pub const STATEFUL_SET: Self = Self::built_in("apps", "StatefulSet", "statefulsets", true);
-    pub const DAEMON_SET: Self = Self::built_in("apps", "DaemonSet", "daemonsets", true);
-    pub const CONTROLLER_REVISION: Self =
-        Self::built_in("apps", "ControllerRevision", "controllerrevisions", true);
-    pub const PERSISTENT_VOLUME_CLAIM: Self =
-        Self::built_in("", "PersistentVolumeClaim", "persistentvolumeclaims", true);
-    pub const PERSISTENT_VOLUME: Self =
-        Self::built_in("", "PersistentVolume", "persistentvolumes", false);
-    pub const STORAGE_CLASS: Self =
-        Self::built_in("storage.k8s.io", "StorageClass", "storageclasses", false);
-    pub const VOLUME_ATTRIBUTES_CLASS: Self = Self::built_in(
-        "storage.k8s.io",
-        "VolumeAttributesClass",
-        "volumeattributesclasses",
-        false,
-    );
-    pub const CSI_NODE: Self = Self::built_in("storage.k8s.io", "CSINode", "csinodes", false);
-    pub const CSI_DRIVER: Self = Self::built_in("storage.k8s.io", "CSIDriver", "csidrivers", false);
-    pub const CSI_STORAGE_CAPACITY: Self = Self::built_in(
-        "storage.k8s.io",
-        "CSIStorageCapacity",
-        "csistoragecapacities",
-        true,
-    );
-    pub const VOLUME_ATTACHMENT: Self = Self::built_in(
-        "storage.k8s.io",
-        "VolumeAttachment",
-        "volumeattachments",
-        false,
-    );
-    pub const SERVICE: Self = Self::built_in("", "Service", "services", true);
-    pub const ENDPOINTS: Self = Self::built_in("", "Endpoints", "endpoints", true);
-    pub const ENDPOINT_SLICE: Self =
-        Self::built_in("discovery.k8s.io", "EndpointSlice", "endpointslices", true);
-    pub const INGRESS: Self = Self::built_in("networking.k8s.io", "Ingress", "ingresses", true);
-    pub const INGRESS_CLASS: Self =
-        Self::built_in("networking.k8s.io", "IngressClass", "ingressclasses", false);
-    pub const CONFIG_MAP: Self = Self::built_in("", "ConfigMap", "configmaps", true);
-    pub const RESOURCE_QUOTA: Self = Self::built_in("", "ResourceQuota", "resourcequotas", true);
-    pub const SECRET: Self = Self::built_in("", "Secret", "secrets", true);
-    pub const SERVICE_ACCOUNT: Self = Self::built_in("", "ServiceAccount", "serviceaccounts", true);
-    pub const EVENT: Self = Self::built_in("", "Event", "events", true);
-    pub const JOB: Self = Self::built_in("batch", "Job", "jobs", true);
-    pub const CRON_JOB: Self = Self::built_in("batch", "CronJob", "cronjobs", true);
-    pub const POD_DISRUPTION_BUDGET: Self = Self::built_in(
-        "policy",
-        "PodDisruptionBudget",
-        "poddisruptionbudgets",
-        true,
-    );
-    pub const HORIZONTAL_POD_AUTOSCALER: Self = Self::versioned(
-        "autoscaling",
-        "v2",
-        "HorizontalPodAutoscaler",
-        "horizontalpodautoscalers",
-        true,
-    );
-    pub const CERTIFICATE_SIGNING_REQUEST: Self = Self::built_in(
-        "certificates.k8s.io",
-        "CertificateSigningRequest",
-        "certificatesigningrequests",
-        false,
-    );
-    pub const CLUSTER_ROLE: Self = Self::built_in(
-        "rbac.authorization.k8s.io",
-        "ClusterRole",
-        "clusterroles",
-        false,
-    );
-    pub const CUSTOM_RESOURCE_DEFINITION: Self = Self::built_in(
-        "apiextensions.k8s.io",
-        "CustomResourceDefinition",
-        "customresourcedefinitions",
-        false,
-    );
-    pub const API_SERVICE: Self =
-        Self::built_in("apiregistration.k8s.io", "APIService", "apiservices", false);
-    pub const VALIDATING_ADMISSION_POLICY: Self = Self::built_in(
-        "admissionregistration.k8s.io",
-        "ValidatingAdmissionPolicy",
-        "validatingadmissionpolicies",
-        false,
-    );
-    pub const LEASE: Self = Self::built_in("coordination.k8s.io", "Lease", "leases", true);
+    pub const POD: Self = Self::of::<core::v1::Pod>();
+    pub const NODE: Self = Self::of::<core::v1::Node>();
+    pub const NAMESPACE: Self = Self::of::<core::v1::Namespace>();
+    pub const REPLICATION_CONTROLLER: Self = Self::of::<core::v1::ReplicationController>();
+    pub const DEPLOYMENT: Self = Self::of::<apps::v1::Deployment>();
+    pub const REPLICA_SET: Self = Self::of::<apps::v1::ReplicaSet>();
+    pub const STATEFUL_SET: Self = Self::of::<apps::v1::StatefulSet>();
+    pub const DAEMON_SET: Self = Self::of::<apps::v1::DaemonSet>();
+    pub const CONTROLLER_REVISION: Self = Self::of::<apps::v1::ControllerRevision>();
+    pub const PERSISTENT_VOLUME_CLAIM: Self = Self::of::<core::v1::PersistentVolumeClaim>();
+    pub const PERSISTENT_VOLUME: Self = Self::of::<core::v1::PersistentVolume>();
+    pub const STORAGE_CLASS: Self = Self::of::<storage::v1::StorageClass>();
+    pub const VOLUME_ATTRIBUTES_CLASS: Self = Self::of::<storage::v1::VolumeAttributesClass>();
+    pub const CSI_NODE: Self = Self::of::<storage::v1::CSINode>();
+    pub const CSI_DRIVER: Self = Self::of::<storage::v1::CSIDriver>();
+    pub const CSI_STORAGE_CAPACITY: Self = Self::of::<storage::v1::CSIStorageCapacity>();
+    pub const VOLUME_ATTACHMENT: Self = Self::of::<storage::v1::VolumeAttachment>();
+    pub const SERVICE: Self = Self::of::<core::v1::Service>();
+    pub const ENDPOINTS: Self = Self::of::<core::v1::Endpoints>();
+    pub const ENDPOINT_SLICE: Self = Self::of::<discovery::v1::EndpointSlice>();
+    pub const INGRESS: Self = Self::of::<networking::v1::Ingress>();
+    pub const INGRESS_CLASS: Self = Self::of::<networking::v1::IngressClass>();
+    pub const CONFIG_MAP: Self = Self::of::<core::v1::ConfigMap>();
+    pub const RESOURCE_QUOTA: Self = Self::of::<core::v1::ResourceQuota>();
+    pub const SECRET: Self = Self::of::<core::v1::Secret>();
+    pub const SERVICE_ACCOUNT: Self = Self::of::<core::v1::ServiceAccount>();
+    pub const EVENT: Self = Self::of::<core::v1::Event>();
+    pub const JOB: Self = Self::of::<batch::v1::Job>();
+    pub const CRON_JOB: Self = Self::of::<batch::v1::CronJob>();
+    pub const POD_DISRUPTION_BUDGET: Self = Self::of::<policy::v1::PodDisruptionBudget>();
+    pub const HORIZONTAL_POD_AUTOSCALER: Self =
+        Self::of::<autoscaling::v2::HorizontalPodAutoscaler>();
+    pub const CERTIFICATE_SIGNING_REQUEST: Self =
+        Self::of::<certificates::v1::CertificateSigningRequest>();
+    pub const CLUSTER_ROLE: Self = Self::of::<rbac::v1::ClusterRole>();
+    pub const CUSTOM_RESOURCE_DEFINITION: Self =
+        Self::of::<apiextensions::v1::CustomResourceDefinition>();
+    pub const API_SERVICE: Self = Self::of::<apiregistration::v1::APIService>();
+    pub const VALIDATING_ADMISSION_POLICY: Self =
+        Self::of::<admissionregistration::v1::ValidatingAdmissionPolicy>();
+    pub const LEASE: Self = Self::of::<coordination::v1::Lease>();
 
     /// `v1`, `batch/v1`.
     pub fn api_version(&self) -> String {
