@@ -7,7 +7,7 @@ from urllib.parse import quote, urlsplit
 
 from build import ARGO, STATE_METRICS, source
 from cluster import TIMEOUT_S, apply, expect, expect_field, field, output
-from machine import comes_true, kubectl, shell
+from harness import comes_true, kubectl, shell
 
 HERE = Path(__file__).resolve().parent
 

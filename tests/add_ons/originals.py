@@ -10,7 +10,8 @@ from urllib.parse import urlsplit
 
 from add_ons import ours
 from cluster import apply, expect, field
-from machine import ADDRESS, kubectl
+from harness import kubectl
+from machine import ADDRESS
 
 BACKEND_PORT, NGINX_PORT = 18080, 18081
 # docs/reference/network.md lists them.

@@ -11,11 +11,12 @@ import sys
 from collections import Counter
 from pathlib import Path
 
-sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["pods", "conformance"]]
+sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "pods", "conformance"]]
 import build
 import machine
 from add_ons import Argo, CertManager, CloudNativePg, Prometheus, Replacements
 from cluster import CGROUPS, output, started
+from harness import kubectl, remove_cgroup
 from originals import LikeCoreDns, LikeNginx
 
 # The number of nodes, the servers' flags, and what runs there. Debug builds may be slow to renew a Lease.
@@ -50,7 +51,7 @@ def main():
             return 0
     finally:
         for name in (cache / CGROUPS).read_text().split():
-            machine.remove_cgroup(name)
+            remove_cgroup(name)
 
 
 def run(program, archive, nodes, flags, kinds, wanted):
@@ -81,7 +82,7 @@ def passes(step, cluster, *arguments):
 
 
 def print_errors():
-    pods = machine.kubectl("get", "pods", "--all-namespaces", "--no-headers")
+    pods = kubectl("get", "pods", "--all-namespaces", "--no-headers")
     for namespace, pod, *_ in map(str.split, pods.splitlines()):
         log = output("kubectl", "logs", f"--namespace={namespace}", pod, "--all-containers")
         errors = Counter(re.sub(r"\d+", "0", line)[:400] for line in log.splitlines() if ERROR.search(line))

@@ -15,6 +15,7 @@ import time
 from pathlib import Path
 
 import services
+from harness import shell
 
 NETWORK = "198.51.100"
 SERVERS = {f"server-{number}": f"{NETWORK}.1{number}" for number in [1, 2, 3]}
@@ -133,23 +134,9 @@ def joining(role: str) -> list[str]:
     return re.search(r"--join \S+ --token \S+", command)[0].split()
 
 
-def shell(script: str) -> None:
-    subprocess.run(["sh", "-ec", script], check=True)
-
-
 def wait_for(what: str, *command: str) -> None:
     deadline = time.monotonic() + START_TIMEOUT_S
     while (result := subprocess.run(command, capture_output=True, text=True, check=False)).returncode != 0:
         if time.monotonic() > deadline:
             sys.exit(f"gave up waiting for {what}: {result.stderr}")
         time.sleep(0.5)
-
-
-def remove_cgroups(cgroup: str) -> None:
-    """Removes what the nodes leave outside the namespaces. The kernel needs a moment to release a cgroup."""
-    root, deadline = Path("/sys/fs/cgroup"), time.monotonic() + START_TIMEOUT_S
-    while left := [*root.glob(f"{cgroup}-node-*"), *root.glob(f"*/{cgroup}-node-*")]:
-        if time.monotonic() > deadline:
-            sys.exit(f"cannot remove the cgroup {left[0]}")
-        if subprocess.run(["find", *left, "-type", "d", "-delete"], capture_output=True, check=False).returncode != 0:
-            time.sleep(0.5)

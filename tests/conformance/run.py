@@ -9,11 +9,13 @@ import sys
 import tempfile
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import cluster
 import images
 import score
 import services
 import upstream
+from harness import remove_cgroup
 
 CONFORMANCE = "Conformance"
 # Upstream labels what needs an optional feature with `Feature`. What needs a cloud or SSH has a provider in its name.
@@ -66,7 +68,7 @@ def prepare_and_run(options: argparse.Namespace) -> bool:
         except KeyboardInterrupt:
             sys.exit("interrupted")
         finally:
-            cluster.remove_cgroups(Path(scratch).name)
+            remove_cgroup(f"{Path(scratch).name}-node-*")
     if not report.exists():
         sys.exit(f"the suite wrote no report; see the logs in {options.out}")
     exceptions = score.listed(Path(__file__).with_name("exceptions.txt")) if options.beyond else set()

@@ -11,12 +11,12 @@ import random
 import subprocess
 import sys
 import tempfile
-import time
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import images
+from harness import TIMEOUT_S, Dev, kubectl, print_logs, shell, succeeds, wait_for
 
-TIMEOUT_S = 300
 # They must fit on one node.
 IMAGES_MAX = 100
 # Neither Kubernetes' interface nor the plugin that writes to /opt.
@@ -40,7 +40,7 @@ def main(kontiki):
     count = int(os.environ.get("KONTIKI_IMAGES", "60"))
     if not 0 < count <= IMAGES_MAX:
         sys.exit(f"KONTIKI_IMAGES must be between 1 and {IMAGES_MAX}")
-    subprocess.run(["sh", "-ec", ISOLATE], check=True)
+    shell(ISOLATE)
     with tempfile.TemporaryDirectory() as scratch:
         scratch, descriptions = Path(scratch), {}
         for number in range(count):
@@ -77,19 +77,15 @@ def under_containerd(scratch, names):
 
 def under_kontiki(kontiki, scratch, names):
     imports = [f"--image={reference(name)}={scratch / name}.tar" for name in names]
-    cluster = [kontiki, "dev", "--servers=1", "--agents=1", "--node-grace=600", "--data-dir", scratch / "cluster"]
-    kubectl = ["kubectl", "--kubeconfig", scratch / "cluster/admin.kubeconfig", "--cache-dir", scratch / "cache"]
-    log = scratch / "kontiki.log"
 
     def have_ended():
-        phases = output(*kubectl, "get", "pods", "--output=jsonpath={.items[*].status.phase}")
+        phases = kubectl("get", "pods", "--output=jsonpath={.items[*].status.phase}")
         return set(phases.split()) <= {"Succeeded", "Failed"}
 
-    with running(cluster + imports, log):
-        wait_for("the cluster to start", lambda: "are ready" in log.read_text())
-        output(*kubectl, "create", "--filename=-", input="".join(json.dumps(pod(name)) for name in names))
+    with Dev(kontiki, scratch, "--servers=1", "--agents=1", "--node-grace=600", *imports):
+        kubectl("create", "--filename=-", input="".join(json.dumps(pod(name)) for name in names))
         wait_for("the pods to end", have_ended)
-        return {name: output(*kubectl, "logs", name).splitlines() for name in names}
+        return {name: kubectl("logs", name).splitlines() for name in names}
 
 
 def reference(name):
@@ -108,27 +104,15 @@ def running(command, log):
     try:
         yield
     except Exception:
-        print(*log.read_text().splitlines()[-20:], sep="\n")
+        print_logs([log])
         raise
     finally:
         process.terminate()
         process.wait(TIMEOUT_S)
 
 
-def output(*command, input=""):
-    return subprocess.run(command, input=input, stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S).stdout
-
-
-def succeeds(*command):
-    return subprocess.run(command, capture_output=True, check=False).returncode == 0
-
-
-def wait_for(what, condition):
-    deadline = time.monotonic() + TIMEOUT_S
-    while not condition():
-        if time.monotonic() > deadline:
-            raise TimeoutError(f"waited in vain for {what}")
-        time.sleep(0.5)
+def output(*command):
+    return subprocess.run(command, input="", stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S).stdout
 
 
 if __name__ == "__main__":

@@ -21,8 +21,8 @@ from pathlib import Path
 import manifests
 from namespace import WORKLOADS, Namespace
 
-sys.path.append(str(Path(__file__).parent.parent / "web_view"))
-from cluster import development_cluster
+sys.path.append(str(Path(__file__).parent.parent / "harness"))
+from harness import development_cluster
 
 TOOLS = {
     "client-side": ["kubectl", "apply", "--filename=manifest.yaml"],

@@ -11,14 +11,13 @@ import signal
 import subprocess
 import sys
 import tempfile
-import time
 from contextlib import contextmanager
 from pathlib import Path
 
 from generate import HOST_PATHS, IMAGE, NODE
+from harness import print_logs, remove_cgroup, shell, succeeds, wait_for
 
 ADDRESS = "192.0.2.10"
-TIMEOUT_S = 300
 UNSHARE = ["unshare", "--net", "--mount", "--uts", "--ipc", "--pid", "--fork", "--kill-child", "--mount-proc"]
 ISOLATE = f"""
 hostname {NODE}
@@ -91,8 +90,7 @@ def isolated(script, *arguments):
         try:
             subprocess.run([*UNSHARE, sys.executable, "-B", script, *arguments, scratch], check=True)
         except subprocess.CalledProcessError:
-            for log in scratch.glob("*.log"):
-                print(f"--- {log.name}", *log.read_text().splitlines()[-10:], sep="\n")
+            print_logs(scratch.glob("*.log"))
             sys.exit(f"{Path(script).name} has failed")
         finally:
             remove_cgroup(scratch.name)
@@ -181,44 +179,7 @@ def pack(root, path):
     return root / "image.tar"
 
 
-def remove_cgroup(name):
-    root = Path("/sys/fs/cgroup")
-
-    def is_gone():
-        left = [*root.glob(name), *root.glob(f"*/{name}")]
-        return not left or succeeds("find", *left, "-type", "d", "-delete")
-
-    wait_for(f"the removal of the cgroup {name}", is_gone)
-
-
 def spawn(command):
     words = command.split()
     with Path(f"{Path(words[0]).name}.log").open("a") as log:
         subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
-
-
-def shell(script):
-    subprocess.run(["sh", "-ec", script], stdout=subprocess.DEVNULL, check=True)
-
-
-def kubectl(*arguments, input=""):
-    command = ["kubectl", *arguments]
-    return subprocess.run(command, input=input, stdout=subprocess.PIPE, text=True, check=True, timeout=TIMEOUT_S).stdout
-
-
-def succeeds(*command):
-    return subprocess.run(command, capture_output=True, check=False).returncode == 0
-
-
-def comes_true(condition, timeout_s=TIMEOUT_S):
-    deadline = time.monotonic() + timeout_s
-    while not condition():
-        if time.monotonic() > deadline:
-            return False
-        time.sleep(1)
-    return True
-
-
-def wait_for(what, condition):
-    if not comes_true(condition):
-        raise TimeoutError(f"waited in vain for {what}")

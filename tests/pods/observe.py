@@ -10,7 +10,7 @@ import stat
 from pathlib import Path
 
 from generate import COMMON, NODE, SCRIPT
-from machine import comes_true, kubectl, succeeds, wait_for
+from harness import comes_true, kubectl, succeeds, wait_for
 
 # They fit on the node, and none waits so long for the CPU that a probe times out.
 BATCH = 50

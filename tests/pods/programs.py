@@ -11,14 +11,13 @@ import sys
 from pathlib import Path
 from urllib.request import urlopen
 
+sys.path += [str(Path(__file__).resolve().parent.parent / name) for name in ["harness", "conformance"]]
+import debian
 import machine
 from generate import IMAGE, NODE
-from machine import kubectl, succeeds, wait_for
+from harness import comes_true, kubectl, succeeds, wait_for
 
 HERE = Path(__file__).resolve().parent
-sys.path.append(str(HERE.parent / "conformance"))
-import debian
-
 PACKAGES = ["buildah", "crun", "iproute2", "openvpn", "postgresql", "prometheus-node-exporter", "rsyslog", "strace"]
 BASE = ["base-files", "bash", "coreutils", "dash", "mount", "systemd", "util-linux"]
 # Only PostgreSQL's compiler of queries needs them.
@@ -145,7 +144,7 @@ def output(*arguments):
 
 
 def await_output(arguments, expected):
-    is_there = machine.comes_true(lambda: expected in output(*arguments), TIMEOUT_S)
+    is_there = comes_true(lambda: expected in output(*arguments), TIMEOUT_S)
     assert is_there, f"kubectl {' '.join(arguments)} lacks {expected!r}: {output(*arguments)}"
 
 

@@ -80,6 +80,6 @@ def widgets(name: str) -> list[dict]:
 def watch(cluster: Cluster, server: str, path: str, watches: ExitStack) -> None:
     """It fails if its server is down. Otherwise its client is killed, and the server has to notice."""
     server_flag = f"--server={cluster.processes[server]['api_url']}"
-    command = cluster.kubectl_command(server_flag, "get", f"--raw={path}?watch=true")
+    command = ["kubectl", server_flag, "get", f"--raw={path}?watch=true"]
     process = watches.enter_context(subprocess.Popen(command, stdout=subprocess.DEVNULL, stderr=subprocess.DEVNULL))
     watches.callback(process.kill)

@@ -13,6 +13,7 @@ import time
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 import churn
 import trend
 import usage
@@ -42,7 +43,7 @@ def main() -> None:
         try:
             with Cluster(options.program.resolve(), Path(scratch)) as cluster:
                 samples = soak(cluster, options.minutes, options.out / "samples.csv")
-        except (Failure, KeyboardInterrupt) as failure:
+        except (Failure, ChildProcessError, TimeoutError, KeyboardInterrupt) as failure:
             sys.exit(f"{str(failure) or 'interrupted'}\nthe logs are in {options.out}")
         finally:
             for log in [*Path(scratch).glob("dev.log"), *Path(scratch).glob("data/logs/*")]:

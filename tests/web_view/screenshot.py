@@ -5,9 +5,11 @@
 
 import re
 import sys
+from pathlib import Path
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 from browser import Kubectl, chromium
-from cluster import development_cluster
+from harness import development_cluster
 from playwright.sync_api import expect
 
 

@@ -12,10 +12,12 @@ import time
 from collections.abc import Iterator
 from contextlib import contextmanager
 from http.client import HTTPConnection
+from pathlib import Path
 from urllib.parse import urljoin
 
+sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
 from browser import TIMEOUT_MS, chromium
-from cluster import development_cluster
+from harness import development_cluster
 from playwright.sync_api import Page, expect
 
 PAGES = {"Cluster": "/", "Workloads": "/workloads", "Kinds": "/kinds?kind=v1%2Fpods", "History": "/history"}
