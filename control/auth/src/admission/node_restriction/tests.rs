@@ -156,6 +156,12 @@ fn agents_create_only_mirror_pods_without_references() {
             "reference a service account",
         ),
         (with("/spec/volumes", secret), "reference secrets"),
+        (with("/spec/resourceClaims", json!([{}])), "resourceclaims"),
+        (with("/spec/volumes", json!([{"csi": {}}])), "csidrivers"),
+        (
+            with("/spec/volumes", json!([{"glusterfs": {}}])),
+            "endpoints",
+        ),
         (
             with("/spec/volumes", token),
             "reference service account tokens",

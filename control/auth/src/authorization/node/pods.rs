@@ -84,9 +84,19 @@ pub fn first_reference(pod: &Value) -> Option<&'static str> {
         return Some(what);
     }
 
-    let mut sources = pod
-        .spec()
-        .volumes()
+    if !pod.spec().resource_claims().is_empty() {
+        return Some("resourceclaims");
+    }
+
+    let volumes = pod.spec().volumes();
+    if volumes.iter().any(|volume| volume.csi().is_present()) {
+        return Some("csidrivers (via CSI volumes)");
+    }
+    if volumes.iter().any(|volume| volume.glusterfs().is_present()) {
+        return Some("endpoints (via glusterFS volumes)");
+    }
+
+    let mut sources = volumes
         .iter()
         .flat_map(|volume| volume.projected().sources());
     sources.find_map(|source| {
