@@ -11,7 +11,9 @@ use kontiki_kinds::catalog::core::pod::{MIRROR, is_mirror};
 use kontiki_kinds::catalog::{Kind, User};
 use kontiki_rules::node_labels::is_agent_label;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, authentication_v1, certificates_v1, core_v1, meta_v1};
+use kontiki_schema::typed::{
+    self, authentication_v1, certificates_v1, core_v1, meta_v1, resource_v1,
+};
 use serde_json::{Map, Value, json};
 
 use crate::authentication::token_request::{account_mismatch, uid_mismatch};
@@ -19,6 +21,8 @@ use crate::authentication::user::{node_name, of_node};
 use crate::authorization::node::{LEASES, first_reference};
 
 const FOREIGN_LEASE: &str = "can only access node lease with the same name as the requesting node";
+const FOREIGN_SLICE: &str =
+    "can only access ResourceSlice with the same NodeName as the requesting node";
 const CLAIM_STATUSES: [&str; 3] = [
     "resourceClaimStatuses",
     "extendedResourceClaimStatus",
@@ -92,7 +96,10 @@ pub(crate) fn check_existing(
     };
     let is_own = match (kind.group.as_str(), kind.resource.as_str()) {
         ("", "pods") => core_v1::Pod::of(old).spec().node_name() == node,
-        ("", "nodes") => typed::metadata(old).name() == node,
+        ("", "nodes") | ("storage.k8s.io", "csinodes") => typed::metadata(old).name() == node,
+        ("resource.k8s.io", "resourceslices") if operation == Operation::Delete => {
+            is_own_slice(node, old)
+        }
         ("coordination.k8s.io", "leases") => is_own_lease(node, old),
         _ => true,
     };
@@ -107,6 +114,7 @@ pub(crate) fn check_existing(
             format!("node \"{node}\" can only delete pods with spec.nodeName set to itself")
         }
         ("leases", _) => FOREIGN_LEASE.to_owned(),
+        ("resourceslices", _) => FOREIGN_SLICE.to_owned(),
         _ => format!(
             "node \"{node}\" is not allowed to modify {} \"{}\"",
             &kind.singular,
@@ -244,6 +252,9 @@ pub(crate) fn check_new(
             }
             None => Ok(()),
         },
+        ("resource.k8s.io", "resourceslices") if !is_own_slice(node, new) => {
+            Err(forbidden(kind, new, FOREIGN_SLICE))
+        }
         ("coordination.k8s.io", "leases") if !is_own_lease(node, new) => {
             Err(forbidden(kind, new, FOREIGN_LEASE))
         }
@@ -465,6 +476,10 @@ fn mirror_pod_error(node: &str, pod: core_v1::Pod<'_>, node_uid: Option<&str>) -
     // Otherwise a node could give itself access to any object by naming it in a pod.
     first_reference(pod.json())
         .map(|what| format!("node {node:?} can not create pods that reference {what}"))
+}
+
+fn is_own_slice(node: &str, slice: &Value) -> bool {
+    resource_v1::ResourceSlice::of(slice).spec().node_name() == Some(node)
 }
 
 fn is_own_lease(node: &str, lease: &Value) -> bool {

@@ -399,3 +399,20 @@ fn a_node_reports_only_the_expansion_of_a_claim() {
     assert!(!is_allowed(json!({"status": {"phase": "Lost"}})));
     assert!(!is_allowed(json!({"metadata": {"labels": {"a": "b"}}})));
 }
+
+#[test]
+fn agents_create_and_delete_only_their_own_csi_node_and_resource_slices() {
+    let csi_nodes = kind("storage.k8s.io", "csinodes");
+    let slices = kind("resource.k8s.io", "resourceslices");
+    for (kind, text, expected) in [
+        (csi_nodes, "metadata: {name: a}", "fine"),
+        (csi_nodes, "metadata: {name: b}", "not allowed to modify"),
+        (slices, "spec: {nodeName: a}", "fine"),
+        (slices, "spec: {nodeName: b}", "the same NodeName"),
+    ] {
+        let created = check_new(&agent(), kind, &object(text), |_| None);
+        let deleted = check_existing(&agent(), kind, &object(text), Operation::Delete);
+        assert!(why(created).contains(expected), "{text}");
+        assert!(why(deleted).contains(expected), "{text}");
+    }
+}
