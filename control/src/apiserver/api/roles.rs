@@ -1,8 +1,8 @@
 //! The stored roles and bindings, as authorization reads them.
 //!
 //! Each of the four watch caches keeps its own part as an index. A change of a role parses that
-//! role, and requests see it as soon as the cache has it. Until the default roles are stored, they
-//! apply as well.
+//! role, and requests see it as soon as the cache has it. Until the default roles are stored, the
+//! missing ones apply as well.
 
 use std::sync::Arc;
 
@@ -79,9 +79,10 @@ impl Roles for StoredRoles {
         } else {
             &self.cluster_roles
         };
-        cache
-            .indexed(|policy: &Policy| policy.role(key))
-            .or(default)
+        if default.is_some() && lacks(cache, key) {
+            return default;
+        }
+        cache.indexed(|policy: &Policy| policy.role(key))
     }
 
     fn bindings(&self, user: &User, namespace: &str) -> Vec<Arc<Binding>> {
@@ -92,11 +93,22 @@ impl Roles for StoredRoles {
             .as_ref()
             .map(|defaults| defaults.bindings(user, namespace));
         let mut found = default.unwrap_or_default();
+        found.retain(|binding| match &binding.namespace {
+            Some(namespace) => lacks(&self.bindings, &format!("{namespace}/{}", binding.name)),
+            None => lacks(&self.cluster_bindings, &binding.name),
+        });
+
         for cache in [&self.cluster_bindings, &self.bindings] {
             found.extend(cache.indexed(|policy: &Policy| policy.bindings(user, namespace)));
         }
         found
     }
+}
+
+/// A cache that is still loading may get an object that an administrator has restricted. A request
+/// that is denied meanwhile waits for the caches, and is decided again.
+fn lacks(cache: &WatchCache, key: &str) -> bool {
+    cache.revision() > 0 && cache.get(key).is_none()
 }
 
 impl std::fmt::Debug for StoredRoles {
@@ -135,18 +147,37 @@ mod tests {
         json!({"metadata": {"namespace": namespace, "name": "reader"}, "rules": rules})
     }
 
-    #[tokio::test]
-    async fn a_change_applies_at_once_and_touches_no_other_roles_or_bindings() {
+    fn empty(defaults: Option<Policy>) -> StoredRoles {
         let [cluster_bindings, cluster_roles, bindings, roles] =
             RBAC.map(|(group, resource)| WatchCache::detached(group, resource));
-        let defaults = Arc::new(Defaults(RwLock::new(None)));
-        let stored = StoredRoles {
+        StoredRoles {
             cluster_bindings,
             cluster_roles,
             bindings,
             roles,
-            defaults,
-        };
+            defaults: Arc::new(Defaults(RwLock::new(defaults))),
+        }
+    }
+
+    #[tokio::test]
+    async fn a_default_applies_only_while_it_is_known_to_be_missing() {
+        let stored = empty(Some(Policy::defaults()));
+        let name = "system:public-info-viewer";
+        let stranger = User::new("", vec!["system:unauthenticated".to_owned()]);
+        assert_eq!(stored.bindings(&stranger, ""), [], "nothing is listed yet");
+
+        for (added, applies) in [("other", true), (name, false)] {
+            let object = json!({"metadata": {"name": added}});
+            stored.cluster_bindings.store(&object);
+            stored.cluster_roles.store(&object);
+            assert_eq!(stored.bindings(&stranger, "").len() == 1, applies);
+            assert_eq!(stored.role(name).is_some(), applies);
+        }
+    }
+
+    #[tokio::test]
+    async fn a_change_applies_at_once_and_touches_no_other_roles_or_bindings() {
+        let stored = empty(None);
         for namespace in (0..50).map(|number| format!("n{number}")) {
             stored.roles.store(&role(&namespace, "pods"));
             stored.bindings.store(&binding(&namespace, "ann"));
