@@ -9,7 +9,7 @@ use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
 
-use crate::support::world::{TIMEOUT, World, call, client, create};
+use crate::support::world::{TIMEOUT, World, call, client, create, send};
 
 const NODES: &str = "/api/v1/nodes";
 
@@ -167,5 +167,22 @@ async fn a_revocation_covers_one_certificate_and_is_kept_until_that_expires() {
     assert_eq!(refusal().await, Err(401), "the clock may have been ahead");
     records::collect(&storage, u64::MAX).await.unwrap();
     assert_eq!(refusal().await, Ok(()));
+    world.stop().await;
+}
+
+#[tokio::test]
+async fn an_impersonated_node_gets_no_certificate() {
+    let world = World::single().await;
+    let body = json!({"request": pki::request().unwrap().1});
+    let path = "/kontiki/v1/renew";
+    let impersonated = http::Request::post(path)
+        .header("Impersonate-User", "system:node:n")
+        .header("Impersonate-Group", "system:nodes")
+        .body(body.to_string().into_bytes())
+        .unwrap();
+    assert_eq!(send(&world.admin(0).await, impersonated).await.0, 401);
+
+    let agent = world.agent(0, "n").await;
+    assert_eq!(call(&agent, "POST", path, body).await.0, 200);
     world.stop().await;
 }

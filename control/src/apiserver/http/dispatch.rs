@@ -9,7 +9,7 @@ use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
 use kontiki_auth::authentication::Credentials;
-use kontiki_auth::authentication::user::{ANONYMOUS, AUTHENTICATED, is_in};
+use kontiki_auth::authentication::user::{ANONYMOUS, AUTHENTICATED, is_in, node_name};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_connections::strangers::Account;
 use kontiki_encodings::duration;
@@ -42,6 +42,12 @@ pub(crate) struct Exchange {
     pub audit: AuditAnnotations,
     warnings: Warnings,
     trail: OnceLock<Arc<Trail>>,
+}
+
+impl Exchange {
+    fn certified_node(&self) -> Option<&str> {
+        self.peer.certificate()?.node_name()
+    }
 }
 
 impl HttpServer {
@@ -84,11 +90,7 @@ impl HttpServer {
         }
 
         self.inner.pace.announce(uri.path(), response.headers_mut());
-        if exchange
-            .peer
-            .certificate()
-            .is_some_and(|certificate| certificate.node_name().is_some())
-        {
+        if exchange.certified_node().is_some() {
             self.inner.identity.announce(response.headers_mut());
         }
         respond::warn(&mut response, &exchange.warnings.take());
@@ -165,6 +167,11 @@ impl HttpServer {
                     .own_api(what, &user, &attributes, &query, &body)
                     .boxed()
                     .await;
+            }
+
+            // A certificate would outlive a token, or the right to impersonate.
+            if what == "renew" && exchange.certified_node() != node_name(&user) {
+                return Err(ApiError::unauthorized());
             }
 
             let _seat = self.inner.seats.take(&user, &attributes).await?;
