@@ -55,7 +55,8 @@ impl HttpServer {
     pub(crate) async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let method = request.method().clone();
         let uri = request.uri().clone();
-        let needs_protobuf = protobuf::is_required(request.headers());
+        // The body that another server sends may have any size.
+        let needs_protobuf = protobuf::is_required(request.headers()) && !self.is_forwarded(&uri);
         let accepts_gzip = gzip::is_accepted(request.headers());
 
         let mut exchange = Exchange {
@@ -350,6 +351,13 @@ impl HttpServer {
         } else {
             seats::seated(response, seat)
         })
+    }
+
+    fn is_forwarded(&self, uri: &Uri) -> bool {
+        match route(uri.path()) {
+            Route::Resource(path) if path.subresource.as_deref() == Some("proxy") => true,
+            other => self.inner.aggregator.aggregated(&other).is_some(),
+        }
     }
 
     /// Whether requests for this resource are counted by its name.
