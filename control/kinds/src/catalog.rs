@@ -42,7 +42,7 @@ pub mod storage;
 mod storagemigration;
 
 // Shared by several kinds.
-mod addresses;
+pub mod addresses;
 mod age;
 pub(crate) mod checks;
 mod expressions;

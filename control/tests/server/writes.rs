@@ -421,3 +421,21 @@ async fn preconditions_hold_for_bindings_tokens_evictions_and_a_put_that_would_c
     assert_eq!((code, answer["metadata"].get("namespace")), (200, None));
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_cannot_lead_the_proxy_to_the_servers_own_machine() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let port = world.servers[0].address().port();
+    let status = json!({
+        "addresses": [{"type": "InternalIP", "address": "127.0.0.1"}],
+        "daemonEndpoints": {"kubeletEndpoint": {"Port": kontiki_eventually::free_port()}},
+    });
+    let node = json!({"metadata": {"name": "n"}, "status": status});
+    create(admin, "/api/v1/nodes", node).await;
+
+    let path = format!("/api/v1/nodes/https:n:{port}/proxy/version");
+    let (_, answer) = call(admin, "GET", &path, Value::Null).await;
+    assert_eq!(answer["message"], "address not allowed", "{answer}");
+    world.stop().await;
+}

@@ -31,7 +31,7 @@ pub(crate) fn canonical_address_error(text: &str) -> Option<String> {
 }
 
 /// Why traffic of a Service must not be sent to this address, if so.
-pub(crate) fn endpoint_error(address: IpAddr) -> Option<String> {
+pub fn endpoint_error(address: IpAddr) -> Option<String> {
     let address = address.to_canonical();
     let (is_link_local, is_local_multicast) = match address {
         IpAddr::V4(address) => (

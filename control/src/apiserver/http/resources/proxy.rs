@@ -16,6 +16,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kontiki_http_client::{Io, send_once};
 use kontiki_kinds::admission::Operation;
+use kontiki_kinds::catalog::addresses::endpoint_error;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::core_v1;
 use kontiki_tls::unverified;
@@ -160,6 +161,10 @@ impl Resources {
                         Ok(Backend::Agent {
                             node: target.name.to_owned(),
                         })
+                    }
+                    // The node chooses its address, and only its agent has to prove who it is.
+                    _ if endpoint_error(agent.ip()).is_some() => {
+                        Err(ApiError::bad_request("address not allowed"))
                     }
                     port => {
                         let port = port.parse().map_err(|_| invalid())?;
