@@ -190,9 +190,10 @@ fn selects_namespace(
     match write.namespace {
         _ if is_namespace => has_labels(selector, object),
         None => true,
+        // Objects can outlive their namespace. Nothing shows then that they are exempt.
         Some(name) => view
             .get_shared("", "namespaces", None, name)
-            .is_some_and(|found| has_labels(selector, &found)),
+            .is_none_or(|found| has_labels(selector, &found)),
     }
 }
 
@@ -292,5 +293,15 @@ mod tests {
         assert!(!selects(
             json!({"objectSelector": {"matchLabels": {"app": "db"}}})
         ));
+    }
+
+    #[test]
+    fn a_missing_namespace_evades_no_hook() {
+        let hook = json!({"namespaceSelector": {"matchLabels": {"env": "prod"}}});
+        let hook = Constraints::of_policy(&hook);
+        let cluster = Cluster::with([]);
+        write("", "pods", |write| {
+            assert!(hook.selects(write, &Value::Null, &cluster));
+        });
     }
 }
