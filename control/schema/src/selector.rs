@@ -112,8 +112,12 @@ fn unparsable(text: &str, term: &str) -> ApiError {
     ))
 }
 
-/// Splits at commas outside parentheses, and skips empty terms.
+/// Splits at commas outside parentheses.
 fn split_terms(text: &str) -> Vec<&str> {
+    if text.trim().is_empty() {
+        return Vec::new();
+    }
+
     let mut terms = Vec::new();
     let mut depth = 0_usize;
     let mut start = 0;
@@ -130,11 +134,7 @@ fn split_terms(text: &str) -> Vec<&str> {
     }
 
     terms.push(&text[start..]);
-    terms
-        .into_iter()
-        .map(str::trim)
-        .filter(|t| !t.is_empty())
-        .collect()
+    terms.into_iter().map(str::trim).collect()
 }
 
 fn label_term(term: &str) -> Option<LabelTerm> {
@@ -313,14 +313,19 @@ mod tests {
         ] {
             assert_eq!(labels(selector, &web), expected, "{selector}");
         }
-        assert!(LabelSelector::parse(&"!a,".repeat(SELECTOR_TERMS_MAX)).is_ok());
-        assert_eq!(
-            LabelSelector::parse(&"!a,".repeat(SELECTOR_TERMS_MAX + 1))
-                .unwrap_err()
-                .code,
-            400
-        );
-        for wrong in ["app in web", "a b", "app=a b", "=x", "app like (a)"] {
+        let longest = ["!a"; SELECTOR_TERMS_MAX].join(",");
+        assert!(labels(&longest, &web));
+        for wrong in [
+            &*format!("{longest},a"),
+            ",",
+            "a,",
+            "a, ,b",
+            "app in web",
+            "a b",
+            "app=a b",
+            "=x",
+            "app like (a)",
+        ] {
             assert_eq!(
                 LabelSelector::parse(wrong).unwrap_err().code,
                 400,

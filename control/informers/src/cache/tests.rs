@@ -206,7 +206,7 @@ proptest! {
         events in vec(("[p-s]", option::weighted(0.8, btree_map("[a-c]", "[xy]", 0..3))), 0..20),
         selector in "(|a=x|a in \\(x,y\\)|a!=x|a),(|b=y|!b|a=y)",
     ) {
-        let (mut cache, selector) = (ObjectCache::new(label_indexes), LabelSelector::parse(&selector).unwrap());
+        let (mut cache, selector) = (ObjectCache::new(label_indexes), LabelSelector::parse(selector.trim_matches(',')).unwrap());
         for ((name, labels), version) in events.into_iter().zip(1..) {
             let pod = labelled(&name, version, &json!(labels));
             cache.feed(if labels.is_some() { WatchEvent::Apply(pod) } else { WatchEvent::Delete(pod) });
