@@ -38,7 +38,9 @@ impl LabelSelector {
     /// Reads a `LabelSelector` object. `None` if it is invalid.
     pub fn of_object(selector: impl serde::Serialize) -> Option<Self> {
         let selector = serde_json::to_value(selector).ok()?;
-        Self::parse(&syntax(&selector)).ok()
+        let text = syntax(&selector);
+        let terms = split_terms(&text).into_iter().map(label_term);
+        terms.collect::<Option<_>>().map(Self)
     }
 
     pub fn is_empty(&self) -> bool {
@@ -384,5 +386,12 @@ mod tests {
         assert!(matches("Running"));
         assert!(!matches("Failed"));
         assert_eq!(FieldSelector::parse("nonsense").unwrap_err().code, 400);
+    }
+
+    #[test]
+    fn the_limit_for_queries_does_not_invalidate_an_object() {
+        let term = serde_json::json!({"key": "a", "operator": "Exists"});
+        let object = serde_json::json!({"matchExpressions": vec![term; SELECTOR_TERMS_MAX + 1]});
+        assert!(!LabelSelector::of_object(object).unwrap().matches(|_| None));
     }
 }
