@@ -509,4 +509,21 @@ mod tests {
             ]
         );
     }
+
+    #[test]
+    fn paths_and_lifetimes_have_bounds() {
+        let seccomp = "securityContext: {seccompProfile: {type: Localhost, localhostProfile: @}}";
+        let source = "volumes: [{name: v, projected: {sources: [{@}]}}]";
+        let token = "serviceAccountToken: {expirationSeconds: 4294967297}";
+        for (spec, value, expected) in [
+            (seccomp, "/a", "must be a relative path"),
+            (seccomp, "a/../../b", "must not contain '..'"),
+            (source, "clusterTrustBundle: {path: ..a}", "start with '..'"),
+            (source, "podCertificate: {keyPath: ..a}", "start with '..'"),
+            (source, token, "larger than 2^32 seconds"),
+        ] {
+            let pod = format!("spec: {{{}}}", spec.replace('@', value));
+            assert!(invalid(kind("", "pods"), &pod).contains(expected), "{pod}");
+        }
+    }
 }

@@ -4,10 +4,9 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::json;
 
-use super::volumes::relative_path;
+use super::volumes::{file_path, unreserved_path};
 use crate::catalog::certificates::pod_certificate_request::LIFETIME_S;
 use crate::catalog::certificates::signer_name;
-use crate::catalog::field_rules::required;
 use crate::catalog::label_selector;
 
 const KEY_TYPES: [&str; 6] = [
@@ -54,8 +53,7 @@ pub(super) fn trust_bundle(
         )),
     }
 
-    required(source.path(), format_args!("{path}.path"), errors);
-    relative_path(source.path(), format_args!("{path}.path"), errors);
+    file_path(source.path(), path, errors);
 }
 
 pub(super) fn pod_certificate(
@@ -92,7 +90,7 @@ pub(super) fn pod_certificate(
     }
 
     for (field, file) in files(source) {
-        relative_path(file, format_args!("{path}.{field}"), errors);
+        unreserved_path(file, format_args!("{path}.{field}"), errors);
     }
     if files(source).iter().all(|(_, file)| file.is_empty()) {
         let detail =

@@ -6,6 +6,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
+use super::volumes::relative_path;
 use crate::catalog::checks;
 use crate::catalog::field_rules::required;
 
@@ -204,6 +205,8 @@ fn profiles(
         } else if kind != "Localhost" && has_file {
             let detail = format!("can only be set when {word} type is Localhost");
             errors.push(FieldError::invalid(path, &json!(file), &detail));
+        } else if field == "seccompProfile" {
+            relative_path(file.unwrap_or_default(), path, errors);
         }
     }
 }

@@ -271,8 +271,11 @@ fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mu
             let path = format!("{path}.serviceAccountToken");
             file_path(token.path(), &path, errors);
             let seconds = token.expiration_seconds().unwrap_or(3600);
-            if seconds < 600 {
-                let detail = "may not specify a duration less than 10 minutes";
+            if !(600..=1 << 32).contains(&seconds) {
+                let detail = match seconds {
+                    ..600 => "may not specify a duration less than 10 minutes",
+                    _ => "may not specify a duration larger than 2^32 seconds",
+                };
                 errors.push(FieldError::invalid(
                     format!("{path}.expirationSeconds"),
                     &json!(seconds),
@@ -334,16 +337,17 @@ fn items(items: Items<'_, core_v1::KeyToPath<'_>>, path: &str, errors: &mut Vec<
     }
 }
 
-/// Names that start with `..` are reserved for the atomic update of a volume's files.
-fn file_path(file: &str, path: &str, errors: &mut Vec<FieldError>) {
+pub(super) fn file_path(file: &str, path: &str, errors: &mut Vec<FieldError>) {
     required(file, format_args!("{path}.path"), errors);
-    relative_path(file, format_args!("{path}.path"), errors);
+    unreserved_path(file, format_args!("{path}.path"), errors);
+}
+
+/// Names that start with `..` are reserved for the atomic update of a volume's files.
+pub(super) fn unreserved_path(file: &str, path: impl Display, errors: &mut Vec<FieldError>) {
+    relative_path(file, &path, errors);
     if file.starts_with("..") && !file.starts_with("../") {
-        errors.push(FieldError::invalid(
-            format!("{path}.path"),
-            &json!(file),
-            "must not start with '..'",
-        ));
+        let detail = "must not start with '..'";
+        errors.push(FieldError::invalid(path.to_string(), &json!(file), detail));
     }
 }
 
