@@ -1,5 +1,7 @@
 //! PersistentVolume: storage in the cluster that claims are bound to.
 
+use std::path::Path;
+
 use kontiki_rules::names;
 use kontiki_rules::quantity::{self, Quantity};
 use kontiki_schema::status::FieldError;
@@ -433,7 +435,8 @@ fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>)
             "may not specify more than 1 volume type",
         ));
     }
-    if spec.host_path().path() == "/" && spec.persistent_volume_reclaim_policy() == "Recycle" {
+    let is_root = Path::new(spec.host_path().path()) == Path::new("/");
+    if is_root && spec.persistent_volume_reclaim_policy() == "Recycle" {
         let detail = "may not be 'recycle' for a hostPath mount of '/'";
         errors.push(FieldError::forbidden(
             "spec.persistentVolumeReclaimPolicy",

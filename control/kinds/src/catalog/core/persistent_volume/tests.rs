@@ -103,3 +103,9 @@ fn a_node_affinity_may_only_move_from_a_beta_label_to_its_successor() {
     assert!(errors("beta.kubernetes.io/os", "kubernetes.io/os").contains("field is immutable"));
     assert!(errors("kubernetes.io/arch", "beta.kubernetes.io/os").contains("field is immutable"));
 }
+
+#[test]
+fn no_spelling_of_the_root_is_recycled() {
+    let volume = "spec: {persistentVolumeReclaimPolicy: Recycle, hostPath: {path: //.}}";
+    assert!(invalid(kind("", "persistentvolumes"), volume).ends_with("hostPath mount of '/'"));
+}
