@@ -185,14 +185,15 @@ fn registry_logins(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
     let Some(Ok(login)) = secret.data().get(key).map(|login| STANDARD.decode(login)) else {
         return;
     };
-    if let Err(why) = serde_json::from_slice::<Map<String, Value>>(&login) {
-        let hidden = json!("<secret contents redacted>");
-        errors.push(FieldError::invalid(
-            format!("data[{key}]"),
-            &hidden,
-            &why.to_string(),
-        ));
-    }
+
+    let why = match serde_json::from_slice::<Map<String, Value>>(&login) {
+        Ok(_) => return,
+        // Its message quotes the value.
+        Err(error) if error.is_data() => "must be a JSON object".to_owned(),
+        Err(error) => error.to_string(),
+    };
+    let hidden = json!("<secret contents redacted>");
+    errors.push(FieldError::invalid(format!("data[{key}]"), &hidden, &why));
 }
 
 /// Well-known types have mandatory keys.
@@ -325,5 +326,12 @@ mod tests {
         assert_eq!(warnings("CERTIFICATE", "EC PRIVATE KEY"), "");
         assert!(warnings("PRIVATE KEY", "CERTIFICATE").ends_with("may have been switched"));
         assert!(warnings("CERTIFICATE", "CERTIFICATE").contains("a certificate rather than a key"));
+    }
+
+    #[test]
+    fn a_login_of_the_wrong_type_is_not_quoted() {
+        let secret = r#"{type: kubernetes.io/dockercfg, stringData: {.dockercfg: '"password"'}}"#;
+        let errors = invalid(kind("", "secrets"), secret);
+        assert!(errors.ends_with(">\": must be a JSON object"), "{errors}");
     }
 }
