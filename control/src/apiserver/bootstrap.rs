@@ -26,11 +26,12 @@ use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_rules::parts::{Disabled, Part};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, rbac_v1};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 pub(crate) use self::addresses::{Registration, SERVERS};
-use super::api::{Api, ObjectKey, WriteOptions, core_kind};
+use super::api::{Api, ObjectKey, WriteOptions, cache_key, core_kind};
 use crate::storage::Storage;
 
 /// Present once the default StorageClass has been created, so that it does not come back if
@@ -271,7 +272,7 @@ async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
         .map(drop)
 }
 
-/// Creates missing default roles and bindings.
+/// Creates missing default roles and bindings, and adds missing rules to the roles.
 pub(crate) async fn create_roles(api: Api, shutdown: CancellationToken) {
     let work = async {
         while let Err(error) = create_missing_roles(&api).await {
@@ -287,36 +288,52 @@ async fn create_missing_roles(api: &Api) -> Result<(), ApiError> {
     // Authorization reads the same caches, so they have to know all roles before and after.
     api.caches().wait_for_policy().await?;
 
-    let options = WriteOptions::of(system());
-    let create = |each: defaults::Default| {
-        let options = &options;
-        async move {
-            let kind = kind("rbac.authorization.k8s.io", each.resource);
-            let name = each.object["metadata"]["name"].as_str().unwrap_or_default();
-            let key = each.namespace.as_ref().map_or_else(
-                || name.to_owned(),
-                |namespace| format!("{namespace}/{name}"),
-            );
-            if api.cache(kind).get(&key).is_some() {
-                return Ok(());
-            }
-
-            match api
-                .create(kind, each.namespace.as_deref(), each.object, options)
-                .await
-            {
-                Err(error) if error.reason != "AlreadyExists" => Err(error),
-                _ => Ok(()),
-            }
-        }
-    };
-
     futures::stream::iter(defaults::objects())
-        .map(create)
+        .map(|default| reconcile_role(api, default))
         .buffered(ROLES_AT_ONCE)
         .try_collect::<()>()
         .await?;
     api.caches().wait_for_policy().await
+}
+
+async fn reconcile_role(api: &Api, default: defaults::Default) -> Result<(), ApiError> {
+    let kind = kind("rbac.authorization.k8s.io", default.resource);
+    let namespace = default.namespace.as_deref();
+    let name = typed::metadata(&default.object).name();
+    let options = WriteOptions::of(system());
+
+    let cached = cache_key(namespace.unwrap_or_default(), name);
+    let Some(stored) = api.cache(kind).get(&cached) else {
+        return match api.create(kind, namespace, default.object, &options).await {
+            Err(error) if error.reason != "AlreadyExists" => Err(error),
+            _ => Ok(()),
+        };
+    };
+
+    let stored = stored.object();
+    if with_default_rules(&stored, &default.object) != stored {
+        let key = ObjectKey {
+            kind,
+            namespace,
+            name,
+        };
+        let edit = |old: &Value, _: &Context| Ok(with_default_rules(old, &default.object));
+        api.modify(key, Target::Main, &options, edit).await?;
+    }
+    Ok(())
+}
+
+fn with_default_rules(stored: &Value, default: &Value) -> Value {
+    let annotations = typed::metadata(stored).annotations();
+    let updates = annotations.get("rbac.authorization.kubernetes.io/autoupdate") != Some("false");
+    let [rules, wanted] = [stored, default].map(|role| rbac_v1::Role::of(role).rules().as_slice());
+    let missing: Vec<_> = wanted.iter().filter(|rule| !rules.contains(rule)).collect();
+
+    let mut role = stored.clone();
+    if updates && !missing.is_empty() {
+        role["rules"] = rules.iter().chain(missing).cloned().collect();
+    }
+    role
 }
 
 /// Creates the missing APIServices of the built-in groups. Only people read them, so readiness does

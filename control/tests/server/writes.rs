@@ -5,6 +5,7 @@ use std::time::Duration;
 use futures::future::join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
+use kontiki_control::server::{ControlConfig, ControlPlane};
 use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
@@ -437,5 +438,39 @@ async fn a_node_cannot_lead_the_proxy_to_the_servers_own_machine() {
     let path = format!("/api/v1/nodes/https:n:{port}/proxy/version");
     let (_, answer) = call(admin, "GET", &path, Value::Null).await;
     assert_eq!(answer["message"], "address not allowed", "{answer}");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_starting_server_completes_the_default_roles_that_are_not_protected() {
+    let mut world = World::single().await;
+    let admin = &world.admin(0).await;
+    let path = |name| format!("/apis/rbac.authorization.k8s.io/v1/clusterroles/system:{name}");
+    let own = json!({"verbs": ["get"], "nonResourceURLs": ["/own"]});
+    let roles = [("discovery", true), ("basic-user", false)];
+    let await_ready = async |client: &Client| {
+        let is_ready = async || call(client, "GET", "/readyz", Value::Null).await.0 == 200;
+        eventually("the server is ready", is_ready).await;
+    };
+
+    await_ready(admin).await;
+    for (name, updates) in roles {
+        let marks = json!({"rbac.authorization.kubernetes.io/autoupdate": updates.to_string()});
+        let change = json!({"metadata": {"annotations": marks}, "rules": [own]});
+        assert_eq!(call(admin, "PATCH", &path(name), change).await.0, 200);
+    }
+
+    let folder = tempfile::tempdir().unwrap();
+    let config = ControlConfig::new(([127, 0, 0, 1], 0).into(), folder.path().join("data"));
+    let (_leadership, leads) = tokio::sync::watch::channel(false);
+    let server = ControlPlane::start(config, world.storage(), leads).await;
+    world.servers.push(server.unwrap());
+    await_ready(&world.admin(1).await).await;
+
+    for (name, updates) in roles {
+        let (_, role) = call(admin, "GET", &path(name), Value::Null).await;
+        assert_eq!(role["rules"][0], own);
+        assert_eq!(role["rules"][1].is_object(), updates, "{role}");
+    }
     world.stop().await;
 }
