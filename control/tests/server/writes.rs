@@ -474,3 +474,29 @@ async fn a_starting_server_completes_the_default_roles_that_are_not_protected() 
     }
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_small_limit_does_not_cost_a_read_for_each_skipped_object() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let mut last = Value::Null;
+    for name in 0..50 {
+        last = create(admin, MAPS, json!({"metadata": {"name": name.to_string()}})).await;
+    }
+    let version = last["metadata"]["resourceVersion"].as_str().unwrap();
+    let path = format!("{MAPS}?limit=1&labelSelector=a&resourceVersion={version}");
+    let reads = async || {
+        let page = world.store_metrics().await;
+        let (_, rest) = page.split_once("\netcd_mvcc_range_total ").unwrap();
+        rest.lines().next().unwrap().parse::<u32>().unwrap()
+    };
+
+    // A server that has just started reads for itself too.
+    eventually("the list takes few reads", async || {
+        let before = reads().await;
+        assert_eq!(call(admin, "GET", &path, Value::Null).await.0, 200);
+        reads().await - before < 25
+    })
+    .await;
+    world.stop().await;
+}

@@ -129,12 +129,12 @@ impl Api {
             remaining: None,
         };
 
+        let mut page_size = if limit > 0 {
+            options.limit
+        } else {
+            limits::STORE_PAGE
+        };
         loop {
-            let page_size = if limit > 0 {
-                options.limit
-            } else {
-                limits::STORE_PAGE
-            };
             let page = match self
                 .inner
                 .storage
@@ -193,6 +193,9 @@ impl Api {
                     .then(|| usize::try_from(rest).unwrap_or(0));
                 return Ok(list);
             }
+
+            // The selector has skipped objects, and may skip many more.
+            page_size = page_size.saturating_mul(2).min(limits::STORE_PAGE);
         }
     }
 
