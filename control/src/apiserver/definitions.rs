@@ -23,6 +23,9 @@ use tokio_util::sync::CancellationToken;
 use super::api::{Api, ObjectKey, Undecryptable, WriteOptions, definition_kind};
 use super::watch_cache::Watcher;
 
+/// The longest wait before a failed write is repeated.
+const RETRY_DELAY: Duration = Duration::from_secs(2);
+
 /// Runs until `shutdown`.
 pub(crate) async fn follow(
     api: Api,
@@ -53,8 +56,9 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
 
     loop {
         api.caches().register();
+        let mut is_settled = true;
         if *leadership.borrow_and_update() {
-            settle_names(&api).await;
+            is_settled = settle_names(&api).await;
             for name in api.caches().with_definitions(|known| known.deleted()) {
                 if cleaned.insert(name.clone()) {
                     cleanups.push(clean_up(&api, name));
@@ -76,6 +80,7 @@ async fn run(api: Api, mut leadership: watch::Receiver<bool>) {
                 cleaned.remove(&name);
             }
             Ok(()) = leadership.changed() => {}
+            () = tokio::time::sleep(RETRY_DELAY), if !is_settled => {}
         }
     }
 }
@@ -86,8 +91,9 @@ fn system() -> WriteOptions {
 }
 
 /// Accepts the names of new definitions, one after the other, so that each sees the names that
-/// others have got.
-async fn settle_names(api: &Api) {
+/// others have got. Returns whether all writes have succeeded.
+async fn settle_names(api: &Api) -> bool {
+    let mut is_settled = true;
     for name in api.caches().with_definitions(|known| known.unsettled()) {
         let accept = |definition: &mut Value, now: &str| {
             let group = definition["spec"]["group"].as_str().unwrap_or_default();
@@ -99,9 +105,13 @@ async fn settle_names(api: &Api) {
         match edit(api, &name, accept).await {
             Ok(definition) => api.caches().register_written(&definition),
             Err(error) if error.code == 404 => {}
-            Err(error) => tracing::warn!(name, %error, "cannot accept the names of a definition"),
+            Err(error) => {
+                tracing::warn!(name, %error, "cannot accept the names of a definition");
+                is_settled = false;
+            }
         }
     }
+    is_settled
 }
 
 /// Changes a definition's status or finalizers.
@@ -137,7 +147,7 @@ async fn contained<T>(work: impl Future<Output = Result<T, ApiError>>) -> Result
 
 /// Removes the objects of a deleted definition, then the definition. Retries until both are gone.
 async fn clean_up(api: &Api, name: String) -> String {
-    let mut backoff = Backoff::new(Duration::from_millis(10), Duration::from_secs(2));
+    let mut backoff = Backoff::new(Duration::from_millis(10), RETRY_DELAY);
     loop {
         match contained(remove_objects(api, &name)).await {
             Ok(true) => match edit(api, &name, finish).await {

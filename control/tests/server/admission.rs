@@ -2,6 +2,7 @@
 //! see.
 
 use std::collections::HashSet;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
@@ -609,5 +610,31 @@ async fn pods_get_the_zone_of_their_node() {
         let (_, pod) = call(admin, "GET", &format!("{pods}/{name}"), Value::Null).await;
         assert_eq!(pod["metadata"]["labels"], json!({ZONE: "a"}), "{name}");
     }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_definition_is_established_although_its_status_is_denied_once() {
+    static WAS_ASKED: AtomicBool = AtomicBool::new(false);
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let rule = json!({
+        "operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"],
+        "resources": ["customresourcedefinitions/status"],
+    });
+    let answer = |_: &Value| json!({"allowed": WAS_ASKED.swap(true, Ordering::Relaxed)});
+    add_webhook(admin, "validating", "a", answer, json!({"rules": [rule]})).await;
+
+    let schema = json!({"openAPIV3Schema": {"type": "object"}});
+    let definition = json!({"metadata": {"name": "pools.test.io"}, "spec": {
+        "group": "test.io", "scope": "Cluster", "names": {"plural": "pools", "kind": "Pool"},
+        "versions": [{"name": "v1", "served": true, "storage": true, "schema": schema}],
+    }});
+    let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
+    create(admin, definitions, definition).await;
+
+    let list = || call(admin, "GET", "/apis/test.io/v1/pools", Value::Null);
+    eventually("pools are served", async || list().await.0 == 200).await;
+    assert!(WAS_ASKED.load(Ordering::Relaxed));
     world.stop().await;
 }
