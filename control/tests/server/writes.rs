@@ -152,7 +152,7 @@ async fn an_applied_scale_owns_the_replicas_of_its_object() {
         "schema": {"openAPIV3Schema": {"type": "object", "properties": {"spec": spec}}},
         "subresources": {"scale": {"specReplicasPath": ".spec.size", "statusReplicasPath": ".status.size"}},
     });
-    let names = json!({"plural": "pools", "kind": "Pool"});
+    let names = json!({"plural": "pools", "kind": "Pool", "listKind": "Pools"});
     let spec =
         json!({"group": "test.io", "scope": "Cluster", "names": names, "versions": [version]});
     let definitions = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
@@ -165,8 +165,8 @@ async fn an_applied_scale_owns_the_replicas_of_its_object() {
     eventually("pools are served", async || {
         call(admin, "GET", "/apis/test.io/v1/pools", Value::Null)
             .await
-            .0
-            == 200
+            .1["kind"]
+            == "Pools"
     })
     .await;
     let template = json!({"metadata": {"labels": {"a": "b"}}, "spec": {"containers": [{"name": "c", "image": "i"}]}});

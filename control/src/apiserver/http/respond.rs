@@ -155,9 +155,12 @@ pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
 fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
     let size: usize = list.items.iter().map(|entry| entry.json.len() + 1).sum();
     let mut out = Vec::with_capacity(size + 256);
+    let list_kind = match kind.strategy.custom() {
+        Some(custom) => custom.list_kind(),
+        None => &format!("{}List", kind.kind),
+    };
     let head = format!(
-        "{{\"kind\":\"{}List\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
-        &kind.kind,
+        "{{\"kind\":\"{list_kind}\",\"apiVersion\":\"{}\",\"metadata\":{metadata},\"items\":[",
         kind.api_version()
     );
     out.extend_from_slice(head.as_bytes());

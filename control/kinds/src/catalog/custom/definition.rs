@@ -136,6 +136,7 @@ impl Definition {
                     group,
                     name,
                     storage,
+                    text(&self.head, "/spec/names/listKind"),
                     identity,
                     webhook,
                     json.clone(),

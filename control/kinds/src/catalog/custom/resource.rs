@@ -23,6 +23,7 @@ pub struct CustomResource {
     /// That of stored objects.
     stored_api_version: String,
     version: String,
+    list_kind: String,
     /// UID and generation of the definition.
     identity: String,
     /// Converts from and to other versions.
@@ -51,6 +52,7 @@ impl CustomResource {
         group: &str,
         version: &str,
         storage: &str,
+        list_kind: &str,
         identity: String,
         webhook: Option<ConversionWebhook>,
         definition: Bytes,
@@ -59,6 +61,7 @@ impl CustomResource {
             api_version: group_version(group, version),
             stored_api_version: group_version(group, storage),
             version: version.to_owned(),
+            list_kind: list_kind.to_owned(),
             identity,
             webhook,
             definition,
@@ -73,6 +76,10 @@ impl CustomResource {
     /// The message for malformed metadata.
     pub fn decode(&self, object: &mut Value) -> Result<Vec<String>, String> {
         structural::decode(object, &self.compiled().schema, Origin::Request)
+    }
+
+    pub fn list_kind(&self) -> &str {
+        &self.list_kind
     }
 
     /// Changes with the definition.
