@@ -500,3 +500,18 @@ async fn a_small_limit_does_not_cost_a_read_for_each_skipped_object() {
     .await;
     world.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_watch_can_decline_its_initial_events() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    create(admin, MAPS, json!({"metadata": {"name": "a"}})).await;
+
+    let watch = format!("{MAPS}?watch=1&timeoutSeconds=1&resourceVersionMatch=NotOlderThan");
+    for wanted in [true, false] {
+        let path = format!("{watch}&sendInitialEvents={wanted}");
+        let (code, event) = call(admin, "GET", &path, Value::Null).await;
+        assert_eq!((code, event["type"] == "ADDED"), (200, wanted));
+    }
+    world.stop().await;
+}

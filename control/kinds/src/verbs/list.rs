@@ -280,8 +280,8 @@ impl WatchOptions {
 
         let wants_initial = flag(query, "sendInitialEvents");
         let (after, at) = match (version, wants_initial) {
-            (None, true) => (None, At::Latest),
-            (Some(0), _) | (None, false) => (None, At::Any),
+            (None, _) if initial.is_some() => (None, At::Latest),
+            (Some(0) | None, _) => (None, At::Any),
             (Some(version), true) => (None, At::NotOlderThan(version)),
             (Some(version), false) => (Some(version), At::Any),
         };

@@ -10,7 +10,7 @@ use futures::Stream;
 use http::Response;
 use http::header::{CONTENT_TYPE, HeaderValue};
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::verbs::list::WatchOptions;
+use kontiki_kinds::verbs::list::{Query as _, WatchOptions, flag};
 use kontiki_kinds::verbs::table;
 use kontiki_schema::status::ApiError;
 use serde_json::{Value, json};
@@ -88,7 +88,13 @@ impl Resources {
             }
             Err(error) => return Err(error),
         };
+
         let mut initial = start.initial;
+        if call.query.param("sendInitialEvents").is_some()
+            && !flag(&call.query, "sendInitialEvents")
+        {
+            initial.clear();
+        }
         // A client resumes after the last revision that it has seen, so they must ascend.
         initial.sort_by_key(|entry| entry.revision);
 
