@@ -42,6 +42,8 @@ pub(crate) const CEL_VALUE_SIZE_MAX: usize = 20_000_000;
 pub(crate) const COLUMN_COST_MAX: usize = 1_000_000;
 /// Values that the JSONPath of a printer column may find on its way. With more, the cell is empty.
 pub(crate) const COLUMN_VALUES_MAX: usize = 10_000;
+/// JSON that defaults add to a custom resource. It then gets no more, and is too large to store.
+pub(crate) const DEFAULTS_SIZE_MAX: usize = 2 << 20;
 /// Field errors that the validation of a custom resource collects. It then still finds out whether
 /// there are others, but not which.
 pub(crate) const FIELD_ERRORS_FOUND_MAX: usize = 200;
