@@ -189,6 +189,10 @@ impl<'v> Run<'_, 'v> {
             });
         }
 
+        // All keys are copied, even if the first one decides.
+        if let Value::Map(map) = &target {
+            self.budget.charge(map.len() / 10)?;
+        }
         let items = entries(&target, names.len())?;
         match macro_ {
             Macro::All => self.quantified(items, names, &args[0], false),
@@ -263,6 +267,7 @@ impl<'v> Run<'_, 'v> {
                 (Macro::Filter, Value::Bool(false)) => {}
                 (Macro::TransformMap, value) => _ = map.insert(key_of(&item[0])?, value),
                 (Macro::TransformMapEntry, Value::Map(entry)) => {
+                    self.budget.charge(entry.len())?;
                     for key in entry.keys() {
                         let value = entry.get(&key).ok_or_else(no_overload)??;
                         map.insert(key_of(&key)?, value);

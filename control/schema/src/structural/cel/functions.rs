@@ -45,6 +45,7 @@ pub(super) fn call<'v>(
         text::call,
         lists::call,
         times::call,
+        charge_parsing,
         kubernetes::call,
         network::call,
         access::call,
@@ -53,6 +54,12 @@ pub(super) fn call<'v>(
         .into_iter()
         .find_map(|module| module(function, args, budget));
     called.unwrap_or_else(|| Err(no_overload()))
+}
+
+/// Implements no function. Those of the later modules read all of their text.
+fn charge_parsing<'v>(_: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
+    let size: usize = args.iter().map(Value::size).sum();
+    budget.charge(size / 10).err().map(Err)
 }
 
 fn index_error(at: i64) -> Error {

@@ -253,10 +253,16 @@ fn huge_offsets_and_precisions_are_errors() {
 }
 
 #[test]
-fn conversions_of_long_strings_are_charged() {
-    let text = format!(
-        "lists.range(2000).map(i, bytes('{}')).size() > 0",
-        "a".repeat(10_000)
-    );
-    assert_eq!(verdict(&text), Err(super::Error::OutOfBudget));
+fn work_on_large_values_is_charged() {
+    let text = format!("'/{}'", "a".repeat(10_000));
+    let map = "lists.range(10000).transformMap(k, v, v)";
+    for (value, work) in [
+        (&*text, "bytes(x)"),
+        (&text, "isSemver(x)"),
+        (&format!("url({text})"), "x.getEscapedPath()"),
+        (map, "x.exists(k, true)"),
+    ] {
+        let text = format!("[{value}].all(x, lists.range(2000).map(i, {work}).size() > 0)");
+        assert_eq!(verdict(&text), Err(super::Error::OutOfBudget), "{work}");
+    }
 }

@@ -225,44 +225,32 @@ impl<'v> Value<'v> {
     /// About how many bytes and parts it has, at most [`limits::CEL_VALUE_SIZE_MAX`]. Parts that
     /// occur repeatedly count repeatedly.
     pub(super) fn size(&self) -> usize {
-        let mut left = limits::CEL_VALUE_SIZE_MAX;
-        self.measure(&mut left);
-        limits::CEL_VALUE_SIZE_MAX - left
+        self.size_up_to(limits::CEL_VALUE_SIZE_MAX)
     }
 
-    fn measure(&self, left: &mut usize) {
+    /// Takes time proportional to the result.
+    pub(super) fn size_up_to(&self, max: usize) -> usize {
+        let mut left = max;
+        self.measure(&mut left).map_or(max, |()| max - left)
+    }
+
+    /// `None` as soon as nothing is left.
+    fn measure(&self, left: &mut usize) -> Option<()> {
         let own = match self {
             Self::String(text) => text.len(),
             Self::Bytes(bytes) => bytes.len(),
+            Self::Url(url) => url.size(),
             _ => 1,
         };
-        *left = left.saturating_sub(own + 1);
+        *left = left.checked_sub(own + 1)?;
 
         match self {
-            Self::List(List::Json(items, _)) => {
-                items.iter().for_each(|item| measure_json(item, left))
-            }
-            Self::Map(Map::Json(map, _)) => {
-                map.values().for_each(|value| measure_json(value, left))
-            }
-            Self::List(List::Owned(items)) => {
-                for item in items.iter() {
-                    if *left == 0 {
-                        return;
-                    }
-                    item.measure(left);
-                }
-            }
-            Self::Map(Map::Owned(map)) => {
-                for value in map.values() {
-                    if *left == 0 {
-                        return;
-                    }
-                    value.measure(left);
-                }
-            }
+            Self::List(List::Json(all, _)) => all.iter().try_for_each(|it| measure_json(it, left)),
+            Self::Map(Map::Json(all, _)) => all.values().try_for_each(|it| measure_json(it, left)),
+            Self::List(List::Owned(all)) => all.iter().try_for_each(|it| it.measure(left)),
+            Self::Map(Map::Owned(all)) => all.values().try_for_each(|it| it.measure(left)),
             Self::Optional(Some(value)) => value.measure(left),
-            _ => {}
+            _ => Some(()),
         }
     }
 
@@ -331,17 +319,12 @@ fn wrong_data(expected: SchemaType, json: &Json) -> Error {
     Error::failed(format!("invalid data, expected {expected}{got}"))
 }
 
-fn measure_json(json: &Json, left: &mut usize) {
-    let own = if let Json::String(text) = json {
-        text.len()
-    } else {
-        1
-    };
-    *left = left.saturating_sub(own + 1);
+fn measure_json(json: &Json, left: &mut usize) -> Option<()> {
+    *left = left.checked_sub(json.as_str().map_or(1, str::len) + 1)?;
     match json {
-        Json::Array(items) if *left > 0 => items.iter().for_each(|item| measure_json(item, left)),
-        Json::Object(map) if *left > 0 => map.values().for_each(|value| measure_json(value, left)),
-        _ => {}
+        Json::Array(items) => items.iter().try_for_each(|item| measure_json(item, left)),
+        Json::Object(map) => map.values().try_for_each(|value| measure_json(value, left)),
+        _ => Some(()),
     }
 }
 

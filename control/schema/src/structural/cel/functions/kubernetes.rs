@@ -31,7 +31,7 @@ pub(in crate::structural::cel) const FORMATS: [&str; 14] = [
     "format.named",
 ];
 
-pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
+pub(super) fn call<'v>(function: &str, args: &[Value<'v>], _: &mut Budget) -> Called<'v> {
     match (function, args) {
         ("quantity", [Value::String(text)]) => {
             let quantity = Quantity::parse(text).map_err(|error| Error::failed(error.to_string()));
@@ -68,12 +68,9 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             .find(|format| **format == function)
             .map(|format| Ok(Value::Format(format))),
         ("validate", [Value::Format(format), Value::String(text)]) => {
-            let charged = budget.charge_text(text.len());
-            Some(charged.map(|()| {
-                let why = violation(format, text)
-                    .map(|why| Rc::new([Value::from(why)].into_iter().collect()));
-                Value::Optional(why)
-            }))
+            let why = violation(format, text)
+                .map(|why| Rc::new([Value::from(why)].into_iter().collect()));
+            Some(Ok(Value::Optional(why)))
         }
         _ => None,
     }

@@ -1,5 +1,6 @@
 //! IP addresses, networks and URLs.
 
+use std::collections::BTreeMap;
 use std::net::IpAddr;
 use std::rc::Rc;
 
@@ -171,6 +172,10 @@ impl Url {
         })
     }
 
+    pub(crate) fn size(&self) -> usize {
+        self.scheme.len() + self.host.len() + self.path.len() + self.query.len()
+    }
+
     /// Without brackets around an IPv6 address.
     fn host_and_port(&self) -> (&str, &str) {
         if let Some((host, port)) = self
@@ -192,15 +197,12 @@ fn of_url<'v>(function: &str, url: &Url) -> Option<Value<'v>> {
         "getPort" => url.host_and_port().1.to_owned().into(),
         "getEscapedPath" => url.path.clone().into(),
         "getQuery" => {
-            let mut values: Vec<(String, Vec<Value<'v>>)> = Vec::new();
+            let mut values = BTreeMap::<String, Vec<Value<'v>>>::new();
             for pair in url.query.split('&').filter(|pair| !pair.is_empty()) {
                 let (name, value) = pair.split_once('=').unwrap_or((pair, ""));
                 let name = decoded(name);
                 let value = decoded(value).into();
-                match values.iter_mut().find(|(known, _)| *known == name) {
-                    Some((_, values)) => values.push(value),
-                    None => values.push((name, vec![value])),
-                }
+                values.entry(name).or_default().push(value);
             }
 
             Value::map(

@@ -61,7 +61,15 @@ pub(super) fn charge_comparison(
     b: &Value<'_>,
     budget: &mut Budget,
 ) -> Result<(), Error> {
-    budget.charge(a.size().min(b.size()) / 10 + 1)
+    // So must measuring, and either may be the smaller.
+    let mut max = 64;
+    loop {
+        let smaller = b.size_up_to(a.size_up_to(max));
+        if smaller < max || max >= crate::limits::CEL_VALUE_SIZE_MAX {
+            return budget.charge_text(smaller);
+        }
+        max *= 4;
+    }
 }
 
 fn checked<'v>(value: Option<Value<'v>>, why: &str) -> Result<Value<'v>, Error> {
