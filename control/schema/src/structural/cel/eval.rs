@@ -270,7 +270,11 @@ impl<'v> Run<'_, 'v> {
                     self.budget.charge(entry.len())?;
                     for key in entry.keys() {
                         let value = entry.get(&key).ok_or_else(no_overload)??;
-                        map.insert(key_of(&key)?, value);
+                        let key = key_of(&key)?;
+                        if map.insert(key.clone(), value).is_some() {
+                            let why = format!("insert failed: key {key} already exists");
+                            return Err(Error::failed(why));
+                        }
                     }
                 }
                 (Macro::Filter | Macro::TransformMapEntry, _) => return Err(no_overload()),

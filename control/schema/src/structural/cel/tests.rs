@@ -266,3 +266,18 @@ fn work_on_large_values_is_charged() {
         assert_eq!(verdict(&text), Err(super::Error::OutOfBudget), "{work}");
     }
 }
+
+#[test]
+fn the_identifiers_of_a_version_are_checked() {
+    assert_eq!(verdict("isSemver('1.0.0-0.0a.b-c+01.x')"), Ok(true));
+    for end in ["-", "+", "-a..b", "-01", "-a b", "+a+b"] {
+        let text = format!("isSemver('1.0.0{end}')");
+        assert_eq!(verdict(&text), Ok(false), "{text}");
+    }
+}
+
+#[test]
+fn a_transformation_cannot_repeat_a_key() {
+    let error = run("[1, 2].transformMapEntry(i, v, {'a': v})").unwrap_err();
+    assert_eq!(error, "insert failed: key a already exists");
+}

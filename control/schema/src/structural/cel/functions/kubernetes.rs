@@ -146,8 +146,8 @@ pub fn is_semver(text: &str) -> bool {
 
 impl Semver {
     fn parse(text: &str) -> Result<Self, String> {
-        let (text, _build) = text.split_once('+').unwrap_or((text, ""));
-        let (version, pre_release) = text.split_once('-').unwrap_or((text, ""));
+        let (text, _build) = split_identifiers(text, '+')?;
+        let (version, pre_release) = split_identifiers(text, '-')?;
         let mut numbers = [0; 3];
         let parts: Vec<&str> = version.split('.').collect();
         if parts.len() != 3 {
@@ -174,11 +174,11 @@ impl Semver {
                 .map_err(|_| format!("{name} number {part:?} is too large"))?;
         }
 
-        let pre_release = if pre_release.is_empty() {
-            vec![]
-        } else {
-            pre_release.split('.').map(str::to_owned).collect()
-        };
+        let is_padded =
+            |part: &&String| part.len() > 1 && part.starts_with('0') && part.parse::<u64>().is_ok();
+        if let Some(part) = pre_release.iter().find(is_padded) {
+            return Err(format!("pre-release number {part:?} has leading zeroes"));
+        }
         Ok(Self {
             numbers,
             pre_release,
@@ -211,6 +211,18 @@ impl Semver {
             },
         )
     }
+}
+
+/// The text before `separator`, and the identifiers after it.
+fn split_identifiers(text: &str, separator: char) -> Result<(&str, Vec<String>), String> {
+    let Some((before, after)) = text.split_once(separator) else {
+        return Ok((text, Vec::new()));
+    };
+    let is_foreign = |c: char| !c.is_ascii_alphanumeric() && c != '-' && c != '.';
+    if after.contains(is_foreign) || after.split('.').any(str::is_empty) {
+        return Err(format!("invalid identifiers {after:?}"));
+    }
+    Ok((before, after.split('.').map(str::to_owned).collect()))
 }
 
 /// `v1.02` as `1.2.0`.
