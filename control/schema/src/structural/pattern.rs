@@ -380,7 +380,8 @@ impl Translation<'_> {
 /// The length of `3}`, `3,}` or `3,5}` at the start of `text`. Go treats any other `{` as a
 /// literal.
 fn repetition_length(text: &str) -> Option<usize> {
-    let (counts, _) = text.split_once('}')?;
+    let end = text.find(|c: char| !c.is_ascii_digit() && c != ',')?;
+    let counts = text.get(..=end)?.strip_suffix('}')?;
     let (min, max) = counts.split_once(',').unwrap_or((counts, ""));
     let is_number = |text: &str| text.bytes().all(|b| b.is_ascii_digit());
     (!min.is_empty() && is_number(min) && is_number(max)).then_some(counts.len() + 1)
@@ -390,11 +391,11 @@ fn repetition_length(text: &str) -> Option<usize> {
 fn is_valid_repetition(text: &str) -> bool {
     let counts: Vec<Option<u32>> = text
         .trim_matches(['{', '}'])
-        .split(',')
+        .split_terminator(',')
         .map(|count| count.parse().ok())
         .collect();
     match counts.as_slice() {
-        [Some(min)] | [Some(min), None] => *min <= 1000,
+        [Some(min)] => *min <= 1000,
         [Some(min), Some(max)] => min <= max && *max <= 1000,
         _ => false,
     }
@@ -442,6 +443,7 @@ mod tests {
             ("a)", "unexpected ): `a)`"),
             (r"\y", r"invalid escape sequence: `\y`"),
             ("a{1001}", "invalid repeat count: `{1001}`"),
+            ("a{1,9999999999}", "invalid repeat count: `{1,9999999999}`"),
             ("[b-a]", "invalid character class range: `b-a`"),
             ("a\\", "trailing backslash at end of expression: ``"),
         ] {
