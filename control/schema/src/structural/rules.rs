@@ -69,6 +69,7 @@ impl Rules {
             budget: Budget::default(),
             errors: Vec::new(),
             is_over: false,
+            compared: None,
         };
         evaluation.node(
             node,
@@ -213,22 +214,20 @@ impl<'v> Cursor<'v> {
             .map(|old| (self.value, old, self.schema))
             .or(self.unchanged_in)
     }
-
-    fn is_unchanged(self) -> bool {
-        self.correlated()
-            .is_some_and(|(value, old, schema)| is_unchanged(value, old, schema))
-    }
 }
 
-struct Evaluation {
+struct Evaluation<'v> {
     budget: Budget,
     errors: Vec<FieldError>,
     /// No further rule runs.
     is_over: bool,
+    /// The last value that was compared with its previous one, and whether it is unchanged. All
+    /// items of an atomic list ask about that list.
+    compared: Option<(&'v Json, bool)>,
 }
 
-impl Evaluation {
-    fn node(&mut self, node: &Node, cursor: Cursor<'_>, path: &Path<'_>) {
+impl<'v> Evaluation<'v> {
+    fn node(&mut self, node: &Node, cursor: Cursor<'v>, path: &Path<'_>) {
         if cursor.value.is_null() {
             return;
         }
@@ -275,7 +274,7 @@ impl Evaluation {
         }
     }
 
-    fn rule(&mut self, rule: &CompiledRule, cursor: Cursor<'_>, path: &Path<'_>) {
+    fn rule(&mut self, rule: &CompiledRule, cursor: Cursor<'v>, path: &Path<'_>) {
         let is_optional = rule.rule.optional_old_self == Some(true);
         if rule.reads_old_self && cursor.old.is_none() && !is_optional {
             return;
@@ -320,15 +319,27 @@ impl Evaluation {
         }
     }
 
+    fn is_unchanged(&mut self, cursor: Cursor<'v>) -> bool {
+        let Some((value, old, schema)) = cursor.correlated() else {
+            return false;
+        };
+        let result = match self.compared {
+            Some((last, result)) if std::ptr::eq(last, value) => result,
+            _ => is_unchanged(value, old, schema),
+        };
+        self.compared = Some((value, result));
+        result
+    }
+
     fn failure(
         &mut self,
         rule: &CompiledRule,
-        cursor: Cursor<'_>,
+        cursor: Cursor<'v>,
         variables: &[(&str, Value<'_>)],
         path: &Path<'_>,
     ) {
         // Ratcheting: a rule that was added later does not block updates of other fields.
-        if !rule.reads_old_self && cursor.is_unchanged() {
+        if !rule.reads_old_self && self.is_unchanged(cursor) {
             return;
         }
 
@@ -413,5 +424,18 @@ mod tests {
 
         assert_eq!(errors(json!({"count": 2})).len(), 1);
         assert_eq!(errors(json!({"count": null})).len(), 0);
+    }
+
+    #[test]
+    fn a_long_list_of_failing_items_is_ratcheted_at_once() {
+        use serde_json::json;
+
+        let item = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "false"}]});
+        let list = json!({"type": "array", "items": item});
+        let schema = super::Schema::parse(&json!({"properties": {"a": list, "b": list}})).unwrap();
+        let [new, old] = [1, 2].map(|b| json!({"a": vec![0; 200_000], "b": [b]}));
+
+        let errors = super::Rules::compile(&schema).validate(&new, &schema, Some(&old));
+        assert_eq!((errors.len(), errors[0].field.as_str()), (1, "b[0]"));
     }
 }
