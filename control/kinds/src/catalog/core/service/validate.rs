@@ -413,7 +413,23 @@ pub(super) fn service_update(
             "may not change once set",
         )];
     }
-    Vec::new()
+
+    let mut errors = Vec::new();
+    if [new.type_(), old.type_()] == ["LoadBalancer"; 2]
+        && new.load_balancer_class() != old.load_balancer_class()
+    {
+        errors.push(FieldError::invalid(
+            "spec.loadBalancerClass",
+            &json!(new.load_balancer_class()),
+            "may not change once set",
+        ));
+    }
+    let ports = [new.health_check_node_port(), old.health_check_node_port()];
+    if !ports.contains(&0) && ports[0] != ports[1] {
+        let path = "spec.healthCheckNodePort";
+        errors.push(FieldError::forbidden(path, "field is immutable"));
+    }
+    errors
 }
 
 #[cfg(test)]
@@ -553,5 +569,15 @@ mod tests {
             assert!(invalid_update(services, &service, "{spec: {}}").contains(expected));
             assert_eq!(invalid_update(services, &service, &service), "");
         }
+    }
+
+    #[test]
+    fn a_load_balancer_keeps_its_class_and_health_port() {
+        let old = "spec: {type: LoadBalancer, externalTrafficPolicy: Local, loadBalancerClass: c1, healthCheckNodePort: 30001}";
+        let errors = invalid_update(kind("", "services"), &old.replace('1', "2"), old);
+        expect![[r#"
+            spec.loadBalancerClass: Invalid value: "c2": may not change once set
+            spec.healthCheckNodePort: Forbidden: field is immutable"#]]
+        .assert_eq(&errors);
     }
 }
