@@ -186,8 +186,7 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
 
     let ready_at = owned
         .iter()
-        .filter_map(|pod| pods::ready_since(pod))
-        .map(|since| since + view.min_ready());
+        .filter_map(|pod| pods::available_at(pod, view.min_ready()));
     if let Some(at) = ready_at.filter(|at| *at > now).min() {
         plan.wake(at);
     }

@@ -109,7 +109,7 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
 
     let disrupted = disrupted(budget, &pods, now);
     if let Some(first) = disrupted.values().map(|time| time.0).min() {
-        plan.wake(first + DELETION_TIMEOUT);
+        plan.wake(first.min(now) + DELETION_TIMEOUT);
     }
 
     let (status, events) = match expected(cluster, budget, &pods) {
@@ -160,7 +160,7 @@ fn disrupted(
             .any(|pod| pod.name() == name && !pod.is_terminating())
     };
     noted
-        .filter(|(name, time)| is_pending(name) && time.0 + DELETION_TIMEOUT >= now)
+        .filter(|(name, time)| is_pending(name) && time.0 >= now - DELETION_TIMEOUT)
         .map(|(name, time)| (name.clone(), time.clone()))
         .collect()
 }

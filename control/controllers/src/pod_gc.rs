@@ -122,7 +122,8 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
         return plan;
     };
 
-    let due = seen.last_transition_time.as_ref().map_or(now, |t| t.0) + limits::ORPHANED_POD_GRACE;
+    let since = seen.last_transition_time.as_ref().map_or(now, |t| t.0);
+    let due = since.min(now) + limits::ORPHANED_POD_GRACE;
     if due > now {
         return Plan {
             wake_at: Some(due),

@@ -12,8 +12,8 @@ use kontiki_informers::codec::Codec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 pub(crate) use kontiki_informers::pods::{
-    condition, is_active, is_available, is_finished, is_ready, node_name, phase, ready_since,
-    with_condition,
+    available_at, condition, is_active, is_available, is_finished, is_ready, node_name, phase,
+    ready_since, with_condition,
 };
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog;

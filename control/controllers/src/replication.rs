@@ -219,8 +219,7 @@ fn min_ready<K: Owner>(owner: &K) -> Duration {
 fn next_available<K: Owner>(owner: &K, active: &[Arc<Pod>], now: Timestamp) -> Option<Timestamp> {
     active
         .iter()
-        .filter_map(|p| pods::ready_since(p))
-        .map(|since| since + min_ready(owner))
+        .filter_map(|p| pods::available_at(p, min_ready(owner)))
         .filter(|at| *at > now)
         .min()
 }

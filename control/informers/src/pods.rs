@@ -54,7 +54,12 @@ pub fn ready_since(pod: &Pod) -> Option<Timestamp> {
 /// Whether the pod has been ready for this long.
 pub fn is_available(pod: &Pod, min_ready: Duration, now: Timestamp) -> bool {
     is_ready(pod)
-        && (min_ready.is_zero() || ready_since(pod).is_some_and(|since| since + min_ready <= now))
+        && (min_ready.is_zero() || available_at(pod, min_ready).is_some_and(|at| at <= now))
+}
+
+/// When the pod will have been ready for this long, if ever.
+pub fn available_at(pod: &Pod, min_ready: Duration) -> Option<Timestamp> {
+    ready_since(pod)?.checked_add(min_ready).ok()
 }
 
 /// The pod's conditions, with this one added or updated. The transition time only changes with the

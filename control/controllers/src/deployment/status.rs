@@ -164,7 +164,8 @@ fn progress(
     }
 
     let limit = Duration::from_secs(u64::try_from(deadline_s).unwrap_or(0));
-    let deadline = conditions.updated_at("Progressing")? + limit;
+    let updated_at = conditions.updated_at("Progressing")?;
+    let deadline = updated_at.checked_add(limit).ok()?;
     if deadline > conditions.now {
         return Some(deadline);
     }

@@ -267,3 +267,13 @@ fn a_replacement_does_not_get_the_name_of_the_removed_pod() {
     );
     assert_ne!(created(&cluster), first);
 }
+
+#[test]
+fn a_pod_that_is_ready_at_the_end_of_time_is_not_available() {
+    let mut delayed = controller(1);
+    delayed["spec"]["minReadySeconds"] = 10.into();
+    let ready = ready_since(Timestamp::MAX.as_second() - at(1).as_second());
+    let cluster = Cluster::default().with([delayed, pod("p", Some("uid-web"), ready)]);
+    let plan = planned(&cluster, &Attempt::default());
+    assert_eq!(summary(&plan), ["status 1/1/0"]);
+}
