@@ -139,7 +139,7 @@ fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
     plan
 }
 
-fn fail(pod: &Pod) -> Step {
+pub(crate) fn fail(pod: &Pod) -> Step {
     pods::patch(pod, Some("status"), json!({"status": {"phase": "Failed"}})).into()
 }
 

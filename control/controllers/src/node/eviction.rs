@@ -17,13 +17,13 @@ use kontiki_rules::events::EventRecord;
 use kontiki_rules::fencing;
 use kontiki_rules::taints::{self, DEFAULT_TOLERATION_S};
 
-use super::removal::{fenced_at, removal_at};
+use super::removal::{fenced_at, is_out_of_service, removal_at};
 use super::{COMPONENT, OUT_OF_SERVICE, failed_at};
 use crate::cluster::nodes::{is_failure, ready_status, taints_of};
 use crate::cluster::{Changed, Cluster};
 use crate::controller::Controller;
 use crate::plan::{Attempt, Plan, Step};
-use crate::{ControllersConfig, pods};
+use crate::{ControllersConfig, pod_gc, pods};
 
 const DISRUPTION_TARGET: &str = "DisruptionTarget";
 const BY_TAINT: &str = "DeletionByTaintManager";
@@ -78,7 +78,7 @@ impl Controller for Evictions {
 
         if pod.is_terminating() {
             return match removal_at(cluster, pod, node, self.force_remove_after, now) {
-                Some(at) if at <= now => Plan::one(pods::force_delete(pod)),
+                Some(at) if at <= now => remove(pod, node),
                 wake_at => Plan {
                     wake_at,
                     ..Plan::nothing()
@@ -123,6 +123,17 @@ impl Controller for Evictions {
             },
         }
     }
+}
+
+fn remove(pod: &Pod, node: &Node) -> Plan {
+    let mut plan = Plan::nothing();
+    // A Job may keep its finalizer until the pod has ended. On a silent node, it may still run.
+    let is_held = pod.metadata.finalizers.iter().flatten().next().is_some();
+    if is_held && is_out_of_service(node) && !pods::is_finished(pod) {
+        plan.then([pod_gc::fail(pod)]);
+    }
+    plan.then([pods::force_delete(pod).into()]);
+    plan
 }
 
 /// Whether a reconcile could find anything to do. For a pod on a healthy node it cannot.
@@ -228,10 +239,7 @@ fn evict(cluster: &Cluster, pod: &Pod, node: &Node, now: Timestamp) -> Plan {
     }
     plan.then([pods::delete_action(pod, None).into()]);
 
-    let is_silent = ready_status(node) == "Unknown"
-        && taints_of(node)
-            .iter()
-            .all(|taint| taint.key != OUT_OF_SERVICE);
+    let is_silent = ready_status(node) == "Unknown" && !is_out_of_service(node);
     if is_silent && fencing::is_exclusive(pod) && fenced_at(cluster, pod, node).is_none() {
         let message = format!(
             "The pod may still run on {}. It is replaced when the node returns, is deleted or gets the taint \

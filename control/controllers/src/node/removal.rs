@@ -31,11 +31,7 @@ pub(super) fn removal_at(
     wait: Option<Duration>,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    if ready_status(node) != "True"
-        && taints_of(node)
-            .iter()
-            .any(|taint| taint.key == OUT_OF_SERVICE)
-    {
+    if is_out_of_service(node) {
         return Some(now);
     }
 
@@ -59,6 +55,11 @@ pub(super) fn removal_at(
         deleted.max(since).checked_add(wait).ok()?
     };
     Some(due.max(failed_at(cluster, node, now)?))
+}
+
+pub(super) fn is_out_of_service(node: &Node) -> bool {
+    let mut taints = taints_of(node).iter();
+    ready_status(node) != "True" && taints.any(|taint| taint.key == OUT_OF_SERVICE)
 }
 
 /// When an unreachable node has stopped a pod of a StatefulSet; `None` if it never does.

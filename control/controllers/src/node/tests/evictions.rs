@@ -237,3 +237,17 @@ fn an_event_says_why_an_evicted_pod_of_a_stateful_set_is_not_replaced() {
         "event NotFenced"
     );
 }
+
+#[test]
+fn a_pod_with_a_finalizer_fails_once_its_node_is_out_of_service() {
+    let held = pod(json!({"metadata": {"deletionTimestamp": stamp(0), "finalizers": ["a/b"]}}));
+    let mut timeline = Timeline::with_failed_node([held]);
+    timeline.until(35, &["alive"]);
+    assert_eq!(timeline.eviction(), ["delete Some(0)"], "it may still run");
+
+    let taints = json!([{"key": OUT_OF_SERVICE, "effect": "NoExecute"}]);
+    timeline.put(node("failed", "Unknown", taints));
+    let plan = timeline.plan(&Evictions::new(&config()), &Key::new("a", "p"));
+    let first = &plan.batches[0][0].action;
+    assert!(matches!(first, Action::Patch { patch, .. } if patch["status"]["phase"] == "Failed"));
+}
