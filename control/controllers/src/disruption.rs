@@ -213,20 +213,11 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
         };
         let key = Key::new(pod.namespace(), &owner.name);
         let found = match owner.kind.as_str() {
-            "ReplicationController" => {
-                let owner = cluster.replication_controllers.get(&key);
-                owner.map(|owner| {
-                    (
-                        owner.uid(),
-                        owner.spec.as_ref().and_then(|spec| spec.replicas),
-                    )
-                })
-            }
-            "StatefulSet" => cluster
-                .stateful_sets
-                .get(&key)
+            "ReplicationController" => own(cluster.replication_controllers.get(&key), &owner.uid)
+                .map(|it| (it.uid(), it.spec.as_ref().and_then(|spec| spec.replicas))),
+            "StatefulSet" => own(cluster.stateful_sets.get(&key), &owner.uid)
                 .map(|set| (set.uid(), set.spec.replicas)),
-            "ReplicaSet" => cluster.replica_sets.get(&key).map(|set| {
+            "ReplicaSet" => own(cluster.replica_sets.get(&key), &owner.uid).map(|set| {
                 let deployment = set.controlled_by(&Resource::DEPLOYMENT);
                 let deployment =
                     deployment.and_then(|deployment| cluster.deployments.get(&deployment));
@@ -242,6 +233,11 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
         scales.insert(uid, i64::from(replicas.unwrap_or(1)));
     }
     Ok(scales.values().sum())
+}
+
+/// Another object may have the name of the owner.
+fn own<'a, K: Object>(found: Option<&'a Arc<K>>, uid: &str) -> Option<&'a Arc<K>> {
+    found.filter(|found| found.uid() == uid)
 }
 
 fn status(

@@ -69,7 +69,7 @@ fn an_evicted_pod_does_not_count_until_its_deletion_is_overdue() {
 #[test]
 fn nothing_is_allowed_if_the_owner_is_unknown() {
     let mut all = objects(&json!({"maxUnavailable": 1}));
-    all.retain(|object| object["kind"] != "StatefulSet");
+    all[2]["metadata"]["ownerReferences"][0]["uid"] = "of-a-namesake".into();
     let mut simulation = Simulation::new(all);
     assert_eq!(status(&mut simulation), "0/0/0 0");
     let budget = simulation.get(&KIND, &Key::new("a", "db")).unwrap();
