@@ -403,9 +403,12 @@ impl Driver {
             }
             Err(failure) => {
                 tracing::debug!(pod = %key, node, %failure, "binding failed, retrying");
-                let current = self.current(pod);
+                // A deleted pod has left the view, and its name may belong to another by now.
+                let Some(current) = self.current(pod) else {
+                    return;
+                };
                 // Another scheduler may have bound the pod, as shown by the watch.
-                if current.is_none_or(|p| pods::node_name(p).is_none()) {
+                if pods::node_name(current).is_none() {
                     self.view.displace(&key);
                     self.queue.cluster_changed(self.clock.now());
                 }

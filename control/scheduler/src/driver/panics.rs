@@ -73,21 +73,42 @@ mod tests {
     use super::*;
     use crate::profile::Profiles;
 
-    #[tokio::test]
-    async fn a_pod_that_causes_a_panic_gets_an_event_and_holds_no_room() {
+    fn driver() -> (Driver, impl FnMut() -> kontiki_rules::events::EventRecord) {
         let api = tower::service_fn(|_| {
             std::future::pending::<Result<http::Response<Body>, Infallible>>()
         });
-        let (client, (queue, mut recorded)) = (kube::Client::new(api, "default"), events::queue());
+        let client = kube::Client::new(api, "default");
+        let (queue, mut recorded) = events::queue();
         let recorder = EventRecorder::new(client.clone(), &queue);
-        let mut driver = Driver::new(client, recorder, Clock::start(), Profiles::default());
+        let driver = Driver::new(client, recorder, Clock::start(), Profiles::default());
+        (driver, move || recorded.try_recv().unwrap().1)
+    }
+
+    #[tokio::test]
+    async fn a_failed_binding_leaves_the_room_of_a_namesake() {
+        let (mut driver, _) = driver();
+        let [old, new]: [Arc<Pod>; 2] = ["old", "new"].map(|uid| {
+            serde_json::from_value(json!({"metadata": {"name": "p", "uid": uid}})).unwrap()
+        });
+        driver.view.place(&new, "node");
+        driver.binding = 1;
+        driver.queue.binding_started("");
+
+        let gone = kontiki_informers::action::Failure::NotFound(String::new());
+        driver.bound(&old, "node", Err(gone));
+        assert!(driver.view.displace(&new.key()));
+    }
+
+    #[tokio::test]
+    async fn a_pod_that_causes_a_panic_gets_an_event_and_holds_no_room() {
+        let (mut driver, mut next_event) = driver();
         let pod: Arc<Pod> =
             serde_json::from_value(json!({"metadata": {"namespace": "a", "name": "odd"}})).unwrap();
         driver.contain(&pod, |driver| {
             driver.view.place(&pod, "node");
             panic!("a bug");
         });
-        let event = recorded.try_recv().unwrap().1;
+        let event = next_event();
         assert_eq!(
             (event.about.name.as_deref(), event.reason),
             (Some("odd"), PANIC_REASON)
