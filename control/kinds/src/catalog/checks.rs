@@ -7,8 +7,6 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
-use super::json_fields::items;
-
 /// The text must satisfy a rule of [`kontiki_rules::names`].
 pub(crate) fn named<Messages: IntoIterator<Item = String>>(
     rule: fn(&str) -> Messages,
@@ -105,14 +103,6 @@ pub(crate) fn introduced(
         errors.retain(|error| !known.contains(&error.message));
     }
     errors
-}
-
-/// The strings of the array at `pointer`. Items of other types count as empty.
-pub(crate) fn strings<'a>(value: &'a Value, pointer: &str) -> Vec<&'a str> {
-    items(value, pointer)
-        .iter()
-        .map(|item| item.as_str().unwrap_or_default())
-        .collect()
 }
 
 /// A reference by group, kind and name, as in the parameters of an IngressClass.

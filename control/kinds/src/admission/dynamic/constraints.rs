@@ -3,12 +3,11 @@
 
 use std::sync::Arc;
 
+use kontiki_schema::typed::{Items, admissionregistration_v1 as v1};
 use serde_json::Value;
 
 use crate::admission::{Attributes, Operation, View};
 use crate::catalog::Kind;
-use crate::catalog::checks::strings;
-use crate::catalog::json_fields::{items, text};
 use crate::catalog::selector::LabelSelector;
 
 const GROUP: &str = "admissionregistration.k8s.io";
@@ -52,7 +51,7 @@ struct Rule {
 impl Constraints {
     pub fn of_webhook(webhook: &Value) -> Self {
         Self {
-            rules: Some(rules(webhook, "/rules")),
+            rules: Some(rules(v1::ValidatingWebhook::of(webhook).rules().as_slice())),
             ..Self::of_policy(webhook)
         }
     }
@@ -60,12 +59,14 @@ impl Constraints {
     /// Takes the `matchConstraints` of a policy, or the `matchResources` of a binding, which may
     /// have no rules.
     pub fn of_policy(constraints: &Value) -> Self {
+        let constraints = v1::MatchResources::of(constraints);
+        let included = rules(constraints.resource_rules().as_slice());
         Self {
-            rules: Some(rules(constraints, "/resourceRules")).filter(|rules| !rules.is_empty()),
-            excluded: rules(constraints, "/excludeResourceRules"),
-            is_exact: constraints["matchPolicy"] == "Exact",
-            namespaces: selector(&constraints["namespaceSelector"]),
-            objects: selector(&constraints["objectSelector"]),
+            rules: Some(included).filter(|rules| !rules.is_empty()),
+            excluded: rules(constraints.exclude_resource_rules().as_slice()),
+            is_exact: constraints.match_policy() == Some("Exact"),
+            namespaces: selector(constraints.namespace_selector().json()),
+            objects: selector(constraints.object_selector().json()),
         }
     }
 
@@ -127,25 +128,27 @@ pub fn operation(operation: Operation) -> &'static str {
     }
 }
 
-fn rules(constraints: &Value, pointer: &str) -> Vec<Rule> {
-    items(constraints, pointer).iter().map(Rule::of).collect()
+fn rules(rules: &[Value]) -> Vec<Rule> {
+    rules.iter().map(Rule::of).collect()
 }
 
 impl Rule {
     fn of(rule: &Value) -> Self {
-        let list = |pointer| Vec::from_iter(strings(rule, pointer).into_iter().map(str::to_owned));
-        let resources = strings(rule, "/resources")
-            .into_iter()
+        let rule = v1::NamedRuleWithOperations::of(rule);
+        let list = |items| Items::<&str>::iter(items).map(str::to_owned).collect();
+        let resources = rule
+            .resources()
+            .iter()
             .map(|entry| entry.split_once('/').unwrap_or((entry, "")));
         Self {
-            operations: list("/operations"),
-            groups: list("/apiGroups"),
-            versions: list("/apiVersions"),
+            operations: list(rule.operations()),
+            groups: list(rule.api_groups()),
+            versions: list(rule.api_versions()),
             resources: resources
                 .map(|(resource, part)| (resource.to_owned(), part.to_owned()))
                 .collect(),
-            names: list("/resourceNames"),
-            is_namespaced: match text(rule, "/scope") {
+            names: list(rule.resource_names()),
+            is_namespaced: match rule.scope().unwrap_or_default() {
                 "Cluster" => Some(false),
                 "Namespaced" => Some(true),
                 _ => None,

@@ -5,14 +5,14 @@ use std::sync::Arc;
 use kontiki_schema::apply::{Writer, apply};
 use kontiki_schema::cel::{Budget, Place};
 use kontiki_schema::status::{ApiError, truncated};
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, admissionregistration_v1 as v1};
 use serde_json::{Value, json};
 
 use super::expressions::{Authorizer, Programs, Scope};
 use super::review::Review;
 use super::{denied, fails_closed};
 use crate::admission::{Attributes, View};
-use crate::catalog::json_fields::{items, text};
+use crate::catalog::json_fields::text;
 use crate::catalog::selector::LabelSelector;
 
 /// Longer messages of expressions are ignored, as upstream does.
@@ -63,7 +63,7 @@ impl BoundPolicy<'_> {
         let mut object = review.object.clone();
         for params in self.params(&review.write)? {
             match self.mutate_with(review, &params, &mut object) {
-                Err(why) if fails_closed(&self.policy["spec"]) => {
+                Err(why) if fails_closed(spec_of(self.policy).json()) => {
                     return Err(self.denial(&review.write, &why, ""));
                 }
                 Ok(()) | Err(_) => {}
@@ -75,7 +75,7 @@ impl BoundPolicy<'_> {
     fn params(&self, write: &Attributes<'_>) -> Result<Vec<Arc<Value>>, ApiError> {
         match params(self.policy, self.binding, write, self.view) {
             Ok(found) => Ok(found),
-            Err(_) if !fails_closed(&self.policy["spec"]) => Ok(Vec::new()),
+            Err(_) if !fails_closed(spec_of(self.policy).json()) => Ok(Vec::new()),
             Err(why) => Err(self.denial(write, &format!("failed to configure binding: {why}"), "")),
         }
     }
@@ -83,16 +83,17 @@ impl BoundPolicy<'_> {
     /// Runs the validations and records the audit annotations.
     fn evaluate(&self, write: &Attributes<'_>, mut scope: Scope<'_>) -> Vec<Violation> {
         let policy = self.policy;
+        let spec = spec_of(policy);
         let mut budget = Budget::default();
         // An error counts as a violation, unless the policy ignores failures.
         let failure = |index, message| {
-            fails_closed(&policy["spec"]).then(|| Violation {
+            fails_closed(spec.json()).then(|| Violation {
                 index,
                 message,
                 reason: String::new(),
             })
         };
-        match scope.matches(items(policy, "/spec/matchConditions"), &mut budget) {
+        match scope.matches(spec.match_conditions().as_slice(), &mut budget) {
             Ok(true) => {}
             Ok(false) => return Vec::new(),
             Err(why) => return Vec::from_iter(failure(0, why)),
@@ -105,31 +106,27 @@ impl BoundPolicy<'_> {
         };
 
         let mut violations = Vec::new();
-        for (index, validation) in items(policy, "/spec/validations").iter().enumerate() {
-            match run(text(validation, "/expression")) {
+        for (index, validation) in spec.validations().iter().enumerate() {
+            match run(validation.expression()) {
                 Ok(Value::Bool(true)) => {}
                 Ok(_) => {
                     // If the message's expression fails, the static message is used.
-                    let computed = run(text(validation, "/messageExpression")).ok();
+                    let computed = run(validation.message_expression()).ok();
                     let message = message(validation, computed.as_ref());
                     violations.push(Violation {
                         index,
                         message,
-                        reason: text(validation, "/reason").to_owned(),
+                        reason: validation.reason().unwrap_or_default().to_owned(),
                     });
                 }
                 Err(why) => violations.extend(failure(index, why)),
             }
         }
 
-        for annotation in items(policy, "/spec/auditAnnotations") {
-            match run(text(annotation, "/valueExpression")) {
+        for annotation in spec.audit_annotations() {
+            match run(annotation.value_expression()) {
                 Ok(Value::String(value)) if !value.is_empty() => {
-                    let key = format!(
-                        "{}/{}",
-                        typed::metadata(policy).name(),
-                        text(annotation, "/key")
-                    );
+                    let key = format!("{}/{}", typed::metadata(policy).name(), annotation.key());
                     write.audit.set(key, truncated(&value, ANNOTATION_SIZE_MAX));
                 }
                 Ok(_) => {}
@@ -148,15 +145,14 @@ impl BoundPolicy<'_> {
         } = violation;
         let policy = typed::metadata(self.policy).name();
         let binding = typed::metadata(self.binding).name();
-        let actions = items(self.binding, "/spec/validationActions");
-        let has = |wanted: &str| actions.iter().any(|action| action == wanted);
+        let actions = binding_spec(self.binding).validation_actions();
 
-        if has("Warn") {
+        if actions.contains("Warn") {
             write.warnings.add(format!(
                 "Validation failed for ValidatingAdmissionPolicy '{policy}' with binding '{binding}': {message}"
             ));
         }
-        if has("Audit") {
+        if actions.contains("Audit") {
             let failure = json!({
                 "message": message, "policy": policy, "binding": binding,
                 "expressionIndex": index, "validationActions": actions,
@@ -167,7 +163,7 @@ impl BoundPolicy<'_> {
             );
         }
 
-        if has("Deny") {
+        if actions.contains("Deny") {
             Err(self.denial(write, message, reason))
         } else {
             Ok(())
@@ -195,14 +191,13 @@ impl BoundPolicy<'_> {
         params: &Value,
         object: &mut Value,
     ) -> Result<(), String> {
-        for (index, mutation) in items(self.policy, "/spec/mutations").iter().enumerate() {
+        let spec = v1::MutatingAdmissionPolicy::of(self.policy).spec();
+        for (index, mutation) in spec.mutations().iter().enumerate() {
             let review = Review { object, ..*review };
             let mut budget = Budget::default();
             let mut scope =
                 Scope::new(self.programs, &review, self.view, self.authorizer).with_params(params);
-            if index == 0
-                && !scope.matches(items(self.policy, "/spec/matchConditions"), &mut budget)?
-            {
+            if index == 0 && !scope.matches(spec.match_conditions().as_slice(), &mut budget)? {
                 break;
             }
 
@@ -215,22 +210,31 @@ impl BoundPolicy<'_> {
     }
 }
 
+/// Mutating policies and their bindings have the same fields for parameters and failures.
+fn spec_of(policy: &Value) -> v1::ValidatingAdmissionPolicySpec<'_> {
+    v1::ValidatingAdmissionPolicy::of(policy).spec()
+}
+
+fn binding_spec(binding: &Value) -> v1::ValidatingAdmissionPolicyBindingSpec<'_> {
+    v1::ValidatingAdmissionPolicyBinding::of(binding).spec()
+}
+
 fn mutated(
     review: &Review<'_>,
-    mutation: &Value,
+    mutation: v1::Mutation<'_>,
     run: impl FnOnce(&str) -> Result<Value, String>,
 ) -> Result<Value, String> {
     let kind = review.write.kind;
     let object = review.object;
     let failed = |error: ApiError| error.message;
-    if text(mutation, "/patchType") == "JSONPatch" {
-        let operations = run(text(mutation, "/jsonPatch/expression"))?;
+    if mutation.patch_type() == "JSONPatch" {
+        let operations = run(mutation.json_patch().expression())?;
         let patched =
             kontiki_schema::patch::json_if_tests_pass(object, operations.to_string().as_bytes());
         return review.decoded(patched.map_err(failed)?.unwrap_or_else(|| object.clone()));
     }
 
-    let mut configuration = run(text(mutation, "/applyConfiguration/expression"))?;
+    let mut configuration = run(mutation.apply_configuration().expression())?;
     if !configuration.is_object() {
         return Err("the apply configuration is not an object".to_owned());
     }
@@ -255,11 +259,9 @@ fn mutated(
 
 /// Group and resource of a policy's parameters, and whether they are namespaced.
 pub fn param_resource<'a>(policy: &'a Value, view: &dyn View) -> Option<(&'a str, String, bool)> {
-    let kind = policy["spec"].get("paramKind")?;
-    let (group, _) = text(kind, "/apiVersion")
-        .rsplit_once('/')
-        .unwrap_or_default();
-    let (resource, is_namespaced) = view.resource(group, text(kind, "/kind"))?;
+    let kind = spec_of(policy).param_kind().present()?;
+    let (group, _) = kind.api_version().rsplit_once('/').unwrap_or_default();
+    let (resource, is_namespaced) = view.resource(group, kind.kind())?;
     Some((group, resource, is_namespaced))
 }
 
@@ -270,20 +272,20 @@ fn params(
     write: &Attributes<'_>,
     view: &dyn View,
 ) -> Result<Vec<Arc<Value>>, String> {
-    let kind = &policy["spec"]["paramKind"];
-    let reference = &binding["spec"]["paramRef"];
-    if kind.is_null() || reference.is_null() {
+    let kind = spec_of(policy).param_kind();
+    let reference = binding_spec(binding).param_ref();
+    if !kind.is_present() || !reference.is_present() {
         return Ok(vec![Arc::default()]);
     }
 
     let Some((group, resource, is_namespaced)) = param_resource(policy, view) else {
         return Err(format!(
             "failed to find resource referenced by paramKind: '{}'",
-            kind["kind"]
+            json!(kind.kind())
         ));
     };
 
-    let namespace = match text(reference, "/namespace") {
+    let namespace = match reference.namespace() {
         _ if !is_namespaced => None,
         "" => Some(
             write
@@ -293,9 +295,10 @@ fn params(
         namespace => Some(namespace),
     };
 
-    let found: Vec<Arc<Value>> = match text(reference, "/name") {
+    let found: Vec<Arc<Value>> = match reference.name() {
         "" => {
-            let selector = LabelSelector::of_object(&reference["selector"]).unwrap_or_default();
+            let selector =
+                LabelSelector::of_object(reference.selector().json()).unwrap_or_default();
             let mut all = view.list_shared(group, &resource, namespace);
             all.retain(|object| super::constraints::has_labels(&selector, object));
             all
@@ -306,7 +309,7 @@ fn params(
             .collect(),
     };
 
-    if found.is_empty() && reference["parameterNotFoundAction"] != "Allow" {
+    if found.is_empty() && reference.parameter_not_found_action() != Some("Allow") {
         return Err(
             "no params found for policy binding with `Deny` parameterNotFoundAction".to_owned(),
         );
@@ -314,18 +317,15 @@ fn params(
     Ok(found)
 }
 
-fn message(validation: &Value, own: Option<&Value>) -> String {
+fn message(validation: v1::Validation<'_>, own: Option<&Value>) -> String {
     let own = own
         .and_then(Value::as_str)
         .map(str::trim)
         .unwrap_or_default();
     let is_usable = !own.is_empty() && own.len() <= MESSAGE_SIZE_MAX && !own.contains('\n');
-    match text(validation, "/message").trim() {
+    match validation.message().trim() {
         _ if is_usable => own.to_owned(),
-        "" => format!(
-            "failed expression: {}",
-            text(validation, "/expression").trim()
-        ),
+        "" => format!("failed expression: {}", validation.expression().trim()),
         message => message.to_owned(),
     }
 }
@@ -469,7 +469,8 @@ mod tests {
                 object: &json!({}),
                 requested: write.kind,
             };
-            mutated(&review, &json!({"patchType": patch_type}), |_| Ok(result))
+            let mutation = json!({"patchType": patch_type});
+            mutated(&review, v1::Mutation::of(&mutation), |_| Ok(result))
         })
     }
 

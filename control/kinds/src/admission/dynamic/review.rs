@@ -5,13 +5,14 @@ use std::collections::BTreeMap;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{admission_v1, admissionregistration_v1, meta_v1};
 use kontiki_schema::{Gvk, patch, strict};
 use serde_json::{Value, json};
 
 use super::constraints::operation;
 use crate::admission::{Attributes, Operation};
 use crate::catalog::Kind;
-use crate::catalog::json_fields::{items, text};
+use crate::catalog::json_fields::text;
 use crate::verbs::{drop_absent, prune};
 
 const V1: &str = "admission.k8s.io/v1";
@@ -136,9 +137,8 @@ impl Review<'_> {
 
 /// The first version of `AdmissionReview` that both the webhook and this server speak.
 pub fn api_version(webhook: &Value) -> &'static str {
-    let mut versions = items(webhook, "/admissionReviewVersions")
-        .iter()
-        .filter_map(Value::as_str);
+    let webhook = admissionregistration_v1::ValidatingWebhook::of(webhook);
+    let mut versions = webhook.admission_review_versions().iter();
     match versions.find(|version| matches!(*version, "v1" | "v1beta1")) {
         Some("v1beta1") => "admission.k8s.io/v1beta1",
         _ => V1,
@@ -158,22 +158,24 @@ pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, Stri
         check_envelope(uid, review)?;
     }
 
-    let patch = response["patch"]
-        .as_str()
+    let response = admission_v1::AdmissionResponse::of(response);
+    let patch = Some(response.patch())
         .filter(|patch| !patch.is_empty())
         .map(|patch| STANDARD.decode(patch));
     Ok(Answer {
-        denial: (response["allowed"] != true)
-            .then(|| denial(text(webhook, "/name"), &response["status"])),
+        denial: (!response.allowed()).then(|| denial(text(webhook, "/name"), response.status())),
         patch: patch
             .transpose()
             .map_err(|error| format!("response.patch is not base64: {error}"))?,
-        warnings: items(response, "/warnings")
+        warnings: response
+            .warnings()
+            .as_slice()
             .iter()
             .filter_map(Value::as_str)
             .map(str::to_owned)
             .collect(),
-        audit: serde_json::from_value(response["auditAnnotations"].clone()).unwrap_or_default(),
+        audit: serde_json::from_value(response.audit_annotations().json().clone())
+            .unwrap_or_default(),
     })
 }
 
@@ -186,36 +188,29 @@ fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
         ));
     }
 
-    if text(review, "/response/uid") != uid {
-        return Err(format!(
-            "expected response.uid={uid:?}, got {:?}",
-            text(review, "/response/uid")
-        ));
+    let response = admission_v1::AdmissionReview::of(review).response();
+    let found = response.uid();
+    if found != uid {
+        return Err(format!("expected response.uid={uid:?}, got {found:?}"));
     }
 
-    match (
-        text(review, "/response/patch"),
-        text(review, "/response/patchType"),
-    ) {
+    match (response.patch(), response.patch_type().unwrap_or_default()) {
         ("", _) | (_, "JSONPatch") => Ok(()),
         (_, other) => Err(format!("unsupported patch type {other:?}")),
     }
 }
 
-fn denial(name: &str, status: &Value) -> ApiError {
+fn denial(name: &str, status: meta_v1::Status<'_>) -> ApiError {
     let denied = format!("admission webhook {name:?} denied the request");
-    let message = match (text(status, "/message"), text(status, "/reason")) {
+    let message = match (status.message(), status.reason()) {
         ("", "") => format!("{denied} without explanation"),
         ("", reason) => format!("{denied}: {reason}"),
         (message, _) => format!("{denied}: {message}"),
     };
 
     // A denial must not reach the client as a success.
-    let code = status["code"]
-        .as_u64()
-        .and_then(|code| u16::try_from(code).ok())
-        .filter(|code| *code >= 400);
-    let reason = match text(status, "/reason") {
+    let code = u16::try_from(status.code()).ok().filter(|it| *it >= 400);
+    let reason = match status.reason() {
         "Forbidden" => "Forbidden",
         "Invalid" => "Invalid",
         "BadRequest" => "BadRequest",
@@ -225,7 +220,7 @@ fn denial(name: &str, status: &Value) -> ApiError {
 
     // kubectl prints the causes of an `Invalid` status instead of its message.
     ApiError {
-        details: status.get("details").cloned(),
+        details: status.json().get("details").cloned(),
         ..ApiError::new(code.unwrap_or(400), reason, message)
     }
 }

@@ -3,11 +3,11 @@
 use std::sync::Arc;
 
 use bytes::Bytes;
-use serde_json::{Value, json};
+use kontiki_schema::typed::{Items, apiextensions_v1 as v1};
+use serde_json::Value;
 
 use super::conditions::is_true;
 use super::{CLEANUP, ConversionWebhook, CustomResource};
-use crate::catalog::json_fields::{flag, items, text};
 use crate::catalog::{Kind, Strategy, Subresource};
 
 #[derive(Debug)]
@@ -53,37 +53,40 @@ impl Definition {
         }
 
         let before = before.filter(|before| before.identity() == definition.identity());
-        let versions = versions.as_array().map_or(&[][..], Vec::as_slice);
-        let Some(storage) = versions.iter().find(|version| flag(version, "/storage")) else {
+        let versions = Items::<v1::CustomResourceDefinitionVersion<'_>>::of(&versions);
+        let Some(storage) = versions.iter().find(|version| version.storage()) else {
             return definition;
         };
 
         for version in versions {
-            let name = text(version, "/name");
+            let name = version.name();
             let known = before.and_then(|before| before.kind(name));
-            let kind = definition.make_kind(version, text(storage, "/name"), json, known);
+            let kind = definition.make_kind(version, storage.name(), json, known);
             let kind = match known {
                 Some(known) if is_same(known, &kind) => known.clone(),
                 _ => Arc::new(kind),
             };
-            if flag(version, "/storage") {
+            if version.storage() {
                 definition.stored = Some(kind.clone());
             }
-            if flag(version, "/served") {
+            if version.served() {
                 definition.kinds.push(kind);
             }
         }
         definition
     }
 
+    fn typed(&self) -> v1::CustomResourceDefinition<'_> {
+        v1::CustomResourceDefinition::of(&self.head)
+    }
+
     pub(super) fn group(&self) -> &str {
-        text(&self.head, "/spec/group")
+        self.typed().spec().group()
     }
 
     pub(super) fn needs_cleanup(&self) -> bool {
-        let finalizers = items(&self.head, "/metadata/finalizers");
-        self.head["metadata"].get("deletionTimestamp").is_some()
-            && finalizers.iter().any(|name| name == CLEANUP)
+        let metadata = self.typed().metadata();
+        metadata.deletion_timestamp().is_some() && metadata.finalizers().contains(CLEANUP)
     }
 
     /// Changes with the spec.
@@ -103,23 +106,17 @@ impl Definition {
 
     fn make_kind(
         &self,
-        version: &Value,
+        version: v1::CustomResourceDefinitionVersion<'_>,
         storage: &str,
         json: &Bytes,
         known: Option<&Arc<Kind>>,
     ) -> Kind {
-        let names = &self.head["status"]["acceptedNames"];
+        let spec = self.typed().spec();
+        let names = self.typed().status().accepted_names();
         let group = self.group();
-        let name = text(version, "/name");
-        let kind = text(names, "/kind");
-        let resource = text(names, "/plural");
-        let list = |pointer| {
-            items(names, pointer)
-                .iter()
-                .filter_map(Value::as_str)
-                .map(str::to_owned)
-                .collect()
-        };
+        let name = version.name();
+        let kind = names.kind();
+        let resource = names.plural();
         let verbs = if is_true(&self.head, "Terminating") {
             &FINAL_VERBS[..]
         } else {
@@ -136,7 +133,7 @@ impl Definition {
                     group,
                     name,
                     storage,
-                    text(&self.head, "/spec/names/listKind"),
+                    spec.names().list_kind(),
                     identity,
                     webhook,
                     json.clone(),
@@ -152,10 +149,10 @@ impl Definition {
             verbs: ["get", "patch", "update"].map(str::to_owned).into(),
         };
         let mut subresources = Vec::new();
-        if version["subresources"]["status"].is_object() {
+        if version.subresources().status().is_present() {
             subresources.push(subresource("status", group, name, kind));
         }
-        if version["subresources"]["scale"].is_object() {
+        if version.subresources().scale().is_present() {
             subresources.push(subresource("scale", "autoscaling", "v1", "Scale"));
         }
 
@@ -164,13 +161,13 @@ impl Definition {
             version: name.to_owned(),
             kind: kind.to_owned(),
             resource: resource.to_owned(),
-            singular: text(names, "/singular").to_owned(),
-            short_names: list("/shortNames"),
-            categories: list("/categories"),
-            namespaced: self.head["spec"]["scope"] == json!("Namespaced"),
+            singular: names.singular().to_owned(),
+            short_names: names.short_names().iter().map(str::to_owned).collect(),
+            categories: names.categories().iter().map(str::to_owned).collect(),
+            namespaced: spec.scope() == "Namespaced",
             verbs: verbs.iter().map(|verb| (*verb).to_owned()).collect(),
             returns_deleted: false,
-            storage_prefix: format!("{group}/{}", text(&self.head, "/spec/names/plural")),
+            storage_prefix: format!("{group}/{}", spec.names().plural()),
             subresources,
             strategy,
         }

@@ -2,10 +2,10 @@
 
 use std::collections::BTreeSet;
 
+use kontiki_schema::typed::apiextensions_v1::CustomResourceDefinitionNames;
 use serde_json::{Map, Value};
 
 use super::conditions::{self, is_true};
-use crate::catalog::json_fields::{items, text};
 
 /// The names in use in a group.
 #[derive(Debug, Default)]
@@ -18,17 +18,13 @@ impl UsedNames {
     /// `accepted` are the `acceptedNames` of the group's definitions.
     pub fn of<'a>(accepted: impl Iterator<Item = &'a Value>) -> Self {
         let mut used = Self::default();
-        for names in accepted {
-            used.resources
-                .extend([text(names, "/plural"), text(names, "/singular")].map(str::to_owned));
-            used.resources.extend(
-                items(names, "/shortNames")
-                    .iter()
-                    .filter_map(Value::as_str)
-                    .map(str::to_owned),
-            );
+        for names in accepted.map(CustomResourceDefinitionNames::of) {
+            let resources = [names.plural(), names.singular()]
+                .into_iter()
+                .chain(names.short_names());
+            used.resources.extend(resources.map(str::to_owned));
             used.kinds
-                .extend([text(names, "/kind"), text(names, "/listKind")].map(str::to_owned));
+                .extend([names.kind(), names.list_kind()].map(str::to_owned));
         }
         used
     }

@@ -6,10 +6,11 @@ use std::sync::OnceLock;
 use bytes::Bytes;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::structural::{self, Columns, Origin, Rules, ScalePaths, Schema};
+use kontiki_schema::typed::apiextensions_v1 as v1;
 use serde_json::Value;
 
 use super::ConversionWebhook;
-use crate::catalog::json_fields::{drop_status, flag, items, keep_field, text};
+use crate::catalog::json_fields::{drop_status, keep_field};
 use crate::catalog::{
     Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, name_cell,
 };
@@ -105,12 +106,9 @@ impl CustomResource {
     pub fn version(&self) -> Value {
         let definition: Value =
             serde_json::from_slice(&self.definition).expect("definitions are JSON");
-        let versions = items(&definition, "/spec/versions");
-        versions
-            .iter()
-            .find(|version| version["name"] == self.version.as_str())
-            .cloned()
-            .unwrap_or_default()
+        let spec = v1::CustomResourceDefinition::of(&definition).spec();
+        let found = spec.versions().iter().find(|it| it.name() == self.version);
+        found.map_or(Value::Null, |it| it.json().clone())
     }
 
     /// Warning for each request to a deprecated version.
@@ -145,38 +143,38 @@ impl CustomResource {
 
 impl Compiled {
     fn new(version: &Value) -> Self {
+        let typed = v1::CustomResourceDefinitionVersion::of(version);
         // Checked when the definition was written.
-        let schema = Schema::parse(&version["schema"]["openAPIV3Schema"]).unwrap_or_default();
+        let schema = Schema::parse(typed.schema().open_apiv3_schema().json()).unwrap_or_default();
         let cells = Columns::new(version);
         let columns = cells.definitions().map(column);
         Self {
             rules: Rules::compile(&schema),
-            has_status: version["subresources"]["status"].is_object(),
+            has_status: typed.subresources().status().is_present(),
             scale: ScalePaths::new(version),
             columns: std::iter::once(NAME_COLUMN).chain(columns).collect(),
             cells,
-            selectable: items(version, "/selectableFields")
+            selectable: typed
+                .selectable_fields()
                 .iter()
-                .map(|f| text(f, "/jsonPath").to_owned())
+                .map(|f| f.json_path().to_owned())
                 .collect(),
-            deprecation: flag(version, "/deprecated")
-                .then(|| text(version, "/deprecationWarning").to_owned()),
+            deprecation: typed
+                .deprecated()
+                .then(|| typed.deprecation_warning().unwrap_or_default().to_owned()),
             schema,
         }
     }
 }
 
 fn column(definition: &Value) -> Column {
-    let text = |pointer| Cow::Owned(text(definition, pointer).to_owned());
+    let column = v1::CustomResourceColumnDefinition::of(definition);
     Column {
-        name: text("/name"),
-        kind: text("/type"),
-        format: text("/format"),
-        description: text("/description"),
-        priority: definition["priority"]
-            .as_i64()
-            .and_then(|priority| priority.try_into().ok())
-            .unwrap_or_default(),
+        name: column.name().to_owned().into(),
+        kind: column.type_().to_owned().into(),
+        format: column.format().to_owned().into(),
+        description: column.description().to_owned().into(),
+        priority: column.priority().try_into().unwrap_or_default(),
     }
 }
 

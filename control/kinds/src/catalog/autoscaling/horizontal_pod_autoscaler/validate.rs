@@ -3,11 +3,13 @@
 use kontiki_rules::names;
 use kontiki_rules::quantity::Quantity;
 use kontiki_schema::status::FieldError;
+use kontiki_schema::typed::autoscaling_v2 as v2;
 use serde_json::{Value, json};
 
 use super::metrics;
 use crate::catalog::core::resource_names;
-use crate::catalog::json_fields::{integer, items, text};
+use crate::catalog::field_rules::not_negative;
+use crate::catalog::json_fields::text;
 
 const STABILIZATION_MAX_S: i64 = 3600;
 const PERIOD_MAX_S: i64 = 1800;
@@ -21,16 +23,10 @@ const METRICS: [&str; 5] = [
 
 pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
     let mut errors = Vec::new();
-    let least = integer(spec, "/minReplicas");
-    let most = integer(spec, "/maxReplicas").unwrap_or(0);
-    if let Some(least) = least.filter(|least| *least < 0) {
-        let detail = "must be greater than or equal to 0";
-        errors.push(FieldError::invalid(
-            "spec.minReplicas",
-            &least.into(),
-            detail,
-        ));
-    }
+    let spec = v2::HorizontalPodAutoscalerSpec::of(spec);
+    let least = spec.min_replicas();
+    let most = spec.max_replicas();
+    not_negative(least, "spec.minReplicas", &mut errors);
     if least.is_some_and(|least| most < least) {
         let detail = "must be greater than or equal to `minReplicas`";
         errors.push(FieldError::invalid(
@@ -40,26 +36,28 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
         ));
     }
 
-    reference(&spec["scaleTargetRef"], "spec.scaleTargetRef", &mut errors);
-    errors.extend(target_version(&spec["scaleTargetRef"]));
+    let scaled = spec.scale_target_ref().json();
+    reference(scaled, "spec.scaleTargetRef", &mut errors);
+    errors.extend(target_version(scaled));
 
-    let all = items(spec, "/metrics");
+    let all = spec.metrics();
     for (index, each) in all.iter().enumerate() {
-        metric(each, &format!("spec.metrics[{index}]"), &mut errors);
+        metric(each.json(), &format!("spec.metrics[{index}]"), &mut errors);
     }
     // Metrics of pods do not exist without pods.
     if least == Some(0)
         && !all
             .iter()
-            .any(|metric| matches!(text(metric, "/type"), "Object" | "External"))
+            .any(|metric| matches!(metric.type_(), "Object" | "External"))
     {
         let detail = "must specify at least one Object or External metric to support scaling to zero replicas";
         errors.push(FieldError::forbidden("spec.metrics", detail));
     }
 
-    for direction in ["scaleUp", "scaleDown"] {
-        let rules = &spec["behavior"][direction];
-        if rules.is_object() {
+    let up = spec.behavior().scale_up();
+    let down = spec.behavior().scale_down();
+    for (direction, rules) in [("scaleUp", up), ("scaleDown", down)] {
+        if rules.is_present() {
             scaling_rules(rules, &format!("spec.behavior.{direction}"), &mut errors);
         }
     }
@@ -78,9 +76,10 @@ pub(super) fn spec(spec: &Value) -> Vec<FieldError> {
 
 /// Only ReplicationControllers are in the core group.
 pub(super) fn target_version(target: &Value) -> Option<FieldError> {
-    let version = text(target, "/apiVersion");
+    let target = v2::CrossVersionObjectReference::of(target);
+    let version = target.api_version();
     let detail = match version.matches('/').count() {
-        0 if text(target, "/kind") == "ReplicationController" => return None,
+        0 if target.kind() == "ReplicationController" => return None,
         0 => "apiVersion must specify API group".to_owned(),
         1 => return None,
         _ => format!("unexpected GroupVersion string: {version}"),
@@ -119,7 +118,7 @@ fn path_segment(
 }
 
 fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let kind = text(metric, "/type");
+    let kind = v2::MetricSpec::of(metric).type_();
     if kind.is_empty() {
         errors.push(FieldError::required(
             format!("{path}.type"),
@@ -202,14 +201,13 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
         }
     }
 
-    let goal = &source["target"];
+    let goal = v2::MetricTarget::of(&source["target"]);
     let path = format!("{path}.target");
     target(goal, &path, errors);
 
-    let has = |name: &str| goal.get(name).is_some_and(|value| !value.is_null());
-    let value = has("value");
-    let average = has("averageValue");
-    let percent = has("averageUtilization");
+    let value = !goal.value().is_null();
+    let average = !goal.average_value().is_null();
+    let percent = goal.average_utilization().is_some();
     let missing = match field {
         "object" if !value && !average => Some((
             "averageValue",
@@ -246,8 +244,8 @@ fn source(field: &str, source: &Value, path: &str, errors: &mut Vec<FieldError>)
     }
 }
 
-fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let kind = text(target, "/type");
+fn target(target: v2::MetricTarget<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let kind = target.type_();
     if kind.is_empty() {
         errors.push(FieldError::required(
             format!("{path}.type"),
@@ -264,7 +262,7 @@ fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 
     for field in ["value", "averageValue"] {
-        let Some(value) = target.get(field) else {
+        let Some(value) = target.json().get(field) else {
             continue;
         };
         let detail = match Quantity::from_json(value) {
@@ -282,7 +280,7 @@ fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
 
-    if let Some(percent) = integer(target, "/averageUtilization").filter(|percent| *percent < 1) {
+    if let Some(percent) = target.average_utilization().filter(|percent| *percent < 1) {
         let path = format!("{path}.averageUtilization");
         errors.push(FieldError::invalid(
             path,
@@ -292,27 +290,26 @@ fn target(target: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    let number = |object: &Value, field: &str| integer(object, &format!("/{field}")).unwrap_or(0);
-    let at_most = |object: &Value, field: &str, path: &str, most: i64| {
-        let value = number(object, field);
+fn scaling_rules(rules: v2::HPAScalingRules<'_>, path: &str, errors: &mut Vec<FieldError>) {
+    let at_most = |value: i64, field: &str, path: &str, most: i64| {
         let detail = format!("must be less than or equal to {most}");
         (value > most)
             .then(|| FieldError::invalid(format!("{path}.{field}"), &value.into(), &detail))
     };
 
     let field = "stabilizationWindowSeconds";
-    if number(rules, field) < 0 {
+    let window_s = rules.stabilization_window_seconds().unwrap_or(0);
+    if window_s < 0 {
         let detail = "must be greater than or equal to zero";
         errors.push(FieldError::invalid(
             format!("{path}.{field}"),
-            &rules[field],
+            &window_s.into(),
             detail,
         ));
     }
-    errors.extend(at_most(rules, field, path, STABILIZATION_MAX_S));
+    errors.extend(at_most(window_s, field, path, STABILIZATION_MAX_S));
 
-    let select = text(rules, "/selectPolicy");
+    let select = rules.select_policy().unwrap_or_default();
     let selects = ["Disabled", "Max", "Min"];
     if !selects.contains(&select) {
         errors.push(FieldError::not_supported(
@@ -322,7 +319,7 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
 
-    let policies = items(rules, "/policies");
+    let policies = rules.policies();
     if policies.is_empty() {
         errors.push(FieldError::required(
             format!("{path}.policies"),
@@ -331,7 +328,7 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
     }
     for (index, policy) in policies.iter().enumerate() {
         let path = format!("{path}.policies[{index}]");
-        let kind = text(policy, "/type");
+        let kind = policy.type_();
         let kinds = ["Percent", "Pods"];
         if !kinds.contains(&kind) {
             errors.push(FieldError::not_supported(
@@ -340,8 +337,8 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 &kinds,
             ));
         }
-        for field in ["value", "periodSeconds"] {
-            let value = number(policy, field);
+        let period_s = policy.period_seconds();
+        for (field, value) in [("value", policy.value()), ("periodSeconds", period_s)] {
             if value <= 0 {
                 let detail = "must be greater than zero";
                 errors.push(FieldError::invalid(
@@ -351,18 +348,12 @@ fn scaling_rules(rules: &Value, path: &str, errors: &mut Vec<FieldError>) {
                 ));
             }
         }
-        errors.extend(at_most(policy, "periodSeconds", &path, PERIOD_MAX_S));
+        errors.extend(at_most(period_s, "periodSeconds", &path, PERIOD_MAX_S));
     }
 
-    if let Some(tolerance) = rules.get("tolerance") {
-        let negative = Quantity::from_json(tolerance).is_ok_and(|tolerance| tolerance.nanos < 0);
-        if negative {
-            let detail = "must be greater than or equal to 0";
-            errors.push(FieldError::invalid(
-                format!("{path}.tolerance"),
-                tolerance,
-                detail,
-            ));
-        }
+    if Quantity::from_json(rules.tolerance()).is_ok_and(|it| it.nanos < 0) {
+        let path = format!("{path}.tolerance");
+        let detail = "must be greater than or equal to 0";
+        errors.push(FieldError::invalid(path, rules.tolerance(), detail));
     }
 }

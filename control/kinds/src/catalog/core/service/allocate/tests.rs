@@ -1,7 +1,6 @@
 use expect_test::expect;
 
 use super::*;
-use crate::catalog::checks;
 use crate::catalog::json_fields::{items, text};
 use crate::catalog::kind;
 use crate::catalog::testing::{context, object, yaml};
@@ -197,7 +196,11 @@ fn the_policy_and_the_cluster_decide_about_address_families() {
         let mut service = object(&format!("{{spec: {{type: ClusterIP, {spec}}}}}"));
         match allocate(&mut service, &[], &ranges, &context()) {
             Ok(()) => assert_eq!(
-                checks::strings(&service, "/spec/clusterIPs").join(" "),
+                core_v1::Service::of(&service)
+                    .spec()
+                    .cluster_ips()
+                    .to_vec()
+                    .join(" "),
                 expected
             ),
             Err(error) => assert!(
