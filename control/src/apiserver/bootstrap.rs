@@ -361,7 +361,7 @@ async fn create_if_absent(
     let key = ObjectKey {
         kind,
         namespace,
-        name: object["metadata"]["name"].as_str().unwrap_or_default(),
+        name: typed::metadata(&object).name(),
     };
 
     // Read first: creating an existing Service fails because of its cluster IP, not its name.

@@ -16,6 +16,7 @@ use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_kinds::verbs::list::{At, ListOptions};
 use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, apiextensions_v1};
 use serde_json::Value;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -96,10 +97,10 @@ async fn settle_names(api: &Api) -> bool {
     let mut is_settled = true;
     for name in api.caches().with_definitions(|known| known.unsettled()) {
         let accept = |definition: &mut Value, now: &str| {
-            let group = definition["spec"]["group"].as_str().unwrap_or_default();
+            let spec = apiextensions_v1::CustomResourceDefinition::of(definition).spec();
             let used = api
                 .caches()
-                .with_definitions(|known| known.used_names(group));
+                .with_definitions(|known| known.used_names(spec.group()));
             names::accept(definition, &used, now);
         };
         match edit(api, &name, accept).await {
@@ -179,19 +180,10 @@ async fn clean_up(api: &Api, name: String) -> String {
 }
 
 fn finish(definition: &mut Value, now: &str) {
-    let finalizers = definition["metadata"]["finalizers"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    let others: Vec<Value> = finalizers
-        .into_iter()
-        .filter(|finalizer| finalizer != CLEANUP)
-        .collect();
-    set_meta(
-        definition,
-        "finalizers",
-        (!others.is_empty()).then_some(others.into()),
-    );
+    let mut others = typed::metadata(definition).finalizers().to_vec();
+    others.retain(|finalizer| *finalizer != CLEANUP);
+    let others = (!others.is_empty()).then(|| others.into());
+    set_meta(definition, "finalizers", others);
 
     let (reason, message) = if conditions::is_true(definition, "Established") {
         ("InstanceDeletionCompleted", "removed all instances")

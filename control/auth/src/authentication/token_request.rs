@@ -4,6 +4,7 @@ use k8s_openapi::api::authentication::v1::TokenRequestSpec;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::Gvk;
 use kontiki_schema::status::{ApiError, FieldError};
+use kontiki_schema::typed::authentication_v1::BoundObjectReference;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -36,7 +37,9 @@ pub fn respond(
     let spec = &body["spec"];
     // Ignoring a field of the wrong type would lift the restriction that it asks for.
     let typed = Option::<TokenRequestSpec>::deserialize(spec);
-    typed.map_err(|error| ApiError::bad_request(format!("invalid TokenRequest: {error}")))?;
+    let typed =
+        typed.map_err(|error| ApiError::bad_request(format!("invalid TokenRequest: {error}")))?;
+    let typed = typed.unwrap_or_default();
 
     let wanted = &spec["expirationSeconds"];
     if wanted
@@ -57,14 +60,8 @@ pub fn respond(
         .unwrap_or(limits::TOKEN_EXPIRATION_S_DEFAULT);
 
     let bound = bound_object(&spec["boundObjectRef"], bound_uid)?;
-    let audiences: Vec<String> = match spec["audiences"].as_array() {
-        Some(list) if !list.is_empty() => list
-            .iter()
-            .filter_map(Value::as_str)
-            .map(str::to_owned)
-            .collect(),
-        _ => vec![ISSUER.to_owned()],
-    };
+    let audiences = typed.audiences.filter(|list| !list.is_empty());
+    let audiences = audiences.unwrap_or_else(|| vec![ISSUER.to_owned()]);
 
     let request = TokenRequest {
         namespace: subject.namespace.to_owned(),
@@ -132,9 +129,10 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
         return Ok(None);
     }
 
-    let kind = reference["kind"].as_str().unwrap_or_default();
+    let reference = BoundObjectReference::of(reference);
+    let kind = reference.kind();
     let ("Pod" | "Secret" | "Node", Some(uid)) = (kind, uid) else {
-        let api_version = reference["apiVersion"].as_str().unwrap_or_default();
+        let api_version = reference.api_version();
         let Gvk {
             group,
             version,
@@ -144,9 +142,9 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
         return Err(ApiError::bad_request(why));
     };
 
-    let name = reference["name"].as_str().unwrap_or_default();
-    match reference["uid"].as_str() {
-        Some(wanted) if !wanted.is_empty() && wanted != uid => {
+    let name = reference.name();
+    match reference.uid() {
+        wanted if !wanted.is_empty() && wanted != uid => {
             Err(ApiError::conflict("", kind, name, &uid_mismatch(wanted)))
         }
         _ => Ok(Some(BoundObject {

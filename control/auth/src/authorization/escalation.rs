@@ -4,8 +4,9 @@
 use k8s_openapi::api::rbac::v1::PolicyRule;
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::{is_set, text};
+use kontiki_kinds::catalog::json_fields::is_set;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::rbac_v1;
 use serde::Deserialize as _;
 use serde_json::Value;
 
@@ -107,12 +108,13 @@ fn changes_grants(write: &Attributes<'_>, object: &Value) -> bool {
 
 /// The permission that waives the checks: to `escalate` this role, or to `bind` that of a binding.
 fn waiver<'a>(write: &Attributes<'a>, object: &'a Value) -> ResourceRequest<'a> {
+    let role = rbac_v1::RoleBinding::of(object).role_ref();
     let (verb, resource, name) = if is_role(write) {
         ("escalate", write.kind.resource.as_str(), write.name)
-    } else if text(object, "/roleRef/kind") == "Role" {
-        ("bind", "roles", text(object, "/roleRef/name"))
+    } else if role.kind() == "Role" {
+        ("bind", "roles", role.name())
     } else {
-        ("bind", "clusterroles", text(object, "/roleRef/name"))
+        ("bind", "clusterroles", role.name())
     };
 
     ResourceRequest {

@@ -19,6 +19,7 @@ use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::volumes;
 use kontiki_rules::events::EventRecord;
+use kontiki_schema::typed::{self, authentication_v1};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -329,10 +330,8 @@ impl Executor {
         let answer = self
             .request(Method::POST, &path, Some(&request), JSON)
             .await?;
-        Ok(answer["status"]["token"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned())
+        let status = authentication_v1::TokenRequest::of(&answer).status();
+        Ok(status.token().to_owned())
     }
 
     async fn require_allowed(&self, review: Value) -> Result<(), Failure> {
@@ -351,7 +350,7 @@ impl Executor {
 
     async fn require_absent(&self, target: &Target, uid: &str) -> Result<(), Failure> {
         match self.request(Method::GET, &target.path(), None, JSON).await {
-            Ok(found) if uid.is_empty() || found["metadata"]["uid"] == uid => {
+            Ok(found) if uid.is_empty() || typed::metadata(&found).uid() == uid => {
                 Err(Failure::StillExists(target.path()))
             }
             Ok(_) | Err(Failure::NotFound(_)) => Ok(()),
@@ -376,15 +375,11 @@ impl Executor {
         let mut deletions = Vec::new();
         for metadata in items
             .iter()
-            .map(|item| &item["metadata"])
-            .filter(|m| m["deletionTimestamp"].is_null())
+            .map(typed::metadata)
+            .filter(|m| m.deletion_timestamp().is_none())
         {
-            let target = Target::new(
-                resource.clone(),
-                namespace,
-                metadata["name"].as_str().unwrap_or_default(),
-            );
-            let uid = metadata["uid"].as_str().unwrap_or_default().to_owned();
+            let target = Target::new(resource.clone(), namespace, metadata.name());
+            let uid = metadata.uid().to_owned();
             let options = delete_options(&uid, None, None, Some(Propagation::Background));
             deletions.push(self.delete(target, uid, options));
         }
@@ -475,10 +470,7 @@ fn written_namespace(action: &Action) -> Option<&str> {
 
 fn target_name(action: &Action) -> String {
     match action {
-        Action::Create { object, .. } => object["metadata"]["name"]
-            .as_str()
-            .unwrap_or_default()
-            .to_owned(),
+        Action::Create { object, .. } => typed::metadata(object).name().to_owned(),
         Action::Patch { target, .. }
         | Action::Delete { target, .. }
         | Action::RequireAbsent { target, .. }

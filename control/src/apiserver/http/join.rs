@@ -21,6 +21,7 @@ use kontiki_auth::pki::{ClusterPki, PkiError, ServerKeys, fingerprints, pem};
 use kontiki_kinds::catalog::User;
 use kontiki_rules::names;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use parking_lot::Mutex;
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -281,11 +282,8 @@ impl Joins {
 
         match self.api.get(key, false).await {
             Ok(node) => {
-                let conditions = node["status"]["conditions"].as_array();
-                Ok(conditions
-                    .into_iter()
-                    .flatten()
-                    .any(|one| one["type"] == "Ready" && one["status"] == "True"))
+                let mut conditions = core_v1::Node::of(&node).status().conditions().iter();
+                Ok(conditions.any(|one| one.type_() == "Ready" && one.status() == "True"))
             }
             Err(error) if error.code == 404 => Ok(false),
             Err(error) => Err(error),

@@ -15,11 +15,11 @@ use http::{Request, StatusCode};
 use http_body_util::{BodyExt as _, Limited};
 use kontiki_auth::authentication::user::{APISERVER, MASTERS};
 use kontiki_informers::panics::contained_async;
-use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_kinds::catalog::{Context, Kind, Target, User, kind};
 use kontiki_rules::backoff::Backoff;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::apiregistration_v1 as v1;
 use serde_json::{Value, json};
 use tokio_util::task::AbortOnDropHandle;
 
@@ -103,7 +103,8 @@ impl Aggregator {
         );
         loop {
             // Watch before checking, so that no change during the check is missed.
-            let mut endpoints = self.watch_endpoints(&service.spec["service"]);
+            let mut endpoints =
+                self.watch_endpoints(v1::APIServiceSpec::of(&service.spec).service());
             let checked = contained_async(self.fetch_published(&service)).await;
             let checked = checked.unwrap_or_else(|| Err("the check has panicked".to_owned()));
             let failure = checked.as_ref().err().cloned();
@@ -142,13 +143,10 @@ impl Aggregator {
         }
     }
 
-    fn watch_endpoints(&self, reference: &Value) -> Watcher {
+    fn watch_endpoints(&self, reference: v1::ServiceReference<'_>) -> Watcher {
         let slices = self.api.cache(kind("discovery.k8s.io", "endpointslices"));
-        let labels = LabelSelector::parse(&format!(
-            "{SERVICE_NAME_LABEL}={}",
-            text(reference, "/name")
-        ));
-        let namespace = text(reference, "/namespace").to_owned();
+        let labels = LabelSelector::parse(&format!("{SERVICE_NAME_LABEL}={}", reference.name()));
+        let namespace = reference.namespace().to_owned();
         Watcher::from_now(
             slices,
             Some(namespace),
@@ -222,8 +220,7 @@ impl Aggregator {
             name,
         };
         let cached = self.api.get(key, true).await?;
-        if available(&cached)
-            .is_some_and(|now| now["status"] == status && now["message"] == message.as_str())
+        if available(&cached).is_some_and(|now| now.status() == status && now.message() == message)
         {
             return Ok(());
         }
@@ -233,9 +230,9 @@ impl Aggregator {
             ..WriteOptions::of(User::new(APISERVER, Vec::new()))
         };
         let edit = |old: &Value, ctx: &Context| {
-            let unchanged = available(old).filter(|before| before["status"] == status);
+            let unchanged = available(old).filter(|before| before.status() == status);
             let since = unchanged
-                .and_then(|before| before["lastTransitionTime"].as_str())
+                .and_then(v1::APIServiceCondition::last_transition_time)
                 .unwrap_or(&ctx.now);
             let mut new = old.clone();
             new["status"] = json!({"conditions": [{
@@ -250,10 +247,9 @@ impl Aggregator {
     }
 }
 
-fn available(service: &Value) -> Option<&Value> {
-    items(service, "/status/conditions")
-        .iter()
-        .find(|condition| condition["type"] == "Available")
+fn available(service: &Value) -> Option<v1::APIServiceCondition<'_>> {
+    let conditions = v1::APIService::of(service).status().conditions();
+    conditions.iter().find(|it| it.type_() == "Available")
 }
 
 /// Waits until the watched objects may have changed.

@@ -11,9 +11,9 @@ use kontiki_auth::pki::agent_server_name;
 use kontiki_connections::GuardedIo;
 use kontiki_connections::limits::Limits;
 use kontiki_http_client::send_once;
-use kontiki_kinds::catalog::json_fields::text;
 use kontiki_rules::kubelet::is_kubelet_runtime;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::Value;
 use tokio::net::TcpStream;
@@ -108,7 +108,8 @@ impl Backends {
 }
 
 pub(crate) fn is_kubelet(node: &Value) -> bool {
-    is_kubelet_runtime(text(node, "/status/nodeInfo/containerRuntimeVersion"))
+    let info = core_v1::Node::of(node).status().node_info();
+    is_kubelet_runtime(info.container_runtime_version())
 }
 
 /// Address of a node agent's HTTPS server.
@@ -117,12 +118,12 @@ pub(crate) fn agent_address(node: &Value) -> Option<SocketAddr> {
     let port =
         u16::try_from(status["daemonEndpoints"]["kubeletEndpoint"]["Port"].as_u64()?).ok()?;
 
-    let addresses = status["addresses"].as_array()?;
+    let addresses = core_v1::NodeStatus::of(status).addresses();
     let ip = addresses
         .iter()
-        .filter(|a| a["type"] == "InternalIP")
-        .chain(addresses.iter())
-        .find_map(|a| a["address"].as_str()?.parse().ok())?;
+        .filter(|a| a.type_() == "InternalIP")
+        .chain(addresses)
+        .find_map(|a| a.address().parse().ok())?;
     Some(SocketAddr::new(ip, port))
 }
 

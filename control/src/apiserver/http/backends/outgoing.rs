@@ -23,7 +23,7 @@ use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kontiki_http_client::url::{self, Endpoint};
 use kontiki_http_client::{BoxError, Connector, Dial, Io, dial_error};
-use kontiki_kinds::catalog::json_fields::text;
+use kontiki_schema::typed::{admissionregistration_v1, core_v1};
 use kontiki_tls::verifier::of_servers;
 use kontiki_tls::{Roots, unverified};
 use rustls::ClientConfig;
@@ -73,22 +73,23 @@ impl Destination {
     /// # Errors
     /// Why the configuration names no server.
     fn new(config: &Value) -> Result<Self, String> {
+        let config = admissionregistration_v1::WebhookClientConfig::of(config);
         let bundle = STANDARD
-            .decode(text(config, "/caBundle"))
+            .decode(config.ca_bundle())
             .map_err(|error| format!("caBundle: {error}"))?;
 
-        let service = &config["service"];
-        if !service.is_object() {
-            return Self::of_url(&parse(text(config, "/url"))?, bundle);
+        let service = config.service();
+        if !service.is_present() {
+            return Self::of_url(&parse(config.url().unwrap_or_default())?, bundle);
         }
 
-        let namespace = text(service, "/namespace");
-        let name = text(service, "/name");
-        let port = service["port"].as_u64().and_then(|it| it.try_into().ok());
+        let namespace = service.namespace();
+        let name = service.name();
+        let port = service.port().and_then(|it| it.try_into().ok());
         let port = port.unwrap_or(HTTPS_PORT);
         Ok(Self {
             authority: format!("{name}.{namespace}.svc:{port}"),
-            path: text(service, "/path").to_owned(),
+            path: service.path().unwrap_or_default().to_owned(),
             service: Some(Service {
                 namespace: namespace.to_owned(),
                 name: name.to_owned(),
@@ -268,7 +269,7 @@ impl Backends {
             name,
         };
         let pod = self.api.get(key, false).await.map_err(|it| it.message)?;
-        let node = text(&pod, "/spec/nodeName");
+        let node = core_v1::Pod::of(&pod).spec().node_name();
         let stream = self.pod_stream(node, namespace, name, *port).await;
         Ok(stream.map_err(|error| error.message)?)
     }

@@ -9,11 +9,10 @@
 
 use std::net::IpAddr;
 
-use kontiki_kinds::catalog::json_fields::{integer, items, text};
 use kontiki_kinds::catalog::kind;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1, discovery_v1};
 use rand::seq::IndexedRandom as _;
 use serde_json::Value;
 
@@ -78,11 +77,9 @@ impl Backends {
     }
 
     async fn server_of(&self, service: &Value, port: u16) -> Result<(Server, u16), ApiError> {
-        if text(service, "/spec/type") == "ExternalName" {
-            return Ok((
-                Server::Host(text(service, "/spec/externalName").to_owned()),
-                port,
-            ));
+        let spec = core_v1::Service::of(service).spec();
+        if spec.type_() == "ExternalName" {
+            return Ok((Server::Host(spec.external_name().to_owned()), port));
         }
 
         random(
@@ -98,15 +95,14 @@ impl Backends {
         let port_name = match port.parse::<i64>() {
             Err(_) => port,
             Ok(number) => {
-                let found = items(service, "/spec/ports")
-                    .iter()
-                    .find(|port| port["port"] == number);
+                let ports = core_v1::Service::of(service).spec().ports();
+                let found = ports.iter().find(|port| port.port() == number);
                 let why = || {
                     unavailable(format!(
                         "no service port {number} found for service {name:?}"
                     ))
                 };
-                text(found.ok_or_else(why)?, "/name")
+                found.ok_or_else(why)?.name()
             }
         };
 
@@ -128,32 +124,30 @@ impl Backends {
 }
 
 fn ready_endpoints(slice: &Value, port_name: &str) -> Vec<(Server, u16)> {
-    let port = items(slice, "/ports")
-        .iter()
-        .find(|port| text(port, "/name") == port_name);
-    let Some(port) = port.and_then(|port| u16::try_from(integer(port, "/port")?).ok()) else {
+    let slice = discovery_v1::EndpointSlice::of(slice);
+    let mut ports = slice.ports().iter();
+    let port = ports.find(|port| port.name().unwrap_or_default() == port_name);
+    let Some(port) = port.and_then(|port| u16::try_from(port.port()?).ok()) else {
         return Vec::new();
     };
 
-    let server = |endpoint: &Value| {
-        let target = &endpoint["targetRef"];
-        if target["kind"] == "Pod"
-            && ["", typed::metadata(slice).namespace()].contains(&text(target, "/namespace"))
+    let server = |endpoint: discovery_v1::Endpoint<'_>| {
+        let target = endpoint.target_ref();
+        if target.kind() == "Pod"
+            && ["", slice.metadata().namespace()].contains(&target.namespace())
         {
-            return Some(Server::Pod(text(target, "/name").to_owned()));
+            return Some(Server::Pod(target.name().to_owned()));
         }
         // Services do not route to the names in slices of the type FQDN either.
-        text(endpoint, "/addresses/0")
-            .parse()
-            .ok()
-            .map(|address: IpAddr| Server::Host(address.to_string()))
+        let address: IpAddr = endpoint.addresses().first()?.parse().ok()?;
+        Some(Server::Host(address.to_string()))
     };
 
     // An endpoint without the condition counts as ready.
-    let ready = items(slice, "/endpoints")
+    slice
+        .endpoints()
         .iter()
-        .filter(|endpoint| endpoint["conditions"]["ready"] != false);
-    ready
+        .filter(|endpoint| endpoint.conditions().ready() != Some(false))
         .filter_map(server)
         .map(|server| (server, port))
         .collect()

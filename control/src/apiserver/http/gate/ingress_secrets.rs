@@ -3,11 +3,10 @@
 
 use kontiki_auth::authorization::node::mentions;
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
-use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::kind;
 use kontiki_rules::ingress::{Access, CLASS_ANNOTATION, Class, DEFAULT_ANNOTATION, OwnClasses};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, networking_v1};
 use serde_json::{Value, json};
 
 use super::Gate;
@@ -62,13 +61,15 @@ impl Gate {
             .collect();
         let classes = OwnClasses::new(classes.iter().map(|class| Class {
             name: typed::metadata(class).name(),
-            controller: text(class, "/spec/controller"),
-            is_default: class["metadata"]["annotations"][DEFAULT_ANNOTATION] == "true",
+            controller: networking_v1::IngressClass::of(class).spec().controller(),
+            is_default: typed::metadata(class).annotations().get(DEFAULT_ANNOTATION)
+                == Some("true"),
         }));
 
         named.any(|ingress| {
-            let annotation = ingress["metadata"]["annotations"][CLASS_ANNOTATION].as_str();
-            classes.include(ingress["spec"]["ingressClassName"].as_str(), annotation)
+            let ingress = networking_v1::Ingress::of(&ingress);
+            let annotation = ingress.metadata().annotations().get(CLASS_ANNOTATION);
+            classes.include(ingress.spec().ingress_class_name(), annotation)
         })
     }
 
@@ -85,10 +86,8 @@ impl Gate {
 }
 
 fn names(ingress: &Value, secret: &str) -> bool {
-    items(ingress, "/spec/tls")
-        .iter()
-        .any(|tls| text(tls, "/secretName") == secret)
-        || has_users_in(ingress, secret)
+    let tls = networking_v1::Ingress::of(ingress).spec().tls();
+    tls.iter().any(|tls| tls.secret_name() == secret) || has_users_in(ingress, secret)
 }
 
 fn has_users_in(ingress: &Value, secret: &str) -> bool {

@@ -6,10 +6,9 @@ use std::sync::Arc;
 
 use kontiki_auth::authorization::node::{BoundPods as _, Referent};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
-use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
 
 use super::Gate;
@@ -29,10 +28,9 @@ impl Gate {
         } = *read;
 
         let is_used = |volume: &Value| {
-            let namespace = text(volume, "/spec/claimRef/namespace");
-            let claim = text(volume, "/spec/claimRef/name");
+            let claim = core_v1::PersistentVolume::of(volume).spec().claim_ref();
             self.bound_pods
-                .refers_to(node, Referent::Claim, namespace, claim)
+                .refers_to(node, Referent::Claim, claim.namespace(), claim.name())
         };
 
         match resource {
@@ -52,35 +50,40 @@ impl Gate {
     /// The audiences of the tokens that the CSI drivers of a pod's volumes ask for. The agent
     /// retries if a cache lags.
     pub(crate) fn driver_audiences(&self, pod: &Value) -> Vec<String> {
-        let drivers = items(pod, "/spec/volumes").iter().filter_map(|volume| {
+        let pod = core_v1::Pod::of(pod);
+        let drivers = pod.spec().volumes().iter().filter_map(|volume| {
             let name = self.driver_of(pod, volume)?;
             let drivers = self.api.cache(kind("storage.k8s.io", "csidrivers"));
             Some(drivers.get(&name)?.object())
         });
 
-        let requests = drivers.flat_map(|driver| items(&driver, "/spec/tokenRequests").to_vec());
-        requests
-            .map(|request| text(&request, "/audience").to_owned())
-            .collect()
+        let mut audiences = Vec::new();
+        for driver in drivers {
+            let requests = storage_v1::CSIDriver::of(&driver).spec().token_requests();
+            audiences.extend(requests.iter().map(|it| it.audience().to_owned()));
+        }
+        audiences
     }
 
-    fn driver_of(&self, pod: &Value, volume: &Value) -> Option<String> {
-        let driver = |source: &Value| source["csi"]["driver"].as_str().map(str::to_owned);
-        let claim = match volume["persistentVolumeClaim"]["claimName"].as_str() {
-            Some(name) => name.to_owned(),
-            None if volume["ephemeral"].is_object() => {
-                format!("{}-{}", typed::metadata(pod).name(), text(volume, "/name"))
+    fn driver_of(&self, pod: core_v1::Pod<'_>, volume: core_v1::Volume<'_>) -> Option<String> {
+        let claim = match volume.persistent_volume_claim().present() {
+            Some(source) => source.claim_name().to_owned(),
+            None if volume.ephemeral().is_present() => {
+                format!("{}-{}", pod.metadata().name(), volume.name())
             }
-            None => return driver(volume),
+            None => return Some(volume.csi().present()?.driver().to_owned()),
         };
 
-        let claim = self.api.cached(
-            "persistentvolumeclaims",
-            typed::metadata(pod).namespace(),
-            &claim,
-        )?;
-        let name = text(&claim, "/spec/volumeName");
-        driver(&self.api.cached("persistentvolumes", "", name)?["spec"])
+        let namespace = pod.metadata().namespace();
+        let claim = self
+            .api
+            .cached("persistentvolumeclaims", namespace, &claim)?;
+        let claim = core_v1::PersistentVolumeClaim::of(&claim).spec();
+        let volume = self
+            .api
+            .cached("persistentvolumes", "", claim.volume_name())?;
+        let csi = core_v1::PersistentVolume::of(&volume).spec().csi();
+        Some(csi.present()?.driver().to_owned())
     }
 
     pub(crate) async fn wait_for_storage(&self, request: &Attributes<'_>) -> Result<(), ApiError> {

@@ -8,7 +8,7 @@ use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
 use kontiki_kinds::verbs::{DeleteOptions, check_preconditions};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -131,11 +131,9 @@ impl Resources {
 
 fn with_condition(pod: &Value, now: &str) -> Value {
     let mut pod = pod.clone();
-    let mut conditions = pod["status"]["conditions"]
-        .as_array()
-        .cloned()
-        .unwrap_or_default();
-    conditions.retain(|condition| condition["type"] != "DisruptionTarget");
+    let all = core_v1::Pod::of(&pod).status().conditions().iter();
+    let others = all.filter(|it| it.type_() != "DisruptionTarget");
+    let mut conditions: Vec<Value> = others.map(|it| it.json().clone()).collect();
     conditions.push(json!({
         "type": "DisruptionTarget", "status": "True", "lastProbeTime": null, "lastTransitionTime": now,
         "reason": "EvictionByEvictionAPI", "message": "Eviction API: evicting",
