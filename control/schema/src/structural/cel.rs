@@ -38,7 +38,7 @@ pub use self::functions::{Access, Decision, Question, is_semver};
 pub use self::issues::CompileError;
 use self::syntax::Node;
 pub use self::types::{Object, Type};
-pub use self::value::{Text, Value};
+pub use self::value::{RESERVED_WORDS, Text, Value};
 
 /// A compiled expression.
 #[derive(Clone, Debug)]

@@ -3,7 +3,7 @@
 use std::collections::HashSet;
 
 use kontiki_rules::names;
-use kontiki_schema::cel::Type;
+use kontiki_schema::cel::{RESERVED_WORDS, Type};
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, admissionregistration_v1};
 use serde_json::{Value, json};
@@ -16,29 +16,6 @@ use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, pub
 
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ANNOTATIONS_MAX: usize = 20;
-const RESERVED_WORDS: [&str; 21] = [
-    "true",
-    "false",
-    "null",
-    "in",
-    "as",
-    "break",
-    "const",
-    "continue",
-    "else",
-    "for",
-    "function",
-    "if",
-    "import",
-    "let",
-    "loop",
-    "package",
-    "namespace",
-    "return",
-    "var",
-    "void",
-    "while",
-];
 
 #[derive(Debug)]
 pub(crate) struct Policy {

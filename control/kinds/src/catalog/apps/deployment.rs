@@ -153,19 +153,12 @@ impl Strategy for Deployment {
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {
-        let mut warnings = pod_template::warnings(
-            apps_v1::Deployment::of(object).spec().template(),
-            "spec.template",
-        );
-        warnings.extend(pod_template::name_warning(object));
-        warnings
+        // Its ReplicaSets get the template, and are named after it.
+        super::replica_set::ReplicaSet.warnings(object)
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        Some(scale::of(
-            object,
-            &label_selector::syntax(apps_v1::Deployment::of(object).spec().selector().json()),
-        ))
+        Some(workload::scale(object))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {

@@ -113,10 +113,7 @@ impl Strategy for ReplicaSet {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        Some(scale::of(
-            object,
-            &label_selector::syntax(apps_v1::ReplicaSet::of(object).spec().selector().json()),
-        ))
+        Some(workload::scale(object))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {

@@ -10,7 +10,7 @@ use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
 use crate::catalog::field_rules::{immutable, none_negative, not_negative};
 use crate::catalog::json_fields::{items_mut, object_mut, remove, set_default, set_default_zero};
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
-use crate::catalog::{age_cell, int_or_percent, label_selector, name_cell, scale};
+use crate::catalog::{age_cell, int_or_percent, name_cell, scale};
 
 static COLUMNS: [Column; 5] = [
     NAME_COLUMN,
@@ -210,10 +210,7 @@ impl Strategy for StatefulSet {
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
-        Some(scale::of(
-            object,
-            &label_selector::syntax(apps_v1::StatefulSet::of(object).spec().selector().json()),
-        ))
+        Some(workload::scale(object))
     }
 
     fn apply_scale(&self, object: &mut Value, scale: &Value) -> Result<(), ApiError> {

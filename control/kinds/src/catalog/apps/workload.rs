@@ -2,11 +2,11 @@
 //! it selects.
 
 use kontiki_schema::status::FieldError;
-use kontiki_schema::typed::{core_v1, meta_v1};
+use kontiki_schema::typed::{apps_v1, core_v1, meta_v1};
 use serde_json::Value;
 
 use crate::catalog::core::pod_template;
-use crate::catalog::label_selector;
+use crate::catalog::{label_selector, scale};
 
 /// Validates `spec.selector` and the template, for a `controller` such as `ReplicaSet`. `word` is
 /// how the message about empty selectors calls it.
@@ -52,17 +52,19 @@ pub(super) fn pods(
     pod_template::runs_forever(template, controller, errors);
 }
 
+/// The Scale of a workload. All have their selector where a ReplicaSet has it.
+pub(super) fn scale(object: &Value) -> Value {
+    let selector = apps_v1::ReplicaSet::of(object).spec().selector();
+    scale::of(object, &label_selector::syntax(selector.json()))
+}
+
 /// `1/3`: ready and desired pods.
 pub(super) fn ready(ready: i64, desired: Option<i64>) -> Value {
     format!("{ready}/{}", desired.unwrap_or(0)).into()
 }
 
 /// None of these counters of the status may exceed its `replicas`.
-pub(in crate::catalog) fn parts_of(
-    replicas: i64,
-    parts: &[(&str, i64)],
-    errors: &mut Vec<FieldError>,
-) {
+pub(super) fn parts_of(replicas: i64, parts: &[(&str, i64)], errors: &mut Vec<FieldError>) {
     for (field, number) in parts.iter().filter(|(_, number)| *number > replicas) {
         let detail = "cannot be greater than status.replicas";
         errors.push(FieldError::invalid(
@@ -74,7 +76,7 @@ pub(in crate::catalog) fn parts_of(
 }
 
 /// There cannot be more available than ready pods. `what` is how the message calls the ready ones.
-pub(in crate::catalog) fn available_are_ready(
+pub(super) fn available_are_ready(
     available: i64,
     ready: i64,
     what: &str,

@@ -6,7 +6,7 @@ use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{autoscaling_v1, core_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::apps::workload::{available_are_ready, parts_of};
+use crate::catalog::apps::replica_set::ReplicaSet;
 use crate::catalog::core::pod_template;
 use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
 use crate::catalog::{age_cell, field_rules, json_fields, name_cell, scale};
@@ -95,32 +95,11 @@ impl Strategy for ReplicationController {
     fn validate_subresource_update(
         &self,
         new: &Value,
-        _old: &Value,
-        _subresource: &str,
+        old: &Value,
+        subresource: &str,
     ) -> Vec<FieldError> {
-        let status = core_v1::ReplicationController::of(new).status();
-        let parts = [
-            ("fullyLabeledReplicas", status.fully_labeled_replicas()),
-            ("readyReplicas", status.ready_replicas()),
-            ("availableReplicas", status.available_replicas()),
-        ];
-
-        let mut errors = Vec::new();
-        field_rules::not_negative(status.replicas(), "status.replicas", &mut errors);
-        field_rules::none_negative(parts, "status", &mut errors);
-        field_rules::not_negative(
-            status.observed_generation(),
-            "status.observedGeneration",
-            &mut errors,
-        );
-        parts_of(status.replicas(), &parts, &mut errors);
-        available_are_ready(
-            status.available_replicas(),
-            status.ready_replicas(),
-            "readyReplicas",
-            &mut errors,
-        );
-        errors
+        // A ReplicaSet has all of its counters.
+        ReplicaSet.validate_subresource_update(new, old, subresource)
     }
 
     fn warnings(&self, object: &Value) -> Vec<String> {

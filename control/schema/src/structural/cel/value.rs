@@ -359,40 +359,41 @@ pub(super) fn metadata_schema() -> &'static Schema {
     &METADATA
 }
 
+/// Words that are no identifiers.
+pub const RESERVED_WORDS: [&str; 21] = [
+    "true",
+    "false",
+    "null",
+    "in",
+    "as",
+    "break",
+    "const",
+    "continue",
+    "else",
+    "for",
+    "function",
+    "if",
+    "import",
+    "let",
+    "loop",
+    "package",
+    "namespace",
+    "return",
+    "var",
+    "void",
+    "while",
+];
+
 /// Turns the name of a field in an expression into the actual one: `x__dash__y` into `x-y`,
 /// `__in__` into `in`.
 pub(super) fn unescaped(name: &str) -> Cow<'_, str> {
-    const RESERVED: [&str; 21] = [
-        "true",
-        "false",
-        "null",
-        "in",
-        "as",
-        "break",
-        "const",
-        "continue",
-        "else",
-        "for",
-        "function",
-        "if",
-        "import",
-        "let",
-        "loop",
-        "package",
-        "namespace",
-        "return",
-        "var",
-        "void",
-        "while",
-    ];
-
     if !name.contains("__") {
         return Cow::Borrowed(name);
     }
     let inner = name
         .strip_prefix("__")
         .and_then(|name| name.strip_suffix("__"));
-    if let Some(inner) = inner.filter(|inner| RESERVED.contains(inner)) {
+    if let Some(inner) = inner.filter(|inner| RESERVED_WORDS.contains(inner)) {
         return Cow::Owned(inner.to_owned());
     }
 
