@@ -61,7 +61,7 @@ mod tests {
             watchdog.check(start + limits::CONTROLLERS_SILENCE_MAX),
             Ok(())
         );
-        assert!(watchdog.check(late).is_err());
+        assert!(watchdog.check(late).unwrap_err().contains("not worked"));
         watchdog.stop();
         assert_eq!(watchdog.check(late), Ok(()));
     }

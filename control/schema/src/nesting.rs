@@ -62,6 +62,7 @@ mod tests {
         let old = nested(OBJECT_DEPTH_MAX + 1);
         assert_eq!(check_stored(&old, None).unwrap_err().code, 413);
         check_stored(&old, Some(&old)).unwrap();
-        assert!(check_stored(&nested(OBJECT_DEPTH_MAX + 2), Some(&old)).is_err());
+        let deeper = nested(OBJECT_DEPTH_MAX + 2);
+        assert_eq!(check_stored(&deeper, Some(&old)).unwrap_err().code, 413);
     }
 }

@@ -188,7 +188,9 @@ mod tests {
     #[tokio::test]
     async fn transient_failures_are_retried_and_no_failure_is_cached() {
         let (webhook, calls) = webhook(&[403, 429], TTL);
-        assert_eq!((accepts(&webhook).await.is_err(), calls()), (true, 1));
+        let error = accepts(&webhook).await.unwrap_err().to_string();
+        assert!(error.contains("403"), "{error}");
+        assert_eq!(calls(), 1);
         assert_eq!((accepts(&webhook).await, calls()), (Ok(true), 3));
     }
 

@@ -84,7 +84,12 @@ async fn each_deletion_of_a_node_ends_its_certificates_and_their_watches() {
         let renewal = http::Request::post("/kontiki/v1/renew")
             .body(renewal)
             .unwrap();
-        assert!(agent.request_text(renewal).await.is_err());
+        match agent.request_text(renewal).await.unwrap_err() {
+            kube::Error::Api(status) => assert_eq!(status.reason, "NodeDeleted"),
+            // The server may have closed the connection first.
+            kube::Error::Service(_) | kube::Error::HyperError(_) => {}
+            other => panic!("{other}"),
+        }
         let _ = tokio::time::timeout(TIMEOUT, watch.into_body().collect_bytes())
             .await
             .expect("the watch ends");

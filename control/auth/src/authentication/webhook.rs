@@ -160,8 +160,10 @@ mod tests {
             user(json!({"authenticated": false, "error": "down"})),
             Err("down".to_owned())
         );
-        assert!(user(json!({"authenticated": "true", "user": ann})).is_err());
-        assert!(user(json!({"authenticated": true, "user": {"groups": ["dev"]}})).is_err());
+        let error = user(json!({"authenticated": "true", "user": ann})).unwrap_err();
+        assert!(error.contains("is no TokenReview"), "{error}");
+        let error = user(json!({"authenticated": true, "user": {}})).unwrap_err();
+        assert!(error.contains("no status.user.username"), "{error}");
         ann["groups"] = json!(["dev", AUTHENTICATED]);
         assert_eq!(accepted, Ok(ann));
     }

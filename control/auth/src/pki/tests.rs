@@ -121,6 +121,12 @@ fn client(pki: &ClusterPki, identity: Arc<RenewingCertificate>) -> ClientConfig 
     tls
 }
 
+#[track_caller]
+fn assert_refused<T>(result: Result<T, impl std::fmt::Debug>, why: &str) {
+    let error = format!("{:?}", result.err());
+    assert!(error.contains(why), "{error}");
+}
+
 /// Runs a handshake in memory and returns the server's side.
 fn handshake(
     server: ServerConfig,
@@ -203,7 +209,7 @@ async fn serving_certificates_contain_all_names_of_an_api_server() {
         assert!(done.is_ok(), "{name}: {:?}", done.err());
     }
     let elsewhere = handshake(serving(&pki, &server), asking(&pki, &admin), "192.0.2.8");
-    assert!(elsewhere.is_err());
+    assert_refused(elsewhere, "NotValidForName");
 }
 
 #[tokio::test]
@@ -221,7 +227,7 @@ async fn client_certificates_are_optional_but_verified() {
         .issue_admin()
         .unwrap();
     let forged = handshake(tls(), asking(&pki, &stranger), "localhost");
-    assert!(forged.is_err(), "signed by another CA");
+    assert_refused(forged, "BadSignature");
 }
 
 #[tokio::test]
@@ -264,7 +270,8 @@ async fn no_name_passes_for_that_of_another_node() {
         };
         let impostor = serving(&pki, &pki.ca.issue(&subject).unwrap());
         let client = pki.agent_client_tls().unwrap();
-        assert!(handshake(impostor, client, &agent_server_name("victim")).is_err());
+        let done = handshake(impostor, client, &agent_server_name("victim"));
+        assert_refused(done, "NotValidForName");
     }
 }
 
@@ -351,10 +358,8 @@ async fn agent_certificates_are_valid_for_their_node_only() {
         .is_ok()
     );
     for name in ["api.example", "localhost", "127.0.0.1", API_SERVER_NAME] {
-        assert!(
-            handshake(serving(&pki, &agent), asking(&pki, &admin), name).is_err(),
-            "{name}"
-        );
+        let done = handshake(serving(&pki, &agent), asking(&pki, &admin), name);
+        assert_refused(done, "NotValidForName");
     }
 }
 
@@ -492,7 +497,7 @@ async fn requested_certificates_keep_all_groups_of_the_subject() {
     let mut forged = order;
     let end = forged.request_pem.len() - 60;
     forged.request_pem[end] ^= 1;
-    assert!(pki.signer().sign(&forged).is_err());
+    assert_refused(pki.signer().sign(&forged), "X.509");
 }
 
 /// The keys after each step of a rotation, and before the first.

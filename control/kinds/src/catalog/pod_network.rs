@@ -185,14 +185,15 @@ mod tests {
 
     #[test]
     fn networks_without_room_are_refused() {
-        for text in [
-            "10.244.0.0",
-            "10.244.0.0/25",
-            "0.0.0.0/0",
-            "10.244.0.0/33",
-            "fd00::/64",
+        for (text, why) in [
+            ("10.244.0.0", "must be an IPv4 network"),
+            ("10.244.0.0/25", "each node needs a /24"),
+            ("0.0.0.0/0", "between 8 and 30"),
+            ("10.244.0.0/33", "must be an IPv4 network"),
+            ("fd00::/64", "must be an IPv4 network"),
         ] {
-            assert!(text.parse::<PodNetwork>().is_err(), "{text}");
+            let error = text.parse::<PodNetwork>().unwrap_err();
+            assert!(error.contains(why), "{text}: {error}");
         }
     }
 }

@@ -300,6 +300,7 @@ mod tests {
             ]
         );
         assert!(FieldSet::decode(&json!({})).unwrap().is_empty());
-        assert!(FieldSet::decode(&json!({"f:a": {"x": {}}})).is_err());
+        let error = FieldSet::decode(&json!({"f:a": {"x": {}}})).unwrap_err();
+        assert!(error.contains("2 characters long"), "{error}");
     }
 }

@@ -161,7 +161,7 @@ mod tests {
         .unwrap();
         let mut object =
             json!({"metadata": {"name": "a"}, "status": {"size": 2, "selector": "app=a"}});
-        assert!(paths.read(&object).is_err());
+        assert!(paths.read(&object).unwrap_err().contains("does not exist"));
         paths.write(&mut object, 3);
         let scale = paths.read(&object).unwrap();
         assert_eq!(scale["spec"], json!({"replicas": 3}));

@@ -64,10 +64,10 @@ fn values_of_any_size_come_back_and_cut_ones_do_not() {
             let value = seal(&keys, &plain);
             assert!(value.starts_with(prefix.as_bytes()) && value != seal(&keys, &plain));
             assert_eq!(open(&keys, PATH, &value).unwrap(), plain);
-            assert!(
-                (prefix.len()..value.len()).all(|end| open(&keys, PATH, &value[..end]).is_err()),
-                "{cipher}"
-            );
+            for end in prefix.len()..value.len() {
+                let error = open(&keys, PATH, &value[..end]).unwrap_err();
+                assert!(error.ends_with("is damaged"), "{cipher}: {error}");
+            }
         }
     }
 }

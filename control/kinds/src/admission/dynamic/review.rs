@@ -260,7 +260,8 @@ mod tests {
             (403, "admission webhook \"hook.io\" denied the request: no")
         );
         assert_eq!(read(json!({"uid": "u"})).unwrap().denial.unwrap().code, 400);
-        assert!(read(json!({"uid": "other", "allowed": true})).is_err());
+        let error = read(json!({"uid": "other", "allowed": true})).unwrap_err();
+        assert!(error.contains("expected response.uid"), "{error}");
     }
 
     #[test]
@@ -270,13 +271,8 @@ mod tests {
             answer(&json!({"admissionReviewVersions": ["v1beta1"]}), "u", &bare),
             Ok(Answer::default())
         );
-        assert!(
-            answer(
-                &json!({"admissionReviewVersions": ["v1", "v1beta1"]}),
-                "u",
-                &bare
-            )
-            .is_err()
-        );
+        let webhook = json!({"admissionReviewVersions": ["v1", "v1beta1"]});
+        let error = answer(&webhook, "u", &bare).unwrap_err();
+        assert!(error.contains("expected webhook response of"), "{error}");
     }
 }

@@ -82,7 +82,8 @@ fn a_deep_expression_does_not_compile() {
         "[".repeat(10_000),
         "!".repeat(10_000),
     ] {
-        assert!(run(&text).is_err());
+        let error = run(&text).unwrap_err();
+        assert!(error.contains("recursion limit exceeded"), "{error:.200}");
     }
     let chain = vec!["true"; 10_000].join(" && ");
     assert_eq!(run(&chain), Ok(json!(true)));
