@@ -75,7 +75,20 @@ pub(crate) struct ObjectKey<'a> {
     pub name: &'a str,
 }
 
-impl ObjectKey<'_> {
+impl<'a> ObjectKey<'a> {
+    pub(crate) fn new(kind: &'a Arc<Kind>, namespace: Option<&'a str>, name: &'a str) -> Self {
+        Self {
+            kind,
+            namespace,
+            name,
+        }
+    }
+
+    /// For a resource of the core group.
+    pub(crate) fn core(resource: &str, namespace: Option<&'a str>, name: &'a str) -> Self {
+        Self::new(core_kind(resource), namespace, name)
+    }
+
     fn cache_key(&self) -> String {
         match self.namespace {
             Some(namespace) => format!("{namespace}/{}", self.name),
@@ -257,11 +270,7 @@ impl Api {
         fresh: bool,
     ) -> Result<(NamespaceState, Option<Precondition>), ApiError> {
         let kind = core_kind("namespaces");
-        let key = ObjectKey {
-            kind,
-            namespace: None,
-            name: namespace,
-        };
+        let key = ObjectKey::new(kind, None, namespace);
 
         let cache = self.inner.caches.cache(kind);
         let cached = if fresh { None } else { cache.get(namespace) };

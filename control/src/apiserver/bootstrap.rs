@@ -262,11 +262,7 @@ async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
         subresource: "status".to_owned(),
         ..WriteOptions::of(system())
     };
-    let key = ObjectKey {
-        kind,
-        namespace: None,
-        name: "kubernetes",
-    };
+    let key = ObjectKey::new(kind, None, "kubernetes");
     api.modify(key, Target::Status, &options, set_ready)
         .await
         .map(drop)
@@ -312,11 +308,7 @@ async fn reconcile_role(api: &Api, default: defaults::Default) -> Result<(), Api
 
     let stored = stored.object();
     if with_default_rules(&stored, &default.object) != stored {
-        let key = ObjectKey {
-            kind,
-            namespace,
-            name,
-        };
+        let key = ObjectKey::new(kind, namespace, name);
         let edit = |old: &Value, _: &Context| Ok(with_default_rules(old, &default.object));
         api.modify(key, Target::Main, &options, edit).await?;
     }
@@ -358,11 +350,7 @@ async fn create_if_absent(
     namespace: Option<&str>,
     object: Value,
 ) -> Result<(), ApiError> {
-    let key = ObjectKey {
-        kind,
-        namespace,
-        name: typed::metadata(&object).name(),
-    };
+    let key = ObjectKey::new(kind, namespace, typed::metadata(&object).name());
 
     // Read first: creating an existing Service fails because of its cluster IP, not its name.
     match api.get(key, false).await {

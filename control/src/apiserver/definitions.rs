@@ -121,11 +121,7 @@ async fn edit(
     name: &str,
     change: impl Fn(&mut Value, &str) + Sync,
 ) -> Result<Value, ApiError> {
-    let key = ObjectKey {
-        kind: definition_kind(),
-        namespace: None,
-        name,
-    };
+    let key = ObjectKey::new(definition_kind(), None, name);
     let edit = |old: &Value, ctx: &Context| {
         let mut new = old.clone();
         change(&mut new, &ctx.now);
@@ -236,11 +232,7 @@ async fn remove_objects(api: &Api, name: &str) -> Result<bool, ApiError> {
 
     for object in objects {
         let namespace = kind.namespaced.then_some(&*object.namespace);
-        let key = ObjectKey {
-            kind: &kind,
-            namespace,
-            name: &object.name,
-        };
+        let key = ObjectKey::new(&kind, namespace, &object.name);
         match api.delete(key, &DeleteOptions::default(), &system()).await {
             Err(error) if error.code != 404 => return Err(error),
             _ => {}

@@ -18,7 +18,7 @@ use parking_lot::RwLock;
 use serde::{Deserialize, Serialize};
 use tokio_util::sync::CancellationToken;
 
-use super::api::{Api, ObjectKey, core_kind};
+use super::api::{Api, ObjectKey};
 use crate::clock;
 use crate::limits::{IDENTITY_CHECK_INTERVAL, IDENTITY_RETRY_INTERVAL};
 use crate::storage::{StoreFailure, Written};
@@ -182,11 +182,7 @@ impl Follower {
     }
 
     async fn namespace_uid(&self) -> Result<Option<String>, ApiError> {
-        let key = ObjectKey {
-            kind: core_kind("namespaces"),
-            namespace: None,
-            name: "kube-system",
-        };
+        let key = ObjectKey::core("namespaces", None, "kube-system");
         match self.api.get(key, false).await {
             Ok(namespace) => Ok(namespace["metadata"]["uid"].as_str().map(str::to_owned)),
             Err(error) if error.code == 404 => Ok(None),

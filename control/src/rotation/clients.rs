@@ -26,11 +26,7 @@ const TOKEN_SECRET: &str = "kubernetes.io/service-account-token";
 /// Tells aggregated API servers which CAs to trust. Controllers publish them everywhere else.
 pub(super) async fn publish_authority(api: &Api, pki: &ClusterPki) -> Result<(), ApiError> {
     let name = "extension-apiserver-authentication";
-    let key = ObjectKey {
-        kind: core_kind("configmaps"),
-        namespace: Some("kube-system"),
-        name,
-    };
+    let key = ObjectKey::core("configmaps", Some("kube-system"), name);
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
         for field in ["client-ca-file", "requestheader-client-ca-file"] {
@@ -187,11 +183,11 @@ async fn secrets(api: &Api, of_type: &str) -> Result<Vec<Value>, ApiError> {
 }
 
 fn key_of(secret: &Value) -> ObjectKey<'_> {
-    ObjectKey {
-        kind: core_kind("secrets"),
-        namespace: Some(typed::metadata(secret).namespace()),
-        name: typed::metadata(secret).name(),
-    }
+    ObjectKey::core(
+        "secrets",
+        Some(typed::metadata(secret).namespace()),
+        typed::metadata(secret).name(),
+    )
 }
 
 fn options() -> WriteOptions {

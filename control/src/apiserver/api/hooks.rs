@@ -155,11 +155,7 @@ mod tests {
         let names = || {
             let (options, key) = (
                 WriteOptions::default(),
-                ObjectKey {
-                    kind: kind("", "pods"),
-                    namespace: None,
-                    name: "a",
-                },
+                ObjectKey::new(kind("", "pods"), None, "a"),
             );
             let hooks = phase.covering(&options.attributes(Operation::Create, key, None), &[]);
             let name = |hook: &Hook| match &hook.binding {

@@ -122,11 +122,11 @@ impl Api {
             return Ok(None);
         };
 
-        let key = ObjectKey {
-            kind: &kind,
-            namespace: kind.namespaced.then_some(&*subject.namespace),
-            name: &subject.name,
-        };
+        let key = ObjectKey::new(
+            &kind,
+            kind.namespaced.then_some(&*subject.namespace),
+            &subject.name,
+        );
         match self.read(key).await {
             Ok((object, _)) => Ok(Some((kind, Some(object)))),
             Err(error) if error.code == 404 => Ok(Some((kind, None))),

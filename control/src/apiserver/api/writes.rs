@@ -186,11 +186,7 @@ impl Api {
         options.track(kind, None, &mut object, &ctx.now);
 
         let name = typed::metadata(&object).name().to_owned();
-        let key = ObjectKey {
-            kind,
-            namespace: if kind.namespaced { namespace } else { None },
-            name: &name,
-        };
+        let key = ObjectKey::new(kind, if kind.namespaced { namespace } else { None }, &name);
         let admission = self.admission();
         let write = options.attributes(Operation::Create, key, None);
         admission.mutate(options, &write, &mut object).await?;

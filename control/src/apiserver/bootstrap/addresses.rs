@@ -137,11 +137,7 @@ async fn write(
     object: &Value,
     fields: &[&str],
 ) -> Result<(), ApiError> {
-    let key = ObjectKey {
-        kind,
-        namespace: Some("default"),
-        name: name_of(object),
-    };
+    let key = ObjectKey::new(kind, Some("default"), name_of(object));
     let edit = |old: &Value, _: &Context| {
         let mut new = old.clone();
         for field in fields {
@@ -171,11 +167,7 @@ async fn delete_other_slices(api: &Api, wanted: &[Value]) -> Result<(), ApiError
     let slices = slices.filter(|slice| slice.label(MANAGED_BY) == Some(US));
     for slice in slices.filter(|slice| wanted.iter().all(|wanted| name_of(wanted) != &*slice.name))
     {
-        let key = ObjectKey {
-            kind,
-            namespace: Some("default"),
-            name: &slice.name,
-        };
+        let key = ObjectKey::new(kind, Some("default"), &slice.name);
         match api
             .delete(key, &DeleteOptions::default(), &WriteOptions::of(system()))
             .await

@@ -28,7 +28,7 @@ use serde::de::DeserializeOwned;
 
 use super::gate::Gate;
 use super::{HandlerResult, respond};
-use crate::apiserver::api::{Api, ObjectKey, core_kind};
+use crate::apiserver::api::{Api, ObjectKey};
 use crate::apiserver::bootstrap::SERVERS;
 use crate::apiserver::revocation::records;
 use crate::cluster_settings::{self, DISABLE, Flags, conflict_of_joiner};
@@ -274,11 +274,7 @@ impl Joins {
     }
 
     async fn is_ready(&self, node_name: &str) -> Result<bool, ApiError> {
-        let key = ObjectKey {
-            kind: core_kind("nodes"),
-            namespace: None,
-            name: node_name,
-        };
+        let key = ObjectKey::core("nodes", None, node_name);
 
         match self.api.get(key, false).await {
             Ok(node) => {

@@ -25,11 +25,7 @@ impl HttpServer {
         let namespace = path.namespace.as_deref();
         let options = WriteOptions::of(User::new(APISERVER, Vec::new()));
         let write = async {
-            let key = ObjectKey {
-                kind: &kind,
-                namespace,
-                name: path.name.as_deref().unwrap_or_default(),
-            };
+            let key = ObjectKey::new(&kind, namespace, path.name.as_deref().unwrap_or_default());
             // Reading the object may be what panics.
             let object = kontiki_informers::panics::contained_async(api.get(key, false))
                 .await

@@ -214,11 +214,7 @@ impl Aggregator {
             ),
         };
 
-        let key = ObjectKey {
-            kind: api_service_kind(),
-            namespace: None,
-            name,
-        };
+        let key = ObjectKey::new(api_service_kind(), None, name);
         let cached = self.api.get(key, true).await?;
         if available(&cached).is_some_and(|now| now.status() == status && now.message() == message)
         {

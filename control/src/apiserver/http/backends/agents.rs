@@ -20,7 +20,7 @@ use tokio::net::TcpStream;
 use tokio::sync::{OwnedSemaphorePermit, Semaphore};
 
 use super::Backends;
-use crate::apiserver::api::{ObjectKey, core_kind};
+use crate::apiserver::api::ObjectKey;
 use crate::limits;
 
 /// Unlike upstream, the servers verify a kubelet's certificate.
@@ -66,11 +66,7 @@ impl Backends {
     }
 
     pub(crate) async fn find_agent(&self, node_name: &str) -> Result<SocketAddr, ApiError> {
-        let key = ObjectKey {
-            kind: core_kind("nodes"),
-            namespace: None,
-            name: node_name,
-        };
+        let key = ObjectKey::core("nodes", None, node_name);
         let missing = || {
             ApiError::new(
                 500,

@@ -34,7 +34,7 @@ use tokio::time::Instant;
 use super::Backends;
 use super::pool::{Backend, Clients, Pool, Remote, Trust};
 use super::services::Server;
-use crate::apiserver::api::{ObjectKey, Webhooks, core_kind};
+use crate::apiserver::api::{ObjectKey, Webhooks};
 use crate::http_client::{PROXIES, to_outside};
 use crate::limits;
 
@@ -212,11 +212,7 @@ impl Backends {
         };
 
         if let Some(service) = &destination.service {
-            let key = ObjectKey {
-                kind: core_kind("services"),
-                namespace: Some(&service.namespace),
-                name: &service.name,
-            };
+            let key = ObjectKey::core("services", Some(&service.namespace), &service.name);
             let chosen = self.server_of_service(key, service.port).await;
             let (server, port) = chosen.map_err(|error| error.message)?;
             remote.backend = Some(Backend {
@@ -263,11 +259,7 @@ impl Backends {
             }
         };
 
-        let key = ObjectKey {
-            kind: core_kind("pods"),
-            namespace: Some(namespace),
-            name,
-        };
+        let key = ObjectKey::core("pods", Some(namespace), name);
         let pod = self.api.get(key, false).await.map_err(|it| it.message)?;
         let node = core_v1::Pod::of(&pod).spec().node_name();
         let stream = self.pod_stream(node, namespace, name, *port).await;

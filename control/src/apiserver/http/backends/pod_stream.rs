@@ -24,7 +24,7 @@ use tokio_tungstenite::tungstenite::protocol::Role;
 use tokio_util::io::{CopyToBytes, SinkWriter, StreamReader};
 
 use super::{Backends, agents};
-use crate::apiserver::api::{ObjectKey, core_kind};
+use crate::apiserver::api::ObjectKey;
 use crate::apiserver::http::websocket;
 use crate::apiserver::http::websocket::Socket;
 use crate::limits;
@@ -40,11 +40,7 @@ impl Backends {
         name: &str,
         port: u16,
     ) -> Result<Box<dyn Io>, ApiError> {
-        let key = ObjectKey {
-            kind: core_kind("nodes"),
-            namespace: None,
-            name: node,
-        };
+        let key = ObjectKey::core("nodes", None, node);
         if !agents::is_kubelet(&self.api.get(key, false).await?) {
             let request =
                 Request::get(format!("/connect/{namespace}/{name}/{port}")).header(UPGRADE, "tcp");

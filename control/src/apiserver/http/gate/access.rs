@@ -121,11 +121,7 @@ impl Gate {
     /// Reads from the store, so that revocation takes effect at once on all servers.
     pub(crate) async fn token_secret(&self, id: &str) -> Result<Option<Value>, ApiError> {
         let name = join_token::object_name(id);
-        let key = ObjectKey {
-            kind: core_kind("secrets"),
-            namespace: Some(join_token::NAMESPACE),
-            name: &name,
-        };
+        let key = ObjectKey::core("secrets", Some(join_token::NAMESPACE), &name);
 
         match self.api.get(key, false).await {
             Ok(object) => Ok(Some(object)),

@@ -81,11 +81,7 @@ impl Resources {
             return Err(ApiError::unknown_resource());
         }
 
-        let key = ObjectKey {
-            kind,
-            namespace,
-            name,
-        };
+        let key = ObjectKey::new(kind, namespace, name);
         match path.subresource.as_deref() {
             None => self.item(call, key, verb, body).await,
             Some(subresource) => self.subresource(call, key, subresource, verb, body).await,
@@ -160,11 +156,7 @@ impl Resources {
 
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
-            let key = ObjectKey {
-                kind,
-                namespace,
-                name: &entry.name,
-            };
+            let key = ObjectKey::new(kind, namespace, &entry.name);
             match self.api.delete(key, &options, &write).await {
                 Err(error) if error.code != 404 => return Err(error),
                 _ => {}

@@ -119,11 +119,7 @@ impl Resources {
     ) -> HandlerResult {
         let mut binding = body::created(call, core_kind("bindings"), body).await?;
         let name = &name.unwrap_or(typed::metadata(&binding).name()).to_owned();
-        let key = ObjectKey {
-            kind: core_kind("pods"),
-            namespace,
-            name,
-        };
+        let key = ObjectKey::core("pods", namespace, name);
 
         if !["", key.name].contains(&typed::metadata(&binding).name()) {
             return Err(ApiError::bad_request(
@@ -216,11 +212,11 @@ impl Resources {
             _ => return Ok(None),
         };
 
-        let key = ObjectKey {
-            kind: core_kind(resource),
+        let key = ObjectKey::core(
+            resource,
             namespace,
-            name: reference["name"].as_str().unwrap_or_default(),
-        };
+            reference["name"].as_str().unwrap_or_default(),
+        );
         self.api.get(key, false).await.map(Some)
     }
 }

@@ -279,11 +279,7 @@ impl Undoing<'_> {
         namespace: &str,
         name: &str,
     ) -> Result<Option<Value>, ApiError> {
-        let key = ObjectKey {
-            kind,
-            namespace: kind.namespaced.then_some(namespace),
-            name,
-        };
+        let key = ObjectKey::new(kind, kind.namespaced.then_some(namespace), name);
         match self.server.inner.api.get(key, false).await {
             Err(error) if error.code == 404 => Ok(None),
             found => found.map(Some),
