@@ -241,14 +241,7 @@ fn attach(volume: &Key, source: &CSIPersistentVolumeSource, node: &str) -> Step 
 fn detach(attachment: &VolumeAttachment) -> Step {
     let target = object::target(&Resource::VOLUME_ATTACHMENT, attachment);
     let uid = attachment.uid().to_owned();
-    Action::Delete {
-        target,
-        uid,
-        resource_version: None,
-        grace_period_s: None,
-        propagation: None,
-    }
-    .into()
+    Action::delete(target, uid).into()
 }
 
 fn refuse(pod: &Pod, volume: &Key) -> Step {

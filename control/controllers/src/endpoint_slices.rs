@@ -448,14 +448,7 @@ fn create(
 fn delete(slice: &EndpointSlice) -> Step {
     let target = object::target(&Resource::ENDPOINT_SLICE, slice);
     let uid = slice.uid().to_owned();
-    Action::Delete {
-        target,
-        uid,
-        resource_version: None,
-        grace_period_s: None,
-        propagation: None,
-    }
-    .into()
+    Action::delete(target, uid).into()
 }
 
 #[cfg(test)]

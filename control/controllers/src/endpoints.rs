@@ -167,14 +167,7 @@ fn remove(cluster: &Cluster, key: &Key) -> Plan {
         },
         uid: String::new(),
     });
-    plan.then([Action::Delete {
-        target,
-        uid: endpoints.uid().to_owned(),
-        resource_version: None,
-        grace_period_s: None,
-        propagation: None,
-    }
-    .into()]);
+    plan.then([Action::delete(target, endpoints.uid().to_owned()).into()]);
     plan
 }
 

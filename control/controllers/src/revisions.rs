@@ -183,14 +183,7 @@ pub(crate) fn adopt(
 fn delete(revision: &ControllerRevision) -> Step {
     let target = object::target(&Resource::CONTROLLER_REVISION, revision);
     let uid = revision.uid().to_owned();
-    Action::Delete {
-        target,
-        uid,
-        resource_version: None,
-        grace_period_s: None,
-        propagation: None,
-    }
-    .into()
+    Action::delete(target, uid).into()
 }
 
 /// The strategic merge patch that restores the template.

@@ -94,6 +94,19 @@ pub enum Action {
     Event(EventRecord),
 }
 
+impl Action {
+    /// Deletes the object with this uid, with the defaults of its kind.
+    pub fn delete(target: Target, uid: String) -> Self {
+        Self::Delete {
+            target,
+            uid,
+            resource_version: None,
+            grace_period_s: None,
+            propagation: None,
+        }
+    }
+}
+
 /// Why a step failed.
 #[derive(Clone, Debug, PartialEq, Eq, thiserror::Error)]
 pub enum Failure {

@@ -282,12 +282,5 @@ fn write(resource: Resource, key: Key, existing: &Value, mut wanted: Value) -> O
 fn delete(resource: &Resource, object: &impl Object) -> Step {
     let target = object::target(resource, object);
     let uid = object.uid().to_owned();
-    Action::Delete {
-        target,
-        uid,
-        resource_version: None,
-        grace_period_s: None,
-        propagation: None,
-    }
-    .into()
+    Action::delete(target, uid).into()
 }

@@ -257,14 +257,7 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
     if !volume.is_terminating() {
         let target = object::target(&VOLUME, volume);
         let uid = volume.uid().to_owned();
-        plan.then([Action::Delete {
-            target,
-            uid,
-            resource_version: None,
-            grace_period_s: None,
-            propagation: None,
-        }
-        .into()]);
+        plan.then([Action::delete(target, uid).into()]);
     }
     plan
 }
