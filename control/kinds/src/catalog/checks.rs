@@ -11,26 +11,23 @@ use serde_json::{Value, json};
 pub(crate) fn named<Messages: IntoIterator<Item = String>>(
     rule: fn(&str) -> Messages,
     value: &str,
-    path: impl Into<String>,
+    path: impl Display,
     errors: &mut Vec<FieldError>,
 ) {
-    let path = path.into();
-    errors.extend(
-        rule(value)
-            .into_iter()
-            .map(|message| FieldError::invalid(&path, &json!(value), &message)),
-    );
+    for why in rule(value) {
+        errors.push(FieldError::invalid(path.to_string(), &json!(value), &why));
+    }
 }
 
 /// Like [`named`], for a mandatory field.
 pub(crate) fn required_name<Messages: IntoIterator<Item = String>>(
     rule: fn(&str) -> Messages,
     value: &str,
-    path: impl Into<String>,
+    path: impl Display,
     errors: &mut Vec<FieldError>,
 ) {
     if value.is_empty() {
-        errors.push(FieldError::required(path, ""));
+        errors.push(FieldError::required(path.to_string(), ""));
     } else {
         named(rule, value, path, errors);
     }
@@ -40,12 +37,10 @@ pub(crate) fn required_name<Messages: IntoIterator<Item = String>>(
 pub(crate) fn one_of(
     value: &str,
     supported: &[&str],
-    path: impl Into<String>,
+    path: impl Display,
     errors: &mut Vec<FieldError>,
 ) {
-    if !supported.contains(&value) {
-        errors.push(FieldError::not_supported(path, value, supported));
-    }
+    optional_one_of(Some(value), supported, path, errors);
 }
 
 /// The text must be one of `supported`, if there is one.

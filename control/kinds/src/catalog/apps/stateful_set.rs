@@ -9,7 +9,7 @@ use super::workload;
 use crate::catalog::core::{persistent_volume_claim as claim, pod_template};
 use crate::catalog::field_rules::{immutable, none_negative, not_negative};
 use crate::catalog::json_fields::{items_mut, object_mut, remove, set_default, set_default_zero};
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, int_or_percent, name_cell, scale};
 
 static COLUMNS: [Column; 5] = [
@@ -135,14 +135,13 @@ impl Strategy for StatefulSet {
         }
 
         let service = stateful_set.spec().service_name();
-        if !service.is_empty()
-            && let Some(message) = names::dns1123_label(service)
-        {
-            errors.push(FieldError::invalid(
+        if !service.is_empty() {
+            checks::named(
+                names::dns1123_label,
+                service,
                 "spec.serviceName",
-                &service.into(),
-                &message,
-            ));
+                &mut errors,
+            );
         }
         errors
     }

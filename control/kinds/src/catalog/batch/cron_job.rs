@@ -12,7 +12,7 @@ use crate::catalog::core::pod_template::{self, name_warning};
 use crate::catalog::field_rules::not_negative;
 use crate::catalog::json_fields::{object_mut, or_none, set_default, set_default_zero};
 use crate::catalog::{
-    AGE_COLUMN, Column, NAME_COLUMN, Strategy, age, age_cell, label_selector, name_cell,
+    AGE_COLUMN, Column, NAME_COLUMN, Strategy, age, age_cell, checks, label_selector, name_cell,
 };
 
 /// The controller appends 11 characters for the names of the jobs.
@@ -92,13 +92,7 @@ impl Strategy for CronJob {
         }
         let policy = spec.concurrency_policy();
         let policies = ["Allow", "Forbid", "Replace"];
-        if !policies.contains(&policy) {
-            errors.push(FieldError::not_supported(
-                "spec.concurrencyPolicy",
-                policy,
-                &policies,
-            ));
-        }
+        checks::one_of(policy, &policies, "spec.concurrencyPolicy", &mut errors);
 
         let job = spec.job_template().spec();
         let path = "spec.jobTemplate.spec";

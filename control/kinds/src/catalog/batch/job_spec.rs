@@ -4,6 +4,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::batch_v1;
 
 use super::job_policies::{pod_failure_policy, success_policy};
+use crate::catalog::checks;
 use crate::catalog::core::pod_template;
 use crate::catalog::field_rules::none_negative;
 
@@ -172,13 +173,12 @@ fn replacement_policy(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<
     } else {
         &all[..]
     };
-    if !supported.contains(&policy) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.podReplacementPolicy"),
-            policy,
-            supported,
-        ));
-    }
+    checks::one_of(
+        policy,
+        supported,
+        format_args!("{path}.podReplacementPolicy"),
+        errors,
+    );
 }
 
 fn restart_policy(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>) {

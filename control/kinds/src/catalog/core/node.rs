@@ -11,7 +11,9 @@ use kontiki_schema::typed::{Items, core_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::or_none;
-use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
+use crate::catalog::{
+    AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken, checks,
+};
 use crate::catalog::{age_cell, field_rules, json_fields, name_cell};
 
 const ROLE_PREFIX: &str = "node-role.kubernetes.io/";
@@ -233,13 +235,12 @@ fn taints(taints: Items<'_, core_v1::Taint<'_>>, errors: &mut Vec<FieldError>) {
                 &message,
             ));
         }
-        if let Some(message) = names::label_value(value) {
-            errors.push(FieldError::invalid(
-                format!("{path}.value"),
-                &json!(value),
-                &message,
-            ));
-        }
+        checks::named(
+            names::label_value,
+            value,
+            format_args!("{path}.value"),
+            errors,
+        );
 
         if effect.is_empty() {
             errors.push(FieldError::required(format!("{path}.effect"), ""));

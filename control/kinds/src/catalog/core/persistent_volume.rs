@@ -162,13 +162,12 @@ impl Strategy for PersistentVolume {
 
         let policy = spec.persistent_volume_reclaim_policy();
         let policies = ["Delete", "Recycle", "Retain"];
-        if !policies.contains(&policy) {
-            errors.push(FieldError::not_supported(
-                "spec.persistentVolumeReclaimPolicy",
-                policy,
-                &policies,
-            ));
-        }
+        checks::one_of(
+            policy,
+            &policies,
+            "spec.persistentVolumeReclaimPolicy",
+            &mut errors,
+        );
 
         if spec.node_affinity().is_present() {
             let path = "spec.nodeAffinity.required";
@@ -191,14 +190,13 @@ impl Strategy for PersistentVolume {
                 spec.volume_attributes_class_name().unwrap_or_default(),
             ),
         ] {
-            if !name.is_empty()
-                && let Some(message) = names::dns1123_subdomain(name)
-            {
-                errors.push(FieldError::invalid(
-                    format!("spec.{field}"),
-                    &name.into(),
-                    &message,
-                ));
+            if !name.is_empty() {
+                checks::named(
+                    names::dns1123_subdomain,
+                    name,
+                    format_args!("spec.{field}"),
+                    &mut errors,
+                );
             }
         }
         volume_mode(spec.volume_mode(), "spec", &mut errors);

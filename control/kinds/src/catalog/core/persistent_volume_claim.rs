@@ -13,7 +13,7 @@ use crate::catalog::core::pod;
 use crate::catalog::json_fields::{
     keep_field, object_mut, remove, same, set, set_default, set_default_zero,
 };
-use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy};
+use crate::catalog::{AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, checks};
 use crate::catalog::{age_cell, label_selector, name_cell};
 
 /// Names the storage class in manifests from before `spec.storageClassName`.
@@ -312,14 +312,13 @@ fn source_reference(
         let detail = "must be 'PersistentVolumeClaim' when referencing the default apiGroup";
         errors.push(FieldError::invalid(path, &source.kind().into(), detail));
     }
-    if !group.is_empty()
-        && let Some(message) = names::dns1123_subdomain(group)
-    {
-        errors.push(FieldError::invalid(
-            format!("{path}.apiGroup"),
-            &group.into(),
-            &message,
-        ));
+    if !group.is_empty() {
+        checks::named(
+            names::dns1123_subdomain,
+            group,
+            format_args!("{path}.apiGroup"),
+            errors,
+        );
     }
 }
 

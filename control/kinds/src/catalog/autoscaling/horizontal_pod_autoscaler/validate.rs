@@ -7,6 +7,7 @@ use kontiki_schema::typed::autoscaling_v2 as v2;
 use serde_json::{Value, json};
 
 use super::metrics;
+use crate::catalog::checks;
 use crate::catalog::core::resource_names;
 use crate::catalog::field_rules::not_negative;
 use crate::catalog::json_fields::text;
@@ -311,13 +312,12 @@ fn scaling_rules(rules: v2::HPAScalingRules<'_>, path: &str, errors: &mut Vec<Fi
 
     let select = rules.select_policy().unwrap_or_default();
     let selects = ["Disabled", "Max", "Min"];
-    if !selects.contains(&select) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.selectPolicy"),
-            select,
-            &selects,
-        ));
-    }
+    checks::one_of(
+        select,
+        &selects,
+        format_args!("{path}.selectPolicy"),
+        errors,
+    );
 
     let policies = rules.policies();
     if policies.is_empty() {
@@ -330,13 +330,7 @@ fn scaling_rules(rules: v2::HPAScalingRules<'_>, path: &str, errors: &mut Vec<Fi
         let path = format!("{path}.policies[{index}]");
         let kind = policy.type_();
         let kinds = ["Percent", "Pods"];
-        if !kinds.contains(&kind) {
-            errors.push(FieldError::not_supported(
-                format!("{path}.type"),
-                kind,
-                &kinds,
-            ));
-        }
+        checks::one_of(kind, &kinds, format_args!("{path}.type"), errors);
         let period_s = policy.period_seconds();
         for (field, value) in [("value", policy.value()), ("periodSeconds", period_s)] {
             if value <= 0 {

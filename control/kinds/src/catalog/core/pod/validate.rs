@@ -87,14 +87,8 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
         ("hostname", spec.hostname(), names::dns1123_label),
         ("subdomain", spec.subdomain(), names::dns1123_label),
     ] {
-        if !name.is_empty()
-            && let Some(message) = rule(name)
-        {
-            errors.push(FieldError::invalid(
-                format!("{path}.{field}"),
-                &json!(name),
-                &message,
-            ));
+        if !name.is_empty() {
+            checks::named(rule, name, format_args!("{path}.{field}"), errors);
         }
     }
     if let Some(seconds) = spec.active_deadline_seconds()

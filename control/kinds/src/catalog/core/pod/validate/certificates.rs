@@ -7,6 +7,7 @@ use serde_json::json;
 use super::volumes::{file_path, unreserved_path};
 use crate::catalog::certificates::pod_certificate_request::LIFETIME_S;
 use crate::catalog::certificates::signer_name;
+use crate::catalog::checks;
 use crate::catalog::label_selector;
 
 const KEY_TYPES: [&str; 6] = [
@@ -63,13 +64,7 @@ pub(super) fn pod_certificate(
 ) {
     signer_name(source.signer_name(), &format!("{path}.signerName"), errors);
     let key_type = source.key_type();
-    if !KEY_TYPES.contains(&key_type) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.keyType"),
-            key_type,
-            &KEY_TYPES,
-        ));
-    }
+    checks::one_of(key_type, &KEY_TYPES, format_args!("{path}.keyType"), errors);
 
     if let Some(lifetime_s) = source
         .max_expiration_seconds()

@@ -7,6 +7,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
+use crate::catalog::checks;
 use crate::catalog::label_selector;
 
 /// Validates `podAffinity` or `podAntiAffinity`, which is at `path`.
@@ -59,13 +60,12 @@ fn term(term: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<FieldEr
     }
 
     for namespace in term.namespaces().iter() {
-        if let Some(message) = names::dns1123_label(namespace) {
-            errors.push(FieldError::invalid(
-                format!("{path}.namespace"),
-                &namespace.into(),
-                &message,
-            ));
-        }
+        checks::named(
+            names::dns1123_label,
+            namespace,
+            format_args!("{path}.namespace"),
+            errors,
+        );
     }
     label_keys(term, path, errors);
 
@@ -107,13 +107,12 @@ pub(super) fn spreading(
             ));
         }
         let actions = ["DoNotSchedule", "ScheduleAnyway"];
-        if !actions.contains(&action) {
-            errors.push(FieldError::not_supported(
-                format!("{path}.whenUnsatisfiable"),
-                action,
-                &actions,
-            ));
-        }
+        checks::one_of(
+            action,
+            &actions,
+            format_args!("{path}.whenUnsatisfiable"),
+            errors,
+        );
         if last[&(key, action)] > index {
             let pair = json!(format!("{{{key}, {action}}}"));
             errors.push(FieldError::duplicate(

@@ -170,13 +170,7 @@ fn image(source: core_v1::ImageVolumeSource<'_>, path: &str, errors: &mut Vec<Fi
     required(source.reference(), format_args!("{path}.reference"), errors);
     let policy = source.pull_policy();
     let policies = ["Always", "IfNotPresent", "Never"];
-    if !policies.contains(&policy) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.pullPolicy"),
-            policy,
-            &policies,
-        ));
-    }
+    checks::one_of(policy, &policies, format_args!("{path}.pullPolicy"), errors);
 }
 
 fn host_path(source: core_v1::HostPathVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
@@ -191,13 +185,7 @@ fn host_path(source: core_v1::HostPathVolumeSource<'_>, path: &str, errors: &mut
     }
 
     let kind = source.type_().unwrap_or_default();
-    if !HOST_PATH_TYPES.contains(&kind) {
-        errors.push(FieldError::not_supported(
-            format!("{path}.type"),
-            kind,
-            &HOST_PATH_TYPES,
-        ));
-    }
+    checks::one_of(kind, &HOST_PATH_TYPES, format_args!("{path}.type"), errors);
 }
 
 fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
