@@ -166,15 +166,13 @@ fn report(cluster: &Cluster, name: &str) -> Option<Action> {
         .iter()
         .map(|name| json!({"name": name, "devicePath": ""}))
         .collect();
-    let patch = object::guarded(
+    let patch = json!({"status": {"volumesAttached": volumes}});
+    Some(object::patch(
+        &Resource::NODE,
         node.as_ref(),
-        json!({"status": {"volumesAttached": volumes}}),
-    );
-    Some(Action::Patch {
-        target: object::target(&Resource::NODE, node.as_ref()),
-        subresource: Some("status"),
+        Some("status"),
         patch,
-    })
+    ))
 }
 
 /// For each node that needs the volume, one of its pods.

@@ -3,7 +3,6 @@
 
 use k8s_openapi::api::rbac::v1::{ClusterRole, PolicyRule};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -49,13 +48,13 @@ impl Controller for AggregatedRoles {
             return Plan::nothing();
         }
 
-        let patch = object::guarded(role.as_ref(), json!({"rules": rules}));
-        let target = object::target(&Resource::CLUSTER_ROLE, role.as_ref());
-        Plan::one(Action::Patch {
-            target,
-            subresource: None,
+        let patch = json!({"rules": rules});
+        Plan::one(object::patch(
+            &Resource::CLUSTER_ROLE,
+            role.as_ref(),
+            None,
             patch,
-        })
+        ))
     }
 }
 

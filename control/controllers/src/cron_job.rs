@@ -167,13 +167,8 @@ fn last_schedule(cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Optio
 }
 
 fn patch_status(cron_job: &CronJob, status: Value) -> Step {
-    let patch = object::guarded(cron_job, json!({"status": status}));
-    Action::Patch {
-        target: object::target(&KIND, cron_job),
-        subresource: Some("status"),
-        patch,
-    }
-    .into()
+    let patch = json!({"status": status});
+    object::patch(&KIND, cron_job, Some("status"), patch).into()
 }
 
 fn event(cron_job: &CronJob, warning: bool, reason: &'static str, message: String) -> Step {

@@ -254,17 +254,9 @@ fn roll(
     let number = sets.number().to_string();
     if sets.new.is_some() && deployment.annotation(revisions::REVISION) != Some(&number) {
         let wanted = json!({"metadata": {"annotations": {revisions::REVISION: number}}});
-        let patch = object::guarded(deployment, wanted);
         // As upstream: through the object itself, an annotation would count as a new generation.
         let subresource = Some("status");
-        steps.push(
-            Action::Patch {
-                target: object::target(&KIND, deployment),
-                subresource,
-                patch,
-            }
-            .into(),
-        );
+        steps.push(object::patch(&KIND, deployment, subresource, wanted).into());
     }
     steps
 }
@@ -354,12 +346,7 @@ fn scale(deployment: &Deployment, set: &ReplicaSet, size: i64, goal: &Goal) -> O
 }
 
 fn patch(set: &ReplicaSet, patch: serde_json::Value) -> Action {
-    let target = object::target(&Resource::REPLICA_SET, set);
-    Action::Patch {
-        target,
-        subresource: None,
-        patch: object::guarded(set, patch),
-    }
+    object::patch(&Resource::REPLICA_SET, set, None, patch)
 }
 
 /// Deletes the oldest empty ReplicaSets beyond the history limit, once the rollout is complete.

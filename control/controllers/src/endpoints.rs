@@ -100,13 +100,12 @@ impl Controller for ServiceEndpoints {
                     json!(subsets)
                 };
                 let patch = json!({"metadata": {"labels": labels, "annotations": annotations}, "subsets": subsets});
-                let patch = object::guarded(old.as_ref(), patch);
-                let target = object::target(&Resource::ENDPOINTS, old.as_ref());
-                Plan::one(Action::Patch {
-                    target,
-                    subresource: None,
+                Plan::one(object::patch(
+                    &Resource::ENDPOINTS,
+                    old.as_ref(),
+                    None,
                     patch,
-                })
+                ))
             }
             Some(_) => Plan::nothing(),
         }

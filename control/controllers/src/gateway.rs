@@ -11,7 +11,6 @@ mod serve;
 mod tests;
 
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::cache::ObjectCache;
 use kontiki_informers::object;
 use kontiki_informers::object::{Custom, Object};
@@ -101,14 +100,8 @@ impl Controller for Gateways {
         };
 
         if object::status_patch(&object.status, status.clone()).is_some() {
-            let target = object::target(resource, &**object);
-            let patch = object::guarded(&**object, json!({"status": status}));
-            plan.then([Action::Patch {
-                target,
-                subresource: Some("status"),
-                patch,
-            }
-            .into()]);
+            let patch = json!({"status": status});
+            plan.then([object::patch(resource, &**object, Some("status"), patch).into()]);
         }
         plan
     }

@@ -8,7 +8,6 @@ use std::net::{IpAddr, SocketAddr};
 
 use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -85,16 +84,13 @@ impl Controller for Ingresses {
             return Plan::nothing();
         }
 
-        let patch = object::guarded(
+        let patch = json!({"status": {"loadBalancer": {"ingress": wanted}}});
+        Plan::one(object::patch(
+            &Resource::INGRESS,
             ingress.as_ref(),
-            json!({"status": {"loadBalancer": {"ingress": wanted}}}),
-        );
-        let target = object::target(&Resource::INGRESS, ingress.as_ref());
-        Plan::one(Action::Patch {
-            target,
-            subresource: Some("status"),
+            Some("status"),
             patch,
-        })
+        ))
     }
 }
 
@@ -108,6 +104,8 @@ fn sockets(node: &Node) -> BTreeSet<SocketAddr> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_informers::action::Action;
+
     use super::*;
     use crate::cluster::fixture::now;
 

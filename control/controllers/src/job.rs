@@ -362,13 +362,7 @@ fn status_write(job: &Job, status: &JobStatus, retired: Option<String>) -> Step 
     if let Some(names) = retired {
         patch["metadata"] = json!({"annotations": {retired::ANNOTATION: names}});
     }
-    let patch = object::guarded(job, patch);
-    Action::Patch {
-        target: object::target(&KIND, job),
-        subresource: Some("status"),
-        patch,
-    }
-    .into()
+    object::patch(&KIND, job, Some("status"), patch).into()
 }
 
 /// Removes the finalizer from pods without a Job, since nobody would count them.

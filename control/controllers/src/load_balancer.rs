@@ -13,7 +13,6 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::{Condition, Time};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::cache::{Change, Index};
 use kontiki_informers::object;
 use kontiki_informers::object::{Object, node_condition};
@@ -118,13 +117,13 @@ impl Controller for LoadBalancers {
                 "loadBalancer": {"ingress": (!points.is_empty()).then_some(points)},
                 "conditions": (!conditions.is_empty()).then_some(conditions),
             });
-            let patch = object::guarded(service.as_ref(), json!({"status": status}));
-            let target = object::target(&Resource::SERVICE, service.as_ref());
-            plan = Plan::one(Action::Patch {
-                target,
-                subresource: Some("status"),
+            let patch = json!({"status": status});
+            plan = Plan::one(object::patch(
+                &Resource::SERVICE,
+                service.as_ref(),
+                Some("status"),
                 patch,
-            });
+            ));
         }
 
         let (reason, message) = match outcome {
@@ -268,6 +267,8 @@ fn nodes(cluster: &Cluster) -> impl Iterator<Item = &Arc<Node>> {
 
 #[cfg(test)]
 mod tests {
+    use kontiki_informers::action::Action;
+
     use super::*;
     use crate::cluster::fixture::now;
 

@@ -77,11 +77,7 @@ impl Plan {
 
     /// Appends a merge patch of the object's status, which fails if the object has changed.
     pub(crate) fn patch_status(&mut self, kind: &Resource, object: &impl Object, status: Value) {
-        let action = Action::Patch {
-            target: object::target(kind, object),
-            subresource: Some("status"),
-            patch: object::guarded(object, json!({"status": status})),
-        };
+        let action = object::patch(kind, object, Some("status"), json!({"status": status}));
         self.then([action.into()]);
     }
 

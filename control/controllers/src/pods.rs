@@ -200,11 +200,7 @@ pub(crate) fn force_delete(pod: &Pod) -> Action {
 /// Patches the pod, unless it has changed.
 #[must_use]
 pub(crate) fn patch(pod: &Pod, subresource: Option<&'static str>, patch: Value) -> Action {
-    Action::Patch {
-        target: object::target(&Resource::POD, pod),
-        subresource,
-        patch: object::guarded(pod, patch),
-    }
+    object::patch(&Resource::POD, pod, subresource, patch)
 }
 
 /// Sets a condition, unless the pod has changed.

@@ -72,15 +72,9 @@ impl Revisions {
             Some(at) if at + 1 == self.0.len() => return Ok(Arc::clone(&self.0[at])),
             Some(at) => {
                 let old = self.0[at].as_ref();
-                let target = object::target(&Resource::CONTROLLER_REVISION, old);
-                let patch = object::guarded(old, json!({"revision": next}));
+                let patch = json!({"revision": next});
                 return Err(Box::new(
-                    Action::Patch {
-                        target,
-                        subresource: None,
-                        patch,
-                    }
-                    .into(),
+                    object::patch(&Resource::CONTROLLER_REVISION, old, None, patch).into(),
                 ));
             }
             None => {}
@@ -164,11 +158,12 @@ pub(crate) fn adopt(
     let adopt = |revision: &ControllerRevision| {
         let others = revision.owners().iter().filter(|o| o.uid != controller.uid);
         let owners: Vec<_> = others.chain([&controller]).collect();
-        Action::Patch {
-            target: object::target(&Resource::CONTROLLER_REVISION, revision),
-            subresource: None,
-            patch: object::guarded(revision, json!({"metadata": {"ownerReferences": owners}})),
-        }
+        object::patch(
+            &Resource::CONTROLLER_REVISION,
+            revision,
+            None,
+            json!({"metadata": {"ownerReferences": owners}}),
+        )
     };
 
     cluster

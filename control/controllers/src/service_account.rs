@@ -104,13 +104,13 @@ impl Controller for RootCa {
                 })
             }
             Some(known) if known.data.as_ref().and_then(|d| d.get("ca.crt")) != Some(&self.pem) => {
-                let target = object::target(&Resource::CONFIG_MAP, known.as_ref());
-                let patch = object::guarded(known.as_ref(), json!({"data": data}));
-                Plan::one(Action::Patch {
-                    target,
-                    subresource: None,
+                let patch = json!({"data": data});
+                Plan::one(object::patch(
+                    &Resource::CONFIG_MAP,
+                    known.as_ref(),
+                    None,
                     patch,
-                })
+                ))
             }
             Some(_) => Plan::nothing(),
         }

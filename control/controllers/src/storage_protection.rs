@@ -179,18 +179,13 @@ fn protect(
         .map(String::as_str)
         .filter(|name| *name != finalizer);
     let finalizers: Vec<&str> = others.chain((!is_leaving).then_some(finalizer)).collect();
-    let patch = object::guarded(object, json!({"metadata": {"finalizers": finalizers}}));
+    let patch = json!({"metadata": {"finalizers": finalizers}});
 
     let mut plan = Plan::nothing();
     if is_leaving {
         plan.then(condition.map(Into::into));
     }
-    plan.then([Action::Patch {
-        target: object::target(kind, object),
-        subresource: None,
-        patch,
-    }
-    .into()]);
+    plan.then([object::patch(kind, object, None, patch).into()]);
     plan
 }
 

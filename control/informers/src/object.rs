@@ -26,6 +26,7 @@ use k8s_openapi::apimachinery::pkg::apis::meta::v1::{ObjectMeta, OwnerReference,
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use serde_json::{Map, Value, json};
 
+use super::action::Action;
 use super::resource::{Key, Resource, Target};
 
 pub trait Object {
@@ -210,6 +211,20 @@ pub fn guarded(object: &impl Object, mut patch: Value) -> Value {
     metadata["resourceVersion"] = object.resource_version().into();
     metadata["uid"] = object.uid().into();
     patch
+}
+
+/// Patches the object, unless it has changed.
+pub fn patch(
+    resource: &Resource,
+    object: &impl Object,
+    subresource: Option<&'static str>,
+    patch: Value,
+) -> Action {
+    Action::Patch {
+        target: target(resource, object),
+        subresource,
+        patch: guarded(object, patch),
+    }
 }
 
 /// Counts that clients expect even if they are zero.

@@ -1,3 +1,4 @@
+use kontiki_informers::action::Action;
 use std::sync::Arc;
 
 use kontiki_informers::cache::WatchEvent;

@@ -2,7 +2,6 @@
 
 use k8s_openapi::api::core::v1::{Node, NodeCondition, Taint};
 use k8s_openapi::jiff::Timestamp;
-use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::{Object, node_condition};
 use kontiki_informers::resource::{Key, Resource};
@@ -64,16 +63,8 @@ impl Controller for NodeHealth {
         // it has no vote.
         let taints = wanted_taints(node, has_failed || is_tainted, now);
         if taints_of(node) != taints.as_slice() {
-            let patch = object::guarded(
-                node.as_ref(),
-                json!({"spec": {"taints": (!taints.is_empty()).then_some(taints)}}),
-            );
-            plan.then([Action::Patch {
-                target: object::target(&Resource::NODE, node.as_ref()),
-                subresource: None,
-                patch,
-            }
-            .into()]);
+            let patch = json!({"spec": {"taints": (!taints.is_empty()).then_some(taints)}});
+            plan.then([object::patch(&Resource::NODE, node.as_ref(), None, patch).into()]);
         }
         plan
     }
@@ -109,16 +100,11 @@ fn mark_unknown(node: &Node, now: Timestamp) -> Vec<Step> {
         }
     }
 
-    let patch = object::guarded(node, json!({"status": {"conditions": conditions}}));
+    let patch = json!({"status": {"conditions": conditions}});
     let about = object::reference(&Resource::NODE, node);
     let message = format!("Node {} status is now: NodeNotReady", node.name());
     vec![
-        Action::Patch {
-            target: object::target(&Resource::NODE, node),
-            subresource: Some("status"),
-            patch,
-        }
-        .into(),
+        object::patch(&Resource::NODE, node, Some("status"), patch).into(),
         EventRecord {
             about,
             component: COMPONENT,

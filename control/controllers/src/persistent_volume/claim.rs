@@ -189,11 +189,7 @@ fn patch(
     subresource: Option<&'static str>,
     change: Value,
 ) -> Action {
-    Action::Patch {
-        target: object::target(&CLAIM, claim),
-        subresource,
-        patch: object::guarded(claim, change),
-    }
+    object::patch(&CLAIM, claim, subresource, change)
 }
 
 /// Sets the phase, and what the claim has got: the access modes, capacity and attributes class of

@@ -91,13 +91,8 @@ fn note(claim: &PersistentVolumeClaim, provisioner: &str) -> Option<Step> {
 }
 
 fn annotate(claim: &PersistentVolumeClaim, annotations: &Value) -> Step {
-    let patch = object::guarded(claim, json!({"metadata": {"annotations": annotations}}));
-    Action::Patch {
-        target: object::target(&CLAIM, claim),
-        subresource: None,
-        patch,
-    }
-    .into()
+    let patch = json!({"metadata": {"annotations": annotations}});
+    object::patch(&CLAIM, claim, None, patch).into()
 }
 
 /// Creates a volume on the selected node. The error says what the provisioner cannot do.

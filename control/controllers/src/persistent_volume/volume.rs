@@ -113,13 +113,7 @@ fn is_local(volume: &PersistentVolume) -> bool {
 }
 
 fn patch(volume: &PersistentVolume, subresource: Option<&'static str>, change: Value) -> Step {
-    let target = object::target(&VOLUME, volume);
-    Action::Patch {
-        target,
-        subresource,
-        patch: object::guarded(volume, change),
-    }
-    .into()
+    object::patch(&VOLUME, volume, subresource, change).into()
 }
 
 fn set_phase(volume: &PersistentVolume, wanted: &str, message: &str) -> Option<Step> {

@@ -147,17 +147,14 @@ pub(crate) fn retain(view: &View<'_>, pod: &Pod, ordinal: i64, is_wanted: bool) 
         }
 
         if owners != claim.owners() {
-            let target = object::target(&Resource::PERSISTENT_VOLUME_CLAIM, claim.as_ref());
-            let patch = object::guarded(
-                claim.as_ref(),
-                json!({"metadata": {"ownerReferences": owners}}),
-            );
+            let patch = json!({"metadata": {"ownerReferences": owners}});
             steps.push(
-                Action::Patch {
-                    target,
-                    subresource: None,
+                object::patch(
+                    &Resource::PERSISTENT_VOLUME_CLAIM,
+                    claim.as_ref(),
+                    None,
                     patch,
-                }
+                )
                 .into(),
             );
         }
