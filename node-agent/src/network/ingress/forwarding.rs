@@ -67,11 +67,15 @@ pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static s
 /// The protocol to which a client wants to switch, such as `websocket`.
 pub(crate) fn upgrade(headers: &HeaderMap) -> Option<HeaderValue> {
     let is_wanted = tokens(headers, &CONNECTION).any(|token| token.eq_ignore_ascii_case("upgrade"));
-    if is_wanted {
-        headers.get(UPGRADE).cloned()
-    } else {
-        None
-    }
+    let offer = headers.get(UPGRADE)?;
+
+    // These carry further requests, which would reach the pod past all rules and authentication.
+    let carries_http = offer
+        .to_str()
+        .ok()?
+        .split([',', '/', ' ', '\t'])
+        .any(|word| ["h2c", "h2", "http", "tls"].contains(&&*word.to_ascii_lowercase()));
+    (is_wanted && !carries_http).then(|| offer.clone())
 }
 
 /// Prepares a request for a pod. Everything that clients say about themselves is replaced.
@@ -369,6 +373,15 @@ mod tests {
                     .map(|found| found.as_ref().map(Authority::host)),
                 expected.as_ref().map(|host| *host)
             );
+        }
+    }
+
+    #[test]
+    fn no_upgrade_leads_to_more_http() {
+        for offer in ["h2c", "websocket, H2C", "HTTP/2.0", "TLS/1.2", "h2c, é"] {
+            let request = Request::get("/").header(CONNECTION, "upgrade");
+            let request = request.header(UPGRADE, offer).body(()).unwrap();
+            assert_eq!(upgrade(request.headers()), None);
         }
     }
 }
