@@ -46,22 +46,22 @@ impl Client {
 
 /// The host and port that a request is for. HTTP/1.0 has none.
 pub(crate) fn authority(request: &Parts) -> Result<Option<Authority>, &'static str> {
-    if let Some(authority) = request.uri.authority() {
-        return Ok(Some(authority.clone()));
-    }
-
     let mut hosts = request.headers.get_all(HOST).iter();
-    match (hosts.next(), hosts.next()) {
-        (None, _) if request.version == Version::HTTP_10 => Ok(None),
-        (None, _) => Err("the request names no host"),
-        (Some(_), Some(_)) => Err("the request names several hosts"),
-        (Some(host), None) => host
-            .to_str()
-            .ok()
-            .and_then(|host| host.parse().ok())
-            .map(Some)
-            .ok_or("the host name is invalid"),
+    let authority = match (request.uri.authority(), hosts.next(), hosts.next()) {
+        (Some(authority), ..) => authority.clone(),
+        (_, None, _) if request.version == Version::HTTP_10 => return Ok(None),
+        (_, None, _) => return Err("the request names no host"),
+        (_, Some(_), Some(_)) => return Err("the request names several hosts"),
+        (_, Some(host), None) => {
+            Authority::try_from(host.as_bytes()).or(Err("the host name is invalid"))?
+        }
+    };
+
+    // Rules would see `b` in `a:80@b`, and many pods `a`.
+    if authority.as_str().contains('@') {
+        return Err("the host names a user");
     }
+    Ok(Some(authority))
 }
 
 /// The protocol to which a client wants to switch, such as `websocket`.
@@ -350,6 +350,7 @@ mod tests {
             (Version::HTTP_11, vec!["a.org:81"], Ok(Some("a.org"))),
             (Version::HTTP_11, vec!["[::1]:80"], Ok(Some("[::1]"))),
             (Version::HTTP_10, vec![], Ok(None)),
+            (Version::HTTP_11, vec!["u@a"], Err("the host names a user")),
             (Version::HTTP_11, vec![], Err("the request names no host")),
             (
                 Version::HTTP_11,
