@@ -12,7 +12,7 @@ use kontiki_rules::gateway::{
 use kontiki_tls::key_pair_from_pem;
 use rustls::sign::CertifiedKey;
 
-use super::path::{decode, plain_path};
+use super::path::{decode, normalise, plain_path};
 use super::{Backend, Forward, Port, Reply};
 use crate::network::services::ServiceName;
 
@@ -70,7 +70,10 @@ impl GatewayPort {
         random: u64,
     ) -> Result<Forward, Reply> {
         let host = host.trim_end_matches('.').to_ascii_lowercase();
-        let path = plain_path(request.uri.path())?;
+        // Pods get the client's spelling, so dot segments are refused, not resolved.
+        plain_path(request.uri.path())?;
+        let path = normalise(request.uri.path())?;
+        let path = String::from_utf8_lossy(&path);
 
         let (listener, _) = self
             .listeners
@@ -222,20 +225,8 @@ fn new_path(
     let with_prefix = change
         .and_then(|change| change.replace_prefix_match.as_ref())
         .map(|prefix| {
-            // The prefix has matched the decoded path, where each escape is one byte.
-            let length = decode(matched).trim_end_matches('/').len();
-            let end = (0..length).fold(0, |at, _| {
-                at + if old.as_bytes().get(at) == Some(&b'%') {
-                    3
-                } else {
-                    1
-                }
-            });
-            [
-                prefix.trim_end_matches('/'),
-                old.get(end..).unwrap_or_default(),
-            ]
-            .concat()
+            let segments = decode(matched).trim_end_matches('/').matches('/').count();
+            [prefix.trim_end_matches('/'), after_segments(old, segments)].concat()
         });
 
     let path = with_prefix
@@ -247,6 +238,19 @@ fn new_path(
         .map(|query| format!("?{query}"))
         .unwrap_or_default();
     format!("/{}{query}", path.strip_prefix('/').unwrap_or(path))
+}
+
+/// What follows the first segments of a path, whose slashes may be repeated or escaped.
+fn after_segments(path: &str, count: usize) -> &str {
+    // Of the same length, so that positions stay valid.
+    let plain = path.replace("%2F", "///").replace("%2f", "///");
+    let mut rest = plain.as_str();
+    for _ in 0..count {
+        rest = rest
+            .trim_start_matches('/')
+            .trim_start_matches(|c| c != '/');
+    }
+    &path[path.len() - rest.len()..]
 }
 
 /// Leaves the headers alone that delimit a message. Connections are shared, so a route could
@@ -288,6 +292,7 @@ mod tests {
             ("/a", "/x", "/a/b?c=d", "/x/b?c=d"),
             ("/a/", "/x/", "/a", "/x"),
             ("/a", "", "/a", "/"),
+            ("/a/b", "/x", "//a/%2Fb//c", "/x//c"),
             ("/", "/x", "/b/", "/x/b/"),
             ("/a", "/", "/%61/b%3Fc", "/b%3Fc"),
         ] {
@@ -315,5 +320,17 @@ mod tests {
             [serde_json::from_value(changes).unwrap()].iter(),
         );
         assert_eq!(format!("{headers:?}"), r#"{"a": "1"}"#);
+    }
+
+    #[test]
+    fn repeated_slashes_do_not_get_around_a_rule() {
+        let when = json!({"path": {"type": "PathPrefix", "value": "/admin"}});
+        let rule =
+            json!({"hostname": "a", "when": when, "filters": [], "backends": [], "is_grpc": false});
+        let listeners = serde_json::from_value(json!([{"hostname": "a", "rules": [rule]}]));
+        let (mut request, ()) = http::Request::get("//admin").body(()).unwrap().into_parts();
+
+        let reply = GatewayPort::new(80, listeners.unwrap()).route("a", &mut request, 0);
+        assert!(matches!(reply, Err(Reply::Refuse(_, why)) if why.contains("no valid backend")));
     }
 }
