@@ -208,15 +208,10 @@ fn peers(namespace: &str, written: &[networking::NetworkPolicyPeer]) -> Option<P
     let mut peers = Peers::default();
     for peer in written {
         if let Some(block) = &peer.ip_block {
-            let except = block
-                .except
-                .iter()
-                .flatten()
-                .filter_map(|text| Network::parse(text))
-                .collect();
-            peers
-                .blocks
-                .extend(Network::parse(&block.cidr).map(|block| (block, except)));
+            // A block with an unreadable exception allows nothing, rather than too much.
+            let except = block.except.iter().flatten();
+            let except = except.map(|text| Network::parse(text)).collect();
+            peers.blocks.extend(Network::parse(&block.cidr).zip(except));
             continue;
         }
 

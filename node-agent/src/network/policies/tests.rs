@@ -648,7 +648,8 @@ fn gaps_between_ports_stay_closed() {
 #[test]
 fn an_exception_concerns_only_its_own_block() {
     let most = json!({"ipBlock": {"cidr": "192.0.0.0/8", "except": ["192.0.2.0/24"]}});
-    let from = json!([most, {"ipBlock": {"cidr": "192.0.2.0/25"}}]);
+    let unreadable = json!({"ipBlock": {"cidr": "192.0.0.0/8", "except": ["192.0.02.0/24"]}});
+    let from = json!([most, unreadable, {"ipBlock": {"cidr": "192.0.2.0/25"}}]);
     check(
         &[(
             "shop",
