@@ -5,7 +5,7 @@
 
 use std::collections::{BTreeMap, HashMap};
 use std::hash::{DefaultHasher, Hash as _, Hasher as _};
-use std::net::IpAddr;
+use std::net::{IpAddr, Ipv4Addr, Ipv6Addr};
 
 use k8s_openapi::api::core::v1::{ServicePort, ServiceSpec};
 use k8s_openapi::api::discovery::v1::{Endpoint, EndpointSlice};
@@ -223,6 +223,16 @@ fn is_allowed(name: &ServiceName, address: IpAddr) -> bool {
     !is_private(address) || (name.namespace == "default" && name.name == "kubernetes")
 }
 
+/// Where clouds serve a machine's credentials, besides link-local addresses: Alibaba, Azure, AWS,
+/// Google and Oracle. Clusters use the networks around them.
+const METADATA: [IpAddr; 5] = [
+    IpAddr::V4(Ipv4Addr::new(100, 100, 100, 200)),
+    IpAddr::V4(Ipv4Addr::new(168, 63, 129, 16)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xec2, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd20, 0xce, 0, 0, 0, 0, 0, 0x254)),
+    IpAddr::V6(Ipv6Addr::new(0xfd00, 0xc1, 0, 0, 0, 0, 0xa9fe, 0xa9fe)),
+];
+
 /// Whether the address means something else on every machine or link.
 pub(crate) fn is_private(address: IpAddr) -> bool {
     let is_link_local = match address {
@@ -231,5 +241,20 @@ pub(crate) fn is_private(address: IpAddr) -> bool {
             address.is_unicast_link_local() || address.to_ipv4_mapped().is_some()
         }
     };
-    address.is_loopback() || is_link_local || address.is_unspecified()
+    address.is_loopback()
+        || is_link_local
+        || address.is_unspecified()
+        || METADATA.contains(&address)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn metadata_services_are_private_but_not_their_networks() {
+        let check = |text: &str| is_private(text.parse().unwrap());
+        assert!(check("fd00:ec2::254") && check("100.100.100.200"));
+        assert!(!check("fd00::254") && !check("100.100.100.201"));
+    }
 }
