@@ -109,21 +109,17 @@ impl CapabilitySet {
         present.map(|(_, name)| format!("CAP_{name}")).collect()
     }
 
-    /// Applies `securityContext.capabilities`: `ALL` is dropped before the additions, single
-    /// capabilities after them.
+    /// Applies `securityContext.capabilities` in containerd's order: `ALL` before single
+    /// capabilities, and each time the additions first.
     pub fn adjusted<S: AsRef<str>>(self, add: &[S], drop: &[S]) -> Result<Self, UnknownCapability> {
-        let drop_all = drop
-            .iter()
-            .any(|name| name.as_ref().eq_ignore_ascii_case("ALL"));
-        let mut set = if drop_all { Self::empty() } else { self };
+        let is_all = |name: &S| name.as_ref().eq_ignore_ascii_case("ALL");
+        let drops_all = drop.iter().any(is_all);
+        let mut set = if drops_all { Self::empty() } else { self };
 
-        for name in add {
+        for name in add.iter().filter(|name| !(drops_all && is_all(name))) {
             set = set.with(name.as_ref())?;
         }
-        for name in drop
-            .iter()
-            .filter(|name| !name.as_ref().eq_ignore_ascii_case("ALL"))
-        {
+        for name in drop.iter().filter(|name| !is_all(name)) {
             set.0 &= !mask(name.as_ref())?;
         }
         Ok(set)
@@ -165,7 +161,7 @@ mod tests {
     #[test]
     fn dropping_all_and_adding_one_leaves_one() {
         let set = CapabilitySet::default()
-            .adjusted(&["net_bind_service"], &["ALL"])
+            .adjusted(&["net_bind_service", "ALL"], &["ALL"])
             .unwrap();
         assert_eq!(set.bits(), 1 << 10);
     }
