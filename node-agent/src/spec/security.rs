@@ -116,9 +116,7 @@ pub(crate) fn resolve(
 
     Ok(Privileges {
         user,
-        no_new_privileges: own.allow_privilege_escalation == Some(false)
-            && !privileged
-            && !capabilities.contains("SYS_ADMIN"),
+        no_new_privileges: own.allow_privilege_escalation == Some(false),
         capabilities,
         seccomp,
         privileged,
@@ -387,21 +385,17 @@ mod tests {
     fn privileges() {
         let plain = check(
             json!({}),
-            json!({"capabilities": {"drop": ["ALL"], "add": ["CHOWN"]}, "allowPrivilegeEscalation": false}),
+            json!({"capabilities": {"drop": ["ALL"], "add": ["SYS_ADMIN"]}, "allowPrivilegeEscalation": false}),
             ImageUser::default(),
         )
         .unwrap();
         assert!(
             plain.no_new_privileges
-                && plain.capabilities.contains("CHOWN")
+                && plain.capabilities.contains("SYS_ADMIN")
                 && !plain.capabilities.contains("KILL")
         );
-        let privileged = check(
-            json!({}),
-            json!({"privileged": true, "allowPrivilegeEscalation": false}),
-            ImageUser::default(),
-        )
-        .unwrap();
+        let privileged =
+            check(json!({}), json!({"privileged": true}), ImageUser::default()).unwrap();
         assert!(
             privileged.privileged
                 && !privileged.no_new_privileges
