@@ -25,6 +25,30 @@ pub(crate) enum ProbeError {
     Body(String),
 }
 
+/// A request that got no final response.
+#[derive(Debug, thiserror::Error)]
+#[error("Get \"{url}\": {cause}")]
+struct GetError {
+    url: String,
+    cause: BoxError,
+}
+
+impl GetError {
+    fn new(url: &Url, cause: impl Into<BoxError>) -> Self {
+        Self {
+            url: url.to_string(),
+            cause: cause.into(),
+        }
+    }
+
+    /// Whether the server has answered the handshake with something other than TLS.
+    fn is_plain_text(&self) -> bool {
+        let error = self.cause.downcast_ref::<std::io::Error>();
+        let tls = error.and_then(|error| error.get_ref()?.downcast_ref::<rustls::Error>());
+        tls == Some(&rustls::InvalidMessage::InvalidContentType.into())
+    }
+}
+
 /// Sends the request of a probe. Succeeds on status codes 200 to 399, after redirects on the same
 /// host. Returns a warning about a redirect that was not followed.
 pub(crate) async fn probe(
@@ -35,9 +59,10 @@ pub(crate) async fn probe(
 ) -> Result<Option<String>, ProbeError> {
     let url = first_url(action, pod_ip, container).map_err(ProbeError::Failed)?;
     let response = timeout_at(deadline, follow(action, url, "probe")).await;
-    let response = response.unwrap_or_else(|_| Err(DEADLINE_EXCEEDED.to_owned()));
+    let response = response.map_err(|_| ProbeError::Failed(DEADLINE_EXCEEDED.to_owned()))?;
+    let response = response.map_err(|error| ProbeError::Failed(error.to_string()))?;
 
-    let (head, body) = response.map_err(ProbeError::Failed)?.into_parts();
+    let (head, body) = response.into_parts();
     let body = start_of(body, deadline).await.map_err(ProbeError::Body)?;
     match head.status {
         status if status.is_success() => Ok(None),
@@ -59,8 +84,8 @@ pub(crate) async fn call_hook(
     container: &Container,
 ) -> Result<(), String> {
     let mut url = first_url(action, pod_ip, container)?;
-    match follow(action, url.clone(), "lifecycle").await {
-        Err(_) if url.scheme == "https" => {
+    let response = match follow(action, url.clone(), "lifecycle").await {
+        Err(error) if url.scheme == "https" && error.is_plain_text() => {
             url.scheme = "http".to_owned();
 
             // Credentials that were meant for TLS must not travel in plain text.
@@ -68,10 +93,11 @@ pub(crate) async fn call_hook(
             if let Some(headers) = &mut action.http_headers {
                 headers.retain(|header| !header.name.eq_ignore_ascii_case("authorization"));
             }
-            follow(&action, url, "lifecycle").await.map(drop)
+            follow(&action, url, "lifecycle").await
         }
-        result => result.map(drop),
-    }
+        result => result,
+    };
+    response.map(drop).map_err(|error| error.to_string())
 }
 
 fn first_url(action: &HTTPGetAction, pod_ip: &str, container: &Container) -> Result<Url, String> {
@@ -94,15 +120,14 @@ async fn follow(
     action: &HTTPGetAction,
     mut url: Url,
     purpose: &str,
-) -> Result<Response<Incoming>, String> {
-    let own = headers(action, purpose).map_err(|error| format!("Get \"{url}\": {error}"))?;
+) -> Result<Response<Incoming>, GetError> {
+    let own = headers(action, purpose).map_err(|error| GetError::new(&url, error))?;
     let mut host = own.get(HOST).filter(|host| !host.is_empty()).cloned();
     let mut referer = None;
 
     for _ in 0..PROBE_REDIRECTS_MAX {
-        let failed = |error: String| format!("Get \"{url}\": {error}");
         let response = get(&url, own.clone(), host.clone(), referer).await;
-        let response = response.map_err(|error| failed(error.to_string()))?;
+        let response = response.map_err(|error| GetError::new(&url, error))?;
 
         let is_redirect = matches!(response.status().as_u16(), 301..=303 | 307 | 308);
         let Some(location) = response
@@ -114,9 +139,8 @@ async fn follow(
         };
 
         let malformed = |why| {
-            failed(format!(
-                "failed to parse Location header {location:?}: {why}"
-            ))
+            let cause = format!("failed to parse Location header {location:?}: {why}");
+            GetError::new(&url, cause)
         };
         let (next, is_absolute) = url.join(location.as_bytes()).map_err(malformed)?;
         if next.host != url.host {
@@ -135,9 +159,8 @@ async fn follow(
         };
         url = next;
     }
-    Err(format!(
-        "Get \"{url}\": stopped after {PROBE_REDIRECTS_MAX} redirects"
-    ))
+    let cause = format!("stopped after {PROBE_REDIRECTS_MAX} redirects");
+    Err(GetError::new(&url, cause))
 }
 
 pub(crate) fn authority(host: &str, port: u16) -> String {
@@ -452,5 +475,19 @@ mod tests {
         let ((), request) = tokio::join!(call, serve);
 
         assert!(!request.contains("secret"), "{request}");
+    }
+
+    #[tokio::test]
+    async fn a_hook_stays_with_https_if_the_server_hangs_up() {
+        let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let action = HTTPGetAction {
+            scheme: Some("HTTPS".to_owned()),
+            port: IntOrString::Int(listener.local_addr().unwrap().port().into()),
+            ..HTTPGetAction::default()
+        };
+        tokio::spawn(async move { while listener.accept().await.is_ok() {} });
+
+        let result = call_hook(&action, "127.0.0.1", &Container::default()).await;
+        assert!(result.unwrap_err().starts_with("Get \"https:"));
     }
 }
