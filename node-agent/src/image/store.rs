@@ -18,6 +18,7 @@ use std::fs::{self, File};
 use std::io::{self, Read};
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
+use std::sync::Arc;
 
 use parking_lot::Mutex;
 use rustix::fs::FlockOperation;
@@ -40,7 +41,7 @@ pub struct ImageStore {
 #[derive(Debug, Default)]
 struct Cached {
     file: Option<(File, u64)>,
-    index: Index,
+    index: Arc<Index>,
 }
 
 /// While held, no process removes layers.
@@ -140,7 +141,7 @@ impl ImageStore {
     }
 
     pub(super) fn record(&self, id: &str) -> io::Result<Option<Record>> {
-        Ok(self.index()?.images.remove(id))
+        Ok(self.index()?.images.get(id).cloned())
     }
 
     /// All images, ordered by id.
@@ -367,14 +368,14 @@ impl ImageStore {
         })
     }
 
-    fn index(&self) -> io::Result<Index> {
+    fn index(&self) -> io::Result<Arc<Index>> {
         let path = self.index_path();
         let mut cached = self.cached.lock();
         let inode = match fs::metadata(&path) {
             Ok(meta) => meta.ino(),
             Err(error) if error.kind() == io::ErrorKind::NotFound => {
                 *cached = Cached::default();
-                return Ok(Index::default());
+                return Ok(Arc::default());
             }
             Err(error) => return Err(with_path(&path, error)),
         };
@@ -405,7 +406,7 @@ impl ImageStore {
         let lock = File::create(self.dir.join("lock"))?;
         rustix::fs::flock(&lock, FlockOperation::LockExclusive)?;
 
-        let mut index = self.index()?;
+        let mut index = Arc::unwrap_or_clone(self.index()?);
         let result = change(&mut index);
         kontiki_data_dir::durable::write(&self.index_path(), &serde_json::to_vec(&index)?)?;
         Ok(result)

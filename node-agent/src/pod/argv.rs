@@ -1,6 +1,8 @@
 //! Combines a pod's `command` and `args` with the image's ENTRYPOINT and CMD into the container's
 //! argv.
 
+use std::collections::HashMap;
+
 use crate::spec::environment::{Budget, TooLarge, expand};
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
@@ -20,15 +22,14 @@ pub(crate) fn resolve(
     cmd: &[String],
     environment: &[(String, String)],
 ) -> Result<Vec<String>, ArgvError> {
+    let values: HashMap<_, _> = environment
+        .iter()
+        .map(|(name, value)| (name.as_str(), value.as_str()))
+        .collect();
+    let lookup = |name: &str| values.get(name).copied();
+
     let mut budget = Budget::default();
     let mut expanded = |words: &[String]| -> Result<Vec<String>, TooLarge> {
-        let lookup = |name: &str| {
-            environment
-                .iter()
-                .rev()
-                .find(|(key, _)| key == name)
-                .map(|(_, value)| value.as_str())
-        };
         words
             .iter()
             .map(|word| expand(word, lookup, &mut budget))

@@ -7,6 +7,8 @@ mod expansion;
 mod file;
 pub(crate) mod services;
 
+use std::collections::HashMap;
+
 use k8s_openapi::api::core::v1::{Container, EnvVar, EnvVarSource, FileKeySelector, Pod};
 
 pub(crate) use self::expansion::{Budget, TooLarge, expand};
@@ -285,26 +287,26 @@ fn value_from(
 #[derive(Default)]
 struct Variables {
     entries: Vec<(String, String)>,
+    positions: HashMap<String, usize>,
 }
 
 impl Variables {
     fn get(&self, name: &str) -> Option<&str> {
-        self.entries
-            .iter()
-            .find(|(key, _)| key == name)
-            .map(|(_, value)| value.as_str())
+        Some(&self.entries[*self.positions.get(name)?].1)
     }
 
     fn set(&mut self, name: &str, value: String) {
-        match self.entries.iter_mut().find(|(key, _)| key == name) {
-            Some(entry) => entry.1 = value,
-            None => self.entries.push((name.to_owned(), value)),
+        if let Some(position) = self.positions.get(name) {
+            self.entries[*position].1 = value;
+        } else {
+            self.positions.insert(name.to_owned(), self.entries.len());
+            self.entries.push((name.to_owned(), value));
         }
     }
 
     fn set_default(&mut self, name: &str, value: &str) {
         if self.get(name).is_none() {
-            self.entries.push((name.to_owned(), value.to_owned()));
+            self.set(name, value.to_owned());
         }
     }
 }

@@ -356,14 +356,12 @@ impl Failure {
 
 /// The command, in which variables with a literal value are expanded.
 fn expanded(action: &ExecAction, container: &Container) -> Result<Vec<String>, TooLarge> {
-    let lookup = |name: &str| {
-        let variables = container.env.iter().flatten().rev();
-        variables
-            .filter(|variable| variable.value_from.is_none())
-            .find(|variable| variable.name == name)?
-            .value
-            .as_deref()
-    };
+    let variables = container.env.iter().flatten();
+    let values: HashMap<_, _> = variables
+        .filter(|variable| variable.value_from.is_none())
+        .map(|variable| (variable.name.as_str(), variable.value.as_deref()))
+        .collect();
+    let lookup = |name: &str| *values.get(name)?;
 
     let mut budget = Budget::default();
     action
