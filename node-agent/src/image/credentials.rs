@@ -135,6 +135,15 @@ impl Access {
         }
     }
 
+    /// Whether all who have the `other` access have this one too.
+    pub(super) fn covers(&self, other: &Self) -> bool {
+        match (self, other) {
+            (Self::Everyone, _) => true,
+            (Self::Holders(_), Self::Everyone) => false,
+            (Self::Holders(holders), Self::Holders(others)) => holders.is_superset(others),
+        }
+    }
+
     /// Merges the access from another pull or import of the same image.
     pub fn extend(&mut self, other: Self) {
         match (self, other) {

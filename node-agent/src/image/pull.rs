@@ -58,6 +58,8 @@ pub struct PullingStore {
     /// One lock per layer in flight, so that images that share a layer download it once. Per
     /// registry, because a registry that stalls must not block pulls from another one.
     layers: KeyedLock<LayerKey>,
+    /// Who has last downloaded each layer, by diffID. The index knows that only after the pull.
+    downloaded: Arc<Mutex<HashMap<String, Access>>>,
 }
 
 impl PullingStore {
@@ -74,6 +76,7 @@ impl PullingStore {
             keys: Vec::new(),
             pulls: Mutex::default(),
             layers: KeyedLock::default(),
+            downloaded: Arc::default(),
         })
     }
 
@@ -164,7 +167,8 @@ impl PullingStore {
             Content::Stored { id, record } => (id, *record),
             Content::Remote(manifest) => (
                 manifest.config.digest.to_string(),
-                self.fetch(&session, source, &manifest, pull).await?,
+                self.fetch(&session, source, &access, &manifest, pull)
+                    .await?,
             ),
         };
 
@@ -232,6 +236,7 @@ impl PullingStore {
         &self,
         session: &Arc<Session>,
         source: &Reference,
+        access: &Access,
         manifest: &Manifest,
         pull: &Arc<Pull>,
     ) -> Result<Record, PullError> {
@@ -258,7 +263,14 @@ impl PullingStore {
         let wanted = parsed.diff_ids.iter().zip(layers);
         let fetches: Vec<_> = wanted
             .map(|(diff_id, layer)| {
-                self.fetch_layer(session, source, layer, diff_id.clone(), pull.clone())
+                self.fetch_layer(
+                    session,
+                    source,
+                    access,
+                    layer,
+                    diff_id.clone(),
+                    pull.clone(),
+                )
             })
             .collect();
         futures::stream::iter(fetches)
@@ -281,6 +293,7 @@ impl PullingStore {
         &self,
         session: &Arc<Session>,
         reference: &Reference,
+        access: &Access,
         layer: &Descriptor,
         diff_id: String,
         pull: Arc<Pull>,
@@ -291,7 +304,12 @@ impl PullingStore {
             .layers
             .lock((reference.registry.clone(), diff_id.clone()))
             .await;
-        if self.store.has_layer(&diff_id) {
+
+        // Any manifest can name the diffID of a private layer. Only a download proves access to it.
+        let last = self.downloaded.lock().get(&diff_id).cloned();
+        let is_proven = last.is_some_and(|last| last.covers(access))
+            || self.store.shares_layer(&diff_id, &reference.name(), access);
+        if is_proven && self.store.has_layer(&diff_id) {
             pull.advance(size);
             return Ok(());
         }
@@ -300,6 +318,8 @@ impl PullingStore {
         let frames = frames.inspect_ok(move |bytes| pull.advance(bytes.len() as u64));
         let reader = SyncIoBridge::new(StreamReader::new(Box::pin(frames)));
         let store = self.store.clone();
+        let downloaded = self.downloaded.clone();
+        let access = access.clone();
         blocking(move || {
             // Unpacking continues after the pull is cancelled. Until then the lock makes the next
             // pull wait, not start over.
@@ -320,7 +340,9 @@ impl PullingStore {
                     "layer {blob} has {bytes} bytes, but {size} in the manifest"
                 )));
             }
-            store.keep(unpacked, Some(&diff_id)).map(|_| ())
+            store.keep(unpacked, Some(&diff_id))?;
+            downloaded.lock().insert(diff_id, access);
+            Ok(())
         })
         .await
     }
@@ -392,6 +414,8 @@ impl Images for PullingStore {
         if let Err(error) = blocking(move || store.remove_images(&ids)).await {
             tracing::error!(%error, "cannot remove images");
         }
+        // Keeps it small. At worst, a pull that has failed downloads a layer again.
+        self.downloaded.lock().clear();
     }
 }
 

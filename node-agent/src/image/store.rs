@@ -269,6 +269,17 @@ impl ImageStore {
         Ok(())
     }
 
+    /// Whether the layer is part of an image of this repository, or of one that is open to `reader`.
+    pub(super) fn shares_layer(&self, diff_id: &str, repository: &str, reader: &Access) -> bool {
+        let is_sibling = |name: &String| name.split('@').next() == Some(repository);
+        let shares = |record: &Record| {
+            record.diff_ids.iter().any(|known| known == diff_id)
+                && (record.access.covers(reader) || record.repo_digests.iter().any(is_sibling))
+        };
+        self.index()
+            .is_ok_and(|index| index.images.values().any(shares))
+    }
+
     pub fn has_layer(&self, diff_id: &str) -> bool {
         self.layer_dir(diff_id).join("fs").is_dir()
     }

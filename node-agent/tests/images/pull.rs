@@ -677,3 +677,32 @@ fn wait_until(condition: impl Fn() -> bool) {
         std::thread::yield_now();
     }
 }
+
+#[tokio::test]
+async fn a_private_layer_is_only_for_those_who_can_download_it() {
+    let fixture = fixture(Access::Basic).await;
+    let artifact = Artifact::one_file("file", b"private");
+    let blob = digest(&artifact.layers[0].blob);
+    let login = [Credential {
+        registry: fixture.registry.address().to_owned(),
+        username: "user".to_owned(),
+        password: "secret".to_owned(),
+    }];
+    for name in ["one:1", "two:1"] {
+        fixture.registry.push(name, &artifact);
+        let name = fixture.registry.name(name);
+        let restarted = PullingStore::open(fixture.dir.path()).unwrap();
+        restarted.pull(&name, &login).await.unwrap();
+    }
+    assert_eq!(fixture.registry.served(&blob), 1);
+
+    let public = Registry::start(Access::Open).await;
+    let copy = public.name("copy:1");
+    public.push("copy:1", &artifact);
+    public.inject(&blob, Fault::Status(404));
+    let error = fixture.store.pull(&copy, &[]).await.unwrap_err();
+    assert!(error.to_string().contains(&blob), "{error}");
+
+    public.clear_faults();
+    fixture.store.pull(&copy, &[]).await.unwrap();
+}
