@@ -5,9 +5,14 @@
 
 use std::net::IpAddr;
 
-use kontiki_rules::network::octets;
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::address::AddressScope;
+use netlink_packet_route::link::LinkFlags;
+use netlink_packet_route::route::RouteType;
 
-use crate::runtime::network::netlink::{Link, PROTOCOL, find, text};
+use crate::runtime::network::netlink::{
+    Link, PROTOCOL, find, ip, split_address, split_link, split_route, text,
+};
 use crate::runtime::network::nftables::TABLE_NAME;
 use crate::runtime::network::{is_port, table_name};
 
@@ -48,29 +53,24 @@ impl Changed {
 
     /// A notification of rtnetlink. `node` is the node's address.
     pub(super) fn add_link_change(&mut self, kind: u16, message: &[u8], node: IpAddr) {
-        // Byte 0 is the family. In `ifaddrmsg`, 3 is the scope. In `rtmsg`, 1 is the prefix length,
-        // 5 the protocol and 7 the type.
-        let byte = |index: usize| message.get(index).copied().unwrap_or_default();
-        let is_ipv4 = i32::from(byte(0)) == libc::AF_INET;
-        let is_node = || {
-            message
-                .get(8..)
-                .and_then(|rest| find(rest, &[libc::IFA_LOCAL]))
-                == Some(&octets(node)[..])
-        };
-
         self.links |= match kind {
             libc::RTM_NEWLINK => Link::parse(message)
                 .is_some_and(|link| !is_port(&link.name) || is_detached(&link, message)),
             libc::RTM_DELLINK => Link::parse(message).is_some_and(|link| !is_port(&link.name)),
             // Routes through a link that was down need its address.
-            libc::RTM_NEWADDR => is_node(),
-            libc::RTM_DELADDR => byte(3) != libc::RT_SCOPE_LINK,
-            // The default route decides about the MTU.
-            libc::RTM_NEWROUTE => is_ipv4 && byte(1) == 0,
-            libc::RTM_DELROUTE => {
-                byte(5) == PROTOCOL || (byte(7) == libc::RTN_UNICAST && !is_link_local(message))
+            libc::RTM_NEWADDR => split_address(message)
+                .is_some_and(|(_, rest)| find(rest, &[libc::IFA_LOCAL]).and_then(ip) == Some(node)),
+            libc::RTM_DELADDR => {
+                split_address(message).is_some_and(|(header, _)| header.scope != AddressScope::Link)
             }
+            // The default route decides about the MTU.
+            libc::RTM_NEWROUTE => split_route(message).is_some_and(|(route, _)| {
+                route.address_family == AddressFamily::Inet && route.destination_prefix_length == 0
+            }),
+            libc::RTM_DELROUTE => split_route(message).is_some_and(|(route, rest)| {
+                u8::from(route.protocol) == PROTOCOL
+                    || (route.kind == RouteType::Unicast && !is_link_local(rest))
+            }),
             _ => false,
         };
     }
@@ -79,15 +79,13 @@ impl Changed {
 /// Whether a pod's veth has left the bridge while it is up, or has just been set down.
 fn is_detached(port: &Link, message: &[u8]) -> bool {
     // `ifi_change` has further bits when the kernel creates or deletes an interface.
-    let is_set_down = !port.is_up && message.get(12..16) == Some(&libc::IFF_UP.to_ne_bytes()[..]);
+    let changed = split_link(message).map(|(header, _)| header.change_mask);
+    let is_set_down = !port.is_up && changed == Some(LinkFlags::Up);
     is_set_down || (port.is_up && port.bridge.is_none())
 }
 
-fn is_link_local(route: &[u8]) -> bool {
-    let destination = route
-        .get(12..)
-        .and_then(|attributes| find(attributes, &[libc::RTA_DST]));
-    destination.is_some_and(|destination| {
+fn is_link_local(attributes: &[u8]) -> bool {
+    find(attributes, &[libc::RTA_DST]).is_some_and(|destination| {
         destination.len() == 16 && destination.starts_with(&[0xfe, 0x80])
     })
 }

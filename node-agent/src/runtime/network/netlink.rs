@@ -1,8 +1,11 @@
 //! A minimal synchronous rtnetlink client.
 //!
 //! The agent uses it for the bridge and veth pairs, and the shim for the address in its network
-//! namespace. The shim is single-threaded and has no async executor, which rules out the usual
-//! library.
+//! namespace. `netlink-packet-route` encodes the requests and decodes the headers of answers.
+//! Attributes are picked with [`find`]: the crate refuses a whole message for one attribute that it
+//! cannot parse, and those change with the kernel.
+//!
+//! The framing here also serves nf_tables, conntrack and WireGuard.
 
 mod notices;
 mod routes;
@@ -13,19 +16,26 @@ use std::net::IpAddr;
 use std::os::fd::{AsRawFd as _, BorrowedFd, OwnedFd};
 use std::time::Duration;
 
-use kontiki_rules::network::{Family, octets};
+use kontiki_rules::network::Family;
+use netlink_packet_core::{Emitable, Nla};
+use netlink_packet_route::address::{
+    AddressAttribute, AddressHeader, AddressHeaderFlags, CacheInfo,
+};
+use netlink_packet_route::link::LinkAttribute::{self, Address, Controller, IfName, Mtu, NetNsFd};
+use netlink_packet_route::link::{
+    InfoBridgePort, InfoData, InfoKind, InfoVeth, LinkFlags, LinkHeader, LinkInfo, LinkMessage,
+};
 use rustix::net::{
     AddressFamily, RecvFlags, SendFlags, SocketFlags, SocketType, netdevice, recv, send,
     socket_with,
 };
 
 pub(crate) use self::notices::{Notices, bind_as_agent};
-pub(crate) use self::routes::{Link, PROTOCOL, Route, Tunnel, Via, ip};
+pub(crate) use self::routes::{
+    Link, PROTOCOL, Route, Tunnel, Via, ip, split_address, split_link, split_route,
+};
 pub(crate) use self::wireguard::WireGuard;
 
-const IFLA_INFO_KIND: u16 = 1;
-const IFLA_INFO_DATA: u16 = 2;
-const VETH_INFO_PEER: u16 = 1;
 const IPV4_BITS: u8 = 32;
 pub(crate) const ETHERNET_MTU: u32 = 1500;
 
@@ -41,21 +51,14 @@ pub struct Netlink {
 impl Netlink {
     pub fn open() -> io::Result<Self> {
         // Protocol 0 is NETLINK_ROUTE.
-        let socket = socket_with(
-            AddressFamily::NETLINK,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC,
-            None,
-        )?;
-        let datagram = socket_with(
-            AddressFamily::INET,
-            SocketType::DGRAM,
-            SocketFlags::CLOEXEC,
-            None,
-        )?;
+        Self::with_protocol(None)
+    }
+
+    fn with_protocol(protocol: Option<rustix::net::Protocol>) -> io::Result<Self> {
+        let flags = SocketFlags::CLOEXEC;
         Ok(Self {
-            socket,
-            datagram,
+            socket: socket_with(AddressFamily::NETLINK, SocketType::RAW, flags, protocol)?,
+            datagram: socket_with(AddressFamily::INET, SocketType::DGRAM, flags, None)?,
             sequence: 0,
         })
     }
@@ -72,13 +75,7 @@ impl Netlink {
     /// Sets a fixed `mac`: otherwise it changes with the bridge's ports, and the neighbours' ARP
     /// entries become stale.
     pub fn create_bridge(&mut self, name: &str, mac: [u8; 6]) -> io::Result<()> {
-        let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
-        request.string(libc::IFLA_IFNAME, name);
-        request.attribute(libc::IFLA_ADDRESS, &mac);
-        request.nested(libc::IFLA_LINKINFO, |info| {
-            info.string(IFLA_INFO_KIND, "bridge")
-        });
-        self.exchange(request)
+        self.create_link(name, &[Address(mac.into()), info(InfoKind::Bridge, None)])
     }
 
     /// Creates a veth pair with `name` as a port of `bridge`, and `peer_name` in `peer_namespace`.
@@ -102,83 +99,70 @@ impl Netlink {
         peer_namespace: BorrowedFd<'_>,
         mtu: u32,
     ) -> io::Result<()> {
-        let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
-        request.string(libc::IFLA_IFNAME, name);
-        request.attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
-        request.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
+        let mut peer = LinkMessage::default();
+        let namespace = NetNsFd(peer_namespace.as_raw_fd());
+        peer.attributes = vec![IfName(peer_name.to_owned()), Mtu(mtu), namespace];
 
-        request.nested(libc::IFLA_LINKINFO, |info| {
-            info.string(IFLA_INFO_KIND, "veth");
-            info.nested(IFLA_INFO_DATA, |data| {
-                data.nested(VETH_INFO_PEER, |peer| {
-                    // The peer's own `struct ifinfomsg`.
-                    peer.raw(&[0; 16]);
-                    peer.string(libc::IFLA_IFNAME, peer_name);
-                    peer.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
-                    peer.attribute(
-                        libc::IFLA_NET_NS_FD,
-                        &peer_namespace.as_raw_fd().to_ne_bytes(),
-                    );
-                });
-            });
-        });
+        let veth = info(InfoKind::Veth, Some(InfoData::Veth(InfoVeth::Peer(peer))));
+        self.create_link(name, &[Controller(bridge), Mtu(mtu), veth])
+    }
+
+    fn create_link(&mut self, name: &str, attributes: &[LinkAttribute]) -> io::Result<()> {
+        let mut request = request(libc::RTM_NEWLINK, CREATE, &link(0), attributes);
+        request.emit(&IfName(name.to_owned()));
         self.exchange(request)
     }
 
+    fn set_link(&mut self, index: u32, attribute: LinkAttribute) -> io::Result<()> {
+        self.exchange(request(libc::RTM_NEWLINK, 0, &link(index), &[attribute]))
+    }
+
+    fn set_state(&mut self, index: u32, is_up: bool) -> io::Result<()> {
+        let mut header = link(index);
+        header.flags.set(LinkFlags::Up, is_up);
+        header.change_mask = LinkFlags::Up;
+        self.exchange(request::<LinkAttribute>(libc::RTM_NEWLINK, 0, &header, &[]))
+    }
+
     pub fn set_up(&mut self, index: u32) -> io::Result<()> {
-        let up = libc::IFF_UP.cast_unsigned();
-        self.exchange(Encoder::link(libc::RTM_NEWLINK, 0, index, up, up))
+        self.set_state(index, true)
     }
 
     /// Packets sent over the interface are then dropped silently.
     pub fn set_down(&mut self, index: u32) -> io::Result<()> {
-        self.exchange(Encoder::link(
-            libc::RTM_NEWLINK,
-            0,
-            index,
-            0,
-            libc::IFF_UP.cast_unsigned(),
-        ))
+        self.set_state(index, false)
     }
 
     pub(crate) fn set_bridge(&mut self, port: u32, bridge: u32) -> io::Result<()> {
-        let mut request = Encoder::link(libc::RTM_NEWLINK, 0, port, 0, 0);
-        request.attribute(libc::IFLA_MASTER, &bridge.to_ne_bytes());
-        self.exchange(request)
+        self.set_link(port, Controller(bridge))
     }
 
     /// Configures a pod's port of the bridge. An isolated one exchanges frames only with the node.
     pub(crate) fn set_up_port(&mut self, port: u32, is_isolated: bool) -> io::Result<()> {
-        const IFLA_BRPORT_MODE: u16 = 4;
-        const IFLA_BRPORT_MCAST_FLOOD: u16 = 27;
-        const IFLA_BRPORT_BCAST_FLOOD: u16 = 30;
-        const IFLA_BRPORT_ISOLATED: u16 = 33;
+        let mut header = link(port);
+        header.interface_family = netlink_packet_route::AddressFamily::Bridge;
 
-        let mut request = Encoder::new(libc::RTM_SETLINK, 0);
-        request.raw(&[libc::AF_BRIDGE.to_ne_bytes()[0], 0, 0, 0]);
-        request.raw(&port.to_ne_bytes());
-        request.raw(&[0; 8]);
+        let mut request = request::<LinkAttribute>(libc::RTM_SETLINK, 0, &header, &[]);
         request.nested(libc::IFLA_PROTINFO | NESTED, |port| {
             // Lets it send packets back to where they came from. Otherwise, the module
             // `br_netfilter` drops what a pod sends to itself through a Service.
-            port.attribute(IFLA_BRPORT_MODE, &[1]);
+            port.emit(&InfoBridgePort::HairpinMode(true));
             // Pods cannot look for their neighbours, and reach them only through the node with its
             // rules.
-            port.attribute(IFLA_BRPORT_MCAST_FLOOD, &[0]);
-            port.attribute(IFLA_BRPORT_BCAST_FLOOD, &[0]);
-            port.attribute(IFLA_BRPORT_ISOLATED, &[is_isolated.into()]);
+            port.emit(&InfoBridgePort::MulticastFlood(false));
+            port.emit(&InfoBridgePort::BroadcastFlood(false));
+            port.emit(&InfoBridgePort::Isolated(is_isolated));
         });
         self.exchange(request)
     }
 
     pub(crate) fn set_mac(&mut self, index: u32, mac: [u8; 6]) -> io::Result<()> {
-        let mut request = Encoder::link(libc::RTM_NEWLINK, 0, index, 0, 0);
-        request.attribute(libc::IFLA_ADDRESS, &mac);
-        self.exchange(request)
+        self.set_link(index, Address(mac.into()))
     }
 
     pub fn delete_link(&mut self, index: u32) -> io::Result<()> {
-        self.exchange(Encoder::link(libc::RTM_DELLINK, 0, index, 0, 0))
+        let request = request::<LinkAttribute>(libc::RTM_DELLINK, 0, &link(index), &[]);
+        self.exchange(request)
     }
 
     pub fn add_address(
@@ -187,12 +171,7 @@ impl Netlink {
         address: IpAddr,
         prefix_length: u8,
     ) -> io::Result<()> {
-        self.exchange(address_request(
-            (libc::RTM_NEWADDR, CREATE_OR_REPLACE),
-            index,
-            address,
-            prefix_length,
-        ))
+        self.exchange(address_request(SET_ADDRESS, index, address, prefix_length))
     }
 
     /// Adds an IPv4 address without a network, or renews its lifetime.
@@ -202,48 +181,17 @@ impl Netlink {
         address: IpAddr,
         lifetime: Duration,
     ) -> io::Result<()> {
-        let mut request = address_request(
-            (libc::RTM_NEWADDR, CREATE_OR_REPLACE),
-            index,
-            address,
-            IPV4_BITS,
-        );
+        let mut times = CacheInfo::default();
+        times.ifa_valid = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
+        times.ifa_preferred = times.ifa_valid;
 
-        // `ifa_cacheinfo`: the preferred and the valid lifetime, and two time stamps.
-        let seconds = u32::try_from(lifetime.as_secs()).unwrap_or(u32::MAX);
-        request.attribute(
-            libc::IFA_CACHEINFO,
-            [seconds, seconds, 0, 0]
-                .map(u32::to_ne_bytes)
-                .as_flattened(),
-        );
+        let mut request = address_request(SET_ADDRESS, index, address, IPV4_BITS);
+        request.emit(&AddressAttribute::CacheInfo(times));
         self.exchange(request)
     }
 
     pub(crate) fn delete_host_address(&mut self, index: u32, address: IpAddr) -> io::Result<()> {
-        self.exchange(address_request(
-            (libc::RTM_DELADDR, 0),
-            index,
-            address,
-            IPV4_BITS,
-        ))
-    }
-
-    /// Sends everything through a gateway on the link of an interface, even if no address shares a
-    /// network with it.
-    pub(crate) fn add_default_route(&mut self, interface: u32, gateway: IpAddr) -> io::Result<()> {
-        let octets = octets(gateway);
-        let bits =
-            u8::try_from(octets.len() * 8).expect("invariant: addresses have at most 128 bits");
-        // The kernel accepts a gateway only if it has a route to it.
-        let mut to_gateway = route(gateway, bits, libc::RT_SCOPE_LINK);
-        to_gateway.attribute(libc::RTA_DST, &octets);
-        to_gateway.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
-        self.exchange(to_gateway)?;
-
-        let mut request = route(gateway, 0, libc::RT_SCOPE_UNIVERSE);
-        request.attribute(libc::RTA_GATEWAY, &octets);
-        request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
+        let request = address_request((libc::RTM_DELADDR, 0), index, address, IPV4_BITS);
         self.exchange(request)
     }
 
@@ -269,38 +217,39 @@ fn address_request(
     address: IpAddr,
     prefix_length: u8,
 ) -> Encoder {
-    let mut request = Encoder::new(kind, flags);
-    // Duplicate address detection would block an IPv6 address for a second.
-    let flags = if address.is_ipv6() {
-        libc::IFA_F_NODAD as u8
-    } else {
-        0
+    let mut header = AddressHeader {
+        family: family(address).into(),
+        prefix_len: prefix_length,
+        index,
+        ..AddressHeader::default()
     };
-    request.raw(&[family(address), prefix_length, flags, 0]);
-    request.raw(&index.to_ne_bytes());
-    request.attribute(libc::IFA_LOCAL, &octets(address));
-    request.attribute(libc::IFA_ADDRESS, &octets(address));
+    // Duplicate address detection would block an IPv6 address for a second.
+    if address.is_ipv6() {
+        header.flags = AddressHeaderFlags::Nodad;
+    }
+
+    let ends = [AddressAttribute::Local, AddressAttribute::Address].map(|end| end(address));
+    request(kind, flags, &header, &ends)
+}
+
+fn request<A: Nla>(kind: u16, flags: i32, header: &dyn Emitable, attributes: &[A]) -> Encoder {
+    let mut request = Encoder::new(kind, flags);
+    request.emit(header);
+    request.emit(&attributes);
     request
 }
 
-fn route(family_of: IpAddr, destination_bits: u8, scope: u8) -> Encoder {
-    let mut request = Encoder::new(libc::RTM_NEWROUTE, CREATE_OR_REPLACE);
-    let table = libc::RT_TABLE_MAIN;
-    let protocol = libc::RTPROT_BOOT;
-    let kind = libc::RTN_UNICAST;
-    // A `struct rtmsg`.
-    request.raw(&[
-        family(family_of),
-        destination_bits,
-        0,
-        0,
-        table,
-        protocol,
-        scope,
-        kind,
-    ]);
-    request.raw(&0u32.to_ne_bytes());
-    request
+fn link(index: u32) -> LinkHeader {
+    LinkHeader {
+        index,
+        ..LinkHeader::default()
+    }
+}
+
+fn info(kind: InfoKind, data: Option<InfoData>) -> LinkAttribute {
+    let mut info = vec![LinkInfo::Kind(kind)];
+    info.extend(data.map(LinkInfo::Data));
+    LinkAttribute::LinkInfo(info)
 }
 
 fn family(address: IpAddr) -> u8 {
@@ -398,6 +347,7 @@ pub(crate) fn acknowledgement(bytes: &[u8], sequence: u32) -> Option<io::Result<
 
 const CREATE: i32 = libc::NLM_F_CREATE | libc::NLM_F_EXCL;
 const CREATE_OR_REPLACE: i32 = libc::NLM_F_CREATE | libc::NLM_F_REPLACE;
+const SET_ADDRESS: (u16, i32) = (libc::RTM_NEWADDR, CREATE_OR_REPLACE);
 
 /// Encodes a request: a header and attributes, each padded to four bytes.
 pub(crate) struct Encoder {
@@ -420,14 +370,10 @@ impl Encoder {
         Self { bytes }
     }
 
-    /// A request with a `struct ifinfomsg`.
-    fn link(kind: u16, flags: i32, index: u32, set: u32, change: u32) -> Self {
-        let mut request = Self::new(kind, flags);
-        request.raw(&[0; 4]);
-        request.raw(&index.to_ne_bytes());
-        request.raw(&set.to_ne_bytes());
-        request.raw(&change.to_ne_bytes());
-        request
+    fn emit(&mut self, part: &dyn Emitable) {
+        let start = self.bytes.len();
+        self.bytes.resize(start + part.buffer_len(), 0);
+        part.emit(&mut self.bytes[start..]);
     }
 
     pub(crate) fn raw(&mut self, bytes: &[u8]) {
@@ -507,5 +453,17 @@ mod tests {
                 .raw_os_error(),
             Some(libc::EEXIST)
         );
+    }
+
+    #[test]
+    fn a_link_is_read_despite_attributes_of_another_kernel() {
+        let mut message = request(0, 0, &link(7), &[Controller(3)]);
+        for kind in [libc::IFLA_MAP, libc::IFLA_AF_SPEC, libc::IFLA_LINKINFO, 999] {
+            message.attribute(kind, &[1]);
+        }
+        message.emit(&IfName("eth0".to_owned()));
+
+        let link = Link::parse(&message.finish(0)[16..]).unwrap();
+        assert_eq!((link.index, &*link.name, link.bridge), (7, "eth0", Some(3)));
     }
 }

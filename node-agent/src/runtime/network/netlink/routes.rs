@@ -1,32 +1,30 @@
 //! Addresses, routes and tunnels of the machine.
 
-use std::collections::BTreeMap;
 use std::io;
 use std::net::IpAddr;
 
-use kontiki_rules::network::{Network, octets};
+use kontiki_rules::network::{Family, Network};
+use netlink_packet_core::{Emitable, Nla, Parseable as _};
+use netlink_packet_route::AddressFamily;
+use netlink_packet_route::address::{AddressHeader, AddressMessageBuffer};
+use netlink_packet_route::link::{
+    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader, LinkMessageBuffer,
+};
+use netlink_packet_route::neighbour::NeighbourAttribute::{self, LinkLayerAddress, Vni};
+use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourHeader, NeighbourState};
+use netlink_packet_route::route::RouteAttribute::{
+    Destination, Gateway, Oif, PrefSource, Priority,
+};
+use netlink_packet_route::route::{
+    RouteFlags, RouteHeader, RouteMessage, RouteMessageBuffer, RouteProtocol, RouteScope, RouteType,
+};
 
 use super::{
-    CREATE, CREATE_OR_REPLACE, Encoder, IFLA_INFO_DATA, IFLA_INFO_KIND, Netlink, attributes, code,
-    find, list, text,
+    CREATE, CREATE_OR_REPLACE, Encoder, Netlink, family, find, info, link, list, request, text,
 };
 
 /// Marks the agent's routes. Below 255, and unknown to `/etc/iproute2/rt_protos`.
 pub(crate) const PROTOCOL: u8 = 107;
-
-// From linux/if_link.h.
-const VXLAN_ID: u16 = 1;
-const VXLAN_LOCAL: u16 = 4;
-const VXLAN_LEARNING: u16 = 7;
-const VXLAN_PORT: u16 = 15;
-
-/// `RTNH_F_ONLINK` of linux/rtnetlink.h.
-const ON_LINK: u32 = 4;
-
-// From linux/neighbour.h.
-const NEIGHBOUR_ADDRESS: u16 = 1;
-const NEIGHBOUR_MAC: u16 = 2;
-const NEIGHBOUR_VNI: u16 = 7;
 
 /// An address of the machine.
 #[derive(Debug, Clone, Copy)]
@@ -49,11 +47,11 @@ pub(crate) struct Link {
 impl Link {
     /// Parses a `struct ifinfomsg` and its attributes.
     pub(crate) fn parse(message: &[u8]) -> Option<Self> {
-        let (header, rest) = message.split_first_chunk::<16>()?;
+        let (header, rest) = split_link(message)?;
         Some(Self {
-            index: number(&header[4..8])?,
+            index: header.index,
             name: text(find(rest, &[libc::IFLA_IFNAME])?),
-            is_up: number(&header[8..12])? & libc::IFF_UP.cast_unsigned() != 0,
+            is_up: header.flags.contains(LinkFlags::Up),
             bridge: find(rest, &[libc::IFLA_MASTER]).and_then(number),
         })
     }
@@ -90,62 +88,59 @@ pub(crate) struct Tunnel {
 impl Netlink {
     /// All IPv4 addresses of the machine.
     pub(crate) fn addresses(&mut self) -> io::Result<Vec<OwnAddress>> {
-        let mut request = dump(libc::RTM_GETADDR);
-        request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0]);
-
-        let mut found = Vec::new();
-        self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<8>() else {
-                return;
-            };
-            let [_, prefix_length, _, _, interface @ ..] = *header;
-            let address = attributes(rest)
-                .find(|(kind, _)| *kind == libc::IFA_LOCAL)
-                .and_then(|(_, value)| ip(value));
-            found.extend(address.and_then(|address| {
-                let network = Network::new(address, prefix_length)?;
-                Some(OwnAddress {
-                    address,
-                    network,
-                    interface: u32::from_ne_bytes(interface),
-                })
-            }));
-        })?;
-        Ok(found)
+        let ipv4 = AddressHeader {
+            family: AddressFamily::Inet,
+            ..AddressHeader::default()
+        };
+        self.collect(libc::RTM_GETADDR, &ipv4, |message| {
+            let (header, rest) = split_address(message)?;
+            let address = ip(find(rest, &[libc::IFA_LOCAL])?)?;
+            Some(OwnAddress {
+                address,
+                network: Network::new(address, header.prefix_len)?,
+                interface: header.index,
+            })
+        })
     }
 
     pub(crate) fn links(&mut self) -> io::Result<Vec<Link>> {
-        let mut request = dump(libc::RTM_GETLINK);
-        request.raw(&[0; 16]);
-        let mut found = Vec::new();
-        self.list(request, |message| found.extend(Link::parse(message)))?;
-        Ok(found)
+        self.collect(libc::RTM_GETLINK, &link(0), Link::parse)
     }
 
     /// The interface of the preferred IPv4 default route.
     pub(crate) fn default_interface(&mut self) -> io::Result<Option<u32>> {
-        let mut request = dump(libc::RTM_GETROUTE);
-        request.raw(&[family(libc::AF_INET), 0, 0, 0, 0, 0, 0, 0, 0, 0, 0, 0]);
-
-        let mut by_metric = BTreeMap::new();
-        self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<12>() else {
-                return;
-            };
-            let prefix_length = header[1];
-            let table = header[4];
+        let ipv4 = RouteHeader {
+            address_family: AddressFamily::Inet,
+            ..RouteHeader::default()
+        };
+        let defaults = self.collect(libc::RTM_GETROUTE, &ipv4, |message| {
+            let (header, rest) = split_route(message)?;
             let value = |kind| find(rest, &[kind]).and_then(number);
-            if prefix_length == 0
-                && table == libc::RT_TABLE_MAIN
-                && let Some(interface) = value(libc::RTA_OIF)
-            {
-                // An absent metric is 0, and `None` sorts first.
-                by_metric
-                    .entry(value(libc::RTA_PRIORITY))
-                    .or_insert(interface);
-            }
+            let is_default =
+                header.destination_prefix_length == 0 && header.table == libc::RT_TABLE_MAIN;
+            is_default.then_some((value(libc::RTA_PRIORITY), value(libc::RTA_OIF)?))
         })?;
-        Ok(by_metric.into_values().next())
+
+        // An absent metric is 0, and `None` sorts first.
+        let preferred = defaults.into_iter().min_by_key(|(metric, _)| *metric);
+        Ok(preferred.map(|(_, interface)| interface))
+    }
+
+    /// Sends everything through a gateway on the link of an interface, even if no address shares a
+    /// network with it.
+    pub(crate) fn add_default_route(&mut self, interface: u32, gateway: IpAddr) -> io::Result<()> {
+        // The kernel accepts a gateway only if it has a route to it.
+        let host_bits = Family::of(gateway).bits();
+        for (bits, scope, target) in [
+            (host_bits, RouteScope::Link, Destination(gateway.into())),
+            (0, RouteScope::Universe, Gateway(gateway.into())),
+        ] {
+            let mut message = unicast(gateway, bits, RouteProtocol::Boot);
+            message.header.scope = scope;
+            message.attributes = vec![target, Oif(interface)];
+            self.change_route(libc::RTM_NEWROUTE, CREATE_OR_REPLACE, &message)?;
+        }
+        Ok(())
     }
 
     /// Adds the route that the kernel creates with an interface's address, if it has been deleted.
@@ -160,18 +155,10 @@ impl Netlink {
         } else {
             0
         };
-        let mut request = encode(
-            libc::RTM_NEWROUTE,
-            CREATE,
-            Route {
-                destination: network,
-                metric,
-            },
-            false,
-        );
+        let mut message = own_route(network, metric);
+        message.attributes.push(Oif(interface));
 
-        request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
-        match self.exchange(request) {
+        match self.change_route(libc::RTM_NEWROUTE, CREATE, &message) {
             Err(error) if error.raw_os_error() == Some(libc::EEXIST) => Ok(()),
             result => result,
         }
@@ -179,10 +166,8 @@ impl Netlink {
 
     /// The longest packet that an interface sends.
     pub(crate) fn mtu(&mut self, interface: u32) -> io::Result<Option<u32>> {
-        Ok(self
-            .link_attribute(interface, libc::IFLA_MTU)?
-            .as_deref()
-            .and_then(number))
+        let mtu = self.link_attribute(interface, libc::IFLA_MTU)?;
+        Ok(mtu.as_deref().and_then(number))
     }
 
     pub(crate) fn link_attribute(
@@ -190,85 +175,67 @@ impl Netlink {
         interface: u32,
         kind: u16,
     ) -> io::Result<Option<Vec<u8>>> {
-        let mut request = dump(libc::RTM_GETLINK);
-        request.raw(&[0; 16]);
-
-        let mut value = None;
-        self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<16>() else {
-                return;
-            };
-            if header[4..8] == interface.to_ne_bytes() {
-                value = find(rest, &[kind]).map(<[u8]>::to_vec);
-            }
+        let mut values = self.collect(libc::RTM_GETLINK, &link(0), |message| {
+            let (_, rest) = split_link(message).filter(|(header, _)| header.index == interface)?;
+            find(rest, &[kind]).map(<[u8]>::to_vec)
         })?;
-        Ok(value)
+        Ok(values.pop())
+    }
+
+    /// The attributes that are special to the interface's kind.
+    fn link_data(&mut self, interface: u32) -> io::Result<Vec<u8>> {
+        let info = self.link_attribute(interface, libc::IFLA_LINKINFO)?;
+        let data = find(info.as_deref().unwrap_or_default(), &[libc::IFLA_INFO_DATA]);
+        Ok(data.unwrap_or_default().to_vec())
     }
 
     /// The routes with this metric that agents have made.
     pub(crate) fn routes(&mut self, metric: u32) -> io::Result<Vec<Route>> {
-        let mut request = dump(libc::RTM_GETROUTE);
-        request.raw(&[0; 12]);
-
-        let mut found = Vec::new();
-        self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<12>() else {
-                return;
-            };
-            let prefix_length = header[1];
-            let protocol = header[5];
-            let values: BTreeMap<u16, &[u8]> = attributes(rest).collect();
-            let value = |kind: u16| values.get(&kind).copied();
-            if protocol == PROTOCOL && value(libc::RTA_PRIORITY).and_then(number) == Some(metric) {
-                let destination = value(libc::RTA_DST)
-                    .and_then(ip)
-                    .and_then(|first| Network::new(first, prefix_length));
-                found.extend(destination.map(|destination| Route {
-                    destination,
-                    metric,
-                }));
-            }
-        })?;
-        Ok(found)
+        self.collect(libc::RTM_GETROUTE, &RouteHeader::default(), |message| {
+            let (header, rest) = split_route(message)?;
+            let first = ip(find(rest, &[libc::RTA_DST])?)?;
+            let is_own = u8::from(header.protocol) == PROTOCOL && has(rest, &Priority(metric));
+            is_own.then_some(Route {
+                destination: Network::new(first, header.destination_prefix_length)?,
+                metric,
+            })
+        })
     }
 
     /// Replaces the route with the same destination and metric.
     pub(crate) fn set_route(&mut self, route: Route, via: Via) -> io::Result<()> {
-        let mut request = encode(
-            libc::RTM_NEWROUTE,
-            CREATE_OR_REPLACE,
-            route,
-            matches!(
-                via,
-                Via::Tunnel {
-                    end: Some(IpAddr::V4(_)),
-                    ..
-                }
-            ),
-        );
-
-        let (gateway, interface) = match via {
-            Via::Neighbour(address, interface) => (Some(address), interface),
+        let mut message = own_route(route.destination, route.metric);
+        let attributes = &mut message.attributes;
+        match via {
+            Via::Neighbour(address, interface) => {
+                attributes.extend([Gateway(address.into()), Oif(interface)])
+            }
             Via::Tunnel {
                 end,
                 interface,
                 source,
             } => {
-                request.attribute(libc::RTA_PREFSRC, &octets(source));
-                (end, interface)
+                attributes.extend([PrefSource(source.into()), Oif(interface)]);
+                attributes.extend(end.map(|end| Gateway(end.into())));
+                // No address of the interface shares a network with the other end.
+                let is_on_link = end.is_some_and(|end| end.is_ipv4());
+                message.header.flags.set(RouteFlags::Onlink, is_on_link);
             }
-        };
-        gateway.inspect(|gateway| request.attribute(libc::RTA_GATEWAY, &octets(*gateway)));
-        request.attribute(libc::RTA_OIF, &interface.to_ne_bytes());
-        self.exchange(request)
+        }
+        self.change_route(libc::RTM_NEWROUTE, CREATE_OR_REPLACE, &message)
     }
 
     pub(crate) fn delete_route(&mut self, route: Route) -> io::Result<()> {
-        self.exchange(encode(libc::RTM_DELROUTE, 0, route, false))
+        let message = own_route(route.destination, route.metric);
+        self.change_route(libc::RTM_DELROUTE, 0, &message)
+    }
+
+    fn change_route(&mut self, kind: u16, flags: i32, route: &RouteMessage) -> io::Result<()> {
+        self.exchange(request(kind, flags, &route.header, &route.attributes))
     }
 
     /// Creates an interface that wraps packets. Fails with `EEXIST` if the machine has one with
-    /// this name or identifier.
+    /// this name or identifier. `source` is IPv4.
     pub(crate) fn create_vxlan(
         &mut self,
         name: &str,
@@ -276,21 +243,17 @@ impl Netlink {
         source: Option<IpAddr>,
         port: u16,
     ) -> io::Result<()> {
-        let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
-        request.string(libc::IFLA_IFNAME, name);
-        request.attribute(libc::IFLA_ADDRESS, &own.mac);
-        request.nested(libc::IFLA_LINKINFO, |info| {
-            info.string(IFLA_INFO_KIND, "vxlan");
-            info.nested(IFLA_INFO_DATA, |data| {
-                data.attribute(VXLAN_ID, &own.vni.to_ne_bytes());
-                if let Some(source) = source {
-                    data.attribute(VXLAN_LOCAL, &octets(source));
-                }
-                data.attribute(VXLAN_LEARNING, &[0]);
-                data.attribute(VXLAN_PORT, &port.to_be_bytes());
-            });
-        });
-        self.exchange(request)
+        let mut data = vec![
+            InfoVxlan::Id(own.vni),
+            InfoVxlan::Learning(false),
+            InfoVxlan::Port(port),
+        ];
+        if let Some(IpAddr::V4(source)) = source {
+            data.push(InfoVxlan::Local(source));
+        }
+
+        let vxlan = info(InfoKind::Vxlan, Some(InfoData::Vxlan(data)));
+        self.create_link(name, &[LinkAttribute::Address(own.mac.into()), vxlan])
     }
 
     /// Whether the interface exists, and is as [`create_vxlan`](Self::create_vxlan) would make it.
@@ -304,33 +267,18 @@ impl Netlink {
         let Some(interface) = self.index(name)? else {
             return Ok(false);
         };
-        let mut request = dump(libc::RTM_GETLINK);
-        request.raw(&[0; 16]);
+        let mac = self.link_attribute(interface, libc::IFLA_ADDRESS)?;
+        let data = self.link_data(interface)?;
+        let local = find(&data, &[InfoVxlan::Local([0; 4].into()).kind()]);
 
-        let mut is_same = false;
-        self.list(request, |message| {
-            let Some((header, rest)) = message.split_first_chunk::<16>() else {
-                return;
-            };
-            let inner = |bytes, wanted| find(bytes, &[wanted]);
-            let data = find(rest, &[libc::IFLA_LINKINFO, IFLA_INFO_DATA]);
-            if header[4..8] == interface.to_ne_bytes()
-                && let Some(data) = data
-            {
-                let is_mac = inner(rest, libc::IFLA_ADDRESS) == Some(&own.mac);
-                let is_ours = inner(data, VXLAN_ID).and_then(number) == Some(own.vni);
-                let is_port = inner(data, VXLAN_PORT) == Some(&port.to_be_bytes());
-                is_same =
-                    is_mac && is_ours && is_port && inner(data, VXLAN_LOCAL).and_then(ip) == source;
-            }
-        })?;
-        Ok(is_same)
+        Ok(mac.is_some_and(|mac| mac == own.mac)
+            && has(&data, &InfoVxlan::Id(own.vni))
+            && has(&data, &InfoVxlan::Port(port))
+            && local.and_then(ip) == source)
     }
 
     pub(crate) fn set_mtu(&mut self, interface: u32, mtu: u32) -> io::Result<()> {
-        let mut request = Encoder::link(libc::RTM_NEWLINK, 0, interface, 0, 0);
-        request.attribute(libc::IFLA_MTU, &mtu.to_ne_bytes());
-        self.exchange(request)
+        self.set_link(interface, LinkAttribute::Mtu(mtu))
     }
 
     /// Adds a permanent entry, which no packet can change.
@@ -340,14 +288,10 @@ impl Netlink {
         address: IpAddr,
         mac: [u8; 6],
     ) -> io::Result<()> {
-        let mut request = neighbour(
-            libc::RTM_NEWNEIGH,
-            CREATE_OR_REPLACE,
-            super::family(address).into(),
-            interface,
-        );
-        request.attribute(NEIGHBOUR_ADDRESS, &octets(address));
-        request.attribute(NEIGHBOUR_MAC, &mac);
+        let header = neighbour(family(address).into(), interface);
+        let address = NeighbourAttribute::Destination(address.into());
+        let entry = [address, LinkLayerAddress(mac.into())];
+        let request = request(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, &header, &entry);
         self.exchange(request)
     }
 
@@ -358,16 +302,11 @@ impl Netlink {
         other: Tunnel,
         machine: IpAddr,
     ) -> io::Result<()> {
-        let mut forwarding = neighbour(
-            libc::RTM_NEWNEIGH,
-            CREATE_OR_REPLACE,
-            libc::AF_BRIDGE,
-            interface,
-        );
-        forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
-        forwarding.attribute(NEIGHBOUR_ADDRESS, &octets(machine));
-        forwarding.attribute(NEIGHBOUR_VNI, &other.vni.to_ne_bytes());
-        self.exchange(forwarding)
+        let header = neighbour(AddressFamily::Bridge, interface);
+        let machine = NeighbourAttribute::Destination(machine.into());
+        let entry = [LinkLayerAddress(other.mac.into()), machine, Vni(other.vni)];
+        let request = request(libc::RTM_NEWNEIGH, CREATE_OR_REPLACE, &header, &entry);
+        self.exchange(request)
     }
 
     pub(crate) fn delete_tunnel(
@@ -376,13 +315,29 @@ impl Netlink {
         end: IpAddr,
         other: Tunnel,
     ) -> io::Result<()> {
-        let mut forwarding = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_BRIDGE, interface);
-        forwarding.attribute(NEIGHBOUR_MAC, &other.mac);
-        self.exchange(forwarding)?;
+        let mut delete = |family, key: NeighbourAttribute| {
+            let header = neighbour(family, interface);
+            self.exchange(request(libc::RTM_DELNEIGH, 0, &header, &[key]))
+        };
+        let end = NeighbourAttribute::Destination(end.into());
 
-        let mut neighbour = neighbour(libc::RTM_DELNEIGH, 0, libc::AF_INET, interface);
-        neighbour.attribute(NEIGHBOUR_ADDRESS, &octets(end));
-        self.exchange(neighbour)
+        delete(AddressFamily::Bridge, LinkLayerAddress(other.mac.into()))?;
+        delete(AddressFamily::Inet, end)
+    }
+
+    /// Dumps all objects of a kind, and keeps what `pick` makes of them.
+    fn collect<T>(
+        &mut self,
+        kind: u16,
+        header: &dyn Emitable,
+        pick: impl Fn(&[u8]) -> Option<T>,
+    ) -> io::Result<Vec<T>> {
+        let mut request = dump(kind);
+        request.emit(header);
+
+        let mut found = Vec::new();
+        self.list(request, |message| found.extend(pick(message)))?;
+        Ok(found)
     }
 
     pub(crate) fn list(&mut self, request: Encoder, each: impl FnMut(&[u8])) -> io::Result<()> {
@@ -395,51 +350,55 @@ pub(crate) fn dump(kind: u16) -> Encoder {
     Encoder::unacknowledged(kind, libc::NLM_F_DUMP)
 }
 
-/// A `struct rtmsg` with the attributes that identify the route.
-fn encode(kind: u16, flags: i32, route: Route, is_tunnel: bool) -> Encoder {
-    let Route {
-        destination,
-        metric,
-    } = route;
-    let mut request = Encoder::new(kind, flags);
-    let table = libc::RT_TABLE_MAIN;
-    let scope = libc::RT_SCOPE_UNIVERSE;
-    request.raw(&[
-        code(destination.family()),
-        destination.prefix_length(),
-        0,
-        0,
-        table,
-        PROTOCOL,
-        scope,
-        libc::RTN_UNICAST,
-    ]);
-
-    // No address of the interface shares a network with the other end.
-    let flags = if is_tunnel { ON_LINK } else { 0 };
-    request.raw(&flags.to_ne_bytes());
-    request.attribute(libc::RTA_DST, &octets(destination.first()));
-    request.attribute(libc::RTA_PRIORITY, &metric.to_ne_bytes());
-    request
+/// A message with the attributes that identify the route.
+fn own_route(to: Network, metric: u32) -> RouteMessage {
+    let mut message = unicast(to.first(), to.prefix_length(), PROTOCOL.into());
+    message.attributes = vec![Destination(to.first().into()), Priority(metric)];
+    message
 }
 
-/// A `struct ndmsg` for a permanent entry.
-fn neighbour(kind: u16, flags: i32, of: i32, interface: u32) -> Encoder {
-    let own = if of == libc::AF_BRIDGE {
-        libc::NTF_SELF
-    } else {
-        0
-    };
-    let mut request = Encoder::new(kind, flags);
-    request.raw(&[family(of), 0, 0, 0]);
-    request.raw(&interface.to_ne_bytes());
-    request.raw(&libc::NUD_PERMANENT.to_ne_bytes());
-    request.raw(&[own, 0]);
-    request
+fn unicast(family_of: IpAddr, prefix_length: u8, protocol: RouteProtocol) -> RouteMessage {
+    let mut message = RouteMessage::default();
+    message.header.address_family = family(family_of).into();
+    message.header.destination_prefix_length = prefix_length;
+    message.header.table = libc::RT_TABLE_MAIN;
+    message.header.protocol = protocol;
+    message.header.kind = RouteType::Unicast;
+    message
 }
 
-fn family(family: i32) -> u8 {
-    family.to_le_bytes()[0]
+fn neighbour(family: AddressFamily, interface: u32) -> NeighbourHeader {
+    let mut flags = NeighbourFlags::empty();
+    flags.set(NeighbourFlags::Own, family == AddressFamily::Bridge);
+    NeighbourHeader {
+        family,
+        ifindex: interface,
+        state: NeighbourState::Permanent,
+        flags,
+        kind: RouteType::Unspec,
+    }
+}
+
+/// The header of a message, and its attributes.
+pub(crate) fn split_link(message: &[u8]) -> Option<(LinkHeader, &[u8])> {
+    let buffer = LinkMessageBuffer::new_checked(message).ok()?;
+    Some((LinkHeader::parse(&buffer).ok()?, buffer.payload()))
+}
+
+pub(crate) fn split_address(message: &[u8]) -> Option<(AddressHeader, &[u8])> {
+    let buffer = AddressMessageBuffer::new_checked(message).ok()?;
+    Some((AddressHeader::parse(&buffer).ok()?, buffer.payload()))
+}
+
+pub(crate) fn split_route(message: &[u8]) -> Option<(RouteHeader, &[u8])> {
+    let buffer = RouteMessageBuffer::new_checked(message).ok()?;
+    Some((RouteHeader::parse(&buffer).ok()?, buffer.payload()))
+}
+
+fn has(attributes: &[u8], wanted: &impl Nla) -> bool {
+    let mut value = vec![0; wanted.value_len()];
+    wanted.emit_value(&mut value);
+    find(attributes, &[wanted.kind()]) == Some(&value[..])
 }
 
 pub(crate) fn ip(bytes: &[u8]) -> Option<IpAddr> {

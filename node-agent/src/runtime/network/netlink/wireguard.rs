@@ -7,13 +7,11 @@ use std::io;
 use std::net::SocketAddr;
 
 use kontiki_rules::network::{Network, octets};
+use netlink_packet_route::link::InfoKind;
 use rustix::net::netlink::GENERIC;
-use rustix::net::{AddressFamily, SocketFlags, SocketType, socket_with};
 
 use super::routes::dump;
-use super::{
-    CREATE, Encoder, IFLA_INFO_KIND, NESTED, Netlink, PublicKey, attributes, code, family, find,
-};
+use super::{Encoder, NESTED, Netlink, PublicKey, attributes, code, family, find, info};
 
 // From linux/genetlink.h and linux/wireguard.h. A command is followed by the protocol's version.
 const CONTROLLER: u16 = 16;
@@ -46,27 +44,13 @@ impl WireGuard {
     pub(crate) fn open(name: &str, port: u16) -> io::Result<Self> {
         let mut netlink = Netlink::open()?;
         if netlink.index(name)?.is_none() {
-            let mut request = Encoder::link(libc::RTM_NEWLINK, CREATE, 0, 0, 0);
-            request.string(libc::IFLA_IFNAME, name);
-            request.nested(libc::IFLA_LINKINFO, |info| {
-                info.string(IFLA_INFO_KIND, "wireguard")
-            });
-            netlink.exchange(request)?;
+            netlink.create_link(name, &[info(InfoKind::Wireguard, None)])?;
         }
         let interface = netlink
             .index(name)?
             .ok_or_else(|| io::Error::other("the interface disappeared"))?;
 
-        let socket = socket_with(
-            AddressFamily::NETLINK,
-            SocketType::RAW,
-            SocketFlags::CLOEXEC,
-            Some(GENERIC),
-        )?;
-        let mut generic = Netlink {
-            socket,
-            ..Netlink::open()?
-        };
+        let mut generic = Netlink::with_protocol(Some(GENERIC))?;
         let id = family_id(&mut generic)?;
 
         let mut device = Self {
