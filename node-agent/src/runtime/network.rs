@@ -330,6 +330,8 @@ fn make_bridge(name: &str, networks: Networks) -> io::Result<u32> {
         .index(name)?
         .ok_or_else(|| io::Error::other("the bridge disappeared"))?;
 
+    // One sysctl rules out isolation, but would hide the other family from NetworkPolicies.
+    netlink.filter_bridge(index, !sysctls::ports_need_isolation())?;
     sysctls::carry_pods(name)?;
     netlink.set_up(index)?;
     for network in networks.iter() {
@@ -398,5 +400,24 @@ mod tests {
         let name = interface_name("br-1", "uid");
         assert!(name.len() <= 15 && is_port(&name) && !is_port("kp0"));
         assert_ne!(name, interface_name("br-2", "uid"));
+    }
+
+    #[test]
+    fn a_bridge_without_isolation_filters_both_families() {
+        let sysctl = |name| format!("/proc/sys/net/bridge/bridge-nf-call-{name}");
+        let has_network = crate::runtime::unshare_network_of_thread().is_ok();
+        if !has_network || std::fs::write(sysctl("ip6tables"), "0").is_err() {
+            return eprintln!("skipped: needs root and br_netfilter");
+        }
+
+        for on in ["1", "0"] {
+            std::fs::write(sysctl("iptables"), on).unwrap();
+            make_bridge("br0", "10.1.0.0/24".parse().unwrap()).unwrap();
+
+            let mut ip = std::process::Command::new("ip");
+            let shown = ip.args(["-details", "link"]).output().unwrap().stdout;
+            let expected = format!("nf_call_iptables {on} nf_call_ip6tables {on}");
+            assert!(String::from_utf8_lossy(&shown).contains(&expected));
+        }
     }
 }

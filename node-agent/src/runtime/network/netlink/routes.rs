@@ -8,7 +8,8 @@ use netlink_packet_core::{Emitable, Nla, Parseable as _};
 use netlink_packet_route::AddressFamily;
 use netlink_packet_route::address::{AddressHeader, AddressMessageBuffer};
 use netlink_packet_route::link::{
-    InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader, LinkMessageBuffer,
+    InfoBridge, InfoData, InfoKind, InfoVxlan, LinkAttribute, LinkFlags, LinkHeader,
+    LinkMessageBuffer,
 };
 use netlink_packet_route::neighbour::NeighbourAttribute::{self, LinkLayerAddress, Vni};
 use netlink_packet_route::neighbour::{NeighbourFlags, NeighbourHeader, NeighbourState};
@@ -275,6 +276,24 @@ impl Netlink {
             && has(&data, &InfoVxlan::Id(own.vni))
             && has(&data, &InfoVxlan::Port(port))
             && local.and_then(ip) == source)
+    }
+
+    /// With `is_on`, `br_netfilter` sees both families on this bridge, whatever its sysctls say.
+    pub(crate) fn filter_bridge(&mut self, bridge: u32, is_on: bool) -> io::Result<()> {
+        let both = |is_on| {
+            [
+                InfoBridge::NfCallIpTables(is_on),
+                InfoBridge::NfCallIp6Tables(is_on),
+            ]
+        };
+        // Each write causes a notification, and thus another repair.
+        let data = self.link_data(bridge)?;
+        if !both(!is_on).iter().any(|wrong| has(&data, wrong)) {
+            return Ok(());
+        }
+
+        let data = InfoData::Bridge(both(is_on).into());
+        self.set_link(bridge, info(InfoKind::Bridge, Some(data)))
     }
 
     pub(crate) fn set_mtu(&mut self, interface: u32, mtu: u32) -> io::Result<()> {
