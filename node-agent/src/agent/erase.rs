@@ -11,6 +11,7 @@ use std::path::{Path, PathBuf};
 use rustix::mount::{UnmountFlags, unmount};
 
 use crate::config::AgentConfig;
+use crate::io::machine::MOUNTINFO;
 use crate::io::removal::remove_tree;
 
 /// What an agent and its plugins create in the kubelet's directory. Seccomp profiles are the
@@ -85,7 +86,9 @@ pub fn remove(path: &Path) -> io::Result<()> {
         .parent()
         .and_then(|parent| parent.canonicalize().ok())
         .zip(path.file_name());
-    if real.is_some_and(|(parent, name)| mount_points().contains(&parent.join(name))) {
+    if let Some((parent, name)) = real
+        && mount_points()?.contains(&parent.join(name))
+    {
         return entries(path)
             .iter()
             .try_for_each(|entry| remove_tree(entry).map_err(|error| at(entry, &error)));
@@ -101,7 +104,7 @@ fn unmount_below<'a>(dirs: impl Iterator<Item = &'a PathBuf>) -> io::Result<()> 
             .any(|dir| point.starts_with(dir) && point != dir)
     };
 
-    for point in mount_points().into_iter().rev().filter(is_below) {
+    for point in mount_points()?.into_iter().rev().filter(is_below) {
         match unmount(&point, UnmountFlags::DETACH | UnmountFlags::NOFOLLOW) {
             // Already unmounted through mount propagation.
             Ok(()) | Err(rustix::io::Errno::INVAL | rustix::io::Errno::NOENT) => {}
@@ -111,13 +114,11 @@ fn unmount_below<'a>(dirs: impl Iterator<Item = &'a PathBuf>) -> io::Result<()> 
     Ok(())
 }
 
-fn mount_points() -> Vec<PathBuf> {
-    let table = std::fs::read("/proc/self/mountinfo").unwrap_or_default();
+fn mount_points() -> io::Result<Vec<PathBuf>> {
+    let table = std::fs::read(MOUNTINFO).map_err(|error| at(MOUNTINFO.as_ref(), &error))?;
     let lines = table.split(|byte| *byte == b'\n');
-    lines
-        .filter_map(|line| line.split(|byte| *byte == b' ').nth(4))
-        .map(unescaped)
-        .collect()
+    let points = lines.filter_map(|line| line.split(|byte| *byte == b' ').nth(4));
+    Ok(points.map(unescaped).collect())
 }
 
 /// The kernel writes spaces and the like as `\040`.

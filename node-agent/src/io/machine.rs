@@ -10,6 +10,12 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 
 pub(crate) const RESOLV_CONF: &str = "/etc/resolv.conf";
+pub(crate) const MOUNTINFO: &str = "/proc/self/mountinfo";
+
+/// The table of mounts. Paths that are not UTF-8, which any user of FUSE can add, are garbled.
+pub(crate) fn mountinfo() -> std::io::Result<String> {
+    Ok(String::from_utf8_lossy(&std::fs::read(MOUNTINFO)?).into_owned())
+}
 
 /// The detected capacity, which settings can override.
 #[derive(Debug, Clone, Copy)]

@@ -30,7 +30,7 @@ pub(super) struct Mounts {
 
 impl Mounts {
     pub(super) fn read() -> io::Result<Self> {
-        let mountinfo = std::fs::read_to_string("/proc/self/mountinfo")?;
+        let mountinfo = crate::io::machine::mountinfo()?;
         if !id_map::is_rootless() {
             return Ok(Self::parse(&mountinfo));
         }

@@ -206,7 +206,7 @@ fn check_propagation(mount: &Mount, privileged: bool) -> io::Result<()> {
         "{} ",
         rustix::fs::statx(CWD, path, AtFlags::empty(), StatxFlags::MNT_ID)?.stx_mnt_id
     );
-    let mounts = std::fs::read_to_string("/proc/self/mountinfo")?;
+    let mounts = crate::io::machine::mountinfo()?;
     if mounts
         .lines()
         .any(|line| line.starts_with(&id) && line.contains(" shared:"))
