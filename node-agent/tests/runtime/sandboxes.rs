@@ -121,3 +121,16 @@ fn only_a_plain_pod_takes_the_spare_sandbox() {
         wait_until("the next spare", || node.runtime.has_spare()).await;
     });
 }
+
+#[test]
+fn a_shim_that_cannot_be_dialled_is_not_taken_for_dead() {
+    on_a_node(|node| async move {
+        let socket = node.config.run_dir.join("pods/p/shim.sock");
+        std::fs::create_dir(socket.parent().unwrap()).unwrap();
+        std::os::unix::fs::symlink(&socket, &socket).unwrap();
+
+        let error = node.runtime.recover().await.unwrap_err().to_string();
+        std::fs::remove_file(socket).unwrap();
+        assert!(error.starts_with("cannot connect to the shim"), "{error}");
+    });
+}

@@ -31,9 +31,8 @@ use crate::runtime::protocol::{Address, Answer, Call, CreateSandbox, VERSION};
 #[derive(Debug)]
 pub(super) struct EmptySandbox {
     pub(super) connection: Connection,
-    pub(super) shim_pid: u32,
+    pub(super) shim: ShimProcess,
     pub(super) shim_version: u32,
-    shim: ShimProcess,
     /// Of its state directory.
     name: String,
     /// From the node's range. Empty with CNI plugins.
@@ -117,7 +116,7 @@ impl Inner {
             pod_uid,
             ip: ips.next(),
             second_ip: ips.next(),
-            shim_pid: empty.shim_pid,
+            shim_pid: empty.shim.pid,
             created_at: SystemTime::now(),
         };
 
@@ -164,9 +163,8 @@ impl Inner {
         match connection.call(Call::Hello { version: VERSION }).await {
             Ok(Answer::Hello { pid, version, .. }) => Ok(EmptySandbox {
                 connection,
-                shim_pid: pid,
                 shim_version: version,
-                shim: ShimProcess::open(pid),
+                shim: ShimProcess::open(pid)?,
                 name: name.to_owned(),
                 allocated: Vec::new(),
                 ips: Vec::new(),
@@ -196,7 +194,7 @@ impl Inner {
             empty.allocated = self.allocate().await?;
         }
         empty.ips = self
-            .connect_network(plan, empty.shim_pid, empty.allocated.clone())
+            .connect_network(plan, empty.shim.pid, empty.allocated.clone())
             .await?;
         self.call(empty, Call::ConfigureNetwork(empty.allocated.clone()))
             .await

@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
 
+use std::io;
+use std::io::ErrorKind::{ConnectionRefused, NotADirectory, NotFound, WouldBlock};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -42,7 +44,7 @@ impl Runtime {
         };
         match inner.complete(&empty, &plan).await {
             Ok(sandbox) => {
-                inner.supervise(plan, empty.shim_pid, empty.shim_version, empty.connection);
+                inner.supervise(plan, empty.shim, empty.shim_version, empty.connection);
                 Ok(sandbox)
             }
             Err(error) => {
@@ -62,7 +64,10 @@ impl Runtime {
             .flatten()
             .filter_map(|entry| entry.file_name().into_string().ok());
         let recovered = join_all(uids.map(|pod_uid| self.inner.recover_pod(pod_uid))).await;
-        Ok(recovered.into_iter().flatten().collect())
+        recovered
+            .into_iter()
+            .filter_map(Result::transpose)
+            .collect()
     }
 
     /// Leaves the pods to another runtime in this process. The end of their connections is then no
@@ -138,11 +143,10 @@ impl Inner {
     fn supervise(
         self: &Arc<Self>,
         plan: SandboxPlan,
-        shim_pid: u32,
+        shim: ShimProcess,
         shim_version: u32,
         connection: Connection,
     ) {
-        let shim = ShimProcess::open(shim_pid);
         let cpu_shares = plan.limits.cpu_shares.unwrap_or(0).into();
         let pod = Arc::new(Pod {
             plan,
@@ -189,9 +193,14 @@ impl Inner {
         }
     }
 
-    async fn recover_pod(self: &Arc<Self>, pod_uid: String) -> Option<RecoveredPod> {
+    async fn recover_pod(
+        self: &Arc<Self>,
+        pod_uid: String,
+    ) -> Result<Option<RecoveredPod>, RuntimeError> {
         let directory = state_dir(&self.config.run_dir, &pod_uid);
         let live = self.connect(&directory).await;
+        let context = format!("cannot connect to the shim of pod {pod_uid}");
+        let live = live.map_err(RuntimeError::io(context))?;
         let lost = live.is_none();
         let (connection, state) = match live {
             Some((connection, version, state)) => (Some((connection, version)), state),
@@ -210,7 +219,7 @@ impl Inner {
             if let Err(error) = self.clean_up(&pod_uid, None).await {
                 tracing::warn!(%error, pod_uid, "cannot clean up an incomplete sandbox");
             }
-            return None;
+            return Ok(None);
         };
 
         if let Some(ip) = sandbox.ip {
@@ -218,29 +227,34 @@ impl Inner {
         }
         match connection {
             Some((connection, version)) => {
-                self.supervise(plan.clone(), sandbox.shim_pid, version, connection)
+                let shim = ShimProcess::open(sandbox.shim_pid)?;
+                self.supervise(plan.clone(), shim, version, connection);
             }
             None => self.kill_pod(&pod_uid, plan.qos).await,
         }
 
-        Some(RecoveredPod {
+        Ok(Some(RecoveredPod {
             plan,
             sandbox,
             containers: recovered_containers(&state, lost),
             lost,
-        })
+        }))
     }
 
-    /// Returns the connection, the shim's protocol version and its state.
-    async fn connect(&self, directory: &Path) -> Option<(Connection, u32, ShimState)> {
-        let connection = Connection::open(directory, self.events.clone())
-            .await
-            .ok()?;
+    /// Returns the connection, the shim's protocol version and its state. `None` if it is lost.
+    async fn connect(&self, directory: &Path) -> io::Result<Option<(Connection, u32, ShimState)>> {
+        // Other errors, such as a lack of descriptors, say nothing about the shim.
+        let nobody_accepts = [ConnectionRefused, NotFound, NotADirectory, WouldBlock];
+        let connection = match Connection::open(directory, self.events.clone()).await {
+            Err(error) if nobody_accepts.contains(&error.kind()) => return Ok(None),
+            opened => opened?,
+        };
+
         match connection.call(Call::Hello { version: VERSION }).await {
-            Ok(Answer::Hello { version, state, .. }) => Some((connection, version, *state)),
+            Ok(Answer::Hello { version, state, .. }) => Ok(Some((connection, version, *state))),
             answer => {
                 tracing::error!(?answer, directory = %directory.display(), "a shim does not respond");
-                None
+                Ok(None)
             }
         }
     }

@@ -23,9 +23,12 @@ use std::time::Duration;
 
 use parking_lot::Mutex;
 use rustix::fs::{MemfdFlags, SealFlags};
+use rustix::io::Errno;
 use rustix::net::{SendAncillaryBuffer, SendAncillaryMessage, SendFlags, sendmsg};
 use rustix::process::{Pid, PidfdFlags, Signal};
 use tokio::io::unix::AsyncFd;
+
+use crate::runtime::error::RuntimeError;
 
 /// The shim's executable and arguments.
 #[derive(Debug)]
@@ -125,14 +128,16 @@ pub(super) struct ShimProcess {
 impl ShimProcess {
     /// `pid` must come from a shim whose connection is still open; it could be another process
     /// otherwise.
-    pub(super) fn open(pid: u32) -> Self {
+    pub(super) fn open(pid: u32) -> Result<Self, RuntimeError> {
         let process = i32::try_from(pid).ok().and_then(Pid::from_raw);
-        let pidfd =
-            process.and_then(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty()).ok());
-        Self {
-            pid,
-            pidfd: pidfd.and_then(|pidfd| crate::runtime::sys::watch_pidfd(pidfd).ok()),
-        }
+        let pidfd = match process.map(|pid| rustix::process::pidfd_open(pid, PidfdFlags::empty())) {
+            // The error varies with the kernel if the pid lives on as that of a session.
+            None | Some(Err(Errno::SRCH | Errno::INVAL | Errno::NOENT)) => Ok(None),
+            Some(Err(error)) => Err(error.into()),
+            Some(Ok(pidfd)) => crate::runtime::sys::watch_pidfd(pidfd).map(Some),
+        };
+        let pidfd = pidfd.map_err(RuntimeError::io("cannot watch a shim"))?;
+        Ok(Self { pid, pidfd })
     }
 
     pub(super) async fn ended_within(&self, timeout: Duration) -> bool {
@@ -164,7 +169,7 @@ fn sealed_copy(mut program: &File) -> io::Result<OwnedFd> {
     let flags = MemfdFlags::CLOEXEC | MemfdFlags::ALLOW_SEALING;
     // Required where `vm.memfd_noexec` is set, unknown before Linux 6.3.
     let copy = match rustix::fs::memfd_create(c"kontiki-shim", flags | MemfdFlags::EXEC) {
-        Err(rustix::io::Errno::INVAL) => rustix::fs::memfd_create(c"kontiki-shim", flags)?,
+        Err(Errno::INVAL) => rustix::fs::memfd_create(c"kontiki-shim", flags)?,
         result => result?,
     };
 
