@@ -108,3 +108,8 @@ pub(super) const SPARE_DELAY: Duration = Duration::from_millis(25);
 
 /// Packets that one `kontiki dev delay` holds back. Further ones are dropped, as by a router.
 pub(super) const DELAYED_PACKETS_MAX: u32 = 8192;
+
+/// How long the agent leaves it to a shim to fence its pod. The cluster waits half a second.
+pub(super) const FENCE_HEAD_START: Duration = Duration::from_millis(200);
+/// The agent checks at least this often, because its timers stand still during a suspend.
+pub(super) const FENCE_INTERVAL: Duration = Duration::from_secs(1);

@@ -1,6 +1,9 @@
 //! What the runtime arranges around containers.
 
+use std::time::Duration;
+
 use kontiki_node_agent::runtime::plan::{CgroupLimits, QosClass, SandboxPlan};
+use rustix::process::{Pid, Signal, kill_process};
 
 use crate::support::{is_unified, on_a_node, sandbox, wait_until};
 
@@ -132,5 +135,27 @@ fn a_shim_that_cannot_be_dialled_is_not_taken_for_dead() {
         let error = node.runtime.recover().await.unwrap_err().to_string();
         std::fs::remove_file(socket).unwrap();
         assert!(error.starts_with("cannot connect to the shim"), "{error}");
+    });
+}
+
+#[test]
+fn a_pod_is_fenced_although_its_shim_hangs() {
+    on_a_node(|node| async move {
+        let runtime = &node.runtime;
+        runtime.extend_lease(Duration::from_secs(1 << 30)).unwrap();
+        let mut plan = sandbox("p");
+        plan.lease_period = Some(runtime.lease_period());
+        let shim = runtime.create_sandbox(plan).await.unwrap().shim_pid;
+        let shim = Pid::from_raw(shim.cast_signed()).unwrap();
+        let plan = node.container("p", &["sleep", "1000"]);
+        let pid = runtime.start_container("p", plan).await.unwrap().pid;
+
+        kill_process(shim, Signal::STOP).unwrap();
+        runtime.extend_lease(Duration::from_secs(1)).unwrap();
+        // In a task, so that the shim continues even if the wait fails.
+        let has_ended = move || std::fs::read_link(format!("/proc/{pid}/exe")).is_err();
+        let ended = tokio::spawn(wait_until("the container's end", has_ended)).await;
+        kill_process(shim, Signal::CONT).unwrap();
+        ended.unwrap();
     });
 }

@@ -18,12 +18,14 @@ use super::{
     expect_done, remove_directory,
 };
 use crate::limits::HOSTNAME_BYTES_MAX;
-use crate::runtime::cgroup;
 use crate::runtime::error::RuntimeError;
 use crate::runtime::journal::{ContainerRecord, FILE_NAME, ShimState, pods_dir, state_dir};
-use crate::runtime::limits::{CGROUP_EMPTY_TIMEOUT, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT};
+use crate::runtime::limits::{
+    CGROUP_EMPTY_TIMEOUT, FENCE_HEAD_START, FENCE_INTERVAL, SHIM_DEATH_DELAY, SHIM_EXIT_TIMEOUT,
+};
 use crate::runtime::plan::{QosClass, Sandbox, SandboxPlan};
 use crate::runtime::protocol::{Answer, Call, VERSION};
+use crate::runtime::{cgroup, lease};
 
 impl Runtime {
     /// Starts a shim and creates the pod's linux namespaces, shared mounts and cgroup in it.
@@ -163,7 +165,10 @@ impl Inner {
 
         let inner = Arc::clone(self);
         tokio::spawn(async move {
-            pod.connection.closed().await;
+            tokio::select! {
+                () = pod.connection.closed() => {}
+                () = inner.fence(&pod.plan), if pod.plan.lease_period.is_some() => {}
+            }
             if pod.removing.load(Ordering::SeqCst) {
                 return;
             }
@@ -185,11 +190,28 @@ impl Inner {
         });
     }
 
+    /// Kills the pod if its shim has not done so at the lease's end: a disk that hangs blocks the
+    /// shim when it writes a log. Never returns.
+    async fn fence(self: &Arc<Self>, plan: &SandboxPlan) {
+        loop {
+            // The clock first, so that a pause in between cannot make the lease look expired.
+            let now = lease::now();
+            let until = lease::read(&lease::path(&self.config.run_dir)).until;
+            let left = (until + plan.fence_delay + FENCE_HEAD_START).checked_sub(now);
+
+            // Zero means that the lease could not be read.
+            if left.is_none() && !until.is_zero() {
+                self.kill_pod(&plan.pod_uid, plan.qos).await;
+            }
+            tokio::time::sleep(left.map_or(FENCE_INTERVAL, |left| left.min(FENCE_INTERVAL))).await;
+        }
+    }
+
     async fn kill_pod(self: &Arc<Self>, pod_uid: &str, qos: QosClass) {
         let path = cgroup::pod_path(&self.config.cgroup_parent, qos, pod_uid);
         let driver = Arc::clone(&self.driver);
         if let Err(error) = blocking(move || driver.kill(&path)).await {
-            tracing::error!(%error, pod_uid, "cannot kill the containers of a dead shim");
+            tracing::error!(%error, pod_uid, "cannot kill the pod's containers");
         }
     }
 
