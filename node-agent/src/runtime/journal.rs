@@ -131,6 +131,37 @@ impl Journal {
         })
     }
 
+    /// Replaces the journal at `path` by the shortest one that leads to `state`. After a failure
+    /// the old one goes on.
+    pub(super) fn compact(&mut self, path: &Path, state: ShimState) -> io::Result<()> {
+        let draft = path.with_extension("new");
+        let mut new = Self::create(&draft)?;
+        new.file.set_len(0)?;
+
+        if let Some((plan, sandbox)) = state.sandbox {
+            let plan = Box::new(plan);
+            new.append(&Record::Sandbox { plan, sandbox })?;
+        }
+        for container in state.containers {
+            let key = || container.key.clone();
+            new.append(&Record::Started {
+                key: key(),
+                plan: Box::new(container.plan),
+                started: container.started,
+            })?;
+            if let Some(exit) = container.exit {
+                new.append(&Record::Exited { key: key(), exit })?;
+            }
+            if container.acknowledged {
+                new.append(&Record::Acknowledged { key: key() })?;
+            }
+        }
+
+        std::fs::rename(draft, path)?;
+        *self = new;
+        Ok(())
+    }
+
     /// Appends a record. After a failure the next call continues where this one stopped, so that no
     /// record is torn.
     pub(super) fn append(&mut self, record: &Record) -> io::Result<()> {

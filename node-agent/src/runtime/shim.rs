@@ -574,6 +574,17 @@ impl Shim {
         self.record(Record::Removed {
             key: container.clone(),
         });
+
+        // Or a crash loop would fill `/run`.
+        if let Some(ShimSandbox {
+            journal,
+            journal_path,
+            ..
+        }) = &mut self.sandbox
+            && let Err(error) = journal.compact(journal_path, self.state.clone())
+        {
+            warn(format_args!("cannot compact the journal: {error}"));
+        }
         Ok(())
     }
 

@@ -159,3 +159,22 @@ fn a_pod_is_fenced_although_its_shim_hangs() {
         ended.unwrap();
     });
 }
+
+#[test]
+fn the_journal_forgets_removed_containers() {
+    on_a_node(|mut node| async move {
+        node.run("p", node.shell("p", "true")).await;
+        let path = node.config.run_dir.join("pods/p/journal");
+        let journal = || std::fs::read_to_string(&path).unwrap();
+        let before = journal();
+
+        for _ in 0..2 {
+            let plan = node.shell("p", "true");
+            node.runtime.start_container("p", plan).await.unwrap();
+            let (key, _) = node.exit().await;
+            assert!(journal().contains(&key.id));
+            node.runtime.remove_container(&key).await.unwrap();
+            assert_eq!(journal(), before);
+        }
+    });
+}

@@ -26,6 +26,7 @@ pub(super) struct ShimSandbox {
     pub(super) init: Option<Child>,
     pub(super) oci_runtime: Option<PathBuf>,
     pub(super) journal: Journal,
+    pub(super) journal_path: PathBuf,
 }
 
 /// A sandbox that belongs to no pod yet.
@@ -168,6 +169,7 @@ impl EmptySandbox {
                 init,
                 oci_runtime,
                 journal,
+                journal_path: request.state_dir.join(FILE_NAME),
             },
             warnings,
         ))
