@@ -2,8 +2,9 @@
 
 use std::time::Duration;
 
-/// A larger frame on a shim's socket can only be a bug; the connection is closed.
-pub(crate) const FRAME_SIZE_MAX: usize = 4 << 20;
+/// A larger frame on a shim's socket can only be a bug; the connection is closed. The largest is
+/// the greeting, with the environments of all the pod's containers.
+pub(crate) const FRAME_SIZE_MAX: usize = 256 << 20;
 
 /// Descriptors that a shim passes with one frame: a process's standard streams.
 pub(crate) const FRAME_DESCRIPTORS_MAX: usize = 3;

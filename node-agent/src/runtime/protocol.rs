@@ -221,6 +221,9 @@ mod tests {
 
     #[test]
     fn an_oversized_frame_is_rejected() {
+        let mut several_large_plans = (20_u32 << 20).to_be_bytes().to_vec();
+        decode::<Message>(&mut several_large_plans).unwrap();
+
         let mut buffer = u32::MAX.to_be_bytes().to_vec();
         assert!(matches!(
             decode::<Request>(&mut buffer),
