@@ -54,6 +54,8 @@ pub(crate) struct Pods {
     /// Events of pods without a worker, until the first list is complete.
     buffered: Vec<RuntimeEvent>,
     listed: HashSet<String>,
+    /// New pods of a repeated list. They wait for its end, which tells whose host ports are free.
+    arrived: Vec<Pod>,
     is_listed: bool,
     /// Pods that the node controller has marked as not ready. While the disk hangs, it would do so
     /// again after each correction.
@@ -77,6 +79,7 @@ impl Pods {
             label_check: LabelCheck::default(),
             buffered: Vec::new(),
             listed: HashSet::new(),
+            arrived: Vec::new(),
             is_listed: false,
             overruled: HashSet::new(),
         }
@@ -132,15 +135,21 @@ impl Pods {
         }
     }
 
-    async fn handle_watch_event(&mut self, event: Event<Pod>) {
+    pub(super) async fn handle_watch_event(&mut self, event: Event<Pod>) {
         match event {
-            Event::Init => self.listed.clear(),
+            Event::Init => {
+                self.listed.clear();
+                self.arrived.clear();
+            }
             Event::InitApply(pod) => {
-                self.listed.extend(pod.metadata.uid.clone());
-                if let Some(uid) = &pod.metadata.uid
-                    && self.has_outdated_status(&pod)
-                {
-                    self.send(uid, Message::StatusOverwritten).await;
+                let uid = pod.metadata.uid.clone().unwrap_or_default();
+                self.listed.insert(uid.clone());
+                if self.is_listed && !self.workers.contains_key(&uid) {
+                    return self.arrived.push(pod);
+                }
+
+                if self.has_outdated_status(&pod) {
+                    self.send(&uid, Message::StatusOverwritten).await;
                 }
                 self.apply(pod).await;
             }
@@ -437,14 +446,14 @@ impl Pods {
             .waiting
             .retain(|uid, _| self.listed.contains(uid));
         // These were deleted while the watch was down.
-        let gone: Vec<String> = self
-            .workers
-            .keys()
-            .filter(|uid| !self.listed.contains(*uid))
-            .cloned()
-            .collect();
-        for uid in gone {
-            self.send(&uid, Message::Gone).await;
+        for (uid, handle) in &mut self.workers {
+            if !self.listed.contains(uid) {
+                handle.is_deleted = true;
+                let _ = handle.inbox.send(Message::Gone).await;
+            }
+        }
+        for pod in std::mem::take(&mut self.arrived) {
+            self.apply(pod).await;
         }
 
         if self.is_listed {

@@ -2,6 +2,7 @@
 //! actions.
 
 mod hooks;
+mod lists;
 mod volumes;
 
 use std::collections::BTreeMap;
@@ -321,10 +322,8 @@ fn pod(spec: Value) -> Pod {
     serde_json::from_value(json!({"metadata": meta, "spec": spec})).unwrap()
 }
 
-fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
-    let dir = tempfile::tempdir().unwrap();
-    let fakes = Arc::new(fakes);
-    let files = Files::new(dir.path().join("data"), dir.path().join("run"));
+fn context(fakes: &Arc<Fakes>, dir: &Path) -> Arc<Context> {
+    let files = Files::new(dir.join("data"), dir.join("run"));
     let (pod_rules, mut own_pods, _) = PodRules::new();
     let log = fakes.clone();
     tokio::spawn(async move {
@@ -343,7 +342,7 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
     let no_server = tower::service_fn(async |_| {
         Err::<http::Response<kube::client::Body>, _>("no CSI volumes here")
     });
-    let context = Arc::new(Context {
+    Arc::new(Context {
         csi: crate::volume::csi::Csi::open(
             kube::Client::new(no_server, "ns"),
             fakes.clone(),
@@ -355,18 +354,29 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
         api: fakes.clone(),
         images: fakes.clone(),
         containers: fakes.clone(),
-        files: files.clone(),
+        files,
         names: NodeNames {
             hostname: "node".to_owned(),
             cluster_domain: "cluster.local".to_owned(),
             ..NodeNames::default()
         },
         host_ips: vec!["192.0.2.1".to_owned()],
-        allocatable: Allocatable::default(),
+        allocatable: Allocatable {
+            pods: 2,
+            ..Allocatable::default()
+        },
         pod_limits: crate::config::PodLimits::default(),
         pod_table: Arc::new(PodTable::default()),
         pod_rules,
-    });
+    })
+}
+
+fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
+    let dir = tempfile::tempdir().unwrap();
+    let fakes = Arc::new(fakes);
+    let context = context(&fakes, dir.path());
+    let files = context.files.clone();
+
     let (inbox, messages) = mpsc::channel(8);
     let pod = Arc::new(pod(spec));
     let now = Timestamp::now();
