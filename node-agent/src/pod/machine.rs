@@ -239,6 +239,8 @@ pub struct Machine {
     /// The specs of the ephemeral containers, in any order.
     ephemeral: Vec<Container>,
     pub sandbox: Sandbox,
+    /// The shim died before the creation of its sandbox was reported.
+    is_new_sandbox_lost: bool,
     /// Addresses of the latest sandbox. The status keeps them after the pod has finished.
     pub ips: Vec<String>,
     pub volumes: Volumes,
@@ -278,6 +280,7 @@ impl Machine {
             containers: records,
             ephemeral: Vec::new(),
             sandbox: Sandbox::Absent,
+            is_new_sandbox_lost: false,
             ips: Vec::new(),
             volumes: Volumes::Pending,
             start_time,

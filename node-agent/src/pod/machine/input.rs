@@ -47,6 +47,9 @@ impl Machine {
                 self.sandbox_retry.succeeded();
                 self.ips = ips;
                 self.sandbox = Sandbox::Ready;
+                if self.is_new_sandbox_lost {
+                    self.on_sandbox_lost(now);
+                }
             }
             Input::SandboxFailed { message } => {
                 self.sandbox = Sandbox::Absent;
@@ -387,7 +390,12 @@ impl Machine {
     }
 
     fn on_sandbox_lost(&mut self, now: Timestamp) {
-        self.sandbox = Sandbox::Lost;
+        // With two steps in flight, the result of one could be applied to the next sandbox.
+        match self.sandbox {
+            Sandbox::Creating => self.is_new_sandbox_lost = true,
+            Sandbox::Removing => {}
+            Sandbox::Absent | Sandbox::Ready | Sandbox::Lost => self.sandbox = Sandbox::Lost,
+        }
 
         for container in 0..self.containers.len() {
             let record = &self.containers[container];

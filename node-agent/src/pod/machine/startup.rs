@@ -28,6 +28,7 @@ impl Machine {
             (Sandbox::Absent, Some(until)) => next.wake_at(until),
             (Sandbox::Absent, None) => {
                 self.sandbox = Sandbox::Creating;
+                self.is_new_sandbox_lost = false;
                 self.resizing.reset(spec_of(&self.pod));
                 next.steps.push(Step::CreateSandbox);
             }

@@ -724,3 +724,15 @@ fn a_start_that_is_reported_after_the_loss_of_its_sandbox_has_ended() {
         Some(termination::STATUS_UNKNOWN)
     );
 }
+
+#[test]
+fn a_lost_sandbox_is_removed_once_and_only_after_its_creation() {
+    let removals = |replay: &Replay| replay.script.matches("RemoveSandbox").count();
+    let mut replay = Replay::new(one("Always"));
+    replay.see(0, Input::VolumesReady);
+
+    assert_eq!(removals(replay.see(1, Input::SandboxLost)), 0);
+    let ready = Input::SandboxReady { ips: Vec::new() };
+    assert_eq!(removals(replay.see(2, ready)), 1);
+    assert_eq!(removals(replay.see(3, Input::SandboxLost)), 1);
+}
