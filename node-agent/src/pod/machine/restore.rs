@@ -162,16 +162,13 @@ impl Machine {
         let has_readiness = spec.readiness_probe.is_some();
 
         let record = &mut self.containers[container];
-        // Skips an instance whose end the status has, or whose successor is running.
-        let is_reported = record
-            .terminated()
-            .or(record.last.as_ref())
-            .is_some_and(|ended| ended.container_id == found.container_id);
-        if is_reported
-            || record
-                .attempt
-                .is_some_and(|attempt| attempt > found.attempt && record.is_running())
-        {
+        // Skips an instance whose end the status has or had, or whose successor is running.
+        let ended = record.terminated().or(record.last.as_ref());
+        let is_reported = ended.is_some_and(|ended| ended.container_id == found.container_id);
+        let was_reported = matches!(found.state, RestoredState::Exited { .. })
+            && ended.is_some_and(|ended| ended.attempt >= found.attempt);
+        let has_successor = record.attempt > Some(found.attempt);
+        if is_reported || (has_successor && (was_reported || record.is_running())) {
             return;
         }
 

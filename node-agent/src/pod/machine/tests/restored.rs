@@ -207,3 +207,18 @@ fn a_repeated_exit_of_an_earlier_instance_does_not_end_the_running_one() {
     assert!(record.is_running(), "{}", replay.status(100));
     assert_eq!(record.last, Some(termination));
 }
+
+#[test]
+fn an_old_instance_that_was_never_removed_does_not_run_again() {
+    let mut replay = Replay::new(one("Always"));
+    replay.prepared(0).started(1, 0, 0).exited(2, 0, 0, 1);
+    replay.image(2, 0).started(3, 0, 1).exited(4, 0, 1, 1);
+
+    let mut found = running(&[("c", "id1")]);
+    found.containers[0].state = RestoredState::Exited {
+        exit_code: 1,
+        is_oom: false,
+        finished_at: None,
+    };
+    assert!(!replay.restarted(5, &found).machine.containers[0].is_running());
+}
