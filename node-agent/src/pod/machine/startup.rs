@@ -125,7 +125,7 @@ impl Machine {
             .unwrap_or_default();
         let inherited = self.own_amounts();
         let record = &mut self.containers[container];
-        let attempt = record.attempt.map_or(0, |attempt| attempt + 1);
+        let attempt = record.attempt.map_or(0, |last| last.saturating_add(1));
         record.resources = Some(resources);
         record.inherited = inherited;
         // A crash counts once, however often the start after it has to be retried.

@@ -222,3 +222,11 @@ fn an_old_instance_that_was_never_removed_does_not_run_again() {
     };
     assert!(!replay.restarted(5, &found).machine.containers[0].is_running());
 }
+
+#[test]
+fn the_name_of_a_log_cannot_overflow_the_attempt() {
+    let mut found = Restored::default();
+    found.log_attempts.insert("c".to_owned(), u32::MAX);
+    let mut replay = Replay::new(one("Always")).restarted(1, &found);
+    assert!(replay.prepared(1).script.contains("attempt: 4294967295"));
+}
