@@ -165,7 +165,7 @@ fn host_ip(port: &ContainerPort) -> Option<&str> {
 }
 
 /// The host ports of main containers and sidecars.
-fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
+pub(crate) fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
     let containers = pod
         .spec
         .iter()

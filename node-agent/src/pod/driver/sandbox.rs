@@ -12,10 +12,11 @@ use kube::ResourceExt as _;
 use super::context::Context;
 use crate::client::api_backoff::retry;
 use crate::io::{id_map, machine};
+use crate::pod::admission::host_ports;
 use crate::runtime::plan::{
     BANDWIDTH_ANNOTATIONS, CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
 };
-use crate::spec::{containers_of, name_resolution, resources, spec_of};
+use crate::spec::{name_resolution, resources, spec_of};
 use crate::volume::disk::empty_dir_mode;
 
 const STICKY: u32 = 0o1000;
@@ -126,18 +127,13 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
 }
 
 fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
-    let ports =
-        containers_of(spec_of(pod)).flat_map(|(_, container)| container.ports.iter().flatten());
-
-    let mapping = |port: &ContainerPort| {
-        Some(PortMapping {
-            host_port: port.host_port.filter(|number| *number > 0)?,
-            container_port: port.container_port,
-            protocol: port.protocol.as_deref().unwrap_or("TCP").to_lowercase(),
-            host_ip: port.host_ip.clone().unwrap_or_default(),
-        })
+    let mapping = |port: &ContainerPort| PortMapping {
+        host_port: port.host_port.unwrap_or_default(),
+        container_port: port.container_port,
+        protocol: port.protocol.as_deref().unwrap_or("TCP").to_lowercase(),
+        host_ip: port.host_ip.clone().unwrap_or_default(),
     };
-    ports.filter_map(mapping).collect()
+    host_ports(pod).into_iter().map(mapping).collect()
 }
 
 /// The current period of the node's lease, if the pod is fenced.
