@@ -88,10 +88,11 @@ pub(crate) fn endpoints(
 }
 
 pub(super) fn is_meant(wanted: &Port, port: &ServicePort) -> bool {
-    match wanted {
+    let is_wanted = match wanted {
         Port::Number(number) => port.port == *number,
         Port::Name(name) => port.name.as_deref() == Some(name),
-    }
+    };
+    is_wanted && matches!(port.protocol.as_deref(), None | Some("TCP"))
 }
 
 fn hash(value: impl std::hash::Hash) -> u64 {
@@ -111,7 +112,11 @@ mod tests {
     use crate::network::services::ServiceName;
 
     fn objects(affinity: &str, ready: &[u8]) -> Objects {
-        let ports = json!([{"name": "http", "port": 80}, {"name": "grpc", "port": 81, "appProtocol": "kubernetes.io/h2c"}]);
+        let ports = json!([
+            {"name": "quic", "port": 80, "protocol": "UDP"},
+            {"name": "http", "port": 80},
+            {"name": "grpc", "port": 81, "appProtocol": "kubernetes.io/h2c"},
+        ]);
         let service = json!({
             "metadata": {"name": "web", "namespace": "shop"},
             "spec": {"clusterIP": "None", "sessionAffinity": affinity, "ports": ports},
