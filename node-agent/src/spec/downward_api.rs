@@ -77,9 +77,29 @@ fn lines(map: Option<&BTreeMap<String, String>>) -> String {
     let lines: Vec<String> = map
         .into_iter()
         .flatten()
-        .map(|(key, value)| format!("{key}={value:?}"))
+        .map(|(key, value)| {
+            format!(
+                "{key}=\"{}\"",
+                value.chars().map(escaped).collect::<String>()
+            )
+        })
         .collect();
     lines.join("\n")
+}
+
+/// As by Go's `strconv.Quote`, which readers of these files undo.
+fn escaped(character: char) -> String {
+    let code = u32::from(character);
+    match character {
+        '"' | '\\' => format!("\\{character}"),
+        '\x07'..='\r' => format!("\\{}", char::from(b"abtnvfr"[code as usize - 7])),
+        ' '..='~' => character.into(),
+        ..='\x7f' => format!("\\x{code:02x}"),
+        // Rust takes a combining mark for printable only after another character.
+        _ if format!("a{character}").escape_debug().count() == 2 => character.into(),
+        _ if code <= 0xffff => format!("\\u{code:04x}"),
+        _ => format!("\\U{code:08x}"),
+    }
 }
 
 /// The value of a `resourceFieldRef`, divided and rounded up. `own` is the container to use if the
@@ -107,7 +127,7 @@ pub(crate) fn resource(
         "requests" => resources.and_then(|resources| resources.requests.as_ref()),
         _ => return Err(unsupported()),
     };
-    // A missing limit is that of the pod, or else of the node. Requests are not inherited.
+    // A missing or zero limit is that of the pod, or else of the node. Requests are not inherited.
     let of_pod = match &pod.spec {
         Some(spec) if side == "limits" => {
             spec.resources.as_ref().and_then(|own| own.limits.as_ref())
@@ -117,7 +137,8 @@ pub(crate) fn resource(
     let found = set
         .into_iter()
         .chain(of_pod)
-        .find_map(|map| map.get(resource))
+        .filter_map(|map| map.get(resource))
+        .find(|amount| quantity::milli(&amount.0) != Some(0))
         .map(|quantity| quantity.0.clone());
 
     let value = match (found, side, resource) {
@@ -163,7 +184,7 @@ mod tests {
         serde_json::from_value(serde_json::json!({
             "metadata": {"name": "p", "namespace": "ns", "uid": "u", "labels": {"app": "a", "b": "say \"x\"\n"}},
             "spec": {"nodeName": "n1", "serviceAccountName": "default", "containers": [
-                {"name": "c", "resources": {"limits": {"memory": "64Mi"}, "requests": {"cpu": "1500m"}}}
+                {"name": "c", "resources": {"limits": {"memory": "64Mi", "cpu": "0"}, "requests": {"cpu": "1500m"}}}
             ]}
         }))
         .unwrap()
@@ -230,5 +251,11 @@ mod tests {
                 "{resource_name}/{divisor}"
             );
         }
+    }
+
+    #[test]
+    fn values_are_quoted_as_in_go() {
+        let map = [("k".to_owned(), "e\u{301}'\0\x07\u{a0}".to_owned())].into();
+        assert_eq!(lines(Some(&map)), "k=\"e\u{301}'\\x00\\a\\u00a0\"");
     }
 }
