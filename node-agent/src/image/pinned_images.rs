@@ -7,6 +7,7 @@
 
 use std::collections::BTreeSet;
 use std::io;
+use std::io::ErrorKind::{NotADirectory, NotFound};
 use std::path::Path;
 
 use crate::io::files::{Files, write_text};
@@ -33,9 +34,21 @@ pub fn list(data_dir: &Path) -> io::Result<BTreeSet<String>> {
 
 fn names(directory: &Path) -> io::Result<Vec<String>> {
     match std::fs::read_dir(directory) {
-        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(Vec::new()),
+        Err(error) if matches!(error.kind(), NotFound | NotADirectory) => Ok(Vec::new()),
         entries => entries?
             .map(|entry| Ok(entry?.file_name().to_string_lossy().into_owned()))
             .collect(),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_stray_file_among_the_pods_pins_nothing() {
+        let dir = tempfile::tempdir().unwrap();
+        write_text(&dir.path().join("pods/stray"), "").unwrap();
+        assert_eq!(list(dir.path()).unwrap(), BTreeSet::new());
     }
 }

@@ -127,7 +127,8 @@ impl<'a> ImageCollector<'a> {
         let mut unused = images::unused(&all, &pod_table.all());
 
         // If the pins cannot be read, any image may be in use.
-        let pinned = pinned_images::list(&config.data_dir);
+        let pinned = pinned_images::list(&config.data_dir)
+            .inspect_err(|error| tracing::warn!(%error, "cannot tell which images are in use"));
         unused.retain(|id| pinned.as_ref().is_ok_and(|pinned| !pinned.contains(id)));
         self.history.observe(
             all,
