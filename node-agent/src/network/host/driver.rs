@@ -181,9 +181,7 @@ impl Machine {
                 .is_err()
         };
 
-        if changed.own_rules {
-            fails("boundary rules", network.repair_rules());
-        }
+        let own_rules = changed.own_rules && fails("boundary rules", network.repair_rules());
         let links = changed.links || network.is_isolation_outdated();
         let links = links
             && fails(
@@ -232,7 +230,7 @@ impl Machine {
         }
 
         repair.failed = Changed {
-            own_rules: false,
+            own_rules,
             firewall,
             links,
         };
