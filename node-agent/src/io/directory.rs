@@ -107,13 +107,16 @@ impl Directory {
             let Component::Normal(name) = part else {
                 return Err(io::ErrorKind::InvalidInput.into());
             };
-            let made = rustix::fs::mkdirat(&current.fd, name, Mode::from_raw_mode(mode));
-            current = current.enter(name)?;
-            match made {
-                // Overrides the umask.
-                Ok(()) => current.set_mode(mode)?,
-                Err(Errno::EXIST) => {}
+            let is_new = match rustix::fs::mkdirat(&current.fd, name, Mode::from_raw_mode(mode)) {
+                Ok(()) => true,
+                Err(Errno::EXIST) => false,
                 Err(error) => return Err(error.into()),
+            };
+
+            current = current.enter(name)?;
+            if is_new {
+                // Overrides the umask.
+                current.set_mode(mode)?;
             }
         }
         Ok(current)

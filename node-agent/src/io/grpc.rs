@@ -6,6 +6,7 @@ use std::path::Path;
 use std::time::Duration;
 
 use http::uri::PathAndQuery;
+use kontiki_http_client::chain;
 use prost::Message;
 use tonic::client::Grpc;
 use tonic::transport::{Channel, Endpoint};
@@ -65,9 +66,9 @@ pub(crate) async fn stream<T: Message + Default + 'static>(
 }
 
 async fn connect(socket: &Path) -> Result<Grpc<Channel>, CallError> {
-    let unreachable = |_| CallError {
+    let unreachable = |error: tonic::transport::Error| CallError {
         code: Code::Unavailable,
-        message: format!("cannot connect to {}", socket.display()),
+        message: format!("cannot connect to {}: {}", socket.display(), chain(&error)),
     };
 
     let endpoint =
