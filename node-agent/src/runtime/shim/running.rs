@@ -63,6 +63,7 @@ pub(super) struct Running {
     stdout: Pipe,
     stderr: Pipe,
     log: LogFile,
+    has_lost_log: bool,
 }
 
 impl Running {
@@ -100,6 +101,7 @@ impl Running {
             stdout: Pipe::new(Some(stdout), Stream::Stdout),
             stderr: Pipe::new(stderr, Stream::Stderr),
             log,
+            has_lost_log: false,
         }
     }
 
@@ -243,12 +245,11 @@ impl Running {
     }
 
     fn write_log(&mut self, lines: &[u8], time: SystemTime) {
-        if let Err(error) = self.log.write(lines, time) {
-            warn(format_args!(
-                "{}: lost {} bytes of log: {error}",
-                self.key.name,
-                lines.len()
-            ));
+        // Only once, because the shim's own log is in memory and has no limit.
+        if let Err(error) = self.log.write(lines, time)
+            && !std::mem::replace(&mut self.has_lost_log, true)
+        {
+            warn(format_args!("{}: losing output: {error}", self.key.name));
         }
     }
 }
