@@ -107,11 +107,13 @@ mod tests {
 
     #[test]
     fn bad_values_are_refused() {
-        for text in ["=a", "a=b c", "node-role.kubernetes.io/worker="] {
-            assert!(label(text).is_err(), "{text}");
-        }
-        for text in ["a=b", "a:Never", ":NoSchedule"] {
-            assert!(taint(text).is_err(), "{text}");
+        assert_eq!(label("=a").unwrap_err(), qualified_name("").unwrap());
+        assert_eq!(label("a=b c").unwrap_err(), label_value("b c").unwrap());
+        let role = label("node-role.kubernetes.io/worker=");
+        assert!(role.unwrap_err().contains("cannot give itself"));
+        assert_eq!(taint(":NoSchedule").err(), qualified_name(""));
+        for text in ["a=b", "a:Never"] {
+            assert!(taint(text).unwrap_err().contains("must end in"));
         }
         for text in ["cpu", "gpu=1"] {
             assert!(reserved(text).unwrap_err().contains("must start with"));

@@ -441,11 +441,9 @@ mod tests {
         files.remove_pod(&pod("u1")).unwrap();
         files.remove_unknown("u2").unwrap();
         for uid in ["", ".", "..", "../pods", "u3/volumes"] {
-            assert!(
-                files.remove_pod(&pod(uid)).is_err() && files.remove_unknown(uid).is_err(),
-                "{uid:?}"
-            );
-            assert!(files.remove_volumes(uid).is_err(), "{uid:?}");
+            assert_invalid(files.remove_pod(&pod(uid)));
+            assert_invalid(files.remove_unknown(uid));
+            assert_invalid(files.remove_volumes(uid));
         }
         assert_eq!(files.known_pods(), ["u3"]);
         assert!(
@@ -470,7 +468,7 @@ mod tests {
         files.remove_persistent("pvc-1").unwrap();
         files.remove_persistent("pvc-1").unwrap();
         for name in ["", ".", "..", "../pods", "pvc-2/a", "/"] {
-            assert!(files.remove_persistent(name).is_err(), "{name:?}");
+            assert_invalid(files.remove_persistent(name));
         }
         assert_eq!(
             std::fs::read_to_string(dir.path().join("outside")).unwrap(),
@@ -517,10 +515,11 @@ mod tests {
             .set_len(1 << 40)
             .unwrap();
         assert_eq!(read_start(&path, 4096).len(), 4096, "the file is larger");
-        std::fs::remove_file(&path).unwrap();
-        std::os::unix::fs::symlink("/etc/passwd", &path).unwrap();
+        std::fs::rename(&path, dir.path().join("target")).unwrap();
+        std::os::unix::fs::symlink("target", &path).unwrap();
         assert!(read_start(&path, 4096).is_empty());
-        assert!(write_text(&path, "x").is_err());
+        let error = write_text(&path, "x").unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ELOOP));
         std::fs::remove_file(&path).unwrap();
         rustix::fs::mknodat(
             rustix::fs::CWD,
@@ -531,5 +530,10 @@ mod tests {
         )
         .unwrap();
         assert!(read_start(&path, 4096).is_empty());
+    }
+
+    #[track_caller]
+    fn assert_invalid(result: io::Result<()>) {
+        assert_eq!(result.unwrap_err().kind(), io::ErrorKind::InvalidInput);
     }
 }

@@ -244,6 +244,7 @@ mod tests {
         drop(to);
         run(process, input, output).await;
         assert_eq!(fake.stdin.read(&mut [0]).await.unwrap(), 0);
-        assert!(fake.stdout.write_all(b"out").await.is_err());
+        let error = fake.stdout.write_all(b"out").await.unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::BrokenPipe);
     }
 }

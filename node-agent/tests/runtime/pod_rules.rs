@@ -132,11 +132,12 @@ impl Cluster {
     }
 
     fn is_cut_off(&self, from: &str, to: &str) {
-        assert!(
-            self.connect(from, self.address(to), PORT, SILENCE_TIMEOUT)
-                .is_err(),
-            "{from} reaches {to}"
-        );
+        self.is_dropped(from, self.address(to), PORT);
+    }
+
+    fn is_dropped(&self, from: &str, to: impl Into<IpAddr>, port: u16) {
+        let error = self.connect(from, to, port, SILENCE_TIMEOUT).unwrap_err();
+        assert_eq!(error.kind(), std::io::ErrorKind::TimedOut, "{from}");
     }
 
     fn datagram_returns(&self, from: &str, to: &str, time_limit: Duration) -> bool {
@@ -307,11 +308,7 @@ fn policies_see_the_pods_behind_services() {
         cluster
             .connect("db", frontend, 80, TIMEOUT)
             .expect("a pod reaches itself");
-        assert!(
-            cluster
-                .connect("api", frontend, 80, SILENCE_TIMEOUT)
-                .is_err()
-        );
+        cluster.is_dropped("api", frontend, 80);
     });
 }
 
@@ -351,7 +348,7 @@ fn host_ports_lead_to_the_pod_from_everywhere() {
         }
         cluster.set("db", Some(&only("web")));
         cluster.connect("web", node, port, TIMEOUT).unwrap();
-        assert!(cluster.connect("api", node, port, SILENCE_TIMEOUT).is_err());
+        cluster.is_dropped("api", node, port);
     });
 }
 

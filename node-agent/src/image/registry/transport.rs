@@ -201,10 +201,9 @@ mod tests {
             ("http://localhost:1/", "http://[::1]"),
             ("http://plain.example:1/", "http://plain.example"),
         ] {
-            assert!(
-                check(home, target).is_ok() && check("https://r.example", target).is_err(),
-                "{target}"
-            );
+            check(home, target).unwrap();
+            let foreign = check("https://r.example", target);
+            assert!(matches!(foreign, Err(PullError::Refused(_))), "{target}");
         }
         let error = check(
             "https://r.example",

@@ -27,6 +27,14 @@ fn mode(path: &Path) -> u32 {
     std::fs::symlink_metadata(path).unwrap().mode() & 0o7777
 }
 
+#[track_caller]
+fn assert_fails<T>(result: io::Result<T>, expected: Errno) {
+    assert_eq!(
+        result.err().map(|error| error.kind()),
+        Some(expected.kind())
+    );
+}
+
 #[test]
 fn paths_outside_cannot_be_reached() {
     let fixture = fixture();
@@ -34,54 +42,38 @@ fn paths_outside_cannot_be_reached() {
     symlink(fixture.dir.path().join("secret"), fixture.path("absolute")).unwrap();
     symlink(fixture.dir.path(), fixture.path("directory")).unwrap();
     symlink("inner", fixture.path("own")).unwrap();
+
+    let shared = &fixture.shared;
+    let root = fixture.dir.path().to_str().unwrap();
+    for path in ["..", "../secret", "inner/../../secret", root] {
+        assert_fails(shared.open_file(path), Errno::XDEV);
+        assert_fails(shared.enter(path), Errno::XDEV);
+        assert_fails(shared.make(path, 0o755), Errno::INVAL);
+    }
     for path in [
-        "../secret",
         "relative",
         "absolute",
+        "directory",
         "directory/secret",
-        "inner/../../secret",
-        "/etc/passwd",
+        "own",
         "own/x",
     ] {
-        assert!(fixture.shared.open_file(path).is_err(), "{path}");
+        assert_fails(shared.open_file(path), Errno::LOOP);
+        assert_fails(shared.enter(path), Errno::LOOP);
+        assert_fails(shared.make(path, 0o755), Errno::LOOP);
     }
-    for path in ["..", "directory", "own", "/"] {
-        assert!(fixture.shared.enter(path).is_err(), "{path}");
+
+    let create = |name| shared.write_new_file(name, b"x", 0o644, None, None);
+    for name in ["relative", "absolute"].map(OsStr::new) {
+        assert_fails(shared.write_file(name, b"x", 0o644), Errno::LOOP);
+        assert_fails(create(name), Errno::EXIST);
     }
-    for path in ["directory/made", "../made", "/made"] {
-        assert!(fixture.shared.make(path, 0o755).is_err(), "{path}");
+    for name in ["../secret", "", ".", "..", "directory/secret"].map(OsStr::new) {
+        assert_fails(create(name), Errno::INVAL);
+        assert_fails(shared.rename(OsStr::new("inner"), name), Errno::INVAL);
+        assert_fails(shared.remove(name), Errno::INVAL);
     }
-    for name in ["relative", "absolute"] {
-        assert!(
-            fixture
-                .shared
-                .write_file(OsStr::new(name), b"x", 0o644)
-                .is_err(),
-            "{name}"
-        );
-        assert!(
-            fixture
-                .shared
-                .write_new_file(OsStr::new(name), b"x", 0o644, None, None)
-                .is_err(),
-            "{name}"
-        );
-    }
-    for name in ["../secret", "", ".", "..", "directory/secret"] {
-        let name = OsStr::new(name);
-        assert!(
-            fixture
-                .shared
-                .write_new_file(name, b"x", 0o644, None, None)
-                .is_err(),
-            "{name:?}"
-        );
-        assert!(
-            fixture.shared.rename(OsStr::new("inner"), name).is_err()
-                && fixture.shared.remove(name).is_err(),
-            "{name:?}"
-        );
-    }
+
     assert_eq!(
         std::fs::read_to_string(fixture.dir.path().join("secret")).unwrap(),
         "secret"

@@ -148,7 +148,8 @@ mod tests {
             std::fs::hard_link(inner.join("file"), dir.path().join(name)).unwrap();
         }
         std::os::unix::fs::symlink(outside.path(), dir.path().join("link")).unwrap();
-        assert!(measure(dir.path(), "link".as_ref()).is_err());
+        let error = measure(dir.path(), "link".as_ref()).unwrap_err();
+        assert_eq!(error.raw_os_error(), Some(libc::ELOOP));
         // Sparse: only blocks that were written count.
         std::fs::File::create(dir.path().join("sparse"))
             .unwrap()

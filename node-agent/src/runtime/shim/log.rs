@@ -306,7 +306,7 @@ mod tests {
         std::os::unix::fs::symlink(&elsewhere, logs.join("ns_p_u2/c")).unwrap();
         for path in ["ns_p_u1/c/0.log", "ns_p_u2/c/0.log"] {
             let log = LogFile::open(&logs.join(path), LogLimits::default());
-            assert!(log.is_err(), "{path} was opened");
+            assert_eq!(log.unwrap_err().raw_os_error(), Some(libc::ELOOP), "{path}");
         }
         assert_eq!(std::fs::read_dir(&elsewhere).unwrap().count(), 0);
     }

@@ -98,15 +98,12 @@ mod tests {
     fn sharing_a_volume_reaches_every_file_in_it_and_nothing_else() {
         let dir = tempfile::tempdir().unwrap();
         let (root, outside) = (dir.path().join("volume"), dir.path().join("outside"));
-        assert!(
-            make(&root, dir.path(), false).is_err(),
-            "only new volumes are created"
-        );
+        let old = make(&root, dir.path(), false).unwrap_err();
+        assert_eq!(old.kind(), io::ErrorKind::NotFound);
         make(&root, dir.path(), true).unwrap();
-        assert!(
-            make(&root.join("absent"), dir.path(), true).is_err(),
-            "only the agent's own volumes are created"
-        );
+        let foreign = make(&root.join("absent"), dir.path(), true).unwrap_err();
+        assert_eq!(foreign.kind(), io::ErrorKind::NotFound);
+
         std::fs::create_dir_all(root.join("a/b")).unwrap();
         for path in [&outside, &root.join("a/b/file")] {
             std::fs::write(path, "").unwrap();
