@@ -17,12 +17,15 @@ use http::header::{AUTHORIZATION, CONTENT_TYPE};
 use http::request::Parts;
 use http::{Method, StatusCode};
 use http_body_util::BodyExt as _;
-use k8s_openapi::api::authentication::v1::UserInfo;
+use k8s_openapi::Resource;
+use k8s_openapi::api::authentication::v1::{TokenReview, UserInfo};
+use k8s_openapi::api::authorization::v1::SubjectAccessReview;
 use kontiki_connections::Permit;
 use kontiki_connections::strangers::Account;
 use kontiki_tls::user::{self, User};
 use kontiki_tls::x509::Certificate;
 use rustls_pki_types::CertificateDer;
+use serde::de::DeserializeOwned;
 use serde_json::{Value, json};
 use tokio::sync::Semaphore;
 use tokio_util::sync::CancellationToken;
@@ -162,11 +165,8 @@ impl Reviewer {
         for subresource in subresources {
             let node = json!({"verb": verb, "version": "v1", "resource": "nodes", "subresource": subresource, "name": self.node_name});
             let spec = json!({"user": username, "uid": uid, "groups": groups, "extra": extra, "resourceAttributes": node});
-            if self
-                .review("authorization", "SubjectAccessReview", spec)
-                .await?["allowed"]
-                == true
-            {
+            let review: SubjectAccessReview = self.review(spec).await?;
+            if review.status.is_some_and(|status| status.allowed) {
                 return Ok(());
             }
         }
@@ -212,32 +212,30 @@ impl Reviewer {
         });
         let (_, token) = bearer.ok_or_else(unauthorized)?;
 
-        let status = self
-            .review("authentication", "TokenReview", json!({"token": token}))
-            .await?;
-        if status["authenticated"] != true {
+        let review: TokenReview = self.review(json!({"token": token})).await?;
+        let status = review.status.unwrap_or_default();
+        if status.authenticated != Some(true) {
             return Err(unauthorized());
         }
-        serde_json::from_value(status["user"].clone()).map_err(|_| unauthorized())
+        status.user.ok_or_else(unauthorized)
     }
 
-    /// Returns the review's status.
-    async fn review(&self, group: &str, kind: &str, spec: Value) -> Result<Value, Refusal> {
+    async fn review<K: Resource + DeserializeOwned>(&self, spec: Value) -> Result<K, Refusal> {
         let _permit = self.in_flight.acquire().await;
-        let review =
-            json!({"apiVersion": format!("{group}.k8s.io/v1"), "kind": kind, "spec": spec});
+        let kind = K::KIND;
+        let review = json!({"apiVersion": K::API_VERSION, "kind": kind, "spec": spec});
         let request =
-            http::Request::post(format!("/apis/{group}.k8s.io/v1/{}s", kind.to_lowercase()));
+            http::Request::post(format!("/apis/{}/{}", K::API_VERSION, K::URL_PATH_SEGMENT));
         let request = request
             .header(CONTENT_TYPE, "application/json")
             .body(review.to_string().into_bytes());
 
         let answer = self
             .client
-            .request::<Value>(request.expect("invariant: the path is valid"))
+            .request::<K>(request.expect("invariant: the path is valid"))
             .await;
         let answer = answer.inspect_err(|error| tracing::debug!(%error, kind, "a review failed"));
-        Ok(answer.map_err(|_| unavailable())?["status"].clone())
+        answer.map_err(|_| unavailable())
     }
 }
 
