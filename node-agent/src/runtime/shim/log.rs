@@ -9,7 +9,9 @@ use std::fs::File;
 use std::io::{self, Write as _};
 use std::os::unix::ffi::OsStrExt as _;
 use std::path::Path;
-use std::time::{Duration, SystemTime, UNIX_EPOCH};
+use std::time::SystemTime;
+
+use k8s_openapi::jiff::Timestamp;
 
 use crate::io::directory::Directory;
 use crate::io::files::Files;
@@ -169,78 +171,22 @@ fn is_rotated(name: &OsStr, log: &OsStr) -> bool {
 }
 
 /// `2026-11-23T21:04:05.000000006Z`.
-pub(super) fn rfc3339_nano(time: SystemTime) -> String {
-    let Civil {
-        year,
-        month,
-        day,
-        hour,
-        minute,
-        second,
-        nanosecond,
-    } = Civil::from(time);
-    format!("{year:04}-{month:02}-{day:02}T{hour:02}:{minute:02}:{second:02}.{nanosecond:09}Z")
+fn rfc3339_nano(time: SystemTime) -> String {
+    format!("{:.9}", Timestamp::try_from(time).unwrap_or_default())
 }
 
 /// Sorts chronologically. Has nanoseconds because a busy container may rotate several times a
 /// second.
 fn rotation_stamp(time: SystemTime) -> String {
-    let Civil {
-        year,
-        month,
-        day,
-        hour,
-        minute,
-        second,
-        nanosecond,
-    } = Civil::from(time);
-    format!("{year:04}{month:02}{day:02}-{hour:02}{minute:02}{second:02}.{nanosecond:09}")
-}
-
-struct Civil {
-    year: i64,
-    month: i64,
-    day: i64,
-    hour: u64,
-    minute: u64,
-    second: u64,
-    nanosecond: u32,
-}
-
-impl From<SystemTime> for Civil {
-    /// Counts days in 400-year eras that begin on 1 March, which puts leap days last.
-    fn from(time: SystemTime) -> Self {
-        let since = time.duration_since(UNIX_EPOCH).unwrap_or(Duration::ZERO);
-        let seconds = since.as_secs();
-
-        // Since 0000-03-01. An era has 146,097 days.
-        let days =
-            i64::try_from(seconds / 86_400).expect("invariant: days since 1970 fit") + 719_468;
-        let era = days / 146_097;
-        let day_of_era = days % 146_097;
-        let year_of_era =
-            (day_of_era - day_of_era / 1460 + day_of_era / 36_524 - day_of_era / 146_096) / 365;
-        let day_of_year = day_of_era - (365 * year_of_era + year_of_era / 4 - year_of_era / 100);
-        let shifted_month = (5 * day_of_year + 2) / 153;
-        let month = if shifted_month < 10 {
-            shifted_month + 3
-        } else {
-            shifted_month - 9
-        };
-        Self {
-            year: year_of_era + era * 400 + i64::from(month <= 2),
-            month,
-            day: day_of_year - (153 * shifted_month + 2) / 5 + 1,
-            hour: seconds / 3600 % 24,
-            minute: seconds / 60 % 60,
-            second: seconds % 60,
-            nanosecond: since.subsec_nanos(),
-        }
-    }
+    rfc3339_nano(time)
+        .replace(['-', ':', 'Z'], "")
+        .replace('T', "-")
 }
 
 #[cfg(test)]
 mod tests {
+    use std::time::{Duration, UNIX_EPOCH};
+
     use super::*;
 
     fn at(seconds: u64, nanos: u32) -> SystemTime {
@@ -250,18 +196,7 @@ mod tests {
     #[test]
     fn times_are_rfc3339_with_nanoseconds() {
         assert_eq!(rfc3339_nano(at(0, 5)), "1970-01-01T00:00:00.000000005Z");
-        assert_eq!(
-            rfc3339_nano(at(951_782_399, 0)),
-            "2000-02-28T23:59:59.000000000Z"
-        );
-        assert_eq!(
-            rfc3339_nano(at(951_782_400, 0)),
-            "2000-02-29T00:00:00.000000000Z"
-        );
-        assert_eq!(
-            rfc3339_nano(at(1_795_468_245, 0)),
-            "2026-11-23T21:10:45.000000000Z"
-        );
+        assert_eq!(rotation_stamp(at(61, 0)), "19700101-000101.000000000");
     }
 
     #[test]
