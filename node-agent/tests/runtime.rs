@@ -143,7 +143,7 @@ fn users_other_than_root_have_no_capabilities() {
 #[test]
 fn failures_to_start_are_explained() {
     on_a_node(|node| async move {
-        node.runtime.create_sandbox(sandbox("p5")).await.unwrap();
+        node.create(sandbox("p5")).await;
         let cases = [
             (
                 "nothing-like-it",
@@ -157,10 +157,8 @@ fn failures_to_start_are_explained() {
         ];
         for (command, message) in cases {
             let error = node
-                .runtime
-                .start_container("p5", node.container("p5", &[command]))
-                .await
-                .unwrap_err();
+                .start_error("p5", node.container("p5", &[command]))
+                .await;
             assert_eq!(
                 (error.stage, error.message.as_str()),
                 (Stage::Exec, message)
@@ -168,7 +166,7 @@ fn failures_to_start_are_explained() {
         }
         let mut plan = node.container("p5", &["true"]);
         plan.mounts = vec![bind("/no/such/volume", "/mnt")];
-        let error = node.runtime.start_container("p5", plan).await.unwrap_err();
+        let error = node.start_error("p5", plan).await;
         assert_eq!(
             error.message,
             "cannot mount /no/such/volume on /mnt: no such file or directory"
@@ -231,14 +229,7 @@ fn volumes_are_mounted_and_confined() {
             read_only: false,
             propagation: Propagation::Private,
         }];
-        assert_eq!(
-            node.runtime
-                .start_container("p6", plan)
-                .await
-                .unwrap_err()
-                .stage,
-            Stage::Mount
-        );
+        assert_eq!(node.start_error("p6", plan).await.stage, Stage::Mount);
     });
 }
 
@@ -272,24 +263,18 @@ fn stop_sends_the_stop_signal_and_then_sigkill() {
             "p8",
             "trap 'echo bye; exit 7' TERM; echo ready; while :; do sleep 0.05; done",
         );
-        node.runtime.create_sandbox(sandbox("p8")).await.unwrap();
-        node.runtime.start_container("p8", plan).await.unwrap();
+        node.create(sandbox("p8")).await;
+        node.start("p8", plan).await;
         wait_until("the signal handler", || node.log("p8").contains("ready")).await;
-        node.runtime
-            .stop("p8", "c", Duration::from_secs(30))
-            .await
-            .unwrap();
+        node.stop("p8", "c", Duration::from_secs(30)).await;
         assert_eq!(node.exit().await.1.code, 7);
 
         // The first process of a PID namespace ignores signals without a handler, so the grace
         // period expires.
         let mut plan = node.container("p8", &["sleep", "1000"]);
         plan.attempt = 1;
-        node.runtime.start_container("p8", plan).await.unwrap();
-        node.runtime
-            .stop("p8", "c", Duration::from_millis(100))
-            .await
-            .unwrap();
+        node.start("p8", plan).await;
+        node.stop("p8", "c", Duration::from_millis(100)).await;
         let (key, exit) = node.exit().await;
         assert_eq!((key.attempt, exit.code, exit.signal), (1, 137, Some(9)));
     });
@@ -305,9 +290,9 @@ fn fetch(address: IpAddr) -> String {
 #[test]
 fn pods_reach_each_other() {
     on_a_node(|mut node| async move {
-        let server = node.runtime.create_sandbox(sandbox("p9a")).await.unwrap();
+        let server = node.create(sandbox("p9a")).await;
         let plan = node.shell("p9a", "echo hi > /tmp/index.html; httpd -f -p 80 -h /tmp");
-        node.runtime.start_container("p9a", plan).await.unwrap();
+        node.start("p9a", plan).await;
         let address = server.ip.unwrap();
         let plan = node.shell("p9b", &fetch(address));
         let (exit, log) = node.run("p9b", plan).await;
@@ -358,7 +343,7 @@ fn an_incomplete_sandbox_is_cleaned_up() {
 #[test]
 fn containers_survive_the_agent_and_exits_are_redelivered() {
     on_a_node(|node| async move {
-        node.runtime.create_sandbox(sandbox("p10")).await.unwrap();
+        node.create(sandbox("p10")).await;
         let mut plan = node.shell(
             "p10",
             "while ! test -e /go/now; do sleep 0.02; done; echo done; exit 5",
@@ -366,7 +351,7 @@ fn containers_survive_the_agent_and_exits_are_redelivered() {
         let go = node.directory.join("go");
         std::fs::create_dir(&go).unwrap();
         plan.mounts = vec![bind(&go, "/go")];
-        node.runtime.start_container("p10", plan).await.unwrap();
+        node.start("p10", plan).await;
         // The agent restarts while the container runs.
         let Node {
             runtime,
@@ -465,13 +450,11 @@ impl Drop for SmallDisk {
 fn an_exit_is_reported_although_the_journal_is_full() {
     on_a_node(|mut node| async move {
         let disk = SmallDisk::mount(&node);
-        node.runtime.create_sandbox(sandbox("p13")).await.unwrap();
-        node.runtime
-            .start_container("p13", node.container("p13", &["sleep", "1000"]))
-            .await
-            .unwrap();
+        node.create(sandbox("p13")).await;
+        node.start("p13", node.container("p13", &["sleep", "1000"]))
+            .await;
         disk.fill(&node, "p13").await;
-        node.runtime.kill("p13", "c").await.unwrap();
+        node.kill("p13", "c").await;
         let (_, exit) = node.exit().await;
         assert_eq!(exit.code, 137);
         node.runtime.remove_sandbox("p13").await.unwrap();
@@ -482,15 +465,10 @@ fn an_exit_is_reported_although_the_journal_is_full() {
 fn a_container_starts_although_the_journal_is_full() {
     on_a_node(|mut node| async move {
         let disk = SmallDisk::mount(&node);
-        let shim = node
-            .runtime
-            .create_sandbox(sandbox("p14"))
-            .await
-            .unwrap()
-            .shim_pid;
+        let shim = node.create(sandbox("p14")).await.shim_pid;
         disk.fill(&node, "p14").await;
         let plan = node.shell("p14", "echo written > /file; cat /file; exit 4");
-        node.runtime.start_container("p14", plan).await.unwrap();
+        node.start("p14", plan).await;
         let (key, exit) = node.exit().await;
         assert_eq!((exit.code, node.log("p14").as_str()), (4, "written\n"));
 
@@ -529,12 +507,10 @@ fn a_container_starts_although_the_journal_is_full() {
 #[test]
 fn the_containers_of_a_dead_shim_are_killed() {
     on_a_node(|mut node| async move {
-        let created = node.runtime.create_sandbox(sandbox("p12")).await.unwrap();
+        let created = node.create(sandbox("p12")).await;
         let started = node
-            .runtime
-            .start_container("p12", node.container("p12", &["sleep", "1000"]))
-            .await
-            .unwrap();
+            .start("p12", node.container("p12", &["sleep", "1000"]))
+            .await;
         let kill = std::process::Command::new("kill")
             .args(["-9", &created.shim_pid.to_string()])
             .status()
@@ -605,11 +581,9 @@ fn removed_pods_leave_no_traces() {
 
 async fn start_sleeper(node: &Node, number: u32) {
     let uid = format!("many-{number}");
-    node.runtime.create_sandbox(sandbox(&uid)).await.unwrap();
-    node.runtime
-        .start_container(&uid, node.container(&uid, &["sleep", "1000"]))
-        .await
-        .unwrap();
+    node.create(sandbox(&uid)).await;
+    node.start(&uid, node.container(&uid, &["sleep", "1000"]))
+        .await;
 }
 
 async fn remove(node: &Node, number: u32) {

@@ -19,11 +19,7 @@ impl Pods {
         );
         change(&mut plan);
         let log = plan.log_path.clone();
-        self.node
-            .runtime
-            .start_container(pod.uid(), plan)
-            .await
-            .unwrap();
+        self.node.start(pod.uid(), plan).await;
         let is_prepared = || {
             std::fs::read_to_string(&log)
                 .unwrap_or_default()
@@ -39,11 +35,7 @@ impl Pods {
     async fn start_stopping(&mut self, pod: Pod) -> impl Fn() -> bool + use<> {
         let plan = self.shell(pod, STOP_ALL);
         let log = plan.log_path.clone();
-        self.node
-            .runtime
-            .start_container(pod.uid(), plan)
-            .await
-            .unwrap();
+        self.node.start(pod.uid(), plan).await;
         let has_printed = move |text: &str| {
             std::fs::read_to_string(&log)
                 .unwrap_or_default()
@@ -177,11 +169,7 @@ fn a_hostile_user_database_neither_changes_nor_delays_a_command() {
                 output, "Uid:\t0\t0\t0\t0\nGroups:\t0 \n/root\n",
                 "{database}"
             );
-            pods.node
-                .runtime
-                .kill(Pod::Default.uid(), "c")
-                .await
-                .unwrap();
+            pods.node.kill(Pod::Default.uid(), "c").await;
             pods.node.exit().await;
         }
     });
@@ -203,11 +191,7 @@ fn another_file_in_place_of_the_null_device_is_refused() {
             pods.prepare(Pod::Default, script, admin).await;
             pods.expect_refusal(Pod::Default, &["true"], Stage::Stdio)
                 .await;
-            pods.node
-                .runtime
-                .kill(Pod::Default.uid(), "c")
-                .await
-                .unwrap();
+            pods.node.kill(Pod::Default.uid(), "c").await;
             pods.node.exit().await;
         }
     });
@@ -230,11 +214,7 @@ fn a_command_on_its_way_into_a_container_has_nothing_to_steal() {
         // Commands search 2,000 folders before their `execve`, so there is time to see them.
         plan.env = vec![format!("PATH={}/bin", "/n:".repeat(2_000))];
         let log = plan.log_path.clone();
-        pods.node
-            .runtime
-            .start_container(Pod::Default.uid(), plan)
-            .await
-            .unwrap();
+        pods.node.start(Pod::Default.uid(), plan).await;
         let shim = "/memfd:kontiki-shim (deleted)";
         let deadline = Instant::now() + Duration::from_secs(60);
         let log = loop {
@@ -290,11 +270,7 @@ fn a_container_that_stops_every_new_process_does_not_block_its_shim() {
         wait_until("a stopped command", has_stopped_one).await;
         // One that was stopped before its `execve` never reports its start.
         let _started = tokio::time::timeout(Duration::from_millis(500), &mut commands).await;
-        pods.node
-            .runtime
-            .kill(Pod::Default.uid(), "c")
-            .await
-            .unwrap();
+        pods.node.kill(Pod::Default.uid(), "c").await;
         assert_eq!(pods.node.exit().await.1.code, 137);
     });
 }
@@ -309,11 +285,7 @@ fn a_container_cannot_stop_or_trace_one_that_joins_its_processes() {
                 let mut plan = pods.shell(pod, "exec sleep 1000");
                 plan.name = format!("joining-{number}");
                 plan.pid_namespace_of = Some("c".to_owned());
-                pods.node
-                    .runtime
-                    .start_container(pod.uid(), plan)
-                    .await
-                    .unwrap();
+                pods.node.start(pod.uid(), plan).await;
             }
             wait_until(
                 "a container that is stopped after its start",

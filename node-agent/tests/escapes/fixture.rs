@@ -75,13 +75,7 @@ where
     on_a_node(|node| async move {
         let mut shims = Vec::new();
         for pod in Pod::ALL {
-            shims.push(
-                node.runtime
-                    .create_sandbox(sandbox(pod.uid()))
-                    .await
-                    .unwrap()
-                    .shim_pid,
-            );
+            shims.push(node.create(sandbox(pod.uid())).await.shim_pid);
         }
         body(Pods {
             node,
@@ -130,11 +124,7 @@ impl Pods {
     /// Runs a container and waits for its exit.
     pub(crate) async fn run(&mut self, pod: Pod, plan: ContainerPlan) -> Outcome {
         let log = plan.log_path.clone();
-        self.node
-            .runtime
-            .start_container(pod.uid(), plan)
-            .await
-            .unwrap();
+        self.node.start(pod.uid(), plan).await;
         let (_, exit) = self.node.exit().await;
         let log = std::fs::read_to_string(log).unwrap();
         let lines = log

@@ -101,16 +101,12 @@ fn sysctls_of_a_pod_do_not_affect_the_node() {
         plan.sysctls = [("net.core.somaxconn", "123"), ("kernel.shmmni", "77")]
             .map(|(name, value)| (name.to_owned(), value.to_owned()))
             .into();
-        pods.node.runtime.create_sandbox(plan).await.unwrap();
+        pods.node.create(plan).await;
         let plan = pods.node.shell(
             "own-sysctls",
             "cat /proc/sys/net/core/somaxconn /proc/sys/kernel/shmmni",
         );
-        pods.node
-            .runtime
-            .start_container("own-sysctls", plan)
-            .await
-            .unwrap();
+        pods.node.start("own-sysctls", plan).await;
         pods.node.exit().await;
         assert_eq!(
             (pods.node.log("own-sysctls").as_str(), read()),

@@ -38,12 +38,7 @@ fn system_directories_that_are_links_are_refused() {
             for target in [victim.as_path(), Path::new("/tmp")] {
                 plant(&pods, name, target);
                 let plan = pods.shell(Pod::Default, "");
-                let error = pods
-                    .node
-                    .runtime
-                    .start_container(Pod::Default.uid(), plan)
-                    .await
-                    .unwrap_err();
+                let error = pods.node.start_error(Pod::Default.uid(), plan).await;
                 assert_eq!(error.stage, Stage::Mount, "{name}: {error}");
                 assert!(
                     error.message.contains(&format!("/{name}: ")) && is_untouched(&victim),
@@ -74,11 +69,7 @@ async fn start_with(pods: &mut Pods, mounts: Vec<Mount>) -> Result<(), StartErro
         .runtime
         .start_container(Pod::Default.uid(), plan)
         .await?;
-    pods.node
-        .runtime
-        .kill(Pod::Default.uid(), "c")
-        .await
-        .unwrap();
+    pods.node.kill(Pod::Default.uid(), "c").await;
     pods.node.exit().await;
     Ok(())
 }

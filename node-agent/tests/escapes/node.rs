@@ -85,15 +85,11 @@ fn a_fork_bomb_is_contained_by_the_pids_limit() {
             pids: Some(30),
             ..CgroupLimits::default()
         };
-        pods.node.runtime.create_sandbox(small).await.unwrap();
+        pods.node.create(small).await;
         let plan = pods
             .node
             .shell("bomb", "bomb() { bomb | bomb & }; bomb & exec sleep 1000");
-        pods.node
-            .runtime
-            .start_container("bomb", plan)
-            .await
-            .unwrap();
+        pods.node.start("bomb", plan).await;
         crate::support::wait_until("the pids limit", || {
             pods.node.log("bomb").contains("can't fork")
         })

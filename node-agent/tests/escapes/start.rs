@@ -27,12 +27,7 @@ fn a_command_cannot_lead_through_a_descriptor_of_the_shim() {
             let mut plan = pods.shell(pod, "");
             plan.argv = vec!["program".to_owned()];
             plan.env = vec![format!("PATH={}", path.join(":"))];
-            let error = pods
-                .node
-                .runtime
-                .start_container(pod.uid(), plan)
-                .await
-                .unwrap_err();
+            let error = pods.node.start_error(pod.uid(), plan).await;
             assert_eq!(error.stage, Stage::Exec, "{error}");
         }
     });
@@ -44,12 +39,7 @@ fn a_working_directory_cannot_be_a_descriptor_of_the_shim() {
         for descriptor in [0, 3, 5, 8] {
             let mut plan = pods.shell(Pod::Default, "pwd");
             plan.cwd = format!("/proc/self/fd/{descriptor}").into();
-            let error = pods
-                .node
-                .runtime
-                .start_container(Pod::Default.uid(), plan)
-                .await
-                .unwrap_err();
+            let error = pods.node.start_error(Pod::Default.uid(), plan).await;
             assert_eq!(error.stage, Stage::Cwd, "{error}");
         }
     });
@@ -65,12 +55,7 @@ fn the_shims_binary_cannot_be_executed() {
         ] {
             let mut plan = pods.shell(Pod::Default, "");
             plan.argv = vec![command.to_owned()];
-            let error = pods
-                .node
-                .runtime
-                .start_container(Pod::Default.uid(), plan)
-                .await
-                .unwrap_err();
+            let error = pods.node.start_error(Pod::Default.uid(), plan).await;
             assert_eq!(error.stage, Stage::Exec, "{command}: {error}");
         }
     });
@@ -155,12 +140,7 @@ fn a_user_id_that_means_no_change_is_refused() {
     from_both_pods(|mut pods| async move {
         let mut plan = pods.shell(Pod::Restricted, "id");
         plan.user.uid = u32::MAX;
-        let error = pods
-            .node
-            .runtime
-            .start_container(Pod::Restricted.uid(), plan)
-            .await
-            .unwrap_err();
+        let error = pods.node.start_error(Pod::Restricted.uid(), plan).await;
         assert_eq!(
             (error.stage, error.message.as_str()),
             (Stage::Plan, "4294967295 is not a user or group id")

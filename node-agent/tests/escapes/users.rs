@@ -53,7 +53,7 @@ fn powerful(node: &Node, pod_uid: &str, script: &str) -> ContainerPlan {
 async fn output(node: &mut Node, pod_uid: &str, plan: ContainerPlan) -> String {
     let log = plan.log_path.clone();
     let _ = std::fs::remove_file(&log);
-    node.runtime.start_container(pod_uid, plan).await.unwrap();
+    node.start(pod_uid, plan).await;
     node.exit().await;
     node.log(pod_uid)
 }
@@ -69,12 +69,7 @@ fn root_in_a_pod_with_its_own_users_is_nobody_on_the_node() {
             "users",
             "id -u; cat /proc/self/uid_map; exec sleep 1000",
         );
-        let pid = node
-            .runtime
-            .start_container("users", plan)
-            .await
-            .unwrap()
-            .pid;
+        let pid = node.start("users", plan).await.pid;
         crate::support::wait_until("the container's output", || {
             node.log("users").lines().count() == 2
         })
@@ -122,7 +117,7 @@ fn root_in_a_pod_with_its_own_users_is_nobody_on_the_node() {
         let plan = powerful(&node, "others", "cat /proc/self/gid_map");
         let other = output(&mut node, "others", plan).await;
         assert!(!other.contains(&first.to_string()), "{first}: {other}");
-        node.runtime.kill("users", "c").await.unwrap();
+        node.kill("users", "c").await;
         node.exit().await;
     });
 }
@@ -213,11 +208,7 @@ fn files_belong_to_the_pods_users_in_it_and_keep_their_ids_on_disk() {
             gid: 0,
             groups: Vec::new(),
         };
-        let error = node
-            .runtime
-            .start_container("users", plan)
-            .await
-            .unwrap_err();
+        let error = node.start_error("users", plan).await;
         assert_eq!(
             error.message,
             "a pod with hostUsers: false has no user or group 65536: the highest is 65535"

@@ -105,12 +105,7 @@ fn no_mount_point_is_created_in_other_read_only_volumes() {
             json!({"mountPath": "/v", "readOnly": true}),
         );
         plan.mounts.push(bind(secret.0.join("secret"), "/v/new"));
-        let error = pods
-            .node
-            .runtime
-            .start_container(Pod::Default.uid(), plan)
-            .await
-            .unwrap_err();
+        let error = pods.node.start_error(Pod::Default.uid(), plan).await;
         assert_eq!(
             error.message,
             "cannot mount a volume on /v/new: read-only file system"
@@ -283,12 +278,7 @@ fn a_sub_path_does_not_follow_links_out_of_its_volume() {
                 VolumeLocation::Path(path.clone()),
                 json!({"mountPath": "/sub", "subPath": name}),
             );
-            let error = pods
-                .node
-                .runtime
-                .start_container(Pod::Default.uid(), plan)
-                .await
-                .unwrap_err();
+            let error = pods.node.start_error(Pod::Default.uid(), plan).await;
             assert_eq!(error.stage, Stage::Mount, "{name}: {error:?}");
         }
         secret.assert_untouched();
@@ -312,11 +302,7 @@ fn a_sub_path_swapped_during_the_mount_does_not_expose_the_node() {
             VolumeLocation::Path(path.clone()),
             json!({"mountPath": "/v"}),
         );
-        pods.node
-            .runtime
-            .start_container(Pod::Default.uid(), racer)
-            .await
-            .unwrap();
+        pods.node.start(Pod::Default.uid(), racer).await;
         crate::support::wait_until("the racing container", || path.join("started").exists()).await;
         for _ in 0..40 {
             let mut plan = pods.shell(Pod::Default, "cat /sub/secret; echo x > /sub/planted");

@@ -290,9 +290,7 @@ async fn a_wrong_diff_id_in_the_configuration_is_rejected() {
 
 #[tokio::test]
 async fn a_truncated_response_is_an_error_and_leaves_nothing_behind() {
-    let artifact = Artifact::new(&[Layer::new(&[("file", &[7; 100_000])], |bytes| {
-        bytes.to_vec()
-    })]);
+    let artifact = Artifact::new(&[Layer::new(&[("file", &[7; 100_000])], <[u8]>::to_vec)]);
     let layer = digest(&artifact.layers[0].blob);
     for (broken, is_unreachable) in [
         ("team/app:1".to_owned(), true),
@@ -577,17 +575,9 @@ async fn a_wrong_layer_size_is_rejected() {
 
 #[test]
 fn a_stalled_registry_does_not_block_pulls_from_another() {
-    let executor = || {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap()
-    };
-    let (elsewhere, agent) = (executor(), executor());
-    let artifact = Artifact::new(&[Layer::new(&[("file", &[7; 100_000])], |bytes| {
-        bytes.to_vec()
-    })]);
+    let elsewhere = executor();
+    let agent = executor();
+    let artifact = Artifact::new(&[Layer::new(&[("file", &[7; 100_000])], <[u8]>::to_vec)]);
     let start = || elsewhere.block_on(Registry::start(Access::Open));
     let (hostile, honest) = (start(), start());
     for registry in [&hostile, &honest] {
@@ -631,17 +621,9 @@ async fn a_cancelled_pull_does_not_block_the_next() {
 
 #[test]
 fn shutdown_does_not_wait_for_a_stalled_registry() {
-    let executor = || {
-        tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap()
-    };
-    let (elsewhere, agent) = (executor(), executor());
-    let artifact = Artifact::new(&[Layer::new(&[("file", &[7; 100_000])], |bytes| {
-        bytes.to_vec()
-    })]);
+    let elsewhere = executor();
+    let agent = executor();
+    let artifact = Artifact::new(&[Layer::new(&[("file", &[7; 100_000])], <[u8]>::to_vec)]);
     let layer = digest(&artifact.layers[0].blob);
     let registry = elsewhere.block_on(Registry::start(Access::Open));
     registry.push("app:1", &artifact);
@@ -705,4 +687,9 @@ async fn a_private_layer_is_only_for_those_who_can_download_it() {
 
     public.clear_faults();
     fixture.store.pull(&copy, &[]).await.unwrap();
+}
+
+fn executor() -> tokio::runtime::Runtime {
+    let mut builder = tokio::runtime::Builder::new_multi_thread();
+    builder.worker_threads(1).enable_all().build().unwrap()
 }

@@ -8,13 +8,13 @@ use crate::support::{on_a_node, sandbox, wait_until};
 #[test]
 fn attached_clients_read_new_output_and_the_log_has_all() {
     on_a_node(|node| async move {
-        node.runtime.create_sandbox(sandbox("a1")).await.unwrap();
+        node.create(sandbox("a1")).await;
         let mut plan = node.shell(
             "a1",
             "echo early; while read line; do echo got $line; echo err >&2; done; exit 6",
         );
         (plan.stdin, plan.stdin_once) = (true, true);
-        node.runtime.start_container("a1", plan).await.unwrap();
+        node.start("a1", plan).await;
         wait_until("the first line", || node.log("a1") == "early\n").await;
         let mut writer = node.runtime.attach("a1", "c", true).await.unwrap();
         let reader = node.runtime.attach("a1", "c", false).await.unwrap();
@@ -39,10 +39,10 @@ fn attached_clients_read_new_output_and_the_log_has_all() {
 #[test]
 fn stdin_stays_open_for_the_next_client() {
     on_a_node(|node| async move {
-        node.runtime.create_sandbox(sandbox("a2")).await.unwrap();
+        node.create(sandbox("a2")).await;
         let mut plan = node.shell("a2", "while read line; do echo got $line; done; echo end");
         plan.stdin = true;
-        node.runtime.start_container("a2", plan).await.unwrap();
+        node.start("a2", plan).await;
         for word in ["one", "two"] {
             let mut session = node.runtime.attach("a2", "c", true).await.unwrap();
             session
@@ -65,10 +65,10 @@ fn stdin_stays_open_for_the_next_client() {
 #[test]
 fn a_terminal_is_shared_by_its_clients() {
     on_a_node(|mut node| async move {
-        node.runtime.create_sandbox(sandbox("a3")).await.unwrap();
+        node.create(sandbox("a3")).await;
         let mut plan = node.shell("a3", "read line; stty size; echo $line; exit 2");
         (plan.stdin, plan.tty) = (true, true);
-        node.runtime.start_container("a3", plan).await.unwrap();
+        node.start("a3", plan).await;
         let mut session = node.runtime.attach("a3", "c", true).await.unwrap();
         assert!(session.stderr.is_none());
         session.control.resize(101, 17);
@@ -93,10 +93,10 @@ fn a_terminal_is_shared_by_its_clients() {
 #[test]
 fn a_slow_client_loses_nothing() {
     on_a_node(|mut node| async move {
-        node.runtime.create_sandbox(sandbox("a4")).await.unwrap();
+        node.create(sandbox("a4")).await;
         let mut plan = node.shell("a4", "read line; seq 200000; echo end");
         (plan.stdin, plan.stdin_once) = (true, true);
-        node.runtime.start_container("a4", plan).await.unwrap();
+        node.start("a4", plan).await;
         let mut session = node.runtime.attach("a4", "c", true).await.unwrap();
         let gone = node.runtime.attach("a4", "c", false).await.unwrap();
         let mut stdin = session.stdin.take().unwrap();
@@ -117,10 +117,10 @@ fn a_slow_client_loses_nothing() {
 fn a_container_without_stdin_gets_no_input() {
     on_a_node(|node| async move {
         for (uid, tty) in [("a5", false), ("a6", true)] {
-            node.runtime.create_sandbox(sandbox(uid)).await.unwrap();
+            node.create(sandbox(uid)).await;
             let mut plan = node.container(uid, &["sleep", "1000"]);
             plan.tty = tty;
-            node.runtime.start_container(uid, plan).await.unwrap();
+            node.start(uid, plan).await;
             assert!(
                 node.runtime
                     .attach(uid, "c", true)

@@ -19,11 +19,9 @@ pub(crate) fn shell(script: &str) -> ExecRequest {
 
 /// Starts a pod whose container `c` runs until it is killed.
 async fn start(node: &Node, pod_uid: &str) {
-    node.runtime.create_sandbox(sandbox(pod_uid)).await.unwrap();
-    node.runtime
-        .start_container(pod_uid, node.container(pod_uid, &["sleep", "1000"]))
-        .await
-        .unwrap();
+    node.create(sandbox(pod_uid)).await;
+    node.start(pod_uid, node.container(pod_uid, &["sleep", "1000"]))
+        .await;
 }
 
 /// Reads both outputs to their end. Returns exit, stdout and stderr.
@@ -120,11 +118,11 @@ fn a_command_has_the_identity_of_the_container() {
             ("e3d", |plan| plan.privileged = true),
         ];
         for (uid, change) in changes {
-            node.runtime.create_sandbox(sandbox(uid)).await.unwrap();
+            node.create(sandbox(uid)).await;
             let mut plan = node.shell(uid, &format!("{IDENTITY}; echo end; sleep 1000"));
             plan.cwd = "/tmp".into();
             change(&mut plan);
-            node.runtime.start_container(uid, plan).await.unwrap();
+            node.start(uid, plan).await;
             wait_until("the container's output", || {
                 node.log(uid).ends_with("end\n")
             })
@@ -269,7 +267,7 @@ fn a_container_exits_although_commands_run_in_it() {
             .exec("e8", "c", shell("sleep 1000"))
             .await
             .unwrap();
-        node.runtime.kill("e8", "c").await.unwrap();
+        node.kill("e8", "c").await;
         assert_eq!(finish(session).await.0.signal, Some(9));
         assert_eq!(node.exit().await.1.code, 137);
         let error = node
@@ -287,19 +285,9 @@ fn a_container_exits_although_commands_run_in_it() {
 #[test]
 fn many_commands_run_at_the_same_time() {
     on_a_node(|node| async move {
-        let shim = node
-            .runtime
-            .create_sandbox(sandbox("e9"))
-            .await
-            .unwrap()
-            .shim_pid;
+        let shim = node.create(sandbox("e9")).await.shim_pid;
         let container = node.container("e9", &["sleep", "1000"]);
-        let container = node
-            .runtime
-            .start_container("e9", container)
-            .await
-            .unwrap()
-            .pid;
+        let container = node.start("e9", container).await.pid;
         let started = std::time::Instant::now();
         let runs = (0..40).map(|number| {
             let runtime = node.runtime.clone();
@@ -348,10 +336,10 @@ fn a_restarted_agent_can_run_commands_in_containers() {
 #[test]
 fn ports_are_reached_through_the_pods_loopback_interface() {
     on_a_node(|node| async move {
-        node.runtime.create_sandbox(sandbox("e11")).await.unwrap();
+        node.create(sandbox("e11")).await;
         let plan = node
             .shell("e11", "echo four > /tmp/index.html; httpd -p 127.0.0.1:80 -h /tmp; httpd -f -p [::1]:81 -h /tmp");
-        node.runtime.start_container("e11", plan).await.unwrap();
+        node.start("e11", plan).await;
         for port in [80, 81] {
             let mut connection = loop {
                 match node.runtime.connect("e11", port).await {

@@ -26,10 +26,7 @@ fn a_complete_machine_has_no_cgroup_warnings() {
         if !is_unified() {
             return skip("this machine has cgroup v1");
         }
-        node.runtime
-            .create_sandbox(sandbox("complete"))
-            .await
-            .unwrap();
+        node.create(sandbox("complete")).await;
         let about_cgroups = |warning: &String| warning.contains("cgroup");
         if let Some(warning) = node.runtime.warnings().into_iter().find(about_cgroups) {
             skip(&warning);
@@ -68,8 +65,8 @@ fn limits_change_while_a_container_runs() {
         let id = plan.id.clone();
         let mut pod = sandbox("resized");
         pod.limits = plan.limits;
-        node.runtime.create_sandbox(pod).await.unwrap();
-        node.runtime.start_container("resized", plan).await.unwrap();
+        node.create(pod).await;
+        node.start("resized", plan).await;
         for (memory_mib, cpu_quota_us) in [(128, 80_000), (32, 20_000)] {
             let limits = limits(memory_mib, cpu_quota_us);
             node.runtime
@@ -130,11 +127,8 @@ fn limits_reach_the_kernel() {
             pids: Some(50),
         };
         let id = plan.id.clone();
-        node.runtime
-            .create_sandbox(sandbox("limited"))
-            .await
-            .unwrap();
-        let started = node.runtime.start_container("limited", plan).await.unwrap();
+        node.create(sandbox("limited")).await;
+        let started = node.start("limited", plan).await;
         let control = |v2, v1| control(&node, "limited", &id, v2, v1);
         if has_controller(&node, "memory") {
             assert_eq!(
@@ -280,18 +274,13 @@ fn an_oom_kill_spares_other_containers_of_the_pod() {
             memory_bytes: Some(32 << 20),
             ..CgroupLimits::default()
         };
-        node.runtime.create_sandbox(pod).await.unwrap();
+        node.create(pod).await;
         let neighbour = node
-            .runtime
-            .start_container("shared", node.container("shared", &["sleep", "1000"]))
-            .await
-            .unwrap();
+            .start("shared", node.container("shared", &["sleep", "1000"]))
+            .await;
         let mut greedy = node.container("shared", GREEDY);
         greedy.name = "greedy".to_owned();
-        node.runtime
-            .start_container("shared", greedy)
-            .await
-            .unwrap();
+        node.start("shared", greedy).await;
         let (key, exit) = node.exit().await;
         assert!(
             key.name == "greedy" && exit.oom && exit.code == 137,
@@ -299,10 +288,7 @@ fn an_oom_kill_spares_other_containers_of_the_pod() {
         );
         let status = std::fs::read_to_string(format!("/proc/{}/status", neighbour.pid)).unwrap();
         assert!(status.contains("State:\tS"), "{status}");
-        node.runtime
-            .stop("shared", "c", Duration::ZERO)
-            .await
-            .unwrap();
+        node.stop("shared", "c", Duration::ZERO).await;
         assert!(!node.exit().await.1.oom);
     });
 }

@@ -69,11 +69,8 @@ fn a_command_joins_the_first_process_in_a_child_cgroup() {
                       echo +memory > cgroup.subtree_control && echo ready && sleep 1000";
         let mut plan = node.shell("nested", script);
         plan.privileged = true;
-        node.runtime
-            .create_sandbox(sandbox("nested"))
-            .await
-            .unwrap();
-        node.runtime.start_container("nested", plan).await.unwrap();
+        node.create(sandbox("nested")).await;
+        node.start("nested", plan).await;
         wait_until("the container's first line", || {
             !node.log("nested").is_empty()
         })

@@ -17,30 +17,17 @@ fn observer(node: &Node, pod_uid: &str) -> ContainerPlan {
 #[test]
 fn an_ephemeral_container_sees_the_processes_of_its_target() {
     on_a_node(|mut node| async move {
-        node.runtime
-            .create_sandbox(sandbox("debugged"))
-            .await
-            .unwrap();
+        node.create(sandbox("debugged")).await;
         let target = node.container("debugged", &["sleep", "1000"]);
         let mut plan = observer(&node, "debugged");
         plan.pid_namespace_of = Some("c".to_owned());
-        let error = node
-            .runtime
-            .start_container("debugged", plan.clone())
-            .await
-            .unwrap_err();
+        let error = node.start_error("debugged", plan.clone()).await;
         assert_eq!(
             (error.stage, &*error.message),
             (Stage::Plan, "container \"c\" is not running")
         );
-        node.runtime
-            .start_container("debugged", target)
-            .await
-            .unwrap();
-        node.runtime
-            .start_container("debugged", plan)
-            .await
-            .unwrap();
+        node.start("debugged", target).await;
+        node.start("debugged", plan).await;
         let (key, exit) = node.exit().await;
         let log = node.log("debugged");
         assert_eq!((&*key.name, exit.code), ("observer", 0), "{log}");
@@ -56,15 +43,10 @@ fn the_containers_of_a_pod_can_share_their_processes() {
     on_a_node(|mut node| async move {
         let mut pod = sandbox("shared");
         pod.share_pids = true;
-        node.runtime.create_sandbox(pod).await.unwrap();
-        node.runtime
-            .start_container("shared", node.container("shared", &["sleep", "1000"]))
-            .await
-            .unwrap();
-        node.runtime
-            .start_container("shared", observer(&node, "shared"))
-            .await
-            .unwrap();
+        node.create(pod).await;
+        node.start("shared", node.container("shared", &["sleep", "1000"]))
+            .await;
+        node.start("shared", observer(&node, "shared")).await;
         let (key, exit) = node.exit().await;
         let log = node.log("shared");
         // The first process belongs to no container, and has nothing of the node.
@@ -73,7 +55,7 @@ fn the_containers_of_a_pod_can_share_their_processes() {
             "{log}"
         );
         assert_eq!((&*key.name, exit.code), ("observer", 1), "{log}");
-        node.runtime.kill("shared", "c").await.unwrap();
+        node.kill("shared", "c").await;
         assert_eq!(node.exit().await.0.name, "c");
     });
 }

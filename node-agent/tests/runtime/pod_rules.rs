@@ -39,10 +39,7 @@ impl Cluster {
         on_a_node(|node: Node| async move {
             let mut pods = BTreeMap::new();
             for name in ["web", "api", "db"] {
-                pods.insert(
-                    name,
-                    node.runtime.create_sandbox(sandbox(name)).await.unwrap(),
-                );
+                pods.insert(name, node.create(sandbox(name)).await);
             }
             let bridge = node.config.bridge.clone();
             let mut cluster = Self {

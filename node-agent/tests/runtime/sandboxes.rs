@@ -60,14 +60,12 @@ fn qos_classes_weigh_what_their_pods_request() {
             ("b", QosClass::Burstable, 2000),
             ("c", QosClass::BestEffort, 2),
         ] {
-            node.runtime
-                .create_sandbox(SandboxPlan {
-                    qos,
-                    limits: limits(shares),
-                    ..sandbox(uid)
-                })
-                .await
-                .unwrap();
+            node.create(SandboxPlan {
+                qos,
+                limits: limits(shares),
+                ..sandbox(uid)
+            })
+            .await;
         }
         assert_weight("besteffort", "2", "1");
         assert_weight("burstable", "3000", "115");
@@ -94,31 +92,20 @@ fn only_a_plain_pod_takes_the_spare_sandbox() {
             .unwrap()
             .unwrap()
             .path();
-        node.runtime
-            .create_sandbox(SandboxPlan {
-                host_ipc: true,
-                ..SandboxPlan::plain("special".into())
-            })
-            .await
-            .unwrap();
+        node.create(SandboxPlan {
+            host_ipc: true,
+            ..SandboxPlan::plain("special".into())
+        })
+        .await;
         assert!(spare.exists());
         let plain = SandboxPlan {
             hostname: "mine".into(),
             ..SandboxPlan::plain("plain".into())
         };
-        let ip = node
-            .runtime
-            .create_sandbox(plain)
-            .await
-            .unwrap()
-            .ip
-            .unwrap();
+        let ip = node.create(plain).await.ip.unwrap();
         assert!(!spare.exists());
         let script = "hostname; ip -4 address show eth0 | grep -o 'inet [0-9.]*'";
-        node.runtime
-            .start_container("plain", node.shell("plain", script))
-            .await
-            .unwrap();
+        node.start("plain", node.shell("plain", script)).await;
         assert_eq!(node.exit().await.0.pod_uid, "plain");
         assert_eq!(node.log("plain"), format!("mine\ninet {ip}\n"));
         wait_until("the next spare", || node.runtime.has_spare()).await;
@@ -170,7 +157,7 @@ fn the_journal_forgets_removed_containers() {
 
         for _ in 0..2 {
             let plan = node.shell("p", "true");
-            node.runtime.start_container("p", plan).await.unwrap();
+            node.start("p", plan).await;
             let (key, _) = node.exit().await;
             assert!(journal().contains(&key.id));
             node.runtime.remove_container(&key).await.unwrap();

@@ -9,10 +9,10 @@ use std::time::Duration;
 #[allow(unused_imports, reason = "not every test program waits")]
 pub(crate) use kontiki_eventually::wait_until;
 use kontiki_node_agent::runtime::plan::{
-    CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, SandboxPlan, Seccomp, UserPlan,
-    default_masked_paths, default_read_only_paths,
+    CgroupLimits, ContainerKey, ContainerPlan, Exit, LogLimits, Sandbox, SandboxPlan, Seccomp,
+    Started, UserPlan, default_masked_paths, default_read_only_paths,
 };
-use kontiki_node_agent::runtime::{Runtime, RuntimeConfig, RuntimeEvent};
+use kontiki_node_agent::runtime::{Runtime, RuntimeConfig, RuntimeEvent, StartError};
 use tokio::sync::mpsc;
 
 pub(crate) struct Node {
@@ -210,6 +210,27 @@ impl Node {
 
     pub(crate) fn shell(&self, pod_uid: &str, script: &str) -> ContainerPlan {
         self.container(pod_uid, &["sh", "-c", script])
+    }
+
+    pub(crate) async fn create(&self, plan: SandboxPlan) -> Sandbox {
+        self.runtime.create_sandbox(plan).await.unwrap()
+    }
+
+    pub(crate) async fn start(&self, pod_uid: &str, plan: ContainerPlan) -> Started {
+        self.runtime.start_container(pod_uid, plan).await.unwrap()
+    }
+
+    pub(crate) async fn start_error(&self, pod_uid: &str, plan: ContainerPlan) -> StartError {
+        let started = self.runtime.start_container(pod_uid, plan).await;
+        started.unwrap_err()
+    }
+
+    pub(crate) async fn kill(&self, pod_uid: &str, container: &str) {
+        self.runtime.kill(pod_uid, container).await.unwrap();
+    }
+
+    pub(crate) async fn stop(&self, pod_uid: &str, container: &str, grace: Duration) {
+        self.runtime.stop(pod_uid, container, grace).await.unwrap();
     }
 
     pub(crate) fn log_path(&self, pod_uid: &str) -> PathBuf {

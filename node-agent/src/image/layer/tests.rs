@@ -36,6 +36,12 @@ fn unpacked(bytes: &[u8]) -> (tempfile::TempDir, io::Result<Unpacked>) {
     (dir, result)
 }
 
+fn accepted(bytes: &[u8]) -> tempfile::TempDir {
+    let (dir, result) = unpacked(bytes);
+    result.unwrap();
+    dir
+}
+
 #[test]
 fn files_keep_mode_owner_and_time() {
     let bytes = archive(|b| {
@@ -45,8 +51,7 @@ fn files_keep_mode_owner_and_time() {
         file.set_uid(12);
         b.append_data(&mut file, "etc/motd", &b"hi\n"[..]).unwrap();
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     let meta = std::fs::metadata(dir.path().join("layer/etc/motd")).unwrap();
     assert_eq!(
         (meta.permissions().mode() & 0o7777, meta.uid(), meta.mtime()),
@@ -69,8 +74,7 @@ fn no_entry_leaves_the_layer() {
         raw(b, EntryType::Symlink, "trap", out, b"");
         raw(b, EntryType::Regular, "trap/planted", "", b"x");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     assert_eq!(
         std::fs::read_dir(outside.path()).unwrap().count(),
         0,
@@ -95,8 +99,7 @@ fn whiteouts_become_overlay_objects() {
         raw(b, EntryType::Regular, "dir/.wh.gone", "", b"");
         raw(b, EntryType::Regular, "opaque/.wh..wh..opq", "", b"");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     let meta = std::fs::symlink_metadata(dir.path().join("layer/dir/gone")).unwrap();
     assert!(meta.file_type().is_char_device() && meta.rdev() == 0);
     assert!(is_opaque(&dir.path().join("layer/opaque")));
@@ -134,8 +137,7 @@ fn missing_directories_behind_a_link_are_created_inside_the_layer() {
         raw(b, EntryType::Symlink, "up", "../../../new", b"");
         raw(b, EntryType::Regular, "up/file", "", b"x");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     assert!(dir.path().join("layer/run/deep/file").is_file());
     assert!(dir.path().join("layer/new/file").is_file());
 }
@@ -157,8 +159,7 @@ fn hard_links_share_an_inode_even_after_a_link_to_itself() {
         raw(b, EntryType::Link, "sub/other", "/file", b"");
         raw(b, EntryType::Link, "file", "file", b"");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     let inode = |name: &str| {
         std::fs::metadata(dir.path().join("layer").join(name))
             .unwrap()
@@ -176,8 +177,7 @@ fn the_last_header_of_a_file_counts_and_that_of_the_root_does_not() {
         b.append_link(&mut header(EntryType::Link, 0, 0o750), "other", "file")
             .unwrap();
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     let mode = |path: &str| std::fs::metadata(dir.path().join(path)).unwrap().mode() & 0o7777;
     assert_eq!(["layer", "layer/file"].map(mode), [0o755, 0o750]);
 }
@@ -215,8 +215,7 @@ fn a_whiteout_keeps_entries_of_its_own_layer() {
         raw(b, EntryType::Regular, "dir/file", "", b"new");
     });
     for bytes in [after, before, with_entry] {
-        let (dir, result) = unpacked(&bytes);
-        result.unwrap();
+        let dir = accepted(&bytes);
         let layer = dir.path().join("layer");
         assert_eq!(std::fs::read(layer.join("file")).unwrap(), b"new");
         assert_eq!(std::fs::read(layer.join("dir/file")).unwrap(), b"new");
@@ -234,8 +233,7 @@ fn aufs_metadata_is_skipped() {
         raw(b, EntryType::Regular, ".wh..wh.plnk/12.34", "", b"x");
         raw(b, EntryType::Regular, ".wh..wh.aufs", "", b"x");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     assert_eq!(
         std::fs::read_dir(dir.path().join("layer")).unwrap().count(),
         0
@@ -266,8 +264,7 @@ fn user_attributes_are_kept_but_overlayfs_ones_are_not() {
             .unwrap();
         raw(b, EntryType::Symlink, "link", "file", b"");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     assert_eq!(xattrs(&dir.path().join("layer/file")), b"user.note\0");
 }
 
@@ -430,8 +427,7 @@ fn the_last_entry_of_a_name_wins() {
             .iter()
             .for_each(|(kind, link)| raw(b, *kind, "name", link, b""))
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     assert!(
         std::fs::symlink_metadata(dir.path().join("layer/name"))
             .unwrap()
@@ -449,8 +445,7 @@ fn devices_are_skipped_but_hide_lower_layers() {
             b.append_data(&mut header, name, &[][..]).unwrap();
         }
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     for name in ["disk", "dev/mem"] {
         let meta = std::fs::symlink_metadata(dir.path().join("layer").join(name)).unwrap();
         assert!(
@@ -477,8 +472,7 @@ fn attributes_that_control_the_node_are_skipped() {
         b.append_pax_extensions(pax).unwrap();
         raw(b, EntryType::Regular, "ping", "", b"x");
     });
-    let (dir, result) = unpacked(&bytes);
-    result.unwrap();
+    let dir = accepted(&bytes);
     assert_eq!(
         xattrs(&dir.path().join("layer/ping")),
         b"security.capability\0"

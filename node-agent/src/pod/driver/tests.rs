@@ -77,6 +77,11 @@ impl Fakes {
         assert!(waited.is_ok(), "{text:?} did not happen:\n{}", self.log());
     }
 
+    #[track_caller]
+    fn assert_never(&self, text: &str) {
+        assert!(!self.log().contains(text), "{}", self.log());
+    }
+
     fn index_of(&self, text: &str) -> usize {
         self.log
             .lock()
@@ -504,11 +509,7 @@ async fn containers_restart_while_the_api_is_down_but_exits_are_not_acknowledged
     fixture.exit(1).await;
     fixture.fakes.wait_for("start c 1").await;
     fixture.fakes.wait_for("status failed").await;
-    assert!(
-        !fixture.fakes.log().contains("ack"),
-        "{}",
-        fixture.fakes.log()
-    );
+    fixture.fakes.assert_never("ack");
     *fixture.fakes.is_api_down.lock() = false;
     fixture.fakes.wait_for("ack c 0").await;
     let last = fixture.fakes.statuses.lock().last().cloned().unwrap();
@@ -589,11 +590,7 @@ async fn a_pod_that_no_longer_exists_is_stopped_without_deleting_it() {
     fixture.fakes.wait_for("stop c 1").await;
     fixture.exit(137).await;
     fixture.fakes.wait_for("worker ended").await;
-    assert!(
-        !fixture.fakes.log().contains("delete u1"),
-        "{}",
-        fixture.fakes.log()
-    );
+    fixture.fakes.assert_never("delete u1");
 }
 
 #[tokio::test]
@@ -617,11 +614,7 @@ async fn an_imported_image_satisfies_always_while_the_registry_is_unreachable() 
         .fakes
         .wait_for("event Failed: Error: ErrImagePull")
         .await;
-    assert!(
-        !pulled.fakes.log().contains("start"),
-        "{}",
-        pulled.fakes.log()
-    );
+    pulled.fakes.assert_never("start");
 }
 
 #[tokio::test]
@@ -669,11 +662,7 @@ async fn a_private_image_is_not_available_to_pods_without_its_credentials() {
         spec("IfNotPresent"),
     );
     with_secret.fakes.wait_for("start c 0").await;
-    assert!(
-        !with_secret.fakes.log().contains("pull"),
-        "{}",
-        with_secret.fakes.log()
-    );
+    with_secret.fakes.assert_never("pull");
 }
 
 #[tokio::test]
@@ -693,11 +682,7 @@ async fn after_a_panic_a_pod_runs_until_it_ends_and_can_be_deleted() {
         .await
         .unwrap();
     fixture.fakes.wait_for("the node agent has hit a bug").await;
-    assert!(
-        !fixture.fakes.log().contains("remove sandbox"),
-        "{}",
-        fixture.fakes.log()
-    );
+    fixture.fakes.assert_never("remove sandbox");
     fixture.exit(1).await;
     fixture.fakes.wait_for("status Failed").await;
     assert!(fixture.fakes.index_of("remove sandbox") < fixture.fakes.index_of("status Failed"));

@@ -11,11 +11,7 @@ async fn a_pod_waits_for_a_missing_config_map() {
         .fakes
         .wait_for("event FailedMount: MountVolume.SetUp failed for volume \"v\" : configmap \"m\" not found")
         .await;
-    assert!(
-        !fixture.fakes.log().contains("start"),
-        "{}",
-        fixture.fakes.log()
-    );
+    fixture.fakes.assert_never("start");
     let map: ConfigMap = serde_json::from_value(json!({"data": {"k": "v"}})).unwrap();
     fixture.fakes.config_maps.lock().insert("m".to_owned(), map);
     fixture.fakes.wait_for("start c 0").await;
@@ -127,9 +123,5 @@ async fn volumes_that_would_run_programs_on_the_node_are_not_supported() {
     let spec = json!({"containers": [{"name": "c", "image": "debian:12"}], "volumes": [{"name": "v", "gitRepo": git}]});
     let fixture = fixture(spec);
     fixture.fakes.wait_for("event FailedMount: MountVolume.SetUp failed for volume \"v\" : volume \"v\" has a type that this node does not support").await;
-    assert!(
-        !fixture.fakes.log().contains("start"),
-        "{}",
-        fixture.fakes.log()
-    );
+    fixture.fakes.assert_never("start");
 }
