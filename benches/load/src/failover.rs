@@ -343,8 +343,8 @@ impl Observations {
             fault,
             server: server.to_owned(),
             round,
-            gap_us: longest(&acknowledged, steady.until),
-            watch_gap_us: longest(&events, steady.until),
+            gap_us: longest(&acknowledged, steady),
+            watch_gap_us: longest(&events, steady),
             new_leader: false,
             acknowledged: acknowledged.len(),
             errors: self.errors,
@@ -361,14 +361,12 @@ impl Observations {
     }
 }
 
-/// The longest gap between `times` in microseconds. Ignores times after `until`, the end of the
-/// constant rate, and counts the gap before it.
-fn longest(times: &[Instant], until: Instant) -> u64 {
-    let steady = times
-        .iter()
-        .copied()
-        .take_while(|at| *at < until)
-        .chain(std::iter::once(until));
+/// The longest gap between `times` in microseconds, from the fault at the latest. Ignores times
+/// after `until`, the end of the constant rate, and counts the gap before it.
+fn longest(times: &[Instant], Steady { failed, until }: Steady) -> u64 {
+    let start = times.first().map_or(failed, |first| failed.min(*first));
+    let times = times.iter().copied().take_while(|at| *at < until);
+    let steady = std::iter::once(start).chain(times).chain([until]);
     let gaps = steady
         .clone()
         .zip(steady.skip(1))
@@ -423,5 +421,9 @@ mod tests {
             seen.judge("a", Fault::Kill, 0, steady, &[0].into()).gap_us,
             280_000
         );
+
+        // Without any response, the gap is the whole time since the fault.
+        let trial = Observations::default().judge("a", Fault::Kill, 0, steady, &[].into());
+        assert_eq!((trial.gap_us, trial.watch_gap_us), (390_000, 390_000));
     }
 }
