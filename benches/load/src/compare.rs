@@ -1,7 +1,5 @@
 //! Compares two servers by the ratios within pairs of runs, with confidence intervals.
 
-use rand::rngs::StdRng;
-use rand::{Rng as _, SeedableRng as _};
 use serde::Serialize;
 
 use crate::measure::Sample;
@@ -23,10 +21,12 @@ pub(crate) struct Row {
     /// Medians.
     pub first: f64,
     pub second: f64,
-    /// Median of the pairs' ratios, with its 95 % confidence interval.
+    /// Median of the pairs' ratios, with its confidence interval.
     pub ratio: f64,
     pub low: f64,
     pub high: f64,
+    /// The probability that such an interval has the true median.
+    pub confidence: f64,
     pub verdict: Verdict,
 }
 
@@ -106,9 +106,16 @@ const FIGURES: &[Figure] = &[
 
 /// Fewer pairs are not significant.
 const PAIRS_MIN: usize = 3;
-const RESAMPLES: usize = 2000;
+/// It takes six pairs to reach it.
+const CONFIDENCE: f64 = 0.95;
 
 impl Comparison {
+    /// The label of the intervals: what all of them reach.
+    pub(crate) fn confidence_percent(&self) -> f64 {
+        let reached = self.rows.iter().map(|row| row.confidence);
+        (100.0 * reached.fold(CONFIDENCE, f64::min)).round()
+    }
+
     /// Compares the runs of one load. Each round has one run of either server.
     pub(crate) fn of(samples: &[Sample]) -> Self {
         let first = samples[0].server.clone();
@@ -166,7 +173,7 @@ impl Row {
             return None;
         }
 
-        let (low, high) = interval(&ratios);
+        let (low, high, confidence) = interval(&ratios);
         let verdict = match (ratios.len() >= PAIRS_MIN, low > 1.0, high < 1.0) {
             (true, true, _) if higher_is_better => Verdict::Better,
             (true, true, _) => Verdict::Worse,
@@ -183,6 +190,7 @@ impl Row {
             ratio: median(&ratios),
             low,
             high,
+            confidence,
             verdict,
         })
     }
@@ -198,23 +206,28 @@ pub(crate) fn median(values: &[f64]) -> f64 {
     }
 }
 
-/// Confidence interval of the median by bootstrapping, with a fixed seed.
-fn interval(ratios: &[f64]) -> (f64, f64) {
-    let mut random = StdRng::seed_from_u64(1);
-    let mut medians: Vec<f64> = (0..RESAMPLES)
-        .map(|_| {
-            let drawn: Vec<f64> = (0..ratios.len())
-                .map(|_| ratios[random.random_range(0..ratios.len())])
-                .collect();
-            median(&drawn)
-        })
-        .collect();
+/// The ends and the confidence of the sign test's interval for the median: the narrowest that
+/// reaches [`CONFIDENCE`], or else the whole range. A bootstrap is too narrow for so few values.
+fn interval(ratios: &[f64]) -> (f64, f64, f64) {
+    let mut sorted = ratios.to_vec();
+    sorted.sort_by(f64::total_cmp);
+    let count = sorted.len();
 
-    medians.sort_by(f64::total_cmp);
-    (
-        medians[RESAMPLES * 25 / 1000],
-        medians[RESAMPLES * 975 / 1000 - 1],
-    )
+    // The probability that exactly `below` ratios are below the median. As a logarithm, it does not
+    // underflow.
+    let mut log_probability = -(count as f64);
+    let mut confidence = 1.0 - 2.0 * log_probability.exp2();
+    let mut trimmed = 0;
+    for below in 1..count / 2 {
+        log_probability += ((count + 1 - below) as f64 / below as f64).log2();
+        let narrower = confidence - 2.0 * log_probability.exp2();
+        if narrower < CONFIDENCE {
+            break;
+        }
+        confidence = narrower;
+        trimmed = below;
+    }
+    (sorted[trimmed], sorted[count - 1 - trimmed], confidence)
 }
 
 #[cfg(test)]
@@ -293,6 +306,15 @@ mod tests {
             Verdict::NotShown,
             "two pairs are not significant"
         );
+    }
+
+    #[test]
+    fn the_interval_is_the_narrowest_with_enough_confidence() {
+        for (pairs, expected) in [(3, "1-3 0.750"), (7, "1-7 0.984"), (20, "6-15 0.959")] {
+            let ratios: Vec<f64> = (1..=pairs).rev().map(f64::from).collect();
+            let (low, high, confidence) = interval(&ratios);
+            assert_eq!(format!("{low}-{high} {confidence:.3}"), expected);
+        }
     }
 
     #[test]

@@ -320,8 +320,9 @@ fn time(micros: f64) -> String {
 fn table(comparison: &Comparison) -> String {
     let first = escaped(&comparison.first);
     let second = escaped(&comparison.second);
+    let confidence = comparison.confidence_percent();
     let mut text = format!(
-        "<table><tr><th></th><th>{first}</th><th>{second}</th><th>ratio</th><th>95 %</th><th></th></tr>"
+        "<table><tr><th></th><th>{first}</th><th>{second}</th><th>ratio</th><th>{confidence} %</th><th></th></tr>"
     );
     for row in &comparison.rows {
         let (class, said) = match row.verdict {

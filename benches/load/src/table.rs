@@ -75,8 +75,11 @@ pub(crate) fn number(value: f64) -> String {
 
 pub(crate) fn print_comparison(comparison: &Comparison) {
     println!(
-        "  {:<16} {:>12} {:>12}   ratio (95 %)",
-        "", comparison.first, comparison.second
+        "  {:<16} {:>12} {:>12}   ratio ({} %)",
+        "",
+        comparison.first,
+        comparison.second,
+        comparison.confidence_percent()
     );
     for Row {
         measure,
@@ -87,6 +90,7 @@ pub(crate) fn print_comparison(comparison: &Comparison) {
         low,
         high,
         verdict,
+        ..
     } in &comparison.rows
     {
         let (style, text) = match verdict {
