@@ -22,7 +22,7 @@ def photograph(ready: dict, file: str) -> None:
     with chromium() as browser:
         page = browser.new_page(viewport={"width": 1180, "height": 660}, device_scale_factor=1.5)
         page.goto(ready["ui"])
-        expect(page.locator("#attention")).to_contain_text("Unschedulable")
+        expect(page.locator("#attention")).to_contain_text("No node can take the pod")
         expect(page.locator("#figures")).to_contain_text(re.compile(r"\d ms"))
         expect(page.locator("#nodes")).not_to_contain_text("\N{EN DASH}")
         page.screenshot(path=file, animations="disabled")
