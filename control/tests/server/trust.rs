@@ -2,6 +2,8 @@
 //! of deleted accounts, and access reviews. Two servers share a store, and one of them receives its
 //! responses late, so that no decision may depend on an up-to-date cache.
 
+use std::path::Path;
+
 use http::Request;
 use http::header::AUTHORIZATION;
 use http_body_util::BodyExt;
@@ -210,41 +212,74 @@ fn token_request(pod: &Value) -> Value {
     json!({"spec": {"boundObjectRef": reference}})
 }
 
+const NONE: Value = Value::Null;
+
+/// The nodes `a` and `b`, each with a pod that has its own account, secret and volume.
+struct TwoNodes {
+    world: World,
+    /// The client of node `a`, its Node and its pod.
+    agent: Client,
+    own: Value,
+    mine: Value,
+    /// The pod of node `b`.
+    theirs: Value,
+}
+
+impl TwoNodes {
+    async fn start() -> Self {
+        let world = World::single().await;
+        let admin = world.admin(0).await;
+        let agent = world.agent(0, "a").await;
+        let own = create(&agent, "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
+        create(&admin, "/api/v1/nodes", json!({"metadata": {"name": "b"}})).await;
+        for account in ["robot", "keeper"] {
+            create(
+                &admin,
+                "/api/v1/namespaces/default/serviceaccounts",
+                json!({"metadata": {"name": account}}),
+            )
+            .await;
+        }
+        let mine = create_pod(&admin, "mine", "a", "robot").await;
+        let theirs = create_pod(&admin, "theirs", "b", "keeper").await;
+
+        for name in ["mine", "theirs"] {
+            let spec = json!({
+                "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"},
+                "claimRef": {"namespace": "default", "name": name},
+            });
+            create(
+                &admin,
+                "/api/v1/persistentvolumes",
+                json!({"metadata": {"name": name}, "spec": spec}),
+            )
+            .await;
+        }
+
+        Self {
+            world,
+            agent,
+            own,
+            mine,
+            theirs,
+        }
+    }
+
+    /// Sends requests as node `a`. A relative path is in the namespace `default`.
+    async fn assert_codes(&self, requests: &[(u16, &str, &str, Value)]) {
+        for (expected, method, path, body) in requests {
+            let path = Path::new("/api/v1/namespaces/default").join(path);
+            let path = path.to_str().unwrap();
+            let (code, answer) = call(&self.agent, method, path, body.clone()).await;
+            assert_eq!(code, *expected, "{method} {path}: {answer}");
+        }
+    }
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn node_certificates_give_no_access_to_other_nodes_objects() {
-    let world = World::start().await;
-    let (admin, agent) = (world.admin(0).await, world.agent(0, "a").await);
-    let own = create(&agent, "/api/v1/nodes", json!({"metadata": {"name": "a"}})).await;
-    create(&admin, "/api/v1/nodes", json!({"metadata": {"name": "b"}})).await;
-    for account in ["robot", "keeper"] {
-        create(
-            &admin,
-            "/api/v1/namespaces/default/serviceaccounts",
-            json!({"metadata": {"name": account}}),
-        )
-        .await;
-    }
-    let mine = create_pod(&admin, "mine", "a", "robot").await;
-    let theirs = create_pod(&admin, "theirs", "b", "keeper").await;
-
-    for name in ["mine", "theirs"] {
-        let spec = json!({
-            "accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}, "hostPath": {"path": "/x"},
-            "claimRef": {"namespace": "default", "name": name},
-        });
-        create(
-            &admin,
-            "/api/v1/persistentvolumes",
-            json!({"metadata": {"name": name}, "spec": spec}),
-        )
-        .await;
-    }
-
-    let default = |rest: &str| format!("/api/v1/namespaces/default/{rest}");
-    let running = json!({"status": {"phase": "Running"}});
-    let label = json!({"metadata": {"labels": {"node-restriction.kubernetes.io/secure": "true"}}});
-    let taint = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
-    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": own["metadata"]["uid"], "controller": true});
+async fn a_node_reads_only_the_secrets_and_volumes_of_its_pods() {
+    let nodes = TwoNodes::start().await;
+    let owner = json!({"apiVersion": "v1", "kind": "Node", "name": "a", "uid": nodes.own["metadata"]["uid"], "controller": true});
     let mirror = |volumes: Value| {
         json!({
             "metadata": {"name": "m", "annotations": {"kubernetes.io/config.mirror": "x"}, "ownerReferences": [owner]},
@@ -253,188 +288,109 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
     };
     let plain = json!({"metadata": {"name": "x"}, "spec": {"nodeName": "a", "containers": [{"name": "c", "image": "i"}]}});
     let stolen = json!([{"name": "s", "secret": {"secretName": "theirs"}}]);
-    let none = || Value::Null;
-    let (listed, own_listed) = (
-        default("pods?fieldSelector=spec.nodeName%3Db"),
-        default("pods?fieldSelector=spec.nodeName%3Da"),
-    );
-    let lease = |name: &str| json!({"metadata": {"name": name}, "spec": {"holderIdentity": name}});
-    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases".to_owned();
-    for (code, method, path, body) in [
+
+    let requests = [
         // Secrets: all, those of other pods, and through a pod created for that purpose.
-        (403, "GET", "/api/v1/secrets".to_owned(), none()),
-        (403, "GET", default("secrets"), none()),
-        (403, "GET", default("secrets/theirs"), none()),
-        (403, "GET", default("secrets?watch=true"), none()),
+        (403, "GET", "/api/v1/secrets", NONE),
+        (403, "GET", "secrets", NONE),
+        (403, "GET", "secrets/theirs", NONE),
+        (403, "GET", "secrets?watch=true", NONE),
         (
             403,
             "GET",
-            default("secrets?fieldSelector=metadata.name%3Dtheirs"),
-            none(),
+            "secrets?fieldSelector=metadata.name%3Dtheirs",
+            NONE,
         ),
-        (200, "GET", default("secrets/mine"), none()),
+        (200, "GET", "secrets/mine", NONE),
         (
             200,
             "GET",
-            default("secrets?fieldSelector=metadata.name%3Dmine"),
-            none(),
+            "secrets?fieldSelector=metadata.name%3Dmine",
+            NONE,
         ),
-        (403, "POST", default("pods"), plain),
-        (403, "POST", default("pods"), mirror(stolen)),
-        (403, "GET", default("secrets/theirs"), none()),
-        (201, "POST", default("pods"), mirror(json!([]))),
+        (403, "POST", "pods", plain),
+        (403, "POST", "pods", mirror(stolen)),
+        (403, "GET", "secrets/theirs", NONE),
+        (201, "POST", "pods", mirror(json!([]))),
         // Volumes of other pods.
-        (403, "GET", "/api/v1/persistentvolumes".to_owned(), none()),
-        (
-            403,
-            "GET",
-            "/api/v1/persistentvolumes/theirs".to_owned(),
-            none(),
-        ),
-        (
-            403,
-            "GET",
-            "/api/v1/persistentvolumes/absent".to_owned(),
-            none(),
-        ),
-        (
-            200,
-            "GET",
-            "/api/v1/persistentvolumes/mine".to_owned(),
-            none(),
-        ),
-        (
-            403,
-            "DELETE",
-            "/api/v1/persistentvolumes/mine".to_owned(),
-            none(),
-        ),
-        // Tokens of other accounts.
-        (
-            403,
-            "POST",
-            default("serviceaccounts/keeper/token"),
-            token_request(&theirs),
-        ),
-        (
-            403,
-            "POST",
-            default("serviceaccounts/keeper/token"),
-            token_request(&mine),
-        ),
-        (
-            403,
-            "POST",
-            default("serviceaccounts/robot/token"),
-            token_request(&theirs),
-        ),
-        (
-            403,
-            "POST",
-            default("serviceaccounts/robot/token"),
-            json!({}),
-        ),
-        (
-            403,
-            "POST",
-            "/api/v1/namespaces/kube-system/serviceaccounts/generic-garbage-collector/token"
-                .to_owned(),
-            json!({}),
-        ),
-        (
-            201,
-            "POST",
-            default("serviceaccounts/robot/token"),
-            token_request(&mine),
-        ),
-        // Pods of other nodes.
-        (403, "GET", "/api/v1/pods".to_owned(), none()),
-        (403, "GET", listed, none()),
-        (200, "GET", own_listed, none()),
-        (403, "GET", default("pods/theirs"), none()),
-        (403, "GET", default("pods/theirs/log"), none()),
-        (200, "GET", default("pods/mine"), none()),
-        (403, "PATCH", default("pods/theirs/status"), running.clone()),
-        (403, "PATCH", default("pods/theirs/status"), json!({})),
-        (
-            403,
-            "PATCH",
-            default("pods/theirs/status?dryRun=All"),
-            json!({}),
-        ),
-        (
-            403,
-            "PATCH",
-            default("pods/mine/status"),
-            json!({"metadata": {"labels": {"app": "bank"}}}),
-        ),
-        (200, "PATCH", default("pods/mine/status"), running),
-        (403, "DELETE", default("pods/theirs"), none()),
-        (403, "DELETE", default("pods/theirs?dryRun=All"), none()),
-        (
-            403,
-            "POST",
-            default("pods/theirs/eviction"),
-            json!({"metadata": {"name": "theirs"}}),
-        ),
-        // Other nodes, to which packets are routed, but no changes of them. No labels or taints
-        // that attract workloads.
-        (200, "GET", "/api/v1/nodes".to_owned(), none()),
-        (200, "GET", "/api/v1/nodes/b".to_owned(), none()),
-        (
-            403,
-            "PATCH",
-            "/api/v1/nodes/b/status".to_owned(),
-            json!({"status": {"conditions": []}}),
-        ),
-        (
-            403,
-            "POST",
-            "/api/v1/nodes".to_owned(),
-            json!({"metadata": {"name": "c"}}),
-        ),
-        (403, "PATCH", "/api/v1/nodes/a".to_owned(), label.clone()),
-        (403, "PATCH", "/api/v1/nodes/a/status".to_owned(), label),
-        (403, "PATCH", "/api/v1/nodes/a".to_owned(), taint),
-        // Nor addresses that attract packets.
-        (
-            403,
-            "POST",
-            "/api/v1/nodes".to_owned(),
-            json!({"metadata": {"name": "a"}, "spec": {"podCIDR": "10.1.2.0/24"}}),
-        ),
-        (
-            200,
-            "PATCH",
-            "/api/v1/nodes/a".to_owned(),
-            json!({"metadata": {"labels": {"kubernetes.io/os": "linux"}}}),
-        ),
-        (403, "POST", leases.clone(), lease("b")),
-        (403, "PUT", format!("{leases}/b"), lease("b")),
-        (
-            400,
-            "PUT",
-            format!("{leases}/a"),
-            json!({"metadata": {"generateName": "b"}}),
-        ),
-        (201, "PUT", format!("{leases}/a"), lease("a")),
-        // Other resources.
-        (403, "GET", "/api/v1/namespaces".to_owned(), none()),
-    ] {
-        let (got, answer) = call(&agent, method, &path, body).await;
-        assert_eq!(got, code, "{method} {path}: {answer}");
-    }
+        (403, "GET", "/api/v1/persistentvolumes", NONE),
+        (403, "GET", "/api/v1/persistentvolumes/theirs", NONE),
+        (403, "GET", "/api/v1/persistentvolumes/absent", NONE),
+        (200, "GET", "/api/v1/persistentvolumes/mine", NONE),
+        (403, "DELETE", "/api/v1/persistentvolumes/mine", NONE),
+    ];
+    nodes.assert_codes(&requests).await;
+
     let impersonating =
         Request::get("/api/v1/secrets").header("Impersonate-User", "kubernetes-admin");
     let impersonating = impersonating
         .header("Impersonate-Group", "system:masters")
         .body(Vec::new())
         .unwrap();
-    assert_eq!(send(&agent, impersonating).await.0, 403);
+    assert_eq!(send(&nodes.agent, impersonating).await.0, 403);
+    nodes.world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_gets_tokens_only_for_its_pods() {
+    let nodes = TwoNodes::start().await;
+    let mine = || token_request(&nodes.mine);
+    let theirs = || token_request(&nodes.theirs);
+
+    let requests = [
+        (403, "POST", "serviceaccounts/keeper/token", theirs()),
+        (403, "POST", "serviceaccounts/keeper/token", mine()),
+        (403, "POST", "serviceaccounts/robot/token", theirs()),
+        (403, "POST", "serviceaccounts/robot/token", json!({})),
+        (
+            403,
+            "POST",
+            "/api/v1/namespaces/kube-system/serviceaccounts/generic-garbage-collector/token",
+            json!({}),
+        ),
+        (201, "POST", "serviceaccounts/robot/token", mine()),
+    ];
+    nodes.assert_codes(&requests).await;
+    nodes.world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_neither_sees_nor_changes_the_pods_of_another() {
+    let nodes = TwoNodes::start().await;
+    let running = json!({"status": {"phase": "Running"}});
+
+    let requests = [
+        (403, "GET", "/api/v1/pods", NONE),
+        (403, "GET", "pods?fieldSelector=spec.nodeName%3Db", NONE),
+        (200, "GET", "pods?fieldSelector=spec.nodeName%3Da", NONE),
+        (403, "GET", "pods/theirs", NONE),
+        (403, "GET", "pods/theirs/log", NONE),
+        (200, "GET", "pods/mine", NONE),
+        (403, "PATCH", "pods/theirs/status", running.clone()),
+        (403, "PATCH", "pods/theirs/status", json!({})),
+        (403, "PATCH", "pods/theirs/status?dryRun=All", json!({})),
+        (
+            403,
+            "PATCH",
+            "pods/mine/status",
+            json!({"metadata": {"labels": {"app": "bank"}}}),
+        ),
+        (200, "PATCH", "pods/mine/status", running),
+        (403, "DELETE", "pods/theirs", NONE),
+        (403, "DELETE", "pods/theirs?dryRun=All", NONE),
+        (
+            403,
+            "POST",
+            "pods/theirs/eviction",
+            json!({"metadata": {"name": "theirs"}}),
+        ),
+    ];
+    nodes.assert_codes(&requests).await;
 
     // The selector authorizes a watch of a single pod, and must also be applied.
     let watch = "/api/v1/watch/namespaces/default/pods/theirs?fieldSelector=spec.nodeName%3Da&timeoutSeconds=1";
-    let response = agent
+    let response = nodes
+        .agent
         .send(
             Request::get(watch)
                 .body(kube::client::Body::empty())
@@ -448,7 +404,64 @@ async fn node_certificates_give_no_access_to_other_nodes_objects() {
         "",
         "events of a pod of another node"
     );
-    world.stop().await;
+    nodes.world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_changes_only_its_own_node_and_lease() {
+    let nodes = TwoNodes::start().await;
+    let label = json!({"metadata": {"labels": {"node-restriction.kubernetes.io/secure": "true"}}});
+    let taint = json!({"spec": {"taints": [{"key": "k", "effect": "NoSchedule"}]}});
+    let lease = |name: &str| json!({"metadata": {"name": name}, "spec": {"holderIdentity": name}});
+    let leases = "/apis/coordination.k8s.io/v1/namespaces/kube-node-lease/leases";
+
+    let requests = [
+        // Other nodes, to which packets are routed, but no changes of them. No labels or taints
+        // that attract workloads.
+        (200, "GET", "/api/v1/nodes", NONE),
+        (200, "GET", "/api/v1/nodes/b", NONE),
+        (
+            403,
+            "PATCH",
+            "/api/v1/nodes/b/status",
+            json!({"status": {"conditions": []}}),
+        ),
+        (
+            403,
+            "POST",
+            "/api/v1/nodes",
+            json!({"metadata": {"name": "c"}}),
+        ),
+        (403, "PATCH", "/api/v1/nodes/a", label.clone()),
+        (403, "PATCH", "/api/v1/nodes/a/status", label),
+        (403, "PATCH", "/api/v1/nodes/a", taint),
+        // Nor addresses that attract packets.
+        (
+            403,
+            "POST",
+            "/api/v1/nodes",
+            json!({"metadata": {"name": "a"}, "spec": {"podCIDR": "10.1.2.0/24"}}),
+        ),
+        (
+            200,
+            "PATCH",
+            "/api/v1/nodes/a",
+            json!({"metadata": {"labels": {"kubernetes.io/os": "linux"}}}),
+        ),
+        (403, "POST", leases, lease("b")),
+        (403, "PUT", &format!("{leases}/b"), lease("b")),
+        (
+            400,
+            "PUT",
+            &format!("{leases}/a"),
+            json!({"metadata": {"generateName": "b"}}),
+        ),
+        (201, "PUT", &format!("{leases}/a"), lease("a")),
+        // Other resources.
+        (403, "GET", "/api/v1/namespaces", NONE),
+    ];
+    nodes.assert_codes(&requests).await;
+    nodes.world.stop().await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
