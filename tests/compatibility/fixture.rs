@@ -10,7 +10,7 @@ use kontiki_node_agent::runtime::unshare_mounts_of_thread;
 use rustix::process::Signal;
 use serde_json::Value;
 
-use crate::support::{KONTIKI, Process, client, poll, succeed, text};
+use crate::support::{KONTIKI, Kubectl, Process, poll, print_logs, succeed, text};
 
 pub const TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -117,7 +117,7 @@ impl Fixture {
 
     /// Starts `kontiki` with these words.
     pub fn start(&mut self, words: &str) {
-        let log = self.dir.path().join("log");
+        let log = self.dir.path().join("kontiki.log");
         self.processes.push(Process::spawn(
             words,
             Command::new(KONTIKI).args(words.split_whitespace()),
@@ -126,7 +126,7 @@ impl Fixture {
     }
 
     pub fn log(&self) -> String {
-        fs::read_to_string(self.dir.path().join("log")).unwrap_or_default()
+        fs::read_to_string(self.dir.path().join("kontiki.log")).unwrap_or_default()
     }
 
     /// Stops all processes in reverse order: an agent needs its server to remove its pods.
@@ -158,20 +158,8 @@ impl Drop for Fixture {
     fn drop(&mut self) {
         self.stop();
         if std::thread::panicking() {
-            let logs = fs::read_dir("/srv/dev/logs")
-                .into_iter()
-                .flatten()
-                .flatten();
-            for log in logs
-                .map(|log| fs::read_to_string(log.path()).unwrap_or_default())
-                .chain([self.log()])
-            {
-                let lines = Vec::from_iter(log.lines());
-                eprintln!(
-                    "---\n{}",
-                    lines[lines.len().saturating_sub(25)..].join("\n")
-                );
-            }
+            print_logs(Path::new("/srv/dev/logs"));
+            print_logs(self.dir.path());
         }
         let _ = Command::new("umount").args(["--lazy", "/srv"]).status();
     }
@@ -198,12 +186,7 @@ pub fn assert_kept(recorded: &Value, now: &Value, path: &str) {
 }
 
 pub fn kubectl(kubeconfig: &str, words: &str) -> Command {
-    let mut command = Command::new(client("kubectl"));
-    command
-        .env("HOME", "/srv/home")
-        .args(["--kubeconfig", kubeconfig])
-        .args(words.split_whitespace());
-    command
+    Kubectl::new(kubeconfig, "/srv/home").line(words)
 }
 
 #[track_caller]

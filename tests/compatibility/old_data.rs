@@ -6,15 +6,10 @@ use std::process::Command;
 use kontiki_data_dir::format::INITIAL;
 
 use super::fixture::{Fixture, Recording, assert_has_format, await_output, kubectl, output};
-use crate::support::{KONTIKI, client, succeed, text};
+use crate::support::{Etcdctl, KONTIKI, succeed, text};
 
 fn etcdctl(endpoint: &str, words: &str) -> Command {
-    let mut command = Command::new(client("etcdctl"));
-    command
-        .env("ETCDCTL_API", "3")
-        .args(["--endpoints", endpoint])
-        .args(words.split_whitespace());
-    command
+    Etcdctl::new(endpoint).command(&words.split_whitespace().collect::<Vec<_>>())
 }
 
 #[test]

@@ -4,7 +4,7 @@ use std::fs;
 use std::process::Command;
 
 use crate::support::store::StoreCluster;
-use crate::support::{Process, await_eq, client, succeed, text, variable};
+use crate::support::{Process, await_eq, variable};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn go_waits_for_the_lock_and_watches() {
@@ -19,13 +19,9 @@ async fn rust_waits_for_the_lock_and_watches() {
 async fn check(variable_name: &str) {
     let store = StoreCluster::start(1).await;
     let url = store.client_url(0);
-    let etcdctl = |line: &str| {
-        let mut command = Command::new(client("etcdctl"));
-        command.args(["--command-timeout=60s", "--endpoints", &url]);
-        text(&succeed(command.args(line.split(' '))).stdout)
-    };
+    let etcdctl = store.etcdctl(&[0]);
     let contenders = || {
-        let keys = etcdctl("get --prefix --keys-only /example/lock/");
+        let keys = etcdctl.run(&["get", "--prefix", "--keys-only", "/example/lock/"]);
         keys.split_whitespace().count().to_string()
     };
 
@@ -34,16 +30,16 @@ async fn check(variable_name: &str) {
     let printed = || fs::read_to_string(&log).unwrap();
 
     // The oldest key below a lock's name holds it.
-    etcdctl("put /example/lock/test held");
+    etcdctl.run(&["put", "/example/lock/test", "held"]);
     let mut command = Command::new(variable(variable_name));
     let _program = Process::spawn("the example", command.arg(&url), &log);
     await_eq(contenders, "2");
 
-    etcdctl("put /example/counter 41");
-    etcdctl("del /example/lock/test");
+    etcdctl.run(&["put", "/example/counter", "41"]);
+    etcdctl.run(&["del", "/example/lock/test"]);
     await_eq(printed, "counter: 42\n");
     assert_eq!(contenders(), "0");
 
-    etcdctl("put /example/counter 50");
+    etcdctl.run(&["put", "/example/counter", "50"]);
     await_eq(printed, "counter: 42\ncounter: 50\n");
 }

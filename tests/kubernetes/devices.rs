@@ -7,9 +7,9 @@ use std::os::unix::net::UnixStream;
 use serde_json::{Value, json};
 
 use super::like_a_kubelet;
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::machines::Network;
-use crate::support::{await_eq, wait_for};
+use crate::support::{Kubectl, await_eq, wait_for};
 use plugin::{Plugin, RESOURCE};
 
 const TWO_OF_THREE: [(&str, &str); 3] = [("a", "Healthy"), ("b", "Healthy"), ("c", "Unhealthy")];
@@ -23,7 +23,7 @@ fn container(name: &str, widgets: u32, script: &str) -> Value {
     json!({"name": name, "image": "busybox", "imagePullPolicy": "Never", "command": argv, "resources": resources})
 }
 
-fn create(kubectl: &Kubectl<'_>, name: &str, widgets: u32, mut spec: Value) {
+fn create(kubectl: &Kubectl, name: &str, widgets: u32, mut spec: Value) {
     spec["terminationGracePeriodSeconds"] = 0.into();
     spec["containers"] = json!([container(
         "c",
@@ -34,7 +34,7 @@ fn create(kubectl: &Kubectl<'_>, name: &str, widgets: u32, mut spec: Value) {
     kubectl.file("create", &pod.to_string());
 }
 
-fn await_report(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
+fn await_report(kubectl: &Kubectl, pod: &str, expected: &str) {
     kubectl.await_field(&format!("pod/{pod}"), ".status.phase", "Running");
     await_eq(
         || kubectl.run(&["logs", pod, "-c", "c"]).trim().to_owned(),
@@ -43,7 +43,7 @@ fn await_report(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
 }
 
 /// `healthy/all`
-fn await_counts(kubectl: &Kubectl<'_>, expected: &str) {
+fn await_counts(kubectl: &Kubectl, expected: &str) {
     let counts = r"jsonpath={.status.allocatable.example\.com/widget}/{.status.capacity.example\.com/widget}";
     await_eq(
         || kubectl.run(&["get", "node/node-1", "-o", counts]),
@@ -51,7 +51,7 @@ fn await_counts(kubectl: &Kubectl<'_>, expected: &str) {
     );
 }
 
-fn await_rejection(kubectl: &Kubectl<'_>, pod: &str, why: &str) {
+fn await_rejection(kubectl: &Kubectl, pod: &str, why: &str) {
     create(kubectl, pod, 1, json!({"nodeName": "node-1"}));
     let pod = format!("pod/{pod}");
     kubectl.await_field(&pod, ".status.phase", "Failed");

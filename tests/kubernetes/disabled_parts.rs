@@ -95,9 +95,9 @@ fn disabled_parts_leave_their_objects_to_other_programs() {
 
     assert_eq!(addresses("ingress/web"), "");
     let ingress = dev.ready["ingress"]["http"].as_str().unwrap();
-    assert!(
-        TcpStream::connect(ingress.trim_start_matches("http://").trim_end_matches('/')).is_err()
-    );
+    let error = TcpStream::connect(ingress.trim_start_matches("http://").trim_end_matches('/'))
+        .unwrap_err();
+    assert_eq!(error.kind(), std::io::ErrorKind::ConnectionRefused);
 
     crate::support::await_eq(
         || {

@@ -7,7 +7,7 @@ use rcgen::{CertificateParams, DnType, KeyPair};
 use serde_json::{Value, json};
 
 use crate::support::pki::self_signed;
-use crate::support::{KONTIKI, Process, await_eq, client, free_ports, succeed, text};
+use crate::support::{KONTIKI, Kubectl, Process, await_eq, free_ports, succeed, text};
 
 /// An API server and its store.
 struct Environment {
@@ -65,13 +65,13 @@ impl Environment {
 
     /// Returns both outputs.
     fn kubectl(&self, line: &str) -> String {
-        let output = Command::new(client("kubectl"))
+        let output = Kubectl::new("/dev/null", &self.dir)
+            .with(format!("--server={}", self.url))
+            .with("--insecure-skip-tls-verify")
+            .with("--client-certificate=admin.crt")
+            .with("--client-key=admin.key")
+            .line(line)
             .current_dir(&self.dir)
-            .env("HOME", self.dir.path())
-            .env("KUBECONFIG", "/dev/null")
-            .args(["--server", &self.url, "--insecure-skip-tls-verify"])
-            .args(["--client-certificate=admin.crt", "--client-key=admin.key"])
-            .args(line.split_whitespace())
             .output()
             .unwrap();
         text(&output.stdout) + &text(&output.stderr)

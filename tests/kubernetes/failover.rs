@@ -1,9 +1,8 @@
 //! Leader failures as clients of the surviving members see them.
 
-use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
+use crate::support::load::Load;
 use crate::support::store::StoreCluster;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
@@ -14,100 +13,27 @@ use kontiki_api::etcdserverpb::watch_request::RequestUnion;
 use rustix::process::Signal;
 use tonic::Code;
 
-/// A client that puts a key repeatedly through one member.
-struct Load {
-    acknowledged: Arc<AtomicUsize>,
-    stop: Arc<AtomicBool>,
-    task: tokio::task::JoinHandle<Seen>,
-}
-
-#[derive(Debug)]
-struct Seen {
-    /// The longest time between two acknowledgements.
-    gap: Duration,
-    errors: usize,
-}
-
-impl Load {
-    fn start(channel: tonic::transport::Channel) -> Self {
-        let (acknowledged, stop) = (
-            Arc::new(AtomicUsize::new(0)),
-            Arc::new(AtomicBool::new(false)),
-        );
-        let task = tokio::spawn(put_until(channel, acknowledged.clone(), stop.clone()));
-        Self {
-            acknowledged,
-            stop,
-            task,
-        }
-    }
-
-    /// Waits for `writes` more acknowledgements.
-    async fn progress(&self, writes: usize) {
-        let target = self.acknowledged.load(Ordering::Relaxed) + writes;
-        let deadline = Instant::now() + Duration::from_secs(20);
-        while self.acknowledged.load(Ordering::Relaxed) < target {
-            assert!(
-                Instant::now() < deadline,
-                "fewer than {writes} writes were acknowledged within 20 s"
-            );
-            tokio::time::sleep(Duration::from_millis(5)).await;
-        }
-    }
-
-    async fn stop(self) -> Seen {
-        self.stop.store(true, Ordering::Relaxed);
-        self.task.await.unwrap()
-    }
-}
-
-async fn put_until(
-    channel: tonic::transport::Channel,
-    acknowledged: Arc<AtomicUsize>,
-    stop: Arc<AtomicBool>,
-) -> Seen {
-    let mut client = KvClient::new(channel);
-    let mut last = Instant::now();
-    let mut seen = Seen {
-        gap: Duration::ZERO,
-        errors: 0,
-    };
-    while !stop.load(Ordering::Relaxed) {
-        let put = pb::PutRequest {
-            key: "k".into(),
-            value: "v".into(),
-            ..Default::default()
-        };
-        match client.put(put).await {
-            Ok(_) => {
-                seen.gap = seen.gap.max(last.elapsed());
-                last = Instant::now();
-                acknowledged.fetch_add(1, Ordering::Relaxed);
-            }
-            Err(_) => seen.errors += 1,
-        }
-    }
-    seen
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_killed_leader_causes_a_gap_below_one_second() {
     let mut cluster = StoreCluster::start(3).await;
     for _ in 0..5 {
         let leader = cluster.leader().await;
-        let load = Load::start(cluster.channel((leader + 1) % 3));
-        load.progress(100).await;
+        let load = Load::start(1, vec![cluster.channel((leader + 1) % 3)]).await;
+        load.await_progress(100).await;
         cluster.kill(leader);
-        load.progress(100).await;
-        let seen = load.stop().await;
-        println!("leader killed: {seen:?}");
-        assert!(seen.gap < Duration::from_secs(1), "{seen:?}");
+        load.await_progress(100).await;
+        let writes = load.stop().await;
+        let gap = writes.longest_gap();
+        println!("leader killed: {gap:?}");
+        assert!(gap < Duration::from_secs(1), "{gap:?}");
         assert_eq!(
-            seen.errors, 0,
+            writes.errors(),
+            0,
             "clients of survivors see a delay, not an error"
         );
         cluster.start_member(leader);
         cluster.await_ready(leader).await;
+        writes.assert_nothing_lost(cluster.channels()).await;
     }
 }
 
@@ -119,24 +45,25 @@ async fn a_leader_transfers_leadership_on_sigterm() {
 
     let mut cluster = StoreCluster::start(3).await;
     let leader = cluster.leader().await;
-    let load = Load::start(cluster.channel((leader + 1) % 3));
-    load.progress(100).await;
+    let load = Load::start(1, vec![cluster.channel((leader + 1) % 3)]).await;
+    load.await_progress(100).await;
     let status = cluster.process(leader).terminate(Duration::from_secs(10));
     cluster.forget(leader);
-    load.progress(100).await;
-    let seen = load.stop().await;
-    println!("leader stopped: {seen:?}");
+    load.await_progress(100).await;
+    let writes = load.stop().await;
+    let gap = writes.longest_gap();
+    println!("leader stopped: {gap:?}");
     // Like etcd, the member exits with the signal.
     assert_eq!(
         std::os::unix::process::ExitStatusExt::signal(&status),
         Some(15),
         "{status}"
     );
-    assert_eq!(seen.errors, 0);
+    assert_eq!(writes.errors(), 0);
     // The gap cannot show this: an election may be quicker than one slow fsync.
-    let log = std::fs::read_to_string(cluster.log(leader)).unwrap();
+    let log = cluster.logged(leader);
     assert!(log.contains("transferred leadership"), "{log}");
-    assert!(seen.gap < Duration::from_millis(200), "{seen:?}");
+    assert!(gap < Duration::from_millis(200), "{gap:?}");
 }
 
 /// Members stopped with SIGSTOP, which look partitioned to the others.
@@ -288,8 +215,8 @@ async fn a_leader_without_a_quorum_steps_down() {
     assert!(!matches!(renewed, Ok(ttl) if ttl > 0), "{renewed:?}");
 
     drop(frozen);
-    let load = Load::start(channel.clone());
-    load.progress(10).await;
+    let load = Load::start(1, vec![channel.clone()]).await;
+    load.await_progress(10).await;
     load.stop().await;
     assert_eq!(renew(channel).await.unwrap(), 600);
 }

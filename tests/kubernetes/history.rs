@@ -145,7 +145,7 @@ fn changes_and_deletions_are_undone_after_the_loss_of_the_leader() {
     );
     assert_eq!(get("secret/key", ".data.word"), "aG9yc2U=");
     dev.restart(&leader);
-    let stored = dev.etcdctl("get --prefix /kontiki/history/");
+    let stored = dev.etcdctl().run(&["get", "--prefix", "/kontiki/history/"]);
     assert!(stored.contains("k8s:enc:") && !VALUES.iter().any(|value| stored.contains(value)));
     dev.stop();
 }

@@ -13,7 +13,9 @@ use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
 use crate::support::machines::{Machine, Network};
 use crate::support::pki::Authority;
-use crate::support::{KONTIKI, Process, client, free_ports, poll, succeed, text, wait_for};
+use crate::support::{
+    KONTIKI, Kubectl, Process, client, free_ports, poll, succeed, text, wait_for,
+};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
@@ -155,8 +157,10 @@ fn unauthenticated_clients_are_rejected(server: &Machine) {
             text(&output.stdout)
         );
     }
-    assert!(
-        TcpStream::connect(format!("{}:2379", server.address)).is_err(),
+    let error = TcpStream::connect(format!("{}:2379", server.address)).unwrap_err();
+    assert_eq!(
+        error.kind(),
+        std::io::ErrorKind::ConnectionRefused,
         "the store accepts clients only on loopback"
     );
     let without_certificate = "ETCDCTL_API=3 etcdctl --endpoints https://127.0.0.1:2379 --command-timeout 2s \
@@ -265,13 +269,7 @@ impl Server {
     }
 
     fn kubectl(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(client("kubectl"));
-        command
-            .env("HOME", self.dir.path())
-            .arg("--kubeconfig")
-            .arg(self.kubeconfig())
-            .args(arguments);
-        command
+        Kubectl::new(self.kubeconfig(), &self.dir).command(arguments)
     }
 
     /// `kontiki token …`.
@@ -462,7 +460,8 @@ fn a_man_in_the_middle_does_not_get_the_token() {
     );
     let (received, ended) = middle.join().unwrap();
     assert_eq!(received, b"", "data was sent");
-    assert!(ended.is_err(), "the handshake succeeded");
+    let ended = ended.unwrap_err();
+    assert!(ended.starts_with("received fatal alert"), "{ended}");
 }
 
 #[test]

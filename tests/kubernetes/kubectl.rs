@@ -4,13 +4,14 @@
 //! `control/tests/server/kubectl.rs` covers the verbs in detail, against the API server alone. Here
 //! the pods run.
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::Kubectl;
+use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::wait_for;
 
 #[test]
 fn every_kubectl_runs_workloads_and_reads_logs() {
     let mut dev = Dev::start(3, 2);
-    for (n, kubectl) in dev.every_kubectl().into_iter().enumerate() {
+    for (n, kubectl) in dev.kubectl().versions().into_iter().enumerate() {
         println!("{}", kubectl.program.display());
         workloads(&kubectl, n);
     }

@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::support::await_eq;
 use crate::support::images::{busybox_image, image_of};
 use crate::support::machines::{Machine, Network};
+use crate::support::stories;
 
 pub(super) const AGENT: &str = "kontiki node-agent --pod-manifest-path /var/lib/manifests";
 
@@ -56,12 +57,14 @@ fn a_node_serves_its_files_images_and_manifests_until_it_shuts_down() {
     let dir = tempfile::tempdir().unwrap();
     let mut network = Network::enter().unwrap();
     let node = boot(&mut network, dir.path());
-    a_command_runs_without_an_image(&node);
-    a_pod_bound_by_hand_cannot_take_a_host_port(&node);
-    restricted_pods_do_not_get_the_nodes_files(&node);
-    an_image_volume_stays_while_it_is_mounted(&node, dir.path());
-    a_static_pod_follows_its_manifest(&node);
-    pods_stop_before_the_machine(&node, dir.path());
+    stories![
+        a_command_runs_without_an_image(&node),
+        a_pod_bound_by_hand_cannot_take_a_host_port(&node),
+        restricted_pods_do_not_get_the_nodes_files(&node),
+        an_image_volume_stays_while_it_is_mounted(&node, dir.path()),
+        a_static_pod_follows_its_manifest(&node),
+        pods_stop_before_the_machine(&node, dir.path()),
+    ];
 }
 
 fn a_command_runs_without_an_image(node: &Machine) {

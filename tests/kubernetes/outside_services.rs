@@ -12,7 +12,7 @@ use base64::engine::general_purpose::URL_SAFE_NO_PAD;
 use serde_json::{Value, json};
 
 use crate::support::dev::Dev;
-use crate::support::{KONTIKI, client, text};
+use crate::support::{KONTIKI, Kubectl, text};
 
 /// Only the proxy knows it.
 const HOST: &str = "id.invalid";
@@ -112,12 +112,11 @@ fn a_provider_behind_a_proxy_logs_users_in_and_anonymous_paths_are_limited() {
     ];
     let server = dev.kubectl().run(&server);
     let ask = |token: &str, arguments: &[&str]| {
-        let mut kubectl = Command::new(client("kubectl"));
-        kubectl
-            .env("HOME", dev.dir.path())
-            .env("KUBECONFIG", "/dev/null");
-        kubectl.args(["--insecure-skip-tls-verify", "--server", &server]);
-        let output = kubectl.arg(token).args(arguments).output().unwrap();
+        let output = Kubectl::new("/dev/null", &dev.dir)
+            .with("--insecure-skip-tls-verify")
+            .with(format!("--server={server}"))
+            .with(token)
+            .output(arguments);
         text(&output.stdout) + &text(&output.stderr)
     };
 

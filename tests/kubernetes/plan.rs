@@ -98,7 +98,8 @@ fn a_plan_foresees_pods_and_changes_nothing_and_a_trace_follows_the_command() {
             ("5 to create", 1),
         ],
     );
-    kubectl.refused(&["get", "namespace", "shop"]);
+    let error = kubectl.refused(&["get", "namespace", "shop"]);
+    assert!(error.contains("(NotFound)"), "{error}");
 
     kubectl.file("apply", SHOP);
     kubectl.run(&["-n", "shop", "rollout", "status", "deployment/web"]);

@@ -4,9 +4,9 @@ use std::path::Path;
 use std::process::Command;
 use std::time::Duration;
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT, signal};
+use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::footprint::{Footprint, links};
-use crate::support::{KONTIKI, wait_for};
+use crate::support::{KONTIKI, Kubectl, signal, stories, wait_for};
 
 fn pod(name: &str, spec: &str) -> String {
     format!("apiVersion: v1\nkind: Pod\nmetadata:\n  name: {name}\nspec:\n{spec}\n")
@@ -27,17 +27,19 @@ fn pods_behave_as_in_kubernetes() {
     let links = links();
     let mut dev = Dev::start(3, 2);
     let kubectl = dev.kubectl();
-    the_example(&kubectl);
-    exit_codes_and_reasons(&kubectl);
-    a_missing_command(&kubectl);
-    environment_and_volumes(&kubectl);
-    several_containers(&kubectl);
-    restarts(&kubectl);
-    a_missing_image(&kubectl);
-    out_of_memory(&kubectl);
-    graceful_end(&kubectl);
-    resize(&kubectl);
-    explanation(&dev, &kubectl);
+    stories![
+        the_example(&kubectl),
+        exit_codes_and_reasons(&kubectl),
+        a_missing_command(&kubectl),
+        environment_and_volumes(&kubectl),
+        several_containers(&kubectl),
+        restarts(&kubectl),
+        a_missing_image(&kubectl),
+        out_of_memory(&kubectl),
+        graceful_end(&kubectl),
+        resize(&kubectl),
+        explanation(&dev, &kubectl),
+    ];
 
     // Shows that leftovers would be found. A pod's mounts are in its own namespace.
     kubectl.file("apply", &once("resident", "exec sleep 100000"));

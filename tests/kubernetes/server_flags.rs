@@ -8,8 +8,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Command;
 use std::thread::JoinHandle;
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
-use crate::support::{KONTIKI, wait_for};
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{KONTIKI, Kubectl, wait_for};
 use serde_json::{Value, json};
 
 /// Starts a server with `flag` set to a file with this content.
@@ -79,7 +79,8 @@ fn the_audit_log_records_what_its_policy_selects() {
         "{secret}"
     );
 
-    kubectl.refused(&["delete", "secret", "password", "--as=eve"]);
+    let error = kubectl.refused(&["delete", "secret", "password", "--as=eve"]);
+    assert!(error.contains("(Forbidden)"), "{error}");
     let denied = event("delete", "secrets", "ResponseComplete");
     assert_eq!(denied["impersonatedUser"]["username"], "eve");
     assert_eq!(

@@ -2,7 +2,8 @@
 
 use std::path::PathBuf;
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::Kubectl;
+use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::images::libraries_of;
 use crate::support::wait_for;
 use serde_json::json;

@@ -3,8 +3,8 @@
 use std::io::{BufRead as _, BufReader};
 use std::process::{Command, Stdio};
 
-use crate::support::dev::{Dev, TIMEOUT, signal};
-use crate::support::{KONTIKI, Process, wait_for};
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{KONTIKI, Process, signal, wait_for};
 use futures::future::join_all;
 use rustix::process::Signal;
 use serde_json::{Value, json};

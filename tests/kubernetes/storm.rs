@@ -8,8 +8,8 @@ use std::collections::BTreeMap;
 use std::ops::Range;
 use std::time::{Duration, Instant};
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
-use crate::support::{succeed, text, wait_for};
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{Kubectl, succeed, text, wait_for};
 use futures::StreamExt as _;
 use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use kube::ResourceExt as _;
@@ -188,7 +188,7 @@ fn long_time() -> String {
     (100_000_000 + std::process::id()).to_string()
 }
 
-fn nothing_is_left_after_deleting(kubectl: &Kubectl<'_>) {
+fn nothing_is_left_after_deleting(kubectl: &Kubectl) {
     let containers = || {
         let commands = std::fs::read_dir("/proc")
             .unwrap()

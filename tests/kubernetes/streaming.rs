@@ -6,8 +6,8 @@ use std::io::{BufRead as _, BufReader, Read as _, Write as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Output, Stdio};
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
-use crate::support::{Process, text, wait_for};
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{Kubectl, Process, text, wait_for};
 use http::{Request, StatusCode};
 use hyper_util::rt::TokioIo;
 use kube::client::Body;
@@ -18,7 +18,7 @@ use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 #[test]
 fn every_kubectl_reaches_running_containers() {
     let mut dev = Dev::start(1, 1);
-    for (n, kubectl) in dev.every_kubectl().into_iter().enumerate() {
+    for (n, kubectl) in dev.kubectl().versions().into_iter().enumerate() {
         println!("{}", kubectl.program.display());
         let pod = format!("server-{n}");
         kubectl.file("apply", &server(&pod));

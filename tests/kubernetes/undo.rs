@@ -3,7 +3,8 @@
 use std::path::Path;
 
 use super::history::{run, words};
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
+use crate::support::Kubectl;
+use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::wait_for;
 
 const SHOP: &str = "---

@@ -1,12 +1,11 @@
 //! Stored objects that the API server would never have written.
 
-use std::process::Command;
 use std::time::Duration;
 
 use serde_json::{Value, json};
 
-use super::control_on_etcd::etcd;
-use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
+use crate::support::store::{StoreCluster, etcd};
+use crate::support::{succeed, text};
 
 /// In the body of each object. It is valid base64.
 const MARKER: &str = "NeverInTheLog000";
@@ -53,65 +52,20 @@ fn stored(resource: &str) -> [(&'static str, String); 5] {
 
 #[test]
 fn unreadable_objects_block_nothing_can_be_deleted_and_stay_out_of_the_log() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(3));
-    let _etcd = etcd(dir.path(), ports[0], ports[1]);
-    let endpoint = format!("http://127.0.0.1:{}", ports[0]);
-    let etcdctl = |arguments: &[&str]| {
-        let mut command = Command::new(client("etcdctl"));
-        text(
-            &succeed(
-                command
-                    .env("ETCDCTL_API", "3")
-                    .args(["--endpoints", &endpoint])
-                    .args(arguments),
-            )
-            .stdout,
-        )
-        .to_string()
-    };
+    let store = StoreCluster::single(&mut etcd());
+    let etcdctl = store.etcdctl(&[0]);
     for (resource, prefix) in KINDS {
         for (name, content) in stored(resource) {
-            etcdctl(&["put", &format!("/registry/{prefix}/team/{name}"), &content]);
+            etcdctl.run(&["put", &format!("/registry/{prefix}/team/{name}"), &content]);
         }
     }
-    let (kubeconfig, log) = (
-        dir.path().join("kubeconfig"),
-        dir.path().join("control.log"),
-    );
-    let mut command = Command::new(KONTIKI);
-    command
-        .args(["control", "--log-level=debug", "--etcd-servers", &endpoint])
-        .env_remove("KONTIKI_LOG");
-    command.args(["--api-listen", &format!("127.0.0.1:{}", ports[2])]);
-    command
-        .arg("--data-dir")
-        .arg(dir.path().join("control"))
-        .arg("--kubeconfig")
-        .arg(&kubeconfig);
-    let mut control = Process::spawn("kontiki control", &mut command, &log);
-    let kubectl = |arguments: &str| {
-        let mut command = Command::new(client("kubectl"));
-        command
-            .env("HOME", dir.path())
-            .arg("--kubeconfig")
-            .arg(&kubeconfig)
-            .args(arguments.split(' '));
-        command
-    };
-    let works = |arguments: &str| {
-        (kubeconfig.exists() && kubectl(arguments).output().unwrap().status.success()).then_some(())
-    };
+    let (mut control, kubectl) = store.start_control(&["--log-level=debug"]);
 
-    wait_for("the controllers to work", WAIT_TIMEOUT, || {
-        works("get serviceaccount default")
-    });
-    succeed(&mut kubectl("run web --image=web"));
-    succeed(&mut kubectl(
-        "wait pod/web --for=condition=PodScheduled=false --timeout=60s",
-    ));
-    succeed(&mut kubectl("create namespace team"));
+    succeed(&mut kubectl.line("run web --image=web"));
+    succeed(&mut kubectl.line("wait pod/web --for=condition=PodScheduled=false --timeout=60s"));
+    succeed(&mut kubectl.line("create namespace team"));
     for (resource, _) in KINDS {
-        let list = succeed(&mut kubectl(&format!(
+        let list = succeed(&mut kubectl.line(&format!(
             "get {resource} -n team -o jsonpath={{.items[*].metadata.name}}"
         )));
         assert_eq!(text(&list.stdout), "deep");
@@ -120,10 +74,10 @@ fn unreadable_objects_block_nothing_can_be_deleted_and_stay_out_of_the_log() {
             warning.contains("team/garbage, team/left-over, team/misnamed, team/mistyped"),
             "{warning}"
         );
-        succeed(&mut kubectl(&format!(
+        succeed(&mut kubectl.line(&format!(
             "delete {resource} -n team --wait=false deep garbage misnamed mistyped"
         )));
-        let warning = succeed(&mut kubectl(&format!("get {resource} -n team"))).stderr;
+        let warning = succeed(&mut kubectl.line(&format!("get {resource} -n team"))).stderr;
         assert!(
             text(&warning).contains("by name: team/left-over\n"),
             "{}",
@@ -131,18 +85,21 @@ fn unreadable_objects_block_nothing_can_be_deleted_and_stay_out_of_the_log() {
         );
     }
     // The error repeats the value.
+    let patch = json!({"metadata": {"labels": {"a": format!("{MARKER}!")}}});
+    let error = kubectl.refused(&["patch", "pod/web", "-p", &patch.to_string()]);
     assert!(
-        works(&format!(
-            "patch pod web -p {}",
-            json!({"metadata": {"labels": {"a": format!("{MARKER}!")}}})
-        ))
-        .is_none()
+        error.contains(&format!("Invalid value: \"{MARKER}!")),
+        "{error}"
     );
-    succeed(&mut kubectl("delete namespace team --timeout=60s"));
-    assert!(!etcdctl(&["get", "--prefix", "--keys-only", "/registry/"]).contains("/team/"));
+    succeed(&mut kubectl.line("delete namespace team --timeout=60s"));
+    assert!(
+        !etcdctl
+            .run(&["get", "--prefix", "--keys-only", "/registry/"])
+            .contains("/team/")
+    );
 
     assert!(control.terminate(WAIT_TIMEOUT).success());
-    let log = std::fs::read_to_string(log).unwrap();
+    let log = std::fs::read_to_string(store.path().join("control.log")).unwrap();
     assert!(
         log.contains("/registry/secrets/team/mistyped") && log.contains("request failed"),
         "{log}"

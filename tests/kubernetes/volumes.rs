@@ -3,8 +3,8 @@
 use std::path::PathBuf;
 use std::process::Command;
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
-use crate::support::{succeed, text, wait_for};
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{Kubectl, succeed, text, wait_for};
 
 /// A StatefulSet whose pods append a line to a file on their own volume when they start.
 const DATABASE: &str = r#"
@@ -186,7 +186,7 @@ fn a_database_keeps_its_data() {
     dev.stop();
 }
 
-fn pods_that_share_claims_share_a_node(kubectl: &Kubectl<'_>) {
+fn pods_that_share_claims_share_a_node(kubectl: &Kubectl) {
     kubectl.file("apply", SHARERS);
     kubectl.await_field("job/sharers", ".status.succeeded", "4");
     let node = kubectl.field(
@@ -208,7 +208,7 @@ fn pods_that_share_claims_share_a_node(kubectl: &Kubectl<'_>) {
     });
 }
 
-fn await_logs(kubectl: &Kubectl<'_>, pod: &str, expected: &str) {
+fn await_logs(kubectl: &Kubectl, pod: &str, expected: &str) {
     wait_for(&format!("the output of {pod}"), TIMEOUT, || {
         (kubectl.run(&["logs", pod]) == expected).then_some(())
     });

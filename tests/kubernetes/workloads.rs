@@ -2,8 +2,8 @@
 
 use serde_json::{Value, json};
 
-use crate::support::dev::{Dev, Kubectl, TIMEOUT};
-use crate::support::{await_eq, succeed, wait_for};
+use crate::support::dev::{Dev, TIMEOUT};
+use crate::support::{Kubectl, await_eq, succeed, wait_for};
 
 const SLEEP: &str = "sleep 1000";
 

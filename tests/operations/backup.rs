@@ -1,6 +1,5 @@
 //! Backups, restores and the recovery from a lost quorum: `docs/guide/backup.md`.
 
-use std::path::Path;
 use std::process::Command;
 
 use serde_json::Value;
@@ -8,7 +7,8 @@ use serde_json::Value;
 use crate::support::dev::TIMEOUT;
 use crate::support::images::busybox_image;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
-use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
+use crate::support::store::{StoreCluster, kontiki_store};
+use crate::support::{KONTIKI, succeed, text, wait_for};
 
 const DATA_DIR: &str = "/var/lib/kontiki/server";
 
@@ -149,89 +149,53 @@ fn the_survivor_recovers(server: &Machine) {
     assert_eq!(members(server), 1);
 }
 
-fn store(dir: &Path, ports: &[u16]) -> Process {
-    let [clients, peers] = [0, 1].map(|at| format!("http://127.0.0.1:{}", ports[at]));
-    let mut command = Command::new(KONTIKI);
-    command.args([
-        "store",
-        "--listen-client-urls",
-        &clients,
-        "--advertise-client-urls",
-        &clients,
-    ]);
-    command
-        .args(["--listen-peer-urls", &peers, "--data-dir"])
-        .arg(dir);
-    Process::spawn("store", &mut command, &dir.with_extension("log"))
-}
-
 #[test]
 fn a_running_control_plane_follows_a_store_that_is_restored_without_a_bump() {
-    let (dir, ports) = (tempfile::tempdir().unwrap(), free_ports(3));
-    let (dir, endpoint) = (dir.path(), format!("http://127.0.0.1:{}", ports[0]));
+    let mut store = StoreCluster::single(&mut kontiki_store());
+    let (_control, kubectl) = store.start_control(&[]);
+    let dir = &store.path().to_owned();
+    let endpoint = store.client_url(0);
     let kontiki = |line: &str| {
         let mut command = Command::new(KONTIKI);
         command.args(line.split(' ')).current_dir(dir);
         command
     };
-    let kubectl = |line: &str| {
-        let mut command = Command::new(client("kubectl"));
-        command
-            .env("HOME", dir)
-            .args(["--kubeconfig", "admin"])
-            .args(line.split(' '))
-            .current_dir(dir);
-        command
-    };
     let await_pods = |count: usize| {
         wait_for(&format!("{count} pods"), TIMEOUT, || {
-            let output = kubectl("get pods -o name").output().unwrap();
+            let output = kubectl.line("get pods -o name").output().unwrap();
             (output.status.success() && text(&output.stdout).lines().count() == count).then_some(())
         });
     };
-    let mut old = store(&dir.join("old"), &ports);
-    let flags = format!(
-        "--etcd-servers {endpoint} --api-listen 127.0.0.1:{} --kubeconfig admin",
-        ports[2]
-    );
-    let mut command = kontiki(&format!("control --data-dir control {flags}"));
-    let _control = Process::spawn("control", &mut command, &dir.join("control.log"));
-    wait_for("the namespace", TIMEOUT, || {
-        kubectl("get namespace default")
-            .output()
-            .unwrap()
-            .status
-            .success()
-            .then_some(())
-    });
-    succeed(&mut kubectl("create deployment web --image web"));
+
+    succeed(&mut kubectl.line("create deployment web --image web"));
     await_pods(1);
     succeed(&mut kontiki(&format!(
         "snapshot save snapshot --endpoints {endpoint}"
     )));
-    succeed(&mut kubectl("scale deployment web --replicas 5"));
+    succeed(&mut kubectl.line("scale deployment web --replicas 5"));
     await_pods(5);
 
-    old.kill();
-    succeed(&mut kontiki("snapshot restore snapshot --data-dir new"));
-    let _new = store(&dir.join("new"), &ports);
+    store.kill(0);
+    std::fs::remove_dir_all(store.data_dir(0)).unwrap();
+    succeed(kontiki("snapshot restore snapshot").args(store.identity_flags(0)));
+    store.start_member(0);
     await_pods(1);
     // Controllers that remembered the later Deployment would ignore this version of it.
-    succeed(&mut kubectl("scale deployment web --replicas 2"));
+    succeed(&mut kubectl.line("scale deployment web --replicas 2"));
     await_pods(2);
 
-    let watch = succeed(&mut kubectl(
-        "get -v=8 --raw /api/v1/pods?watch=true&timeoutSeconds=1",
-    ));
+    let watch =
+        succeed(&mut kubectl.line("get -v=8 --raw /api/v1/pods?watch=true&timeoutSeconds=1"));
     assert!(
         text(&watch.stderr)
             .to_lowercase()
             .contains(kontiki_rules::HISTORY_AGE_HEADER),
         "{watch:?}"
     );
-    let watch = succeed(&mut kubectl(
-        "get --raw /api/v1/pods?watch=true&resourceVersion=1000000&timeoutSeconds=60",
-    ));
+    let watch = succeed(
+        &mut kubectl
+            .line("get --raw /api/v1/pods?watch=true&resourceVersion=1000000&timeoutSeconds=60"),
+    );
     let event: Value = serde_json::from_slice(&watch.stdout).unwrap();
     assert_eq!(
         (&event["type"], &event["object"]["code"]),

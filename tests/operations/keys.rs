@@ -2,7 +2,7 @@
 
 use crate::support::dev::TIMEOUT;
 use crate::support::machines::{KUBECONFIG, Machine, Network};
-use crate::support::{text, wait_for};
+use crate::support::{refusal, text, wait_for};
 
 const PKI: &str = "/var/lib/kontiki/server/pki";
 const ETCDCTL: &str = ". /var/lib/kontiki/server/etcdctl.env && etcdctl";
@@ -105,7 +105,8 @@ fn all_keys_are_rotated_across_restarts_and_a_lost_one_can_be_put_back() {
         "{} --command-timeout 1s get a",
         ETCDCTL.replace("&& etcdctl", &format!("&& {old_client}"))
     );
-    assert!(!first.run(&stranger).status.success());
+    let error = refusal(&mut first.command(&stranger));
+    assert!(error.contains("context deadline exceeded"), "{error}");
     assert_ne!(key_of(second, "old"), old_key);
     assert!(
         !first

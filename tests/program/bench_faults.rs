@@ -8,21 +8,11 @@ use serde_json::Value;
 
 use crate::support::dev::TIMEOUT;
 use crate::support::store::StoreCluster;
-use crate::support::{KONTIKI, Process, client, succeed, text, wait_for};
-
-fn etcdctl(endpoints: &str, words: &[&str]) -> String {
-    text(
-        &succeed(
-            Command::new(client("etcdctl"))
-                .args(["--endpoints", endpoints])
-                .args(words),
-        )
-        .stdout,
-    )
-}
+use crate::support::{Etcdctl, KONTIKI, Process, client, succeed, text, wait_for};
 
 fn keys(endpoints: &str) -> Vec<String> {
-    etcdctl(endpoints, &["get", "", "--prefix", "--keys-only"])
+    Etcdctl::new(endpoints)
+        .run(&["get", "", "--prefix", "--keys-only"])
         .split_whitespace()
         .map(str::to_owned)
         .collect()
@@ -41,7 +31,7 @@ fn bench(endpoints: &str, words: &[&str]) -> Command {
 async fn only_named_loads_run_and_their_keys_go_even_after_a_signal() {
     let cluster = StoreCluster::start(1).await;
     let endpoints = &cluster.endpoints();
-    etcdctl(endpoints, &["put", "bench/mine", "kept"]);
+    Etcdctl::new(endpoints).run(&["put", "bench/mine", "kept"]);
 
     let refused = bench(endpoints, &[]).output().unwrap();
     assert!(

@@ -14,8 +14,8 @@ use std::path::PathBuf;
 use std::process::Command;
 use std::time::Duration;
 
+use crate::support::client;
 use crate::support::store::StoreCluster;
-use crate::support::{Process, client, free_ports};
 use call::{Call, Server};
 
 /// A single member of etcd and of Kontiki.
@@ -23,50 +23,22 @@ struct Pair {
     etcd: Server,
     kontiki: Server,
     is_3_4: bool,
-    _process: Process,
-    _cluster: StoreCluster,
-    _dir: tempfile::TempDir,
+    _clusters: [StoreCluster; 2],
 }
 
 impl Pair {
     async fn start(etcd: PathBuf) -> Self {
-        let dir = tempfile::tempdir().unwrap();
-        let ports = free_ports(2);
-        let urls = ports
-            .iter()
-            .map(|port| format!("http://127.0.0.1:{port}"))
-            .collect::<Vec<_>>();
-        let mut command = Command::new(etcd);
-        command
-            .arg("--data-dir")
-            .arg(dir.path().join("etcd"))
-            .args(["--name", "m0", "--log-level", "error"]);
-        command.args([
-            "--listen-client-urls",
-            &urls[0],
-            "--advertise-client-urls",
-            &urls[0],
-        ]);
-        command.args([
-            "--listen-peer-urls",
-            &urls[1],
-            "--initial-advertise-peer-urls",
-            &urls[1],
-        ]);
-        command.args(["--initial-cluster", &format!("m0={}", urls[1])]);
-        let process = Process::spawn("etcd", &mut command, &dir.path().join("etcd.log"));
+        let of_etcd = StoreCluster::single(Command::new(etcd).arg("--log-level=error"));
         let cluster = StoreCluster::start(1).await;
-        let etcd = Server::new("etcd", &urls[0]);
-        etcd.await_ready().await;
+        let etcd = Server::new("etcd", &of_etcd.client_url(0));
+        of_etcd.await_ready(0).await;
         let kontiki = Server::new("kontiki", &cluster.client_url(0));
         let is_3_4 = etcd.version().await.starts_with("3.4.");
         Self {
             etcd,
             kontiki,
             is_3_4,
-            _process: process,
-            _cluster: cluster,
-            _dir: dir,
+            _clusters: [of_etcd, cluster],
         }
     }
 

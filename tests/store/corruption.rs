@@ -73,7 +73,7 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
     wait_for("the member to exit", Duration::from_secs(20), || {
         (!cluster.process(victim).is_running()).then_some(())
     });
-    let log = std::fs::read_to_string(cluster.log(victim)).unwrap();
+    let log = cluster.logged(victim);
     assert!(
         log.contains("kontiki: the state database cannot be read: Corruption"),
         "{log}"
@@ -91,7 +91,7 @@ async fn a_member_with_a_corrupt_disk_exits_and_is_rebuilt() {
             vec![b'v'; 1000]
         );
     }
-    let log = std::fs::read_to_string(cluster.log(victim)).unwrap();
+    let log = cluster.logged(victim);
     assert!(
         log.contains("the state is corrupt; fetching another member's"),
         "{log}"

@@ -9,7 +9,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::{KONTIKI, Process, client, succeed, text, wait_for};
+use crate::support::{Etcdctl, KONTIKI, Process, succeed, text, wait_for};
 
 const ENDPOINT: &str = "http://localhost:2379";
 
@@ -101,32 +101,15 @@ fn start(dir: &Path, node: u16, cluster: &[u16], state: &str, flags: &[&str]) ->
     Process::spawn(&name, &mut command, &dir.join(format!("{name}.log")))
 }
 
-fn etcdctl(arguments: &[&str]) -> Command {
-    let mut command = Command::new(client("etcdctl"));
-    command
-        .env("ETCDCTL_API", "3")
-        .env("ETCDCTL_ENDPOINTS", ENDPOINT)
-        .args(arguments)
-        .stdin(Stdio::null());
-    command
-}
-
-fn await_ready() {
-    wait_for("the cluster", Duration::from_secs(20), || {
-        etcdctl(&["endpoint", "health"])
-            .output()
-            .unwrap()
-            .status
-            .success()
-            .then_some(())
-    });
+fn etcdctl() -> Etcdctl {
+    Etcdctl::new(ENDPOINT)
 }
 
 /// The suite enables authentication, and expects this user.
 fn add_root() {
-    succeed(&mut etcdctl(&["user", "add", "root:rootpwd"]));
-    succeed(&mut etcdctl(&["role", "add", "root"]));
-    succeed(&mut etcdctl(&["user", "grant-role", "root", "root"]));
+    etcdctl().run(&["user", "add", "root:rootpwd"]);
+    etcdctl().run(&["role", "add", "root"]);
+    etcdctl().run(&["user", "grant-role", "root", "root"]);
 }
 
 /// Runs one of the suite's programs to the end.
@@ -164,7 +147,7 @@ fn the_suite_passes_against_one_member() {
             "new",
             &["--max-request-bytes", "10240"],
         );
-        await_ready();
+        etcdctl().await_ready();
         add_root();
         // `test_cluster` runs against three members below.
         run(
@@ -191,7 +174,7 @@ fn the_suite_passes_against_three_members() {
                 &["--max-request-bytes", "10240"],
             )
         });
-        await_ready();
+        etcdctl().await_ready();
         add_root();
         // `test_move_leader` expects a header in the response, but etcd sends an empty message. The
         // suite's authors test against a single member, where leadership never moves.
@@ -219,7 +202,7 @@ fn grow(dir: &Path) {
         let test =
             scope.spawn(move || run(&suite, &["--include-ignored", "--exact", "test_cluster"]));
         wait_for("the suite to add a member", Duration::from_secs(20), || {
-            let members = etcdctl(&["member", "list"]).output().unwrap();
+            let members = etcdctl().output(&["member", "list"]);
             text(&members.stdout)
                 .contains("http://node4:2380")
                 .then_some(())

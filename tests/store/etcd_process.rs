@@ -11,7 +11,7 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
+use crate::support::{Etcdctl, KONTIKI, Process, free_ports, succeed, text, wait_for};
 use serde_json::Value;
 
 /// Deadline for a member to start or stop.
@@ -141,15 +141,6 @@ fn get(stream: impl Read + Write, path: &str) -> Option<(String, String)> {
 
 fn get_tcp(port: u16, path: &str) -> Option<(String, String)> {
     get(TcpStream::connect(("127.0.0.1", port)).ok()?, path)
-}
-
-fn etcdctl(endpoint: &str, words: &[&str]) -> Command {
-    let mut command = Command::new(client("etcdctl"));
-    command
-        .env("ETCDCTL_API", "3")
-        .args(["--endpoints", endpoint])
-        .args(words);
-    command
 }
 
 #[test]
@@ -440,7 +431,7 @@ fn a_member_runs_from_a_configuration_file() {
     ] {
         assert!(log.contains(part), "{part}\n{log}");
     }
-    succeed(&mut etcdctl(&client, &["put", "a", "b"]));
+    Etcdctl::new(&client).run(&["put", "a", "b"]);
     drop(member);
     assert_eq!(
         fs::read_to_string(place.path("etcd.log")).unwrap(),
@@ -484,10 +475,7 @@ fn etcds_sample_configuration_starts_a_member() {
     fs::write(place.path("etcd.yaml"), file).unwrap();
     let mut member = place.start("m1", &mut place.etcd(&["--config-file", "etcd.yaml"]));
     member.await_ready();
-    succeed(&mut etcdctl(
-        &format!("http://127.0.0.1:{}", ports[0]),
-        &["put", "a", "b"],
-    ));
+    Etcdctl::new(&format!("http://127.0.0.1:{}", ports[0])).run(&["put", "a", "b"]);
 }
 
 #[test]
@@ -555,13 +543,10 @@ fn clients_are_served_on_unix_sockets() {
         status.contains("200") && body.contains("etcdserver"),
         "{status} {body}"
     );
-    let mut put = etcdctl(&endpoint, &["put", "a", "b"]);
+    let mut put = Etcdctl::new(&endpoint).command(&["put", "a", "b"]);
     succeed(put.current_dir(place.dir.path()));
-    let got = succeed(&mut etcdctl(
-        &format!("http://127.0.0.1:{}", ports[0]),
-        &["get", "a", "--print-value-only"],
-    ));
-    assert_eq!(text(&got.stdout), "b\n");
+    Etcdctl::new(&format!("http://127.0.0.1:{}", ports[0]))
+        .check(&["get", "a", "--print-value-only"], "b\n");
     member.process.terminate(TIMEOUT);
     assert!(!socket.exists());
 }
@@ -595,16 +580,9 @@ fn http_can_have_a_separate_port() {
     member.await_ready();
     assert!(get_tcp(ports[2], "/health").unwrap().0.contains("200"));
     assert_eq!(get_tcp(ports[0], "/health"), None);
-    succeed(&mut etcdctl(
-        &format!("http://127.0.0.1:{}", ports[0]),
-        &["put", "a", "b"],
-    ));
-    let http = etcdctl(
-        &format!("http://127.0.0.1:{}", ports[2]),
-        &["--command-timeout=2s", "put", "a", "b"],
-    )
-    .output();
-    assert!(!http.unwrap().status.success());
+    Etcdctl::new(&format!("http://127.0.0.1:{}", ports[0])).run(&["put", "a", "b"]);
+    Etcdctl::new(&format!("http://127.0.0.1:{}", ports[2]))
+        .refused(&["put", "a", "b"], "unknown service etcdserverpb.KV");
 }
 
 #[test]
@@ -672,10 +650,7 @@ fn a_full_log_pipe_does_not_block_the_member() {
     wait_for("a client to be served", TIMEOUT, || {
         get_tcp(ports[0], "/readyz").filter(|(status, _)| status.contains("200"))
     });
-    succeed(&mut etcdctl(
-        &format!("http://127.0.0.1:{}", ports[0]),
-        &["put", "a", "b"],
-    ));
+    Etcdctl::new(&format!("http://127.0.0.1:{}", ports[0])).run(&["put", "a", "b"]);
     let mut log = Vec::new();
     wait_for("the log to arrive once the pipe is read", TIMEOUT, || {
         // Fails when the pipe is empty, but keeps what was read before.
@@ -739,10 +714,7 @@ fn a_healthy_cluster_logs_no_errors() {
         );
     }
     for i in 0..3 {
-        succeed(&mut etcdctl(
-            &format!("http://127.0.0.1:{}", ports[2 * i]),
-            &["put", "a", "b"],
-        ));
+        Etcdctl::new(&format!("http://127.0.0.1:{}", ports[2 * i])).run(&["put", "a", "b"]);
     }
     for member in &members {
         member.process.signal(rustix::process::Signal::TERM);
@@ -769,13 +741,12 @@ fn a_separate_wal_directory_survives_a_restart() {
     let endpoint = format!("http://127.0.0.1:{}", ports[0]);
     let mut member = place.start("m1", &mut place.etcd(&strs(&words)));
     member.await_ready();
-    succeed(&mut etcdctl(&endpoint, &["put", "a", "b"]));
+    Etcdctl::new(&endpoint).run(&["put", "a", "b"]);
     member.process.kill();
     assert!(is_used(&place.path("wal")) && !place.path("m1.etcd/member/log").exists());
     let mut member = place.start("m1-again", &mut place.etcd(&strs(&words)));
     member.await_ready();
-    let got = succeed(&mut etcdctl(&endpoint, &["get", "a", "--print-value-only"]));
-    assert_eq!(text(&got.stdout), "b\n");
+    Etcdctl::new(&endpoint).check(&["get", "a", "--print-value-only"], "b\n");
 }
 
 fn is_used(dir: &Path) -> bool {

@@ -1,100 +1,27 @@
 //! Unmodified etcdctl against every member of a three-member cluster.
 
-use std::io::{BufRead, BufReader, Write};
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use crate::support::store::StoreCluster;
-use crate::support::{client, succeed, text};
-
-struct Etcdctl {
-    endpoints: String,
-}
-
-impl Etcdctl {
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(client("etcdctl"));
-        command
-            .env("ETCDCTL_API", "3")
-            .env("ETCDCTL_ENDPOINTS", &self.endpoints)
-            .args(arguments);
-        command
-    }
-
-    /// Standard output of a command that succeeds.
-    #[track_caller]
-    fn run(&self, arguments: &[&str]) -> String {
-        let output = succeed(&mut self.command(arguments));
-        text(&output.stdout)
-    }
-
-    #[track_caller]
-    fn check(&self, arguments: &[&str], expected: &str) {
-        assert_eq!(
-            self.run(arguments),
-            expected,
-            "etcdctl {}",
-            arguments.join(" ")
-        );
-    }
-
-    /// Standard error of a command that fails.
-    #[track_caller]
-    fn refused(&self, arguments: &[&str]) -> String {
-        let output = self
-            .command(arguments)
-            .stdin(Stdio::null())
-            .output()
-            .unwrap();
-        assert!(
-            !output.status.success(),
-            "etcdctl {} succeeded",
-            arguments.join(" ")
-        );
-        text(&output.stderr)
-    }
-
-    /// A command that reads from standard input.
-    #[track_caller]
-    fn with_input(&self, arguments: &[&str], input: &str) -> String {
-        let mut child = self
-            .command(arguments)
-            .stdin(Stdio::piped())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        child
-            .stdin
-            .take()
-            .unwrap()
-            .write_all(input.as_bytes())
-            .unwrap();
-        let output = child.wait_with_output().unwrap();
-        assert!(output.status.success(), "etcdctl {}", arguments.join(" "));
-        text(&output.stdout)
-    }
-}
-
-fn each_member(cluster: &StoreCluster) -> impl Iterator<Item = Etcdctl> + '_ {
-    (0..cluster.len()).map(|i| Etcdctl {
-        endpoints: cluster.client_url(i),
-    })
-}
+use crate::support::{Etcdctl, stories, succeed, text};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn etcdctl_works_against_every_member() {
     let cluster = StoreCluster::start(3).await;
-    for (n, etcdctl) in each_member(&cluster).enumerate() {
-        keys(&etcdctl, &format!("{n}/"));
-        transactions(&etcdctl, &format!("{n}/"));
-        leases(&etcdctl, &format!("{n}/"));
-        watching(&etcdctl, &format!("{n}/"));
-        compaction(&etcdctl, &format!("{n}/"));
-    }
-    let all = Etcdctl {
-        endpoints: cluster.endpoints(),
+    let on_each_member = |story: fn(&Etcdctl, &str)| {
+        for member in 0..cluster.len() {
+            story(&cluster.etcdctl(&[member]), &format!("{member}/"));
+        }
     };
-    members_and_endpoints(&all);
+
+    stories![
+        on_each_member(keys),
+        on_each_member(transactions),
+        on_each_member(leases),
+        on_each_member(watching),
+        on_each_member(compaction),
+        members_and_endpoints(&cluster.etcdctl(&[0, 1, 2]))
+    ];
 }
 
 fn keys(etcdctl: &Etcdctl, p: &str) {
@@ -141,18 +68,17 @@ fn keys(etcdctl: &Etcdctl, p: &str) {
         &format!("1\n{p}b\ntwo\n"),
     );
     etcdctl.check(&["del", &format!("{p}b")], "0\n");
-    let error = etcdctl.refused(&["put", "", "x"]);
-    assert!(error.contains("etcdserver: key is not provided"), "{error}");
+    etcdctl.refused(&["put", "", "x"], "etcdserver: key is not provided");
 }
 
 fn transactions(etcdctl: &Etcdctl, p: &str) {
     let input = format!("value(\"{p}a\") = \"ONE\"\n\nput {p}t yes\nget {p}t\n\nput {p}t no\n\n");
     assert_eq!(
-        etcdctl.with_input(&["txn"], &input),
+        etcdctl.input(&input).run(&["txn"]),
         format!("SUCCESS\n\nOK\n\n{p}t\nyes\n")
     );
     let input = format!("version(\"{p}t\") > \"5\"\n\nput {p}t more\n\ndel {p}t\n\n");
-    assert_eq!(etcdctl.with_input(&["txn"], &input), "FAILURE\n\n1\n");
+    assert_eq!(etcdctl.input(&input).run(&["txn"]), "FAILURE\n\n1\n");
 }
 
 fn leases(etcdctl: &Etcdctl, p: &str) {
@@ -175,10 +101,9 @@ fn leases(etcdctl: &Etcdctl, p: &str) {
     );
     etcdctl.check(&["lease", "revoke", &id], &format!("lease {id} revoked\n"));
     etcdctl.check(&["get", &format!("{p}leased")], "");
-    let error = etcdctl.refused(&["lease", "revoke", &id]);
-    assert!(
-        error.contains("etcdserver: requested lease not found"),
-        "{error}"
+    etcdctl.refused(
+        &["lease", "revoke", &id],
+        "etcdserver: requested lease not found",
     );
     // The shortest possible lease, which expires by itself.
     let short = etcdctl
@@ -207,35 +132,14 @@ fn leases(etcdctl: &Etcdctl, p: &str) {
 fn watching(etcdctl: &Etcdctl, p: &str) {
     let key = format!("{p}watched");
     let revision = revision(&etcdctl.run(&["put", &key, "before", "--write-out=fields"]));
-    let mut child = etcdctl
-        .command(&["watch", &key, &format!("--rev={revision}"), "--prev-kv"])
-        .stdout(Stdio::piped())
-        .spawn()
-        .unwrap();
-    let output = BufReader::new(child.stdout.take().unwrap());
-    let (sender, lines) = std::sync::mpsc::channel();
-    std::thread::spawn(move || {
-        output
-            .lines()
-            .map_while(Result::ok)
-            .try_for_each(|line| sender.send(line))
-    });
-    let next = |count: usize| -> Vec<String> {
-        (0..count)
-            .map(|_| {
-                lines
-                    .recv_timeout(Duration::from_secs(10))
-                    .expect("a line of the watch")
-            })
-            .collect()
-    };
+    let mut watch = etcdctl.background(&["watch", &key, &format!("--rev={revision}"), "--prev-kv"]);
+    let mut next = |count: usize| -> Vec<String> { (0..count).map(|_| watch.line()).collect() };
+
     assert_eq!(next(3), ["PUT", &key, "before"]);
     etcdctl.run(&["put", &key, "after"]);
     assert_eq!(next(5), ["PUT", &key, "before", &key, "after"]);
     etcdctl.run(&["del", &key]);
     assert_eq!(next(5), ["DELETE", &key, "after", &key, ""]);
-    child.kill().unwrap();
-    child.wait().unwrap();
 }
 
 /// The header's revision in the output of `--write-out=fields`.
@@ -254,20 +158,17 @@ fn compaction(etcdctl: &Etcdctl, p: &str) {
         &["compaction", &revision, "--physical"],
         &format!("compacted revision {revision}\n"),
     );
-    let error = etcdctl.refused(&["compaction", &revision]);
-    assert!(
-        error.contains("etcdserver: mvcc: required revision has been compacted"),
-        "{error}"
+    etcdctl.refused(
+        &["compaction", &revision],
+        "etcdserver: mvcc: required revision has been compacted",
     );
-    let error = etcdctl.refused(&["get", &format!("{p}c"), "--rev=1"]);
-    assert!(
-        error.contains("etcdserver: mvcc: required revision has been compacted"),
-        "{error}"
+    etcdctl.refused(
+        &["get", &format!("{p}c"), "--rev=1"],
+        "etcdserver: mvcc: required revision has been compacted",
     );
-    let error = etcdctl.refused(&["get", &format!("{p}c"), "--rev=999999999"]);
-    assert!(
-        error.contains("etcdserver: mvcc: required revision is a future revision"),
-        "{error}"
+    etcdctl.refused(
+        &["get", &format!("{p}c"), "--rev=999999999"],
+        "etcdserver: mvcc: required revision is a future revision",
     );
 }
 

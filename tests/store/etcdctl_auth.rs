@@ -1,73 +1,15 @@
 //! Users, roles and permissions on three members, managed with unmodified etcdctl.
 
-use std::process::{Command, Stdio};
-use std::time::Duration;
-
 use crate::support::store::StoreCluster;
-use crate::support::{client, succeed, text, wait_for};
+use crate::support::{Etcdctl, text};
 use kontiki_api::authpb::permission::Type;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::auth_client::AuthClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use tonic::{Code, Request, Status};
 
-/// etcdctl against one member, optionally as a user.
-struct Etcdctl {
-    endpoint: String,
-    user: Option<&'static str>,
-}
-
-impl Etcdctl {
-    fn of(cluster: &StoreCluster, member: usize, user: impl Into<Option<&'static str>>) -> Self {
-        Self {
-            endpoint: cluster.client_url(member),
-            user: user.into(),
-        }
-    }
-
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(client("etcdctl"));
-        command
-            .env("ETCDCTL_API", "3")
-            .env("ETCDCTL_ENDPOINTS", &self.endpoint)
-            .args(arguments);
-        // The default of five seconds is too short while other tests run.
-        command.args(["--command-timeout=60s", "--dial-timeout=60s"]);
-        if let Some(user) = self.user {
-            command.args(["--user", user]);
-        }
-        command
-    }
-
-    /// Standard output of a command that succeeds.
-    #[track_caller]
-    fn run(&self, arguments: &[&str]) -> String {
-        text(&succeed(&mut self.command(arguments)).stdout)
-    }
-
-    /// Checks that a command fails with etcd's error `expected`. Retries while there is no leader,
-    /// since elections happen on a busy machine.
-    #[track_caller]
-    fn refused(&self, arguments: &[&str], expected: &str) {
-        let error = wait_for("a leader", Duration::from_secs(60), || {
-            let output = self
-                .command(arguments)
-                .stdin(Stdio::null())
-                .output()
-                .unwrap();
-            assert!(
-                !output.status.success(),
-                "etcdctl {} succeeded",
-                arguments.join(" ")
-            );
-            Some(text(&output.stderr)).filter(|error| !error.contains("etcdserver: no leader"))
-        });
-        assert!(
-            error.contains(expected),
-            "etcdctl {}: {error}",
-            arguments.join(" ")
-        );
-    }
+fn as_user(cluster: &StoreCluster, member: usize, user: &str) -> Etcdctl {
+    cluster.etcdctl(&[member]).with(format!("--user={user}"))
 }
 
 const ROOT: &str = "root:root's";
@@ -100,21 +42,21 @@ async fn permissions_apply_with_signed_tokens() {
 async fn assert_permissions(cluster: &StoreCluster) {
     for member in 0..cluster.len() {
         as_root(cluster, member).await;
-        as_alice(&Etcdctl::of(cluster, member, ALICE), member);
+        as_alice(&as_user(cluster, member, ALICE), member);
         as_others(cluster, member);
     }
     tokens_work_everywhere(cluster).await;
     changes_apply_at_once(cluster);
-    Etcdctl::of(cluster, 2, ROOT).run(&["auth", "disable"]);
+    as_user(cluster, 2, ROOT).run(&["auth", "disable"]);
     for member in 0..cluster.len() {
-        let anonymous = Etcdctl::of(cluster, member, None);
+        let anonymous = cluster.etcdctl(&[member]);
         anonymous.run(&["put", "anything", "v"]);
         assert_eq!(anonymous.run(&["user", "list"]), "alice\nroot\n");
     }
 }
 
 fn set_up(cluster: &StoreCluster) {
-    let etcdctl = Etcdctl::of(cluster, 0, None);
+    let etcdctl = cluster.etcdctl(&[0]);
     etcdctl.refused(&["auth", "enable"], "root user does not exist");
     etcdctl.run(&["user", "add", ROOT]);
     etcdctl.run(&["user", "add", ALICE]);
@@ -122,7 +64,7 @@ fn set_up(cluster: &StoreCluster) {
         &["user", "add", ALICE],
         "etcdserver: user name already exists",
     );
-    let etcdctl = Etcdctl::of(cluster, 1, None);
+    let etcdctl = cluster.etcdctl(&[1]);
     etcdctl.run(&["role", "add", "r"]);
     etcdctl.run(&[
         "role",
@@ -140,7 +82,7 @@ fn set_up(cluster: &StoreCluster) {
 }
 
 async fn as_root(cluster: &StoreCluster, member: usize) {
-    let etcdctl = Etcdctl::of(cluster, member, ROOT);
+    let etcdctl = as_user(cluster, member, ROOT);
     etcdctl.run(&["put", "secret", &format!("{member}")]);
     assert_eq!(
         etcdctl.run(&["get", "secret"]),
@@ -219,15 +161,15 @@ fn as_alice(etcdctl: &Etcdctl, member: usize) {
 }
 
 fn as_others(cluster: &StoreCluster, member: usize) {
-    let anonymous = Etcdctl::of(cluster, member, None);
+    let anonymous = cluster.etcdctl(&[member]);
     anonymous.refused(&["get", "shared"], "etcdserver: user name is empty");
     anonymous.refused(&["put", "shared", "x"], "etcdserver: user name is empty");
-    let wrong = Etcdctl::of(cluster, member, "alice:wrong");
+    let wrong = as_user(cluster, member, "alice:wrong");
     wrong.refused(
         &["get", "shared"],
         "etcdserver: authentication failed, invalid user ID or password",
     );
-    let unknown = Etcdctl::of(cluster, member, "bob:bob's");
+    let unknown = as_user(cluster, member, "bob:bob's");
     unknown.refused(
         &["get", "shared"],
         "etcdserver: authentication failed, invalid user ID or password",
@@ -288,8 +230,8 @@ async fn a_signed_token_expires_when_auth_changes(cluster: &StoreCluster) {
         (status.code(), status.message()),
         (Code::Unauthenticated, "etcdserver: invalid auth token")
     );
-    Etcdctl::of(cluster, 1, ROOT).run(&["role", "add", "new"]);
-    Etcdctl::of(cluster, 2, ROOT).run(&["role", "delete", "new"]);
+    as_user(cluster, 1, ROOT).run(&["role", "add", "new"]);
+    as_user(cluster, 2, ROOT).run(&["role", "delete", "new"]);
     let status = put_with(cluster, 2, &token).await.unwrap_err();
     let old = "etcdserver: revision of auth store is old";
     assert_eq!(
@@ -301,10 +243,7 @@ async fn a_signed_token_expires_when_auth_changes(cluster: &StoreCluster) {
 }
 
 fn changes_apply_at_once(cluster: &StoreCluster) {
-    let (root, alice) = (
-        Etcdctl::of(cluster, 0, ROOT),
-        Etcdctl::of(cluster, 1, ALICE),
-    );
+    let (root, alice) = (as_user(cluster, 0, ROOT), as_user(cluster, 1, ALICE));
     root.run(&["role", "grant-permission", "r", "write", "shared"]);
     alice.refused(&["get", "shared"], "etcdserver: permission denied");
     alice.run(&["put", "shared", "after"]);

@@ -134,7 +134,7 @@ async fn contents(cluster: &StoreCluster, member: usize) -> BTreeMap<String, usi
 #[track_caller]
 fn exits_with_disk_full(cluster: &mut StoreCluster, disk: &SmallDisk) {
     let status = cluster.process(SMALL).exited(TIMEOUT);
-    let log = std::fs::read_to_string(cluster.log(SMALL)).unwrap();
+    let log = cluster.logged(SMALL);
     assert_eq!(status.code(), Some(1), "{status}\n{log}");
     let dir = disk.dir.display().to_string();
     let expected = format!("kontiki: no space left on small-disk, mounted at {dir}: {dir}");
@@ -173,7 +173,7 @@ fn a_member_exits_when_its_log_has_no_space_and_recovers() {
             contents(&cluster, SMALL).await == written,
             "no acknowledged write is lost"
         );
-        crate::support::load::same_hash(&cluster).await;
+        cluster.assert_same_hash().await;
     });
 }
 
@@ -207,6 +207,6 @@ fn a_member_exits_when_its_state_has_no_space_and_recovers() {
                 .all(|(key, size)| after.get(key) == Some(size)),
             "{after:?} after {before:?}"
         );
-        crate::support::load::same_hash(&cluster).await;
+        cluster.assert_same_hash().await;
     });
 }

@@ -15,7 +15,7 @@ fn assert_exits_with(cluster: &mut StoreCluster, member: usize, reason: &str) {
     assert_eq!(cluster.process(member).exited(TIMEOUT).code(), Some(1));
     cluster.forget(member);
 
-    let log = std::fs::read_to_string(cluster.log(member)).unwrap();
+    let log = cluster.logged(member);
     assert!(log.contains(reason), "{log}");
     std::fs::remove_file(cluster.log(member)).unwrap();
 }

@@ -1,91 +1,46 @@
 //! Membership changes under load, with real processes and unmodified etcdctl: a cluster grows,
 //! loses its leader, replaces a dead member and shrinks without losing an acknowledged write.
 
-use std::process::{Command, Stdio};
 use std::time::Duration;
 
-use crate::support::load::{Load, same_hash, verify};
+use crate::support::load::Load;
 use crate::support::store::StoreCluster;
-use crate::support::{client, text, wait_for};
+use crate::support::{Etcdctl, text, wait_for};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 
 const WRITERS: usize = 4;
 /// Membership changes are rejected until all members have been connected for five seconds.
 const SETTLED: Duration = Duration::from_secs(40);
+const UNHEALTHY: &str = "etcdserver: unhealthy cluster";
 
-/// etcdctl against some members.
-struct Etcdctl {
-    endpoints: String,
+/// Retries a command while it fails with `transient`. Any other error fails the test.
+#[track_caller]
+fn retry(etcdctl: &Etcdctl, arguments: &[&str], transient: &str) -> String {
+    wait_for(&format!("etcdctl {arguments:?}"), SETTLED, || {
+        let output = etcdctl.output(arguments);
+        if output.status.success() {
+            return Some(text(&output.stdout));
+        }
+        assert!(text(&output.stderr).contains(transient), "{output:?}");
+        None
+    })
 }
 
-impl Etcdctl {
-    fn of(cluster: &StoreCluster, members: &[usize]) -> Self {
-        let endpoints: Vec<String> = members.iter().map(|i| cluster.client_url(*i)).collect();
-        Self {
-            endpoints: endpoints.join(","),
-        }
-    }
+/// `id, status, name, peer URLs, client URLs, is learner` of the member with this peer URL.
+fn member(etcdctl: &Etcdctl, peer_url: &str) -> Vec<String> {
+    let list = etcdctl.run(&["member", "list"]);
+    let mut members = list
+        .lines()
+        .map(|line| Vec::from_iter(line.split(", ").map(str::to_owned)));
 
-    /// Standard output, or standard error of a command that fails.
-    fn run(&self, arguments: &[&str]) -> Result<String, String> {
-        let mut command = Command::new(client("etcdctl"));
-        command
-            .env("ETCDCTL_API", "3")
-            .env("ETCDCTL_ENDPOINTS", &self.endpoints)
-            .args(arguments);
-        let output = command.stdin(Stdio::null()).output().unwrap();
-        match output.status.success() {
-            true => Ok(text(&output.stdout)),
-            false => Err(text(&output.stderr)),
-        }
-    }
+    // The whole field, since a URL with port 1 is a prefix of one with port 14421.
+    let member = members.find(|fields| fields[3] == peer_url);
+    member.unwrap_or_else(|| panic!("{peer_url} is not in\n{list}"))
+}
 
-    /// Retries while the cluster is unhealthy. Any other error fails the test.
-    #[track_caller]
-    fn when_healthy(&self, arguments: &[&str]) -> String {
-        wait_for(
-            &format!("etcdctl {}", arguments.join(" ")),
-            SETTLED,
-            || match self.run(arguments) {
-                Ok(output) => Some(output),
-                Err(error) => {
-                    assert!(
-                        error.contains("etcdserver: unhealthy cluster"),
-                        "etcdctl {}: {error}",
-                        arguments.join(" ")
-                    );
-                    None
-                }
-            },
-        )
-    }
-
-    #[track_caller]
-    fn refused(&self, arguments: &[&str], expected: &str) {
-        let error = self.run(arguments).expect_err("it must fail");
-        assert!(
-            error.contains(expected),
-            "etcdctl {}: {error}",
-            arguments.join(" ")
-        );
-    }
-
-    /// `id, status, name, peer URLs, client URLs, is learner` of the member with this peer URL.
-    fn member(&self, peer_url: &str) -> Vec<String> {
-        let list = self.run(&["member", "list"]).unwrap();
-        let mut members = list
-            .lines()
-            .map(|line| Vec::from_iter(line.split(", ").map(str::to_owned)));
-
-        // The whole field, since a URL with port 1 is a prefix of one with port 14421.
-        let member = members.find(|fields| fields[3] == peer_url);
-        member.unwrap_or_else(|| panic!("{peer_url} is not in\n{list}"))
-    }
-
-    fn id(&self, peer_url: &str) -> String {
-        self.member(peer_url).remove(0)
-    }
+fn id_of(etcdctl: &Etcdctl, peer_url: &str) -> String {
+    member(etcdctl, peer_url).remove(0)
 }
 
 /// `ETCD_INITIAL_CLUSTER` from the output of `etcdctl member add`.
@@ -105,8 +60,12 @@ fn grow(cluster: &mut StoreCluster, etcdctl: &Etcdctl, options: &[&str]) -> usiz
         cluster.name(new).to_owned(),
         format!("--peer-urls={}", cluster.peer_url(new)),
     );
-    let added = etcdctl.when_healthy(&[&["member", "add", &name, &url], options].concat());
-    let listed = etcdctl.member(&cluster.peer_url(new));
+    let added = retry(
+        etcdctl,
+        &[&["member", "add", &name, &url], options].concat(),
+        UNHEALTHY,
+    );
+    let listed = member(etcdctl, &cluster.peer_url(new));
     assert_eq!((listed[1].as_str(), listed[2].as_str()), ("unstarted", ""));
     assert_eq!(listed[5], if options.is_empty() { "false" } else { "true" });
     cluster.set_initial_cluster(new, &initial_cluster(&added));
@@ -118,7 +77,7 @@ fn exits_after_removal(cluster: &mut StoreCluster, member: usize) {
     let status = cluster.process(member).exited(Duration::from_secs(20));
     assert!(status.success(), "it exited with {status}");
     cluster.forget(member);
-    let log = std::fs::read_to_string(cluster.log(member)).unwrap();
+    let log = cluster.logged(member);
     assert!(
         log.contains("the member has been permanently removed from the cluster"),
         "{log}"
@@ -128,10 +87,10 @@ fn exits_after_removal(cluster: &mut StoreCluster, member: usize) {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn no_acknowledged_write_is_lost_during_membership_changes() {
     let mut cluster = StoreCluster::start(1).await;
-    let load = Load::start(WRITERS, vec![cluster.channel(0)]);
+    let load = Load::start(WRITERS, cluster.channels()).await;
     load.await_progress(100).await;
     for _ in 0..2 {
-        let etcdctl = Etcdctl::of(&cluster, &[0]);
+        let etcdctl = cluster.etcdctl(&[0]);
         let new = grow(&mut cluster, &etcdctl, &[]);
         load.await_progress(100).await;
         cluster.await_ready(new).await;
@@ -143,7 +102,7 @@ async fn no_acknowledged_write_is_lost_during_membership_changes() {
     // The leader dies during a change, and is restarted.
     let leader = cluster.leader().await;
     let survivors: Vec<usize> = (0..3).filter(|i| *i != leader).collect();
-    let etcdctl = Etcdctl::of(&cluster, &survivors);
+    let etcdctl = cluster.etcdctl(&survivors);
     let fourth = grow(&mut cluster, &etcdctl, &[]);
     cluster.kill(leader);
     load.await_progress(200).await;
@@ -158,9 +117,9 @@ async fn no_acknowledged_write_is_lost_during_membership_changes() {
     let dead = (0..4).find(|i| *i != leader).unwrap();
     cluster.kill(dead);
     let rest: Vec<usize> = (0..4).filter(|i| *i != dead).collect();
-    let etcdctl = Etcdctl::of(&cluster, &rest);
-    let id = etcdctl.id(&cluster.peer_url(dead));
-    let removed = etcdctl.when_healthy(&["member", "remove", &id]);
+    let etcdctl = cluster.etcdctl(&rest);
+    let id = id_of(&etcdctl, &cluster.peer_url(dead));
+    let removed = retry(&etcdctl, &["member", "remove", &id], UNHEALTHY);
     assert!(
         removed.starts_with(&format!("Member {id:>16} removed from cluster")),
         "{removed}"
@@ -179,39 +138,41 @@ async fn no_acknowledged_write_is_lost_during_membership_changes() {
     let mut left: Vec<usize> = (0..5).filter(|i| *i != dead).collect();
     while left.len() > 1 {
         let leader = cluster.leader().await;
-        let id = Etcdctl::of(&cluster, &left).id(&cluster.peer_url(leader));
+        let id = id_of(&cluster.etcdctl(&left), &cluster.peer_url(leader));
         let through = *left.iter().find(|i| **i != leader).unwrap();
-        Etcdctl::of(&cluster, &[through]).when_healthy(&["member", "remove", &id]);
+        retry(
+            &cluster.etcdctl(&[through]),
+            &["member", "remove", &id],
+            UNHEALTHY,
+        );
         exits_after_removal(&mut cluster, leader);
         left.retain(|i| *i != leader);
         load.await_progress(50).await;
         println!("{} left", left.len());
         if left.len() == 3 {
-            same_hash(&cluster).await;
+            cluster.assert_same_hash().await;
         }
     }
-    let last = Etcdctl::of(&cluster, &left);
-    let id = last.id(&cluster.peer_url(left[0]));
+    let last = cluster.etcdctl(&left);
+    let id = id_of(&last, &cluster.peer_url(left[0]));
     last.refused(
         &["member", "remove", &id],
         "re-configuration failed due to not enough started members",
     );
-    let acknowledged = load.stop().await;
-    verify(&cluster, left[0], &acknowledged).await;
-    println!(
-        "{} acknowledged writes, all on the last member",
-        acknowledged.len()
-    );
+    let writes = load.stop().await;
+    writes
+        .assert_nothing_lost(vec![cluster.channel(left[0])])
+        .await;
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_learner_rejects_most_requests_until_promoted() {
     let mut cluster = StoreCluster::start(1).await;
-    let first = Etcdctl::of(&cluster, &[0]);
-    first.run(&["put", "k", "v"]).unwrap();
+    let first = cluster.etcdctl(&[0]);
+    first.run(&["put", "k", "v"]);
     let learner = grow(&mut cluster, &first, &["--learner"]);
     let url = cluster.peer_url(learner);
-    let id = first.id(&url);
+    let id = id_of(&first, &url);
     first.refused(
         &[
             "member",
@@ -228,7 +189,7 @@ async fn a_learner_rejects_most_requests_until_promoted() {
         &["member", "add", "x", &taken],
         "etcdserver: Peer URLs already exists",
     );
-    let own = first.id(&cluster.peer_url(0));
+    let own = id_of(&first, &cluster.peer_url(0));
     first.refused(
         &["member", "promote", &own],
         "etcdserver: can only promote a learner member",
@@ -238,12 +199,10 @@ async fn a_learner_rejects_most_requests_until_promoted() {
         "etcdserver: member not found",
     );
 
-    let there = Etcdctl::of(&cluster, &[learner]);
+    let there = cluster.etcdctl(&[learner]);
     wait_for("the learner to have the data", SETTLED, || {
-        there
-            .run(&["get", "k", "--consistency=s", "--print-value-only"])
-            .ok()
-            .filter(|value| value == "v\n")
+        let read = there.output(&["get", "k", "--consistency=s", "--print-value-only"]);
+        (read.stdout == b"v\n").then_some(())
     });
     for refused in [
         &["put", "k", "w"][..],
@@ -254,32 +213,19 @@ async fn a_learner_rejects_most_requests_until_promoted() {
     ] {
         there.refused(refused, "etcdserver: rpc not supported for learner");
     }
-    let status = there
-        .run(&["endpoint", "status", "--write-out=fields"])
-        .unwrap();
+    let status = there.run(&["endpoint", "status", "--write-out=fields"]);
     assert!(status.contains("\"IsLearner\" : true"), "{status}");
 
-    let promoted = wait_for("the learner to be in sync", SETTLED, || {
-        match first.run(&["member", "promote", &id]) {
-            Ok(output) => Some(output),
-            Err(error) => {
-                assert!(
-                    error
-                        .contains("can only promote a learner member which is in sync with leader"),
-                    "{error}"
-                );
-                None
-            }
-        }
-    });
+    let lagging = "can only promote a learner member which is in sync with leader";
+    let promoted = retry(&first, &["member", "promote", &id], lagging);
     assert!(
         promoted.starts_with(&format!("Member {id:>16} promoted in cluster")),
         "{promoted}"
     );
     cluster.await_ready(learner).await;
-    there.run(&["put", "k", "w"]).unwrap();
+    there.run(&["put", "k", "w"]);
     assert_eq!(
-        first.member(&url)[1..3],
+        member(&first, &url)[1..3],
         ["started".to_owned(), cluster.name(learner).to_owned()]
     );
 
@@ -313,11 +259,9 @@ async fn a_learner_rejects_most_requests_until_promoted() {
     );
 
     let elsewhere = "--peer-urls=http://127.0.0.1:1";
-    first.run(&["member", "update", &id, elsewhere]).unwrap();
-    assert_eq!(first.member("http://127.0.0.1:1")[0], id);
-    first
-        .run(&["member", "update", &id, &format!("--peer-urls={url}")])
-        .unwrap();
+    first.run(&["member", "update", &id, elsewhere]);
+    assert_eq!(member(&first, "http://127.0.0.1:1")[0], id);
+    first.run(&["member", "update", &id, &format!("--peer-urls={url}")]);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -1,42 +1,15 @@
 //! Recovery from an exceeded quota with unmodified etcdctl (compaction, defragmentation,
 //! disarming), and the rest of etcd's Maintenance service.
 
-use std::process::{Command, Stdio};
 use std::time::{Duration, Instant};
 
 use crate::support::store::StoreCluster;
-use crate::support::{client, succeed, text};
+use crate::support::text;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::downgrade_request::DowngradeAction;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use tonic::Code;
 use tonic::transport::Channel;
-
-fn etcdctl(endpoints: &str, arguments: &[&str]) -> Command {
-    let mut command = Command::new(client("etcdctl"));
-    command
-        .env("ETCDCTL_API", "3")
-        .env("ETCDCTL_ENDPOINTS", endpoints)
-        .args(arguments)
-        .stdin(Stdio::null());
-    command
-}
-
-#[track_caller]
-fn run(endpoints: &str, arguments: &[&str]) -> String {
-    text(&succeed(&mut etcdctl(endpoints, arguments)).stdout)
-}
-
-#[track_caller]
-fn refused(endpoints: &str, arguments: &[&str]) -> String {
-    let output = etcdctl(endpoints, arguments).output().unwrap();
-    assert!(
-        !output.status.success(),
-        "etcdctl {} succeeded",
-        arguments.join(" ")
-    );
-    text(&output.stderr)
-}
 
 const FULL: &str = "etcdserver: mvcc: database space exceeded";
 
@@ -44,14 +17,12 @@ const FULL: &str = "etcdserver: mvcc: database space exceeded";
 async fn a_store_recovers_from_an_exceeded_quota() {
     let quota = (13 * 4096).to_string();
     let mut cluster = StoreCluster::start_with(3, &["--quota-backend-bytes", &quota]).await;
-    let all = cluster.endpoints();
-    let one = cluster.client_url(0);
+    let all = cluster.etcdctl(&[0, 1, 2]);
+    let one = cluster.etcdctl(&[0]);
     let value = "x".repeat(4096);
     let mut puts = 0;
     let error = loop {
-        let output = etcdctl(&one, &["put", &format!("k{puts}"), &value])
-            .output()
-            .unwrap();
+        let output = one.output(&["put", &format!("k{puts}"), &value]);
         if !output.status.success() {
             break text(&output.stderr);
         }
@@ -59,7 +30,7 @@ async fn a_store_recovers_from_an_exceeded_quota() {
     };
     assert!(error.contains(FULL), "{error}");
     assert!((8..13).contains(&puts), "{puts} puts succeeded");
-    let alarms = run(&all, &["alarm", "list"]);
+    let alarms = all.run(&["alarm", "list"]);
     assert!(
         alarms.starts_with("memberID:") && alarms.contains("alarm:NOSPACE"),
         "{alarms}"
@@ -68,41 +39,43 @@ async fn a_store_recovers_from_an_exceeded_quota() {
     cluster.kill(1);
     cluster.start_member(1);
     cluster.await_ready(1).await;
-    assert_eq!(run(&cluster.client_url(1), &["alarm", "list"]), alarms);
+    assert_eq!(cluster.etcdctl(&[1]).run(&["alarm", "list"]), alarms);
     for i in 0..3 {
-        let member = cluster.client_url(i);
-        assert!(refused(&member, &["put", "small", "v"]).contains(FULL));
-        assert!(refused(&member, &["lease", "grant", "60"]).contains(FULL));
-        assert!(run(&member, &["get", "k0", "--print-value-only"]).starts_with("xxx"));
-        let status = run(&member, &["endpoint", "status", "--write-out=json"]);
+        let member = cluster.etcdctl(&[i]);
+        member.refused(&["put", "small", "v"], FULL);
+        member.refused(&["lease", "grant", "60"], FULL);
+        assert!(
+            member
+                .run(&["get", "k0", "--print-value-only"])
+                .starts_with("xxx")
+        );
+        let status = member.run(&["endpoint", "status", "--write-out=json"]);
         assert!(status.contains("alarm:NOSPACE "), "{status}");
         assert!(
             status.contains(&format!("\"dbSizeQuota\":{quota}")) || !status.contains("dbSizeQuota"),
             "{status}"
         );
     }
-    assert_eq!(run(&one, &["del", "k", "--prefix"]), format!("{puts}\n"));
-    let fields = run(&one, &["get", "k0", "--write-out=fields"]);
+    assert_eq!(one.run(&["del", "k", "--prefix"]), format!("{puts}\n"));
+    let fields = one.run(&["get", "k0", "--write-out=fields"]);
     let revision = fields
         .lines()
         .find_map(|line| line.strip_prefix("\"Revision\" : "))
         .unwrap();
-    run(&one, &["compaction", revision]);
-    let defragmented = etcdctl(&all, &["defrag"]).output().unwrap();
+    one.run(&["compaction", revision]);
+    let defragmented = all.output(&["defrag"]);
     let output = text(&defragmented.stdout) + &text(&defragmented.stderr);
     assert_eq!(
         output.matches("Finished defragmenting etcd member").count(),
         3,
         "{output}"
     );
-    assert!(
-        refused(&one, &["put", "small", "v"]).contains(FULL),
-        "the alarm stays until it is disarmed"
-    );
-    assert!(run(&one, &["alarm", "disarm"]).contains("alarm:NOSPACE"));
-    assert_eq!(run(&all, &["alarm", "list"]), "");
-    run(&one, &["put", "small", "v"]);
-    let hashes = run(&all, &["endpoint", "hashkv"]);
+    // The alarm stays until it is disarmed.
+    one.refused(&["put", "small", "v"], FULL);
+    assert!(one.run(&["alarm", "disarm"]).contains("alarm:NOSPACE"));
+    assert_eq!(all.run(&["alarm", "list"]), "");
+    one.run(&["put", "small", "v"]);
+    let hashes = all.run(&["endpoint", "hashkv"]);
     let hashes: Vec<&str> = hashes
         .lines()
         .filter_map(|line| line.split(", ").nth(1))
@@ -129,7 +102,7 @@ async fn a_store_recovers_from_an_exceeded_quota() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn maintenance_requests_match_etcd() {
     let cluster = StoreCluster::start(3).await;
-    run(&cluster.client_url(0), &["put", "k", "v"]);
+    cluster.etcdctl(&[0]).run(&["put", "k", "v"]);
     let leader = cluster.leader().await;
     let follower = (leader + 1) % 3;
     let mut ids = Vec::new();

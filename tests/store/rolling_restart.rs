@@ -6,14 +6,12 @@
 
 use std::collections::BTreeMap;
 use std::error::Error;
-use std::io::{BufRead, BufReader};
-use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::sync::{Arc, Mutex};
 use std::time::{Duration, Instant};
 
 use crate::support::store::StoreCluster;
-use crate::support::{client, text, wait_for};
+use crate::support::{Background, Etcdctl, text, wait_for};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
@@ -26,106 +24,23 @@ const PREFIX_END: &str = "r0";
 const TIMEOUT: Duration = Duration::from_secs(60);
 const ROUNDS: usize = 2;
 
-fn etcdctl(cluster: &StoreCluster) -> Command {
-    let mut command = Command::new(client("etcdctl"));
-    command
-        .env("ETCDCTL_API", "3")
-        .env("ETCDCTL_ENDPOINTS", cluster.endpoints())
-        .stdin(Stdio::null());
-    // Elections may be slow while other tests run.
-    command.env("ETCDCTL_COMMAND_TIMEOUT", "60s");
-    command
+/// The keys that `etcdctl watch` reports, up to `last`.
+fn watched_keys(mut watch: Background, last: &str) -> Vec<String> {
+    let mut keys = Vec::new();
+    while keys.last().is_none_or(|key| key != last) {
+        assert_eq!(watch.line(), "PUT");
+        keys.push(watch.line());
+        assert_eq!(watch.line(), "v");
+    }
+    keys
 }
 
-/// `etcdctl watch`, and the keys in its output.
-struct EtcdctlWatch {
-    child: Child,
-    keys: Arc<Mutex<Vec<String>>>,
-}
-
-impl EtcdctlWatch {
-    fn start(cluster: &StoreCluster) -> Self {
-        let mut command = etcdctl(cluster);
-        command
-            .args(["watch", PREFIX, "--prefix"])
-            .stdout(Stdio::piped());
-        let mut child = command.spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap())
-            .lines()
-            .map_while(Result::ok);
-        let keys: Arc<Mutex<Vec<String>>> = Arc::default();
-        let seen = keys.clone();
-        std::thread::spawn(move || {
-            // Three lines per event: type, key and value.
-            while let (Some(kind), Some(key), Some(_)) = (lines.next(), lines.next(), lines.next())
-            {
-                assert_eq!(kind, "PUT");
-                seen.lock().unwrap().push(key);
-            }
-        });
-        Self { child, keys }
-    }
-
-    fn has_seen(&self, key: &str) -> bool {
-        self.keys.lock().unwrap().iter().any(|seen| seen == key)
-    }
-
-    /// Waits for the key `last`, and returns all keys in order.
-    fn until(mut self, last: &str) -> Vec<String> {
-        wait_for(&format!("etcdctl watch to report {last}"), TIMEOUT, || {
-            let ended = self.child.try_wait().unwrap();
-            assert!(ended.is_none(), "etcdctl watch ended: {ended:?}");
-            self.has_seen(last).then_some(())
-        });
-        std::mem::take(&mut *self.keys.lock().unwrap())
-    }
-}
-
-impl Drop for EtcdctlWatch {
-    fn drop(&mut self) {
-        let _ = self.child.kill();
-        let _ = self.child.wait();
-    }
-}
-
-/// `etcdctl lease keep-alive`, and a key with that lease.
-struct Lease(Child);
-
-impl Lease {
-    const KEY: &str = "leased";
-
-    fn hold(cluster: &StoreCluster) -> Self {
-        let granted =
-            text(&crate::support::succeed(etcdctl(cluster).args(["lease", "grant", "10"])).stdout);
-        let id = granted
-            .split_whitespace()
-            .nth(1)
-            .expect("lease ID granted with TTL(10s)");
-        crate::support::succeed(etcdctl(cluster).args(["put", Self::KEY, "v", "--lease", id]));
-        Self(
-            etcdctl(cluster)
-                .args(["lease", "keep-alive", id])
-                .stdout(Stdio::null())
-                .spawn()
-                .unwrap(),
-        )
-    }
-
-    #[track_caller]
-    fn is_held(&mut self, cluster: &StoreCluster) {
-        let ended = self.0.try_wait().unwrap();
-        assert!(ended.is_none(), "etcdctl lease keep-alive ended: {ended:?}");
-        let found =
-            text(&crate::support::succeed(etcdctl(cluster).args(["get", Self::KEY])).stdout);
-        assert_eq!(found, "leased\nv\n", "the lease expired");
-    }
-}
-
-impl Drop for Lease {
-    fn drop(&mut self) {
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
+/// Puts the key `leased` with a lease, which the returned etcdctl keeps alive.
+fn hold_lease(etcdctl: &Etcdctl) -> Background {
+    let granted = etcdctl.run(&["lease", "grant", "10"]);
+    let id = granted.split_whitespace().nth(1).unwrap();
+    etcdctl.run(&["put", "leased", "v", "--lease", id]);
+    etcdctl.background(&["lease", "keep-alive", id])
 }
 
 /// The acknowledged writes: key → revision.
@@ -163,22 +78,13 @@ impl Writing {
 }
 
 /// Runs `etcdctl put` in a loop, each with new connections.
-fn write_with_etcdctl(mut put: impl FnMut() -> Command, writing: &Writing) {
+fn write_with_etcdctl(etcdctl: &Etcdctl, writing: &Writing) {
     for n in 0.. {
         if writing.is_stopped() {
             return;
         }
         let key = format!("{PREFIX}etcdctl/{n:06}");
-        let output = put()
-            .args(["put", &key, "v", "--write-out=json"])
-            .output()
-            .unwrap();
-        assert!(
-            output.status.success(),
-            "etcdctl put {key}: {}",
-            text(&output.stderr)
-        );
-        let answer: serde_json::Value = serde_json::from_slice(&output.stdout).unwrap();
+        let answer = etcdctl.json(&["put", &key, "v"]);
         writing.record(key, answer["header"]["revision"].as_i64().unwrap());
     }
 }
@@ -328,21 +234,18 @@ async fn follow(
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_rolling_restart_is_invisible_to_clients() {
     let mut cluster = StoreCluster::start(3).await;
-    let watch = EtcdctlWatch::start(&cluster);
+    let etcdctl = cluster.etcdctl(&[0, 1, 2]);
+    let mut watch = etcdctl.background(&["watch", PREFIX, "--prefix"]);
     // A watch without events has no revision to resume from after a restart.
     let mut first = 0;
     wait_for("etcdctl watch to start", TIMEOUT, || {
         first += 1;
-        crate::support::succeed(etcdctl(&cluster).args([
-            "put",
-            &format!("{PREFIX}begin/{first}"),
-            "v",
-        ]));
-        (!watch.keys.lock().unwrap().is_empty()).then_some(())
+        etcdctl.run(&["put", &format!("{PREFIX}begin/{first}"), "v"]);
+        (!watch.is_silent()).then_some(())
     });
-    let mut lease = Lease::hold(&cluster);
+    let mut lease = hold_lease(&etcdctl);
     let last = format!("{PREFIX}end");
-    let channels: Vec<Channel> = (0..cluster.len()).map(|i| cluster.channel(i)).collect();
+    let channels: Vec<Channel> = cluster.channels();
     let informer = tokio::spawn({
         let (channels, last) = (channels.clone(), last.clone());
         async move { inform(channels, &last).await }
@@ -351,19 +254,11 @@ async fn a_rolling_restart_is_invisible_to_clients() {
     let writers: Vec<_> = (0..3)
         .map(|i| tokio::spawn(write(i, channels.clone(), writing.clone())))
         .collect();
-    let endpoints = cluster.endpoints();
+
     let with_etcdctl = std::thread::spawn({
         let writing = writing.clone();
-        let put = move || {
-            let mut command = Command::new(client("etcdctl"));
-            command
-                .env("ETCDCTL_API", "3")
-                .env("ETCDCTL_ENDPOINTS", &endpoints)
-                .stdin(Stdio::null());
-            command.env("ETCDCTL_COMMAND_TIMEOUT", "60s");
-            command
-        };
-        move || write_with_etcdctl(put, &writing)
+        let etcdctl = etcdctl.clone();
+        move || write_with_etcdctl(&etcdctl, &writing)
     });
 
     for member in (0..ROUNDS).flat_map(|_| 0..3) {
@@ -380,14 +275,15 @@ async fn a_rolling_restart_is_invisible_to_clients() {
         writer.await.unwrap();
     }
     with_etcdctl.join().unwrap();
-    lease.is_held(&cluster);
-    crate::support::succeed(etcdctl(&cluster).args(["put", &last, "v"]));
+    assert!(lease.process.is_running(), "the keep-alive has ended");
+    etcdctl.check(&["get", "leased"], "leased\nv\n");
+    etcdctl.run(&["put", &last, "v"]);
     let informed = informer.await.unwrap();
     let acknowledged = writing.acknowledged.lock().unwrap();
     for (key, revision) in &*acknowledged {
         assert_eq!(informed.get(key), Some(revision), "{key} at the informer");
     }
-    let watched = watch.until(&last);
+    let watched = watched_keys(watch, &last);
     let mut expected: Vec<(&i64, &String)> = informed
         .iter()
         .map(|(key, revision)| (revision, key))

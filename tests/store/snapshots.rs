@@ -5,235 +5,76 @@ use std::path::{Path, PathBuf};
 use std::process::{Command, Output, Stdio};
 use std::time::Duration;
 
-use crate::support::kubectls::tool_folders;
-use crate::support::{KONTIKI, Process, client, free_ports, succeed, text, wait_for};
+use crate::support::programs::tool_folders;
+use crate::support::store::{self, StoreCluster, kontiki_store};
+use crate::support::{Etcdctl, KONTIKI, succeed, text, wait_for};
 use serde_json::Value;
 
 const TIMEOUT: Duration = Duration::from_secs(60);
+const COMPACTED: &str = "required revision has been compacted";
 
-/// `etcdctl` with one endpoint.
-struct Etcdctl(String);
-
-impl Etcdctl {
-    fn command(&self, arguments: &[&str]) -> Command {
-        let mut command = Command::new(client("etcdctl"));
-        command
-            .env("ETCDCTL_API", "3")
-            .env("ETCDCTL_ENDPOINTS", &self.0);
-        // Elections may be slow while other tests run.
-        command
-            .env("ETCDCTL_COMMAND_TIMEOUT", "60s")
-            .args(arguments);
-        command
-    }
-
-    #[track_caller]
-    fn run(&self, arguments: &[&str]) -> String {
-        text(&succeed(&mut self.command(arguments)).stdout)
-    }
-
-    #[track_caller]
-    fn json(&self, arguments: &[&str]) -> Value {
-        serde_json::from_str(&self.run(&[arguments, &["--write-out=json"]].concat())).unwrap()
-    }
-
-    /// All keys with values, versions and revisions at `revision` (0: the latest).
-    #[track_caller]
-    fn contents(&self, revision: i64) -> Value {
-        self.json(&["get", "", "--from-key", &format!("--rev={revision}")])["kvs"].clone()
-    }
-
-    /// The current revision.
-    #[track_caller]
-    fn revision(&self) -> i64 {
-        self.json(&["get", "x"])["header"]["revision"]
-            .as_i64()
-            .unwrap()
-    }
-
-    /// etcdctl's output for all events from `revision` to the line `end`.
-    #[track_caller]
-    fn history(&self, revision: i64, end: &str) -> Vec<String> {
-        let watch = ["watch", "", "--prefix", &format!("--rev={revision}")];
-        let mut child = self
-            .command(&watch)
-            .stdin(Stdio::null())
-            .stdout(Stdio::piped())
-            .spawn()
-            .unwrap();
-        let lines = std::io::BufRead::lines(std::io::BufReader::new(child.stdout.take().unwrap()));
-        let (sender, receiver) = std::sync::mpsc::channel();
-        std::thread::spawn(move || {
-            lines
-                .map_while(Result::ok)
-                .try_for_each(|line| sender.send(line))
-        });
-        let mut history = Vec::new();
-        while history.last().is_none_or(|line| line != end) {
-            history.push(
-                receiver
-                    .recv_timeout(TIMEOUT)
-                    .expect("no output from the watch"),
-            );
-        }
-        child.kill().unwrap();
-        child.wait().unwrap();
-        history
-    }
-
-    /// Leases with their TTL and keys, sorted by ID.
-    #[track_caller]
-    fn leases(&self) -> Vec<(String, i64, Value)> {
-        let listed = self.json(&["lease", "list"])["leases"].clone();
-        let ids = listed.as_array().cloned().unwrap_or_default();
-        let lease = |lease: &Value| {
-            let id = format!("{:x}", lease["id"].as_i64().unwrap());
-            let times = self.json(&["lease", "timetolive", &id, "--keys"]);
-            (
-                id,
-                times["granted-ttl"].as_i64().unwrap(),
-                times["keys"].clone(),
-            )
-        };
-        let mut leases: Vec<_> = ids.iter().map(lease).collect();
-        leases.sort_by(|a, b| a.0.cmp(&b.0));
-        leases
-    }
-
-    #[track_caller]
-    fn await_ready(&self) {
-        wait_for(&format!("{} to respond", self.0), TIMEOUT, || {
-            self.command(&["get", "ready"])
-                .output()
-                .unwrap()
-                .status
-                .success()
-                .then_some(())
-        });
-    }
+/// All keys with values, versions and revisions at `revision` (0: the latest).
+#[track_caller]
+fn contents_of(etcdctl: &Etcdctl, revision: i64) -> Value {
+    etcdctl.json(&["get", "", "--from-key", &format!("--rev={revision}")])["kvs"].clone()
 }
 
-/// A cluster whose data directories may exist already.
-struct Cluster {
-    names: Vec<String>,
-    clients: Vec<u16>,
-    peers: Vec<u16>,
-    processes: Vec<Process>,
-    logs: Vec<PathBuf>,
+/// The current revision.
+#[track_caller]
+fn revision_of(etcdctl: &Etcdctl) -> i64 {
+    etcdctl.json(&["get", "x"])["header"]["revision"]
+        .as_i64()
+        .unwrap()
 }
 
-impl Drop for Cluster {
-    fn drop(&mut self) {
-        self.processes.clear();
-        if std::thread::panicking() {
-            for log in &self.logs {
-                let text = std::fs::read_to_string(log).unwrap_or_default();
-                let tail: Vec<&str> = text.lines().rev().take(15).collect();
-                eprintln!("--- {}", log.display());
-                tail.iter().rev().for_each(|line| eprintln!("{line}"));
-            }
-        }
-    }
+/// etcdctl's output for all events from `revision` up to the line `end`.
+#[track_caller]
+fn history_of(etcdctl: &Etcdctl, revision: i64, end: &str) -> String {
+    let mut watch = etcdctl.background(&["watch", "", "--prefix", &format!("--rev={revision}")]);
+    watch.until(&format!("\n{end}\n"))
 }
 
-impl Cluster {
-    fn of(size: usize) -> Self {
-        let ports = free_ports(2 * size);
-        let names = (0..size).map(|i| format!("m{i}")).collect();
-        Self {
-            names,
-            clients: ports[..size].to_vec(),
-            peers: ports[size..].to_vec(),
-            processes: Vec::new(),
-            logs: Vec::new(),
-        }
-    }
+/// Leases with their TTL and keys, sorted by ID.
+#[track_caller]
+fn leases_of(etcdctl: &Etcdctl) -> Vec<(String, i64, Value)> {
+    let listed = etcdctl.json(&["lease", "list"])["leases"].clone();
+    let ids = listed.as_array().cloned().unwrap_or_default();
+    let lease = |lease: &Value| {
+        let id = format!("{:x}", lease["id"].as_i64().unwrap());
+        let times = etcdctl.json(&["lease", "timetolive", &id, "--keys"]);
+        (
+            id,
+            times["granted-ttl"].as_i64().unwrap(),
+            times["keys"].clone(),
+        )
+    };
+    let mut leases: Vec<_> = ids.iter().map(lease).collect();
+    leases.sort_by(|a, b| a.0.cmp(&b.0));
+    leases
+}
 
-    fn peer(&self, i: usize) -> String {
-        format!("http://127.0.0.1:{}", self.peers[i])
-    }
+#[track_caller]
+fn restore_member(cluster: &StoreCluster, i: usize, snapshot: &Path, more: &[&str]) {
+    let mut command = Command::new(KONTIKI);
+    command.args(["snapshot", "restore"]).arg(snapshot);
+    let output = succeed(command.args(cluster.identity_flags(i)).args(more));
+    let added = text(&output.stdout).matches("added member").count();
+    assert_eq!(added, cluster.len());
+}
 
-    /// Flags for both restoring and starting a member.
-    fn flags(&self, i: usize, dir: &Path) -> Vec<String> {
-        let cluster: Vec<String> = (0..self.names.len())
-            .map(|i| format!("{}={}", self.names[i], self.peer(i)))
-            .collect();
-        let flags = [
-            ("name", self.names[i].clone()),
-            ("data-dir", dir.join(&self.names[i]).display().to_string()),
-            ("initial-cluster", cluster.join(",")),
-            ("initial-cluster-token", "restored".to_owned()),
-            ("initial-advertise-peer-urls", self.peer(i)),
-        ];
-        flags
-            .iter()
-            .map(|(flag, value)| format!("--{flag}={value}"))
-            .collect()
-    }
+/// A cluster that has yet to be started.
+fn restored(size: usize, snapshot: &Path, more: &[&str]) -> StoreCluster {
+    let cluster = StoreCluster::new(size);
+    (0..size).for_each(|i| restore_member(&cluster, i, snapshot, more));
+    cluster
+}
 
-    fn listen_flags(&self, i: usize) -> Vec<String> {
-        let url = format!("http://127.0.0.1:{}", self.clients[i]);
-        let flags = [
-            ("listen-client-urls", &url),
-            ("advertise-client-urls", &url),
-            ("listen-peer-urls", &self.peer(i)),
-        ];
-        flags
-            .iter()
-            .map(|(flag, value)| format!("--{flag}={value}"))
-            .collect()
-    }
-
-    #[track_caller]
-    fn restore(&self, snapshot: &Path, dir: &Path, more: &[&str]) {
-        for i in 0..self.names.len() {
-            let mut command = Command::new(KONTIKI);
-            command
-                .args(["snapshot", "restore"])
-                .arg(snapshot)
-                .args(self.flags(i, dir))
-                .args(more);
-            let output = text(&succeed(&mut command).stdout);
-            assert_eq!(
-                output
-                    .lines()
-                    .filter(|line| line.starts_with("added member"))
-                    .count(),
-                self.names.len()
-            );
-        }
-    }
-
-    /// Starts `program` for every member, and waits until all respond.
-    fn start(&mut self, program: &[&str], dir: &Path) -> Vec<Etcdctl> {
-        for i in 0..self.names.len() {
-            let mut command = Command::new(program[0]);
-            command
-                .args(&program[1..])
-                .args(self.flags(i, dir))
-                .args(self.listen_flags(i));
-            let log = dir.join(format!("{}.log", self.names[i]));
-            self.processes
-                .push(Process::spawn(&self.names[i], &mut command, &log));
-            self.logs.push(log);
-        }
-        let members: Vec<Etcdctl> = self
-            .clients
-            .iter()
-            .map(|port| Etcdctl(format!("http://127.0.0.1:{port}")))
-            .collect();
-        members.iter().for_each(Etcdctl::await_ready);
-        members
-    }
-
-    fn start_kontiki(&mut self, dir: &Path) -> Vec<Etcdctl> {
-        self.start(&[KONTIKI, "store"], dir)
-    }
-
-    fn start_etcd(&mut self, dir: &Path) -> Vec<Etcdctl> {
-        let etcd = client("etcd").display().to_string();
-        self.start(&[&etcd], dir)
-    }
+/// Starts `program` for every member, and waits until all respond.
+fn start(cluster: &mut StoreCluster, program: fn() -> Command) -> Vec<Etcdctl> {
+    (0..cluster.len()).for_each(|i| cluster.start_member_by(i, &mut program()));
+    let members: Vec<_> = (0..cluster.len()).map(|i| cluster.etcdctl(&[i])).collect();
+    members.iter().for_each(Etcdctl::await_ready);
+    members
 }
 
 /// Writes several versions of keys, deletions, transactions, large values and leases, and compacts.
@@ -243,29 +84,12 @@ fn write_history(etcdctl: &Etcdctl) -> i64 {
         etcdctl.run(&["put", &format!("many/{}", n % 7), &format!("value {n}")]);
     }
     etcdctl.run(&["del", "many/3"]);
-    let compacted = etcdctl.revision();
+    let compacted = revision_of(etcdctl);
     etcdctl.run(&["put", "many/3", "again"]);
     let txn = "\nput txn/a 1\nput txn/b 2\nput txn/c 3\ndel many/4\n\n\n";
-    let file = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(file.path(), txn).unwrap();
-    let mut command = etcdctl.command(&["txn"]);
-    let output = command
-        .stdin(std::fs::File::open(file.path()).unwrap())
-        .output()
-        .unwrap();
-    assert!(output.status.success(), "{}", text(&output.stderr));
+    etcdctl.input(txn).run(&["txn"]);
     assert_eq!(etcdctl.run(&["get", "txn/c"]), "txn/c\n3\n");
-    let large = tempfile::NamedTempFile::new().unwrap();
-    std::fs::write(large.path(), vec![b'x'; 1_000_000]).unwrap();
-    let mut command = etcdctl.command(&["put", "large"]);
-    assert!(
-        command
-            .stdin(std::fs::File::open(large.path()).unwrap())
-            .output()
-            .unwrap()
-            .status
-            .success()
-    );
+    etcdctl.input(&"x".repeat(1_000_000)).run(&["put", "large"]);
     for (seconds, key) in [("600", "leased/a"), ("7000", "leased/b")] {
         let lease = etcdctl
             .run(&["lease", "grant", seconds])
@@ -284,8 +108,8 @@ fn write_history(etcdctl: &Etcdctl) -> i64 {
 /// Checks that both have the same history, as visible to clients.
 #[track_caller]
 fn assert_same(a: &Etcdctl, b: &Etcdctl, compacted: i64) {
-    let revision = a.revision();
-    assert_eq!(revision, b.revision());
+    let revision = revision_of(a);
+    assert_eq!(revision, revision_of(b));
     for revision in [
         0,
         compacted,
@@ -296,29 +120,24 @@ fn assert_same(a: &Etcdctl, b: &Etcdctl, compacted: i64) {
         revision,
     ] {
         assert_eq!(
-            a.contents(revision),
-            b.contents(revision),
+            contents_of(a, revision),
+            contents_of(b, revision),
             "at revision {revision}"
         );
     }
     for etcdctl in [a, b] {
-        let output = etcdctl
-            .command(&["get", "x", &format!("--rev={}", compacted - 1)])
-            .output()
-            .unwrap();
-        let error = text(&output.stderr);
-        assert!(
-            error.contains("required revision has been compacted"),
-            "{error}"
+        etcdctl.refused(
+            &["get", "x", &format!("--rev={}", compacted - 1)],
+            COMPACTED,
         );
     }
     // From the next revision on: versions of etcd differ in whether a deletion at the compacted one
     // is kept.
     assert_eq!(
-        a.history(compacted + 1, "end"),
-        b.history(compacted + 1, "end")
+        history_of(a, compacted + 1, "end"),
+        history_of(b, compacted + 1, "end")
     );
-    assert_eq!(a.leases(), b.leases());
+    assert_eq!(leases_of(a), leases_of(b));
 }
 
 #[track_caller]
@@ -399,8 +218,8 @@ fn offline() -> Command {
 #[test]
 fn a_snapshot_of_etcd_is_restored_to_three_members() {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Cluster::of(1);
-    let etcd = old.start_etcd(dir.path()).pop().unwrap();
+    let mut old = StoreCluster::new(1);
+    let etcd = start(&mut old, store::etcd).pop().unwrap();
     let compacted = write_history(&etcd);
     let file = dir.path().join("snapshot.db");
     save(&etcd, &file);
@@ -409,24 +228,21 @@ fn a_snapshot_of_etcd_is_restored_to_three_members() {
         assert_eq!(ours[field], theirs[field], "{field} of {ours} and {theirs}");
     }
 
-    let new_dir = dir.path().join("new");
-    std::fs::create_dir(&new_dir).unwrap();
-    let mut new = Cluster::of(3);
-    new.restore(&file, &new_dir, &[]);
-    let members = new.start_kontiki(&new_dir);
+    let mut new = restored(3, &file, &[]);
+    let members = start(&mut new, kontiki_store);
     members
         .iter()
         .for_each(|member| assert_same(&etcd, member, compacted));
     assert_members_agree(&members);
 
     // Revisions continue on every member, also after a restart.
-    let revision = etcd.revision();
+    let revision = revision_of(&etcd);
     members[1].run(&["put", "after", "restore"]);
     members
         .iter()
-        .for_each(|member| assert_eq!(member.revision(), revision + 1));
-    new.processes.clear();
-    let members = new.start_kontiki(&new_dir);
+        .for_each(|member| assert_eq!(revision_of(member), revision + 1));
+    (0..3).for_each(|i| new.kill(i));
+    let members = start(&mut new, kontiki_store);
     members
         .iter()
         .for_each(|member| assert_eq!(member.run(&["get", "after"]), "after\nrestore\n"));
@@ -436,11 +252,11 @@ fn a_snapshot_of_etcd_is_restored_to_three_members() {
 #[test]
 fn the_database_of_a_stopped_etcd_is_restored() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(1);
-    let etcd = cluster.start_etcd(dir.path()).pop().unwrap();
+    let mut cluster = StoreCluster::new(1);
+    let etcd = start(&mut cluster, store::etcd).pop().unwrap();
     write_history(&etcd);
-    let contents = etcd.contents(0);
-    let file = dir.path().join("m0/member/snap/db");
+    let contents = contents_of(&etcd, 0);
+    let file = cluster.data_dir(0).join("member/snap/db");
     let new_dir = dir.path().join("new");
     let restore = [
         "snapshot",
@@ -452,23 +268,13 @@ fn the_database_of_a_stopped_etcd_is_restored() {
     let output = kontiki(&[&restore[..], &["--skip-hash-check"]].concat());
     let error = text(&output.stderr);
     assert!(error.contains("is in use: stop etcd first"), "{error}");
-    assert!(
-        cluster.processes[0].terminate(TIMEOUT).success() || !cluster.processes[0].is_running()
-    );
-    cluster.processes.clear();
+    cluster.process(0).terminate(TIMEOUT);
+    cluster.forget(0);
 
     // etcd's data directory itself is rejected.
-    let mut start = Command::new(KONTIKI);
-    start
-        .arg("store")
-        .args(cluster.flags(0, dir.path()))
-        .args(cluster.listen_flags(0));
-    let output = start.stdin(Stdio::null()).output().unwrap();
-    let error = text(&output.stderr);
-    assert!(
-        !output.status.success() && error.contains("kontiki snapshot restore"),
-        "{error}"
-    );
+    cluster.start_member(0);
+    assert!(!cluster.process(0).exited(TIMEOUT).success());
+    assert!(cluster.logged(0).contains("kontiki snapshot restore"));
 
     let output = kontiki(&restore);
     let error = text(&output.stderr);
@@ -477,16 +283,16 @@ fn the_database_of_a_stopped_etcd_is_restored() {
         "kontiki: snapshot missing hash but --skip-hash-check=false\n"
     );
     assert!(!new_dir.exists() || std::fs::read_dir(&new_dir).unwrap().next().is_none());
-    cluster.restore(&file, &new_dir, &["--skip-hash-check"]);
-    let member = cluster.start_kontiki(&new_dir).pop().unwrap();
-    assert_eq!(member.contents(0), contents);
+    let mut new = restored(1, &file, &["--skip-hash-check"]);
+    let member = start(&mut new, kontiki_store).pop().unwrap();
+    assert_eq!(contents_of(&member, 0), contents);
 }
 
 #[test]
 fn etcd_restores_a_snapshot_of_three_members() {
     let dir = tempfile::tempdir().unwrap();
-    let mut old = Cluster::of(3);
-    let members = old.start_kontiki(dir.path());
+    let mut old = StoreCluster::new(3);
+    let members = start(&mut old, kontiki_store);
     let compacted = write_history(&members[0]);
     members[1].await_ready();
     let file = dir.path().join("snapshot.db");
@@ -497,48 +303,38 @@ fn etcd_restores_a_snapshot_of_three_members() {
     for field in ["hash", "revision", "totalSize"] {
         assert_eq!(ours[field], theirs[field], "{field} of {ours} and {theirs}");
     }
-    assert_eq!(ours["revision"], members[0].revision());
+    assert_eq!(ours["revision"], revision_of(&members[0]));
 
-    let new_dir = dir.path().join("new");
-    std::fs::create_dir(&new_dir).unwrap();
-    let mut new = Cluster::of(1);
+    let mut new = StoreCluster::new(1);
     let restore = ["snapshot", "restore", file.to_str().unwrap()];
-    succeed(offline().args(restore).args(new.flags(0, &new_dir)));
-    let etcd = new.start_etcd(&new_dir).pop().unwrap();
+    succeed(offline().args(restore).args(new.identity_flags(0)));
+    let etcd = start(&mut new, store::etcd).pop().unwrap();
     assert_same(&members[0], &etcd, compacted);
     // etcd keeps working with it: writes, compaction, restart.
     etcd.run(&["put", "after", "restore"]);
-    etcd.run(&["compaction", &etcd.revision().to_string(), "--physical"]);
-    assert!(new.processes[0].is_running());
-    new.processes.clear();
-    let etcd = new.start_etcd(&new_dir).pop().unwrap();
+    etcd.run(&["compaction", &revision_of(&etcd).to_string(), "--physical"]);
+    assert!(new.process(0).is_running());
+    new.kill(0);
+    let etcd = start(&mut new, store::etcd).pop().unwrap();
     assert_eq!(etcd.run(&["get", "after"]), "after\nrestore\n");
 }
 
 #[test]
 fn a_snapshot_during_writes_is_consistent() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(1);
-    let member = cluster.start_kontiki(dir.path()).pop().unwrap();
+    let mut cluster = StoreCluster::new(1);
+    let member = start(&mut cluster, kontiki_store).pop().unwrap();
     // Each transaction sets both keys to the same value, so they are equal at every revision.
     let stop = std::sync::Arc::new(std::sync::atomic::AtomicBool::new(false));
     let writer = std::thread::spawn({
-        let (stop, endpoint, dir) = (stop.clone(), member.0.clone(), dir.path().to_owned());
+        let stop = stop.clone();
+        let etcdctl = member.clone();
         move || {
-            let (etcdctl, input) = (Etcdctl(endpoint), dir.join("txn"));
             let mut written = 0;
             while !stop.load(std::sync::atomic::Ordering::Relaxed) {
                 written += 1;
-                std::fs::write(&input, format!("\nput a {written}\nput b {written}\n\n\n"))
-                    .unwrap();
-                let mut txn = etcdctl.command(&["txn"]);
-                assert!(
-                    txn.stdin(std::fs::File::open(&input).unwrap())
-                        .output()
-                        .unwrap()
-                        .status
-                        .success()
-                );
+                let txn = format!("\nput a {written}\nput b {written}\n\n\n");
+                etcdctl.input(&txn).run(&["txn"]);
             }
             written
         }
@@ -546,34 +342,34 @@ fn a_snapshot_during_writes_is_consistent() {
     let mut files: Vec<PathBuf> = Vec::new();
     let mut revisions = Vec::new();
     for n in 0..4 {
-        let before = member.revision();
+        let before = revision_of(&member);
         wait_for("more writes", TIMEOUT, || {
-            (member.revision() > before + 3).then_some(())
+            (revision_of(&member) > before + 3).then_some(())
         });
         let file = dir.path().join(format!("snapshot.{n}"));
         let output = kontiki(&[
             "snapshot",
             "save",
             "--endpoints",
-            &member.0,
+            &cluster.client_url(0),
             file.to_str().unwrap(),
         ]);
         assert!(output.status.success(), "{}", text(&output.stderr));
         let revision = status(&file)["revision"].as_i64().unwrap();
-        assert!(revision >= before + 3 && revision <= member.revision());
+        assert!(revision >= before + 3 && revision <= revision_of(&member));
         revisions.push(revision);
         files.push(file);
     }
     stop.store(true, std::sync::atomic::Ordering::Relaxed);
     assert!(writer.join().unwrap() > 12);
     assert!(revisions.is_sorted_by(|a, b| a < b), "{revisions:?}");
-    let new_dir = dir.path().join("new");
-    std::fs::create_dir(&new_dir).unwrap();
-    let mut new = Cluster::of(1);
-    new.restore(&files[3], &new_dir, &[]);
-    let restored = new.start_kontiki(&new_dir).pop().unwrap();
-    assert_eq!(restored.revision(), revisions[3]);
-    assert_eq!(restored.contents(0), member.contents(revisions[3]));
+    let mut new = restored(1, &files[3], &[]);
+    let restored = start(&mut new, kontiki_store).pop().unwrap();
+    assert_eq!(revision_of(&restored), revisions[3]);
+    assert_eq!(
+        contents_of(&restored, 0),
+        contents_of(&member, revisions[3])
+    );
     assert_eq!(
         restored.run(&["get", "a", "--print-value-only"]),
         restored.run(&["get", "b", "--print-value-only"])
@@ -583,13 +379,13 @@ fn a_snapshot_during_writes_is_consistent() {
 #[test]
 fn watches_of_skipped_revisions_are_rejected_after_a_bumped_restore() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(1);
-    let member = cluster.start_kontiki(dir.path()).pop().unwrap();
+    let mut cluster = StoreCluster::new(1);
+    let member = start(&mut cluster, kontiki_store).pop().unwrap();
     for n in 0..3 {
         member.run(&["put", &format!("foo{n}"), &format!("value {n}")]);
     }
     member.run(&["del", "foo0"]);
-    let (contents, revision) = (member.contents(0), member.revision());
+    let (contents, revision) = (contents_of(&member, 0), revision_of(&member));
     let file = dir.path().join("snapshot.db");
     save(&member, &file);
     let refused = kontiki(&[
@@ -605,37 +401,22 @@ fn watches_of_skipped_revisions_are_rejected_after_a_bumped_restore() {
         text(&refused.stderr)
     );
 
-    let new_dir = dir.path().join("new");
-    std::fs::create_dir(&new_dir).unwrap();
-    let mut new = Cluster::of(3);
-    new.restore(
-        &file,
-        &new_dir,
-        &["--bump-revision", "1000", "--mark-compacted"],
-    );
-    let members = new.start_kontiki(&new_dir);
+    let mut new = restored(3, &file, &["--bump-revision", "1000", "--mark-compacted"]);
+    let members = start(&mut new, kontiki_store);
     let bumped = revision + 1000;
     for member in &members {
-        assert_eq!(member.revision(), bumped);
-        assert_eq!(member.contents(0), contents);
+        assert_eq!(revision_of(member), bumped);
+        assert_eq!(contents_of(member, 0), contents);
         for start in [1, revision + 1, bumped - 1] {
-            let watch = member
-                .command(&["watch", "foo", "--prefix", &format!("--rev={start}")])
-                .output()
-                .unwrap();
-            let error = text(&watch.stderr);
-            assert!(
-                error.contains("required revision has been compacted"),
-                "from {start}: {error}"
+            member.refused(
+                &["watch", "foo", "--prefix", &format!("--rev={start}")],
+                COMPACTED,
             );
         }
     }
     assert_members_agree(&members);
     members[0].run(&["put", "foo9", "end"]);
-    assert_eq!(
-        members[2].history(bumped + 1, "end"),
-        ["PUT", "foo9", "end"]
-    );
+    assert_eq!(history_of(&members[2], bumped + 1, "end"), "PUT\nfoo9");
     // A new snapshot keeps the bumped revision.
     let again = dir.path().join("again.db");
     save(&members[0], &again);
@@ -645,8 +426,8 @@ fn watches_of_skipped_revisions_are_rejected_after_a_bumped_restore() {
 #[test]
 fn damaged_snapshots_and_existing_directories_are_rejected() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(1);
-    let member = cluster.start_kontiki(dir.path()).pop().unwrap();
+    let mut cluster = StoreCluster::new(1);
+    let member = start(&mut cluster, kontiki_store).pop().unwrap();
     member.run(&["put", "a", "b"]);
     let file = dir.path().join("snapshot.db");
     save(&member, &file);
@@ -706,8 +487,8 @@ fn damaged_snapshots_and_existing_directories_are_rejected() {
 #[test]
 fn a_restored_member_does_not_rejoin_its_old_cluster() {
     let dir = tempfile::tempdir().unwrap();
-    let mut cluster = Cluster::of(3);
-    let members = cluster.start_kontiki(dir.path());
+    let mut cluster = StoreCluster::new(3);
+    let members = start(&mut cluster, kontiki_store);
     members[0].run(&["put", "a", "b"]);
     let file = dir.path().join("snapshot.db");
     save(&members[0], &file);
@@ -722,44 +503,29 @@ fn a_restored_member_does_not_rejoin_its_old_cluster() {
     let old: Vec<_> = members.iter().map(ids).collect();
 
     // A single member is restored to old data: the others must not accept it as the member it was.
-    let status = cluster.processes[0].terminate(TIMEOUT);
-    assert!(!status.success());
-    std::fs::remove_dir_all(dir.path().join("m0")).unwrap();
-    let restored = |cluster: &Cluster, i: usize| {
-        let mut command = Command::new(KONTIKI);
-        succeed(
-            command
-                .args(["snapshot", "restore"])
-                .arg(&file)
-                .args(cluster.flags(i, dir.path())),
-        );
-        let mut command = Command::new(KONTIKI);
-        command
-            .arg("store")
-            .args(cluster.flags(i, dir.path()))
-            .args(cluster.listen_flags(i));
-        Process::spawn(&cluster.names[i], &mut command, &cluster.logs[i])
+    let restore = |cluster: &mut StoreCluster, i: usize| {
+        assert!(!cluster.process(i).terminate(TIMEOUT).success());
+        cluster.forget(i);
+        std::fs::remove_dir_all(cluster.data_dir(i)).unwrap();
+        restore_member(cluster, i, &file, &[]);
+        cluster.start_member(i);
     };
-    cluster.processes[0] = restored(&cluster, 0);
+    restore(&mut cluster, 0);
     let (cluster_id, member_id) = wait_for("the restored member to respond", TIMEOUT, || {
-        let status = members[0]
-            .command(&["endpoint", "status"])
-            .output()
-            .unwrap();
-        status.status.success().then(|| ids(&members[0]))
+        members[0]
+            .succeeds(&["endpoint", "status"])
+            .then(|| ids(&members[0]))
     });
     assert!(
         cluster_id != old[0].0 && old.iter().all(|(_, id)| *id != member_id),
         "{cluster_id:x} {member_id:x}"
     );
     members[1].run(&["put", "a", "later still"]);
-    assert!(cluster.processes.iter_mut().all(Process::is_running));
+    assert!((0..3).all(|i| cluster.process(i).is_running()));
 
     // Once the others are restored from the same file, they form a cluster.
     for i in 1..3 {
-        cluster.processes[i].terminate(TIMEOUT);
-        std::fs::remove_dir_all(dir.path().join(&cluster.names[i])).unwrap();
-        cluster.processes[i] = restored(&cluster, i);
+        restore(&mut cluster, i);
     }
     for member in &members {
         member.await_ready();

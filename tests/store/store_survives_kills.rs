@@ -1,7 +1,7 @@
 //! Durability with real processes: one, two or all members at a time are killed with SIGKILL under
 //! load. Afterwards every acknowledged write must be on every member, at its acknowledged revision.
 
-use crate::support::load::{Load, same_hash, verify};
+use crate::support::load::Load;
 use crate::support::store::StoreCluster;
 use rand::rngs::StdRng;
 use rand::{Rng, SeedableRng};
@@ -18,10 +18,7 @@ async fn no_acknowledged_write_is_lost() {
     println!("KONTIKI_SEED={seed}");
     let mut random = StdRng::seed_from_u64(seed);
     let mut cluster = StoreCluster::start(3).await;
-    let load = Load::start(
-        WRITERS,
-        (0..cluster.len()).map(|i| cluster.channel(i)).collect(),
-    );
+    let load = Load::start(WRITERS, cluster.channels()).await;
     for round in 0..ROUNDS {
         load.await_progress(random.random_range(50..400)).await;
         // One, two or all members in turn, chosen at random.
@@ -41,13 +38,20 @@ async fn no_acknowledged_write_is_lost() {
         }
     }
     load.await_progress(100).await;
-    let acknowledged = load.stop().await;
-    for member in 0..cluster.len() {
-        verify(&cluster, member, &acknowledged).await;
-    }
-    same_hash(&cluster).await;
-    println!(
-        "{} acknowledged writes, all on every member",
-        acknowledged.len()
-    );
+    let writes = load.stop().await;
+    writes.assert_nothing_lost(cluster.channels()).await;
+    cluster.assert_same_hash().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_missing_key_would_be_noticed() {
+    let cluster = StoreCluster::start(1).await;
+    let load = Load::start(1, cluster.channels()).await;
+    load.await_progress(3).await;
+    let writes = load.stop().await;
+
+    cluster.etcdctl(&[0]).check(&["del", "load-1/00001"], "1\n");
+    let history = writes.read_back(cluster.channels()).await;
+    let violation = kontiki_history::check(&history).unwrap_err();
+    assert_eq!(violation.guarantee, kontiki_history::Guarantee::Durability);
 }

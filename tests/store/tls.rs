@@ -4,103 +4,40 @@ use std::io::{Read, Write};
 use std::net::TcpStream;
 use std::os::unix::net::UnixStream;
 use std::path::Path;
-use std::process::{Command, Output, Stdio};
+use std::process::Command;
 use std::sync::Arc;
 use std::time::Duration;
 
 use crate::support::pki::{Authority, Certificate, self_signed};
-use crate::support::{KONTIKI, Process, client, free_ports, text, wait_for};
+use crate::support::store::{StoreCluster, kontiki_store};
+use crate::support::{Etcdctl, KONTIKI, refusal, succeed, text, wait_for};
 use rustls::pki_types::pem::PemObject as _;
 use rustls::pki_types::{CertificateDer, PrivateKeyDer};
 
-/// Members that differ only in names and addresses.
-struct Members {
-    dir: tempfile::TempDir,
-    clients: Vec<String>,
-    peers: Vec<String>,
-    processes: Vec<Process>,
+fn with_schemes(size: usize, client_scheme: &str, peer_scheme: &str) -> StoreCluster {
+    let mut cluster = StoreCluster::new(size);
+    for member in &mut cluster.members {
+        member.client_url = member.client_url.replace("http", client_scheme);
+        member.peer_url = member.peer_url.replace("http", peer_scheme);
+    }
+    cluster
 }
 
-impl Members {
-    fn new(count: usize, client_scheme: &str, peer_scheme: &str) -> Self {
-        let ports = free_ports(2 * count);
-        let url = |scheme: &str, port: &u16| format!("{scheme}://127.0.0.1:{port}");
-        Self {
-            dir: tempfile::tempdir().unwrap(),
-            clients: ports[..count]
-                .iter()
-                .map(|port| url(client_scheme, port))
-                .collect(),
-            peers: ports[count..]
-                .iter()
-                .map(|port| url(peer_scheme, port))
-                .collect(),
-            processes: Vec::new(),
-        }
+/// Starts all members with these flags, and waits until they serve.
+fn start(cluster: &mut StoreCluster, flags: &[String]) {
+    for i in 0..cluster.len() {
+        cluster.start_member_by(i, kontiki_store().args(flags));
     }
+    for i in 0..cluster.len() {
+        await_logged(cluster, i, "ready to serve client requests");
+    }
+}
 
-    fn path(&self) -> &Path {
-        self.dir.path()
-    }
-
-    /// Starts the next member.
-    fn start(&mut self, flags: &[String]) {
-        let number = self.processes.len();
-        let name = format!("m{number}");
-        let cluster: Vec<String> = self
-            .peers
-            .iter()
-            .enumerate()
-            .map(|(n, url)| format!("m{n}={url}"))
-            .collect();
-        let (client, peer) = (&self.clients[number], &self.peers[number]);
-        let mut command = Command::new(KONTIKI);
-        command
-            .arg("store")
-            .args(["--name", &name])
-            .arg("--data-dir")
-            .arg(self.path().join(&name));
-        command.args([
-            "--listen-client-urls",
-            client,
-            "--advertise-client-urls",
-            client,
-        ]);
-        command.args([
-            "--listen-peer-urls",
-            peer,
-            "--initial-advertise-peer-urls",
-            peer,
-        ]);
-        command
-            .args(["--initial-cluster", &cluster.join(",")])
-            .args(flags);
-        let log = self.log(number);
-        self.processes
-            .push(Process::spawn(&name, &mut command, &log));
-    }
-
-    fn log(&self, number: usize) -> std::path::PathBuf {
-        self.path().join(format!("m{number}.log"))
-    }
-
-    fn logged(&self, number: usize) -> String {
-        std::fs::read_to_string(self.log(number)).unwrap_or_default()
-    }
-
-    fn await_ready(&self) {
-        for number in 0..self.processes.len() {
-            wait_for(
-                &format!("m{number} to serve"),
-                Duration::from_secs(20),
-                || {
-                    self.logged(number)
-                        .contains("ready to serve client requests")
-                        .then_some(())
-                },
-            );
-        }
-    }
+#[track_caller]
+fn await_logged(cluster: &StoreCluster, member: usize, part: &str) {
+    wait_for(part, Duration::from_secs(20), || {
+        cluster.logged(member).contains(part).then_some(())
+    });
 }
 
 fn flag(name: &str, value: &Path) -> Vec<String> {
@@ -122,132 +59,106 @@ fn mutual(prefix: &str, authority: &Authority, own: &Certificate) -> Vec<String>
     flags
 }
 
-fn etcdctl(endpoints: &str, ca: &Path, own: Option<&Certificate>, arguments: &[&str]) -> Output {
-    let mut command = Command::new(client("etcdctl"));
-    command.env("ETCDCTL_API", "3").args([
-        "--endpoints",
-        endpoints,
-        "--dial-timeout=3s",
-        "--command-timeout=5s",
-    ]);
-    command.arg("--cacert").arg(ca);
-    if let Some(own) = own {
-        command
-            .arg("--cert")
-            .arg(&own.cert)
-            .arg("--key")
-            .arg(&own.key);
-    }
-    command
-        .args(arguments)
-        .stdin(Stdio::null())
-        .output()
-        .unwrap()
+fn etcdctl(endpoints: &str, ca: &Path, own: Option<&Certificate>) -> Etcdctl {
+    let etcdctl = Etcdctl::new(endpoints).with(format!("--cacert={}", ca.display()));
+    let Some(own) = own else { return etcdctl };
+    etcdctl
+        .with(format!("--cert={}", own.cert.display()))
+        .with(format!("--key={}", own.key.display()))
 }
 
+/// etcdctl repeats a failed handshake until its deadline. Only the server's log always has the
+/// reason.
 #[track_caller]
-fn works(output: &Output) -> String {
-    assert!(output.status.success(), "{}", text(&output.stderr));
-    text(&output.stdout)
-}
-
-#[track_caller]
-fn refused(output: &Output) -> String {
-    assert!(
-        !output.status.success(),
-        "it worked: {}",
-        text(&output.stdout)
+fn assert_handshake_fails(cluster: &StoreCluster, etcdctl: &Etcdctl, reason: &str) {
+    etcdctl.refused(
+        &["--command-timeout=5s", "get", "k"],
+        "context deadline exceeded",
     );
-    text(&output.stderr)
+    await_logged(cluster, 0, "rejected connection on client endpoint");
+    await_logged(cluster, 0, reason);
 }
 
 #[test]
 fn clients_need_a_trusted_certificate_that_is_not_revoked() {
-    let mut members = Members::new(1, "https", "http");
+    let mut cluster = with_schemes(1, "https", "http");
     let (ours, theirs) = (
-        Authority::new(members.path(), "ours"),
-        Authority::new(members.path(), "theirs"),
+        Authority::new(cluster.path(), "ours"),
+        Authority::new(cluster.path(), "theirs"),
     );
     let server = ours.issue("server", 1);
     let (good, stolen) = (ours.issue("good", 2), ours.issue("stolen", 3));
     let untrusted = theirs.issue("untrusted", 4);
     let mut flags = mutual("", &ours, &server);
     flags.extend(flag("client-crl-file", &ours.revoke("revoked", &[&stolen])));
-    members.start(&flags);
-    members.await_ready();
-    let url = members.clients[0].clone();
+    start(&mut cluster, &flags);
+    let url = cluster.client_url(0);
     assert_eq!(
-        works(&etcdctl(&url, &ours.ca, Some(&good), &["put", "k", "v"])),
+        etcdctl(&url, &ours.ca, Some(&good)).run(&["put", "k", "v"]),
         "OK\n"
     );
-    refused(&etcdctl(&url, &ours.ca, None, &["get", "k"]));
-    refused(&etcdctl(&url, &ours.ca, Some(&untrusted), &["get", "k"]));
-    refused(&etcdctl(&url, &ours.ca, Some(&stolen), &["get", "k"]));
+    assert_handshake_fails(&cluster, &etcdctl(&url, &ours.ca, None), "no certificates");
+    assert_handshake_fails(
+        &cluster,
+        &etcdctl(&url, &ours.ca, Some(&untrusted)),
+        "UnknownIssuer",
+    );
+    assert_handshake_fails(&cluster, &etcdctl(&url, &ours.ca, Some(&stolen)), "Revoked");
     let plain = url.replace("https", "http");
-    refused(&etcdctl(&plain, &ours.ca, None, &["get", "k"]));
+    assert_handshake_fails(
+        &cluster,
+        &etcdctl(&plain, &ours.ca, None),
+        "does not look like a TLS handshake",
+    );
     // The client verifies the server as well.
-    refused(&etcdctl(&url, &theirs.ca, Some(&good), &["get", "k"]));
-    assert!(
-        members
-            .logged(0)
-            .contains("rejected connection on client endpoint"),
-        "{}",
-        members.logged(0)
+    assert_handshake_fails(
+        &cluster,
+        &etcdctl(&url, &theirs.ca, Some(&good)),
+        "BadCertificate",
     );
     assert_eq!(
-        works(&etcdctl(
-            &url,
-            &ours.ca,
-            Some(&good),
-            &["get", "k", "--print-value-only"]
-        )),
+        etcdctl(&url, &ours.ca, Some(&good)).run(&["get", "k", "--print-value-only"]),
         "v\n"
     );
 }
 
 #[test]
 fn renewed_certificates_are_reloaded_without_a_restart() {
-    let mut members = Members::new(1, "https", "http");
+    let mut cluster = with_schemes(1, "https", "http");
     let (old, new) = (
-        Authority::new(members.path(), "old"),
-        Authority::new(members.path(), "new"),
+        Authority::new(cluster.path(), "old"),
+        Authority::new(cluster.path(), "new"),
     );
     let own = old.issue("server", 1);
     let mut flags = flag("cert-file", &own.cert);
     flags.extend(flag("key-file", &own.key));
-    members.start(&flags);
-    members.await_ready();
-    let url = members.clients[0].clone();
-    works(&etcdctl(&url, &old.ca, None, &["put", "k", "v"]));
+    start(&mut cluster, &flags);
+    let url = cluster.client_url(0);
+    etcdctl(&url, &old.ca, None).run(&["put", "k", "v"]);
     // Ignored until the key matches the certificate.
     let renewed = new.issue("renewed", 2);
     std::fs::copy(&renewed.cert, &own.cert).unwrap();
-    works(&etcdctl(&url, &old.ca, None, &["get", "k"]));
+    etcdctl(&url, &old.ca, None).run(&["get", "k"]);
     std::fs::copy(&renewed.key, &own.key).unwrap();
-    works(&etcdctl(&url, &new.ca, None, &["get", "k"]));
-    refused(&etcdctl(&url, &old.ca, None, &["get", "k"]));
+    etcdctl(&url, &new.ca, None).run(&["get", "k"]);
+    assert_handshake_fails(&cluster, &etcdctl(&url, &old.ca, None), "BadCertificate");
 }
 
 #[test]
 fn one_port_serves_plaintext_and_tls() {
-    let mut members = Members::new(1, "https", "http");
-    let authority = Authority::new(members.path(), "ca");
+    let mut cluster = with_schemes(1, "https", "http");
+    let authority = Authority::new(cluster.path(), "ca");
     let own = authority.issue("server", 1);
     let (secure, plain) = (
-        members.clients[0].clone(),
-        members.clients[0].replace("https", "http"),
+        cluster.client_url(0),
+        cluster.client_url(0).replace("https", "http"),
     );
-    members.clients[0] = format!("{secure},{plain}");
+    cluster.members[0].client_url = format!("{secure},{plain}");
     let mut flags = flag("cert-file", &own.cert);
     flags.extend(flag("key-file", &own.key));
-    members.start(&flags);
-    members.await_ready();
-    works(&etcdctl(&secure, &authority.ca, None, &["put", "k", "v"]));
-    let output = Command::new(client("etcdctl"))
-        .env("ETCDCTL_API", "3")
-        .args(["--endpoints", &plain, "get", "k"])
-        .output();
-    assert_eq!(works(&output.unwrap()), "k\nv\n");
+    start(&mut cluster, &flags);
+    etcdctl(&secure, &authority.ca, None).run(&["put", "k", "v"]);
+    Etcdctl::new(&plain).check(&["get", "k"], "k\nv\n");
     let range = r#"{"key":"aw=="}"#;
     let over_tls = https(connect(&secure), &authority.ca, None, "/v3/kv/range", range);
     assert!(
@@ -263,17 +174,16 @@ fn one_port_serves_plaintext_and_tls() {
 
 #[test]
 fn unix_sockets_support_tls() {
-    let mut members = Members::new(1, "https", "http");
-    let authority = Authority::new(members.path(), "ca");
+    let mut cluster = with_schemes(1, "https", "http");
+    let authority = Authority::new(cluster.path(), "ca");
     let own = authority.issue("server", 1);
-    let socket = members.path().join("client.sock");
-    let secure = members.clients[0].clone();
-    members.clients[0] = format!("{secure},unixs://{}", socket.display());
+    let socket = cluster.path().join("client.sock");
+    let secure = cluster.client_url(0);
+    cluster.members[0].client_url = format!("{secure},unixs://{}", socket.display());
     let mut flags = flag("cert-file", &own.cert);
     flags.extend(flag("key-file", &own.key));
-    members.start(&flags);
-    members.await_ready();
-    works(&etcdctl(&secure, &authority.ca, None, &["put", "k", "v"]));
+    start(&mut cluster, &flags);
+    etcdctl(&secure, &authority.ca, None).run(&["put", "k", "v"]);
     let stream = UnixStream::connect(&socket).unwrap();
     let got = https(
         stream,
@@ -354,42 +264,36 @@ fn secured<S: Read + Write>(
 
 #[test]
 fn members_accept_only_peers_with_a_trusted_certificate() {
-    let mut members = Members::new(3, "http", "https");
+    let mut cluster = with_schemes(3, "http", "https");
     let (ours, theirs) = (
-        Authority::new(members.path(), "ours"),
-        Authority::new(members.path(), "theirs"),
+        Authority::new(cluster.path(), "ours"),
+        Authority::new(cluster.path(), "theirs"),
     );
     for number in 0..2 {
-        let own = ours.issue(&format!("peer{number}"), number);
-        members.start(&mutual("peer-", &ours, &own));
+        let own = ours.issue(&format!("peer{number}"), number as u64);
+        cluster.start_member_by(number, kontiki_store().args(mutual("peer-", &ours, &own)));
     }
     let untrusted = theirs.issue("untrusted", 9);
-    members.start(&mutual("peer-", &theirs, &untrusted));
+    cluster.start_member_by(
+        2,
+        kontiki_store().args(mutual("peer-", &theirs, &untrusted)),
+    );
     let own = ours.issue("own", 7);
     let members_of = |own: &Certificate| {
-        let mut stream = secured(connect(&members.peers[0]), &ours.ca, Some(own));
+        let mut stream = secured(connect(&cluster.peer_url(0)), &ours.ca, Some(own));
         let sent = stream.write_all(b"GET /members HTTP/1.0\r\n\r\n");
         let mut answer = Vec::new();
         let _ = sent.and_then(|()| stream.read_to_end(&mut answer));
         text(&answer)
     };
-    let put = |n: usize| {
-        let mut command = Command::new(client("etcdctl"));
-        command.env("ETCDCTL_API", "3").args([
-            "--endpoints",
-            &members.clients[n],
-            "--command-timeout=2s",
-            "put",
-            "k",
-            "v",
-        ]);
-        command.output().unwrap()
-    };
-    wait_for("the two to elect a leader", Duration::from_secs(20), || {
-        put(0).status.success().then_some(())
-    });
-    works(&put(1));
-    refused(&put(2));
+    cluster.etcdctl(&[0]).await_ready();
+    for trusted in 0..2 {
+        cluster.etcdctl(&[trusted]).run(&["put", "k", "v"]);
+    }
+    cluster.etcdctl(&[2]).refused(
+        &["--command-timeout=2s", "put", "k", "v"],
+        "context deadline exceeded",
+    );
     let response = members_of(&own);
     assert!(
         response.starts_with("HTTP/1.0 200 OK\r\n") && response.contains("x-etcd-cluster-id: "),
@@ -402,7 +306,7 @@ fn members_accept_only_peers_with_a_trusted_certificate() {
         || {
             (0..2)
                 .any(|n| {
-                    members
+                    cluster
                         .logged(n)
                         .contains("rejected connection on peer endpoint")
                 })
@@ -414,61 +318,45 @@ fn members_accept_only_peers_with_a_trusted_certificate() {
 /// One certificate serves as CA, server and client certificate, as in etcd's tutorials.
 #[test]
 fn a_self_signed_certificate_works_as_its_own_ca() {
-    let mut members = Members::new(2, "https", "https");
+    let mut cluster = with_schemes(2, "https", "https");
     let (own, other) = (
-        self_signed(members.path(), "own"),
-        self_signed(members.path(), "other"),
+        self_signed(cluster.path(), "own"),
+        self_signed(cluster.path(), "other"),
     );
-    for _ in 0..2 {
-        let mut flags = Vec::new();
-        for prefix in ["", "peer-"] {
-            flags.extend(flag(&format!("{prefix}cert-file"), &own.cert));
-            flags.extend(flag(&format!("{prefix}key-file"), &own.key));
-            flags.extend(flag(&format!("{prefix}trusted-ca-file"), &own.cert));
-            flags.push(format!("--{prefix}client-cert-auth"));
-        }
-        members.start(&flags);
+    let mut flags = Vec::new();
+    for prefix in ["", "peer-"] {
+        flags.extend(flag(&format!("{prefix}cert-file"), &own.cert));
+        flags.extend(flag(&format!("{prefix}key-file"), &own.key));
+        flags.extend(flag(&format!("{prefix}trusted-ca-file"), &own.cert));
+        flags.push(format!("--{prefix}client-cert-auth"));
     }
-    members.await_ready();
+    start(&mut cluster, &flags);
     assert_eq!(
-        works(&etcdctl(
-            &members.clients[0],
-            &own.cert,
-            Some(&own),
-            &["put", "k", "v"]
-        )),
+        etcdctl(&cluster.client_url(0), &own.cert, Some(&own)).run(&["put", "k", "v"]),
         "OK\n"
     );
-    refused(&etcdctl(
-        &members.clients[0],
-        &own.cert,
-        Some(&other),
-        &["get", "k"],
-    ));
+    assert_handshake_fails(
+        &cluster,
+        &etcdctl(&cluster.client_url(0), &own.cert, Some(&other)),
+        "UnknownIssuer",
+    );
 }
 
 #[test]
 fn auto_tls_generates_certificates() {
-    let mut members = Members::new(3, "https", "https");
-    for _ in 0..3 {
-        members.start(&["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()]);
-    }
-    members.await_ready();
+    let mut cluster = with_schemes(3, "https", "https");
+    start(
+        &mut cluster,
+        &["--auto-tls".to_owned(), "--peer-auto-tls".to_owned()],
+    );
     for number in 0..3 {
-        let url = &members.clients[number];
-        let mut command = Command::new(client("etcdctl"));
-        command.env("ETCDCTL_API", "3").args([
-            "--endpoints",
-            url,
-            "--insecure-skip-tls-verify",
-            "--insecure-transport=false",
-        ]);
-        assert_eq!(
-            works(&command.args(["put", "k", "v"]).output().unwrap()),
-            "OK\n"
-        );
+        cluster
+            .etcdctl(&[number])
+            .with("--insecure-skip-tls-verify")
+            .with("--insecure-transport=false")
+            .check(&["put", "k", "v"], "OK\n");
         assert!(
-            members
+            cluster
                 .path()
                 .join(format!("m{number}/fixtures/client/cert.pem"))
                 .is_file()
@@ -479,17 +367,16 @@ fn auto_tls_generates_certificates() {
 /// With client certificates and authentication enabled, the common name is the user.
 #[test]
 fn the_common_name_is_the_user() {
-    let mut members = Members::new(1, "https", "http");
-    let authority = Authority::new(members.path(), "ca");
+    let mut cluster = with_schemes(1, "https", "http");
+    let authority = Authority::new(cluster.path(), "ca");
     let (server, root, alice) = (
         authority.issue("server", 1),
         authority.issue("root", 2),
         authority.issue("alice", 3),
     );
-    members.start(&mutual("", &authority, &server));
-    members.await_ready();
-    let url = members.clients[0].clone();
-    let as_root = |arguments: &[&str]| works(&etcdctl(&url, &authority.ca, Some(&root), arguments));
+    start(&mut cluster, &mutual("", &authority, &server));
+    let url = cluster.client_url(0);
+    let as_root = |arguments: &[&str]| etcdctl(&url, &authority.ca, Some(&root)).run(arguments);
     as_root(&["user", "add", "root:pw"]);
     as_root(&["user", "add", "alice:pw"]);
     as_root(&["role", "add", "root"]);
@@ -505,10 +392,9 @@ fn the_common_name_is_the_user() {
     as_root(&["user", "grant-role", "root", "root"]);
     as_root(&["user", "grant-role", "alice", "hers"]);
     as_root(&["auth", "enable"]);
-    let as_alice = |arguments: &[&str]| etcdctl(&url, &authority.ca, Some(&alice), arguments);
-    assert_eq!(works(&as_alice(&["put", "hers/k", "v"])), "OK\n");
-    let denied = refused(&as_alice(&["put", "others/k", "v"]));
-    assert!(denied.contains("etcdserver: permission denied"), "{denied}");
+    let as_alice = etcdctl(&url, &authority.ca, Some(&alice));
+    as_alice.check(&["put", "hers/k", "v"], "OK\n");
+    as_alice.refused(&["put", "others/k", "v"], "etcdserver: permission denied");
     as_root(&["put", "others/k", "v"]);
     // The gateway ignores the common name, so etcd rejects client certificates there.
     let range = r#"{"key":"aw=="}"#;
@@ -530,7 +416,7 @@ fn the_common_name_is_the_user() {
         health.starts_with("HTTP/1.1 405"),
         "only the gateway rejects them: {health}"
     );
-    let file = members.path().join("snapshot.db");
+    let file = cluster.path().join("snapshot.db");
     let save = |own: &Certificate, user: &[&str]| {
         let mut command = Command::new(KONTIKI);
         command
@@ -543,14 +429,16 @@ fn the_common_name_is_the_user() {
             .arg(&own.cert)
             .arg("--key")
             .arg(&own.key)
-            .args(user)
-            .output()
-            .unwrap()
+            .args(user);
+        command
     };
-    assert!(refused(&save(&alice, &[])).contains("etcdserver: permission denied"));
-    assert!(works(&save(&root, &[])).starts_with("Snapshot saved at "));
-    assert!(works(&save(&alice, &["--user", "root:pw"])).starts_with("Snapshot saved at "));
-    let wrong = refused(&save(&alice, &["--user", "root", "--password", "no"]));
+    assert!(refusal(&mut save(&alice, &[])).contains("etcdserver: permission denied"));
+    assert!(text(&succeed(&mut save(&root, &[])).stdout).starts_with("Snapshot saved at "));
+    assert!(
+        text(&succeed(&mut save(&alice, &["--user", "root:pw"])).stdout)
+            .starts_with("Snapshot saved at ")
+    );
+    let wrong = refusal(&mut save(&alice, &["--user", "root", "--password", "no"]));
     assert_eq!(
         wrong,
         "kontiki: cannot log in as root: etcdserver: authentication failed, invalid user ID or password\n"

@@ -219,11 +219,6 @@ async fn changes_are_delivered_once_in_order_and_atomically() {
         newest: AtomicI64::new(0),
         acknowledged: AtomicUsize::new(0),
     });
-    let channels = |cluster: &StoreCluster| {
-        (0..cluster.len())
-            .map(|i| cluster.channel(i))
-            .collect::<Vec<_>>()
-    };
     let observers: Vec<Observer> = [
         ("steady", Pace::Eager, 0),
         ("on another member", Pace::Eager, 1),
@@ -231,7 +226,7 @@ async fn changes_are_delivered_once_in_order_and_atomically() {
         ("resuming", Pace::Restless, 0),
     ]
     .into_iter()
-    .map(|(name, pace, member)| Observer::start(name, pace, channels(&cluster), member, PREFIX))
+    .map(|(name, pace, member)| Observer::start(name, pace, cluster.channels(), member, PREFIX))
     .collect();
     for observer in &observers {
         observer.created().await;
@@ -241,7 +236,7 @@ async fn changes_are_delivered_once_in_order_and_atomically() {
             tokio::spawn(write(
                 writer,
                 seed ^ writer as u64,
-                channels(&cluster),
+                cluster.channels(),
                 shared.clone(),
             ))
         })

@@ -9,7 +9,7 @@ use std::time::Duration;
 use serde_json::Value;
 
 use super::dev::TIMEOUT;
-use super::{KONTIKI, Process, poll, succeed, text, wait_for};
+use super::{KONTIKI, Process, poll, print_logs, succeed, text, wait_for};
 
 use kontiki_bench::netns::Link;
 pub use kontiki_bench::netns::Network;
@@ -122,7 +122,7 @@ impl Machine {
         let path = std::env::var_os("PATH").unwrap_or_default();
         let first = [self.dir.join("bin")]
             .into_iter()
-            .chain(super::kubectls::tool_folders());
+            .chain(super::programs::tool_folders());
         let path = std::env::join_paths(first.chain(std::env::split_paths(&path))).unwrap();
         command.env("PATH", path).env("HOME", self.home());
         command.envs(self.preload.iter().map(|library| ("LD_PRELOAD", library)));
@@ -345,22 +345,7 @@ impl Drop for Machine {
             "test -e '{agent}' || exit; kill -KILL $(cat '{agent}'); {remove}"
         ));
         if std::thread::panicking() {
-            for file in std::fs::read_dir(&self.dir)
-                .into_iter()
-                .flatten()
-                .filter_map(Result::ok)
-            {
-                if file
-                    .path()
-                    .extension()
-                    .is_some_and(|kind| kind == "err" || kind == "log")
-                {
-                    let log = std::fs::read_to_string(file.path()).unwrap_or_default();
-                    let tail: Vec<&str> = log.lines().rev().take(25).collect();
-                    let tail: Vec<&str> = tail.into_iter().rev().collect();
-                    eprintln!("--- {}\n{}", file.path().display(), tail.join("\n"));
-                }
-            }
+            print_logs(&self.dir);
         }
     }
 }

@@ -7,21 +7,21 @@
 #![allow(clippy::disallowed_methods, reason = "the demonstration does I/O")]
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
-mod cluster;
-mod kubectl;
 mod timeline;
-mod writes;
 
+use std::fs;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, anyhow, ensure};
 use k8s_openapi::api::batch::v1::Job;
 use k8s_openapi::api::core::v1::{Pod, ReplicationController};
+use kontiki_harness::dev::Dev;
+use kontiki_harness::load::Load;
+use kontiki_harness::{Kubectl, programs, store};
 use kube::api::{Api, ListParams};
-
-use cluster::Cluster;
-use kubectl::Kubectl;
+use serde::Deserialize;
+use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 
 /// The example Pod.
 const EXAMPLE_POD: &str = include_str!("../../examples/pod.yaml");
@@ -61,6 +61,36 @@ spec:
 /// Deadline for each step.
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 
+/// What the demonstration needs of the output of `kontiki dev`.
+#[derive(Deserialize)]
+struct Ready {
+    ready_ms: u64,
+    etcdctl: Credentials,
+    servers: Vec<Server>,
+    agents: Vec<Agent>,
+}
+
+#[derive(Deserialize)]
+struct Server {
+    name: String,
+    pid: i32,
+    client_url: String,
+}
+
+#[derive(Deserialize)]
+struct Agent {
+    name: String,
+    pid: i32,
+}
+
+/// PEM files for clients of the store.
+#[derive(Deserialize)]
+struct Credentials {
+    cacert: PathBuf,
+    cert: PathBuf,
+    key: PathBuf,
+}
+
 fn main() -> Result<()> {
     let mut arguments = std::env::args().skip(1);
     let mut image = None;
@@ -76,33 +106,44 @@ fn main() -> Result<()> {
         .worker_threads(2)
         .enable_all()
         .build()?;
-    runtime.block_on(async {
-        let mut cluster = Cluster::start(&image)?;
-        let shown = show(&mut cluster).await;
-        title("Clean-up");
-        let stopped = cluster.stop();
-        // The cluster is stopped first, but the demonstration's own error is the one to report.
-        shown?;
-        stopped?;
-        println!("\nAll checks passed.");
-        Ok(())
-    })
+    let flags = [format!("--image=debian={}", image.display())];
+    let mut cluster = Dev::launch(programs::kontiki(), tempfile::tempdir()?, &flags)
+        .map_err(|status| anyhow!("kontiki dev did not start: {status}"))?;
+    runtime.block_on(demonstrate(&cluster))?;
+
+    title("Clean-up");
+    cluster.stop();
+    check_nothing_is_left(&cluster)?;
+    println!("\nAll checks passed.");
+    Ok(())
 }
 
-async fn show(cluster: &mut Cluster) -> Result<()> {
+async fn demonstrate(cluster: &Dev) -> Result<()> {
     title("A cluster on this machine");
+    let ready = Ready::deserialize(&cluster.ready)?;
+    let servers = ready
+        .servers
+        .iter()
+        .map(|s| format!("{} (pid {}, {})", s.name, s.pid, s.client_url));
+    let agents = ready
+        .agents
+        .iter()
+        .map(|a| format!("{} (pid {})", a.name, a.pid));
+    let processes: Vec<_> = servers.chain(agents).collect();
     println!(
         "ready after {} ms: {}",
-        cluster.ready.ready_ms,
-        cluster.describe()
+        ready.ready_ms,
+        processes.join(", ")
     );
-    let kubectl = Kubectl::new(&cluster.ready.kubeconfig);
-    kubectl.show(&["get", "nodes", "-o", "wide"])?;
+
+    // The one on PATH: this may run as a user who has no pinned programs.
+    let kubectl = Kubectl::of_program("kubectl".into(), cluster.kubeconfig(), cluster.dir.path());
+    show(&kubectl, &["get", "nodes", "-o", "wide"]);
 
     title("From manifest to log");
     one_command(cluster, &kubectl).await?;
     title("The leader is killed with SIGKILL while a client writes");
-    kill_leader(cluster).await?;
+    kill_leader(cluster, &ready).await?;
     title("The cluster keeps working: a ReplicationController with three replicas, and a Job");
     workloads(cluster, &kubectl).await?;
     title("A node agent is killed: its replicas are replaced on another node");
@@ -110,13 +151,13 @@ async fn show(cluster: &mut Cluster) -> Result<()> {
 }
 
 /// Applies the example, and prints the time of each step.
-async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    let client = cluster.client().await?;
+async fn one_command(cluster: &Dev, kubectl: &Kubectl) -> Result<()> {
+    let client = cluster.client(None).await;
     let watch = timeline::watch(client, "default", "command-demo");
     print!("{EXAMPLE_POD}");
 
     let applied = Instant::now();
-    kubectl.apply(EXAMPLE_POD)?;
+    kubectl.file("apply", EXAMPLE_POD);
     println!(
         "$ kubectl apply -f pod.yaml      returned after {:.0} ms",
         millis(applied.elapsed())
@@ -126,7 +167,7 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
         .context("the pod did not finish in time")??;
     timeline.print(applied);
 
-    let log = kubectl.output(&["logs", "command-demo"])?;
+    let log = kubectl.run(&["logs", "command-demo"]);
     println!("$ kubectl logs command-demo\n{log}");
     let lines: Vec<&str> = log.lines().collect();
     ensure!(
@@ -140,51 +181,70 @@ async fn one_command(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
         "the log does not show KUBERNETES_PORT"
     );
 
-    kubectl.show(&["delete", "pod", "command-demo"])
+    show(kubectl, &["delete", "pod", "command-demo"]);
+    Ok(())
 }
 
-async fn kill_leader(cluster: &mut Cluster) -> Result<()> {
-    let credentials = cluster.ready.etcdctl.clone();
-    let leader = writes::leader(&cluster.live_endpoints(), &credentials).await?;
-    let survivors: Vec<String> = cluster
-        .live_endpoints()
-        .into_iter()
-        .filter(|url| *url != leader)
-        .collect();
-    let survivor = survivors
-        .first()
-        .context("the leader is the only server")?
-        .clone();
+async fn kill_leader(cluster: &Dev, ready: &Ready) -> Result<()> {
+    let mut leader = None;
+    let mut survivors = Vec::new();
+    for server in &ready.servers {
+        let channel = connect(&server.client_url, &ready.etcdctl)?;
+        if store::is_leader(channel.clone()).await {
+            leader = Some(&server.name);
+        } else {
+            survivors.push((&server.client_url, channel));
+        }
+    }
+    let leader = leader.context("no server is the leader")?;
+    let (url, channel) = survivors.first().context("the leader is the only server")?;
 
-    let writer = writes::Writer::start(&survivor, &credentials)?;
-    writer.await_writes(500).await?;
-    let name = cluster.kill_server(&leader)?;
-    println!("killed the leader, {name}; the client writes through {survivor}");
-    writer.await_writes(500).await?;
+    let load = Load::start(1, vec![channel.clone()]).await;
+    load.await_progress(500).await;
+    cluster.kill(leader);
+    println!("killed the leader, {leader}; the client writes through {url}");
+    load.await_progress(500).await;
 
-    let report = writer.stop().await?;
+    let writes = load.stop().await;
+    let gaps = writes.gaps();
     println!(
         "{} writes acknowledged; median latency {:.2} ms; longest gap between acknowledgements {:.0} ms",
-        report.acknowledged,
-        millis(report.median),
-        millis(report.longest_gap)
+        gaps.len(),
+        millis(gaps[gaps.len() / 2]),
+        millis(writes.longest_gap())
     );
 
-    let lost = report.lost(&survivors, &credentials).await?;
-    ensure!(lost == 0, "{lost} acknowledged writes were lost");
+    let survivors = survivors.into_iter().map(|(_, channel)| channel);
+    let history = writes.read_back(survivors.collect()).await;
+    // The control plane writes to the same store.
+    kontiki_history::check(&history.without_foreign_revisions())?;
     println!("no acknowledged write was lost");
+
     ensure!(
-        report.longest_gap < Duration::from_secs(1),
+        writes.longest_gap() < Duration::from_secs(1),
         "the gap exceeds one second"
     );
     Ok(())
 }
 
-async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
-    kubectl.apply(CONTROLLER)?;
-    kubectl.apply(JOB)?;
+fn connect(url: &str, files: &Credentials) -> Result<Channel> {
+    let tls = ClientTlsConfig::new()
+        .ca_certificate(Certificate::from_pem(fs::read(&files.cacert)?))
+        .identity(Identity::from_pem(
+            fs::read(&files.cert)?,
+            fs::read(&files.key)?,
+        ));
+    let endpoint = Endpoint::from_shared(url.to_owned())?.tls_config(tls)?;
+    Ok(endpoint
+        .connect_timeout(Duration::from_secs(2))
+        .connect_lazy())
+}
 
-    let client = cluster.client().await?;
+async fn workloads(cluster: &Dev, kubectl: &Kubectl) -> Result<()> {
+    kubectl.file("apply", CONTROLLER);
+    kubectl.file("apply", JOB);
+
+    let client = cluster.client(None).await;
     let controllers = Api::<ReplicationController>::namespaced(client.clone(), "default");
     until("three replicas to be ready", || async {
         let controller = controllers.get("sleepers").await?;
@@ -203,11 +263,15 @@ async fn workloads(cluster: &Cluster, kubectl: &Kubectl) -> Result<()> {
             .is_some_and(|status| status.succeeded == Some(2)))
     })
     .await?;
-    kubectl.show(&["get", "replicationcontrollers,jobs,pods", "-o", "wide"])
+    show(
+        kubectl,
+        &["get", "replicationcontrollers,jobs,pods", "-o", "wide"],
+    );
+    Ok(())
 }
 
-async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
-    let pods = Api::<Pod>::namespaced(cluster.client().await?, "default");
+async fn kill_agent(cluster: &Dev, kubectl: &Kubectl) -> Result<()> {
+    let pods = Api::<Pod>::namespaced(cluster.client(None).await, "default");
     let sleepers = ListParams::default().labels("app=sleepers");
     let victim = pods
         .list(&sleepers)
@@ -218,7 +282,7 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
         .context("no replica is running")?;
 
     let killed = Instant::now();
-    cluster.kill_agent(&victim)?;
+    cluster.kill(&victim);
     println!("killed the agent of {victim}");
     until("three replicas to be ready on live nodes", || async {
         let ready = pods.list(&sleepers).await?.items.into_iter().filter(|pod| {
@@ -236,14 +300,43 @@ async fn kill_agent(cluster: &mut Cluster, kubectl: &Kubectl) -> Result<()> {
         killed.elapsed().as_secs_f64()
     );
 
-    kubectl.show(&["get", "nodes"])?;
-    kubectl.show(&["get", "pods", "-l", "app=sleepers", "-o", "wide"])?;
-    kubectl.show(&[
-        "delete",
-        "replicationcontroller/sleepers",
-        "job/count",
-        "--wait=false",
-    ])
+    show(kubectl, &["get", "nodes"]);
+    show(
+        kubectl,
+        &["get", "pods", "-l", "app=sleepers", "-o", "wide"],
+    );
+    show(
+        kubectl,
+        &[
+            "delete",
+            "replicationcontroller/sleepers",
+            "job/count",
+            "--wait=false",
+        ],
+    );
+    Ok(())
+}
+
+fn check_nothing_is_left(cluster: &Dev) -> Result<()> {
+    let root = cluster
+        .kubeconfig()
+        .parent()
+        .context("the kubeconfig has no parent directory")?;
+    ensure!(!root.exists(), "{} was left behind", root.display());
+
+    let mounts = fs::read_to_string("/proc/self/mounts")?;
+    let left: Vec<&str> = mounts
+        .lines()
+        .filter(|line| line.contains(&*root.to_string_lossy()))
+        .collect();
+    ensure!(
+        left.is_empty(),
+        "mounts were left behind:\n{}",
+        left.join("\n")
+    );
+
+    println!("no processes, mounts or directories are left");
+    Ok(())
 }
 
 fn is_ready(pod: &Pod) -> bool {
@@ -280,6 +373,12 @@ async fn until<F: Future<Output = kube::Result<bool>>>(
         }
         None => anyhow::bail!("waited {} s for {what}", STEP_TIMEOUT.as_secs()),
     }
+}
+
+/// Prints a command and its output.
+fn show(kubectl: &Kubectl, arguments: &[&str]) {
+    println!("$ kubectl {}", arguments.join(" "));
+    print!("{}", kubectl.run(arguments));
 }
 
 fn title(text: &str) {

@@ -138,7 +138,7 @@ pub fn cache() -> PathBuf {
     base.join("kontiki")
 }
 
-/// Programs in the versions that the project has chosen. `tests/support/kubectls.rs` knows this
+/// Programs in the versions that the project has chosen. The tests' harness knows this
 /// place too.
 pub fn tools() -> PathBuf {
     cache().join("bin")

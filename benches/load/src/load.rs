@@ -306,6 +306,9 @@ mod tests {
                 .unwrap_err()
                 .contains("unknown load \"nothing\"")
         );
-        assert!(selected(&["put:0"]).is_err() && selected(&["put:x"]).is_err());
+        for word in ["put:0", "put:x"] {
+            let error = selected(&[word]).unwrap_err();
+            assert!(error.contains("invalid number of clients"), "{error}");
+        }
     }
 }

@@ -8,9 +8,10 @@ use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
 
+use crate::support::Cluster;
 use crate::support::client::Client;
 use crate::support::https::Server;
-use crate::support::{Cluster, kubectls};
+use crate::support::world::{World, create, send};
 
 const API_SERVICES: &str = "/apis/apiregistration.k8s.io/v1/apiservices";
 const GROUP: &str = "shop.example.com";
@@ -58,16 +59,17 @@ fn openapi() -> Value {
 }
 
 /// `priorities` are those of the group and the version.
-fn register(client: &Client, name: &str, priorities: (u32, u32), port: u16, certificate: &str) {
+fn api_service(name: &str, priorities: (u32, u32), port: u16, certificate: &str) -> Value {
     let (version, group) = name.split_once('.').unwrap();
     let spec = json!({
         "group": group, "version": version, "groupPriorityMinimum": priorities.0, "versionPriority": priorities.1,
         "service": {"namespace": "default", "name": "extension", "port": port}, "caBundle": STANDARD.encode(certificate),
     });
-    client.create(
-        API_SERVICES,
-        &json!({"metadata": {"name": name}, "spec": spec}),
-    );
+    json!({"metadata": {"name": name}, "spec": spec})
+}
+
+fn alias() -> Value {
+    json!({"metadata": {"name": "extension"}, "spec": {"type": "ExternalName", "externalName": "localhost"}})
 }
 
 fn await_available(cluster: &Cluster, client: &Client, name: &str, status: &str) {
@@ -89,7 +91,8 @@ fn group_names(client: &Client) -> Vec<String> {
 
 #[test]
 fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
-    let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
+    let cluster = Cluster::start(false);
+    let kubectl = cluster.kubectl();
     let client = Client::of(&cluster);
     for local in ["v1.", "v2.autoscaling"] {
         cluster.wait(local, || {
@@ -101,30 +104,17 @@ fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     }
     let (port, certificate, discoveries) = extension_server();
     let hanging = TcpListener::bind("127.0.0.1:0").unwrap();
-    register(
-        &client,
-        "v1.hung.example.com",
-        (100, 10),
-        hanging.local_addr().unwrap().port(),
-        &certificate,
-    );
-    register(
-        &client,
-        "v1.shop.example.com",
-        (100, 20),
-        port,
-        &certificate,
-    );
-    register(
-        &client,
-        "v2.shop.example.com",
-        (17_900, 10),
-        port,
-        &certificate,
-    );
+    let hanging_port = hanging.local_addr().unwrap().port();
+    for (name, priorities, port) in [
+        ("v1.hung.example.com", (100, 10), hanging_port),
+        ("v1.shop.example.com", (100, 20), port),
+        ("v2.shop.example.com", (17_900, 10), port),
+    ] {
+        let service = api_service(name, priorities, port, &certificate);
+        client.create(API_SERVICES, &service);
+    }
     await_available(&cluster, &client, "v1.shop.example.com", "False");
-    let service = json!({"metadata": {"name": "extension"}, "spec": {"type": "ExternalName", "externalName": "localhost"}});
-    client.create("/api/v1/namespaces/default/services", &service);
+    client.create("/api/v1/namespaces/default/services", &alias());
     await_available(&cluster, &client, "v1.shop.example.com", "True");
     await_available(&cluster, &client, "v2.shop.example.com", "True");
 
@@ -155,7 +145,7 @@ fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     );
     // kubectl may complain of the group that hangs, and carries on.
     let output = |arguments: &[&str]| {
-        let output = cluster.run(&kubectl, arguments, "");
+        let output = kubectl.output(arguments);
         assert!(
             output.status.success(),
             "{}",
@@ -197,4 +187,22 @@ fn other_servers_are_discovered_explained_and_asked_unless_they_hang() {
     cluster.wait("the group to be gone", || {
         client.get("/apis/hung.example.com").0 == 404
     });
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_answer_of_another_server_is_not_converted_to_protobuf() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let (port, certificate, _) = extension_server();
+    create(admin, "/api/v1/namespaces/default/services", alias()).await;
+    let shop = api_service("v1.shop.example.com", (100, 20), port, &certificate);
+    create(admin, API_SERVICES, shop).await;
+
+    kontiki_eventually::eventually("the widgets arrive as they are", async || {
+        let request = http::Request::get(format!("/apis/{GROUP}/v1/widgets"))
+            .header("Accept", "application/vnd.kubernetes.protobuf");
+        send(admin, request.body(Vec::new()).unwrap()).await.1["kind"] == "WidgetList"
+    })
+    .await;
+    world.stop().await;
 }

@@ -7,35 +7,28 @@ use base64::engine::general_purpose::{STANDARD, URL_SAFE_NO_PAD};
 use kontiki_auth::authentication::{jwks, provider};
 use serde_json::{Value, json};
 
-use crate::support::{Cluster, kubectls};
+use crate::support::Cluster;
 
 #[test]
 fn labelled_roles_extend_the_default_roles() {
     let cluster = Cluster::start(true);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let role = json!({
         "apiVersion": "rbac.authorization.k8s.io/v1", "kind": "ClusterRole",
         "metadata": {"name": "templates", "labels": {"rbac.authorization.k8s.io/aggregate-to-edit": "true"}},
         "rules": [{"apiGroups": [""], "resources": ["podtemplates"], "verbs": ["create"]}],
     });
-    cluster.ok(&kubectl, &["create", "-f", "-"], &role.to_string());
-    cluster.ok(
-        &kubectl,
-        &[
-            "create",
-            "rolebinding",
-            "ann",
-            "--clusterrole=admin",
-            "--user=ann",
-        ],
-        "",
-    );
+    kubectl.input(&role.to_string()).run(&["create", "-f", "-"]);
+    kubectl.run(&[
+        "create",
+        "rolebinding",
+        "ann",
+        "--clusterrole=admin",
+        "--user=ann",
+    ]);
     cluster.wait("ann has the rights of both roles", || {
         let may = |verb: &str, resource: &str| {
-            cluster
-                .run(&kubectl, &["auth", "can-i", verb, resource, "--as=ann"], "")
-                .status
-                .success()
+            kubectl.succeeds(&["auth", "can-i", verb, resource, "--as=ann"])
         };
         may("create", "podtemplates") && may("get", "pods")
     });
@@ -44,7 +37,7 @@ fn labelled_roles_extend_the_default_roles() {
 #[test]
 fn an_approved_request_gets_a_client_certificate() {
     let cluster = Cluster::start(true);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let key = rcgen::KeyPair::generate().unwrap();
     let mut params = rcgen::CertificateParams::default();
     params.distinguished_name = rcgen::DistinguishedName::new();
@@ -63,25 +56,21 @@ fn an_approved_request_gets_a_client_certificate() {
         .to_string()
     };
     let state = |name: &str| {
-        let row = cluster.ok(&kubectl, &["get", "csr", name, "--no-headers"], "");
+        let row = kubectl.run(&["get", "csr", name, "--no-headers"]);
         row.split_whitespace().last().unwrap().to_owned()
     };
     for name in ["ann", "eve"] {
-        cluster.ok(&kubectl, &["create", "-f", "-"], &request(name));
+        kubectl.input(&request(name)).run(&["create", "-f", "-"]);
         assert_eq!(state(name), "Pending");
     }
-    cluster.ok(&kubectl, &["certificate", "deny", "eve"], "");
-    cluster.ok(&kubectl, &["certificate", "approve", "ann"], "");
+    kubectl.run(&["certificate", "deny", "eve"]);
+    kubectl.run(&["certificate", "approve", "ann"]);
     cluster.wait("ann has a certificate", || {
         state("ann") == "Approved,Issued"
     });
     assert_eq!(state("eve"), "Denied");
 
-    let encoded = cluster.ok(
-        &kubectl,
-        &["get", "csr", "ann", "-o", "jsonpath={.status.certificate}"],
-        "",
-    );
+    let encoded = kubectl.run(&["get", "csr", "ann", "-o", "jsonpath={.status.certificate}"]);
     let (certificate, private) = (
         cluster.home.path().join("ann.crt"),
         cluster.home.path().join("ann.key"),
@@ -101,61 +90,44 @@ fn an_approved_request_gets_a_client_certificate() {
         "--client-key",
         &private,
     ];
-    cluster.ok(&kubectl, &set, "");
-    let user = cluster.ok(
-        &kubectl,
-        &[
-            "auth",
-            "whoami",
-            "--user=ann",
-            "-o",
-            "jsonpath={.status.userInfo.username}",
-        ],
-        "",
-    );
+    kubectl.run(&set);
+    let user = kubectl.run(&[
+        "auth",
+        "whoami",
+        "--user=ann",
+        "-o",
+        "jsonpath={.status.userInfo.username}",
+    ]);
     assert_eq!(user, "ann");
 }
 
 #[test]
 fn a_token_secret_gets_a_token_and_goes_with_its_account() {
     let cluster = Cluster::start(true);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let secret = json!({
         "apiVersion": "v1", "kind": "Secret", "type": "kubernetes.io/service-account-token",
         "metadata": {"name": "robot", "annotations": {"kubernetes.io/service-account.name": "robot"}},
     });
-    cluster.ok(&kubectl, &["create", "serviceaccount", "robot"], "");
-    cluster.ok(&kubectl, &["create", "-f", "-"], &secret.to_string());
-    let token = || {
-        cluster.ok(
-            &kubectl,
-            &["get", "secret", "robot", "-o", "jsonpath={.data.token}"],
-            "",
-        )
-    };
+    kubectl.run(&["create", "serviceaccount", "robot"]);
+    kubectl
+        .input(&secret.to_string())
+        .run(&["create", "-f", "-"]);
+    let token = || kubectl.run(&["get", "secret", "robot", "-o", "jsonpath={.data.token}"]);
     cluster.wait("the secret has a token", || !token().is_empty());
     let token = String::from_utf8(STANDARD.decode(token()).unwrap()).unwrap();
-    cluster.ok(
-        &kubectl,
-        &["config", "set-credentials", "robot", "--token", &token],
-        "",
-    );
-    let user = cluster.ok(
-        &kubectl,
-        &[
-            "auth",
-            "whoami",
-            "--user=robot",
-            "-o",
-            "jsonpath={.status.userInfo.username}",
-        ],
-        "",
-    );
+    kubectl.run(&["config", "set-credentials", "robot", "--token", &token]);
+    let user = kubectl.run(&[
+        "auth",
+        "whoami",
+        "--user=robot",
+        "-o",
+        "jsonpath={.status.userInfo.username}",
+    ]);
     assert_eq!(user, "system:serviceaccount:default:robot");
     // What Vault and other relying parties do to verify a token.
     let get = |path: &str| -> Value {
-        serde_json::from_str(&cluster.ok(&kubectl, &["get", "--user=robot", "--raw", path], ""))
-            .unwrap()
+        serde_json::from_str(&kubectl.run(&["get", "--user=robot", "--raw", path])).unwrap()
     };
     let discovery = get("/.well-known/openid-configuration");
     let keys = get(discovery["jwks_uri"]
@@ -168,12 +140,9 @@ fn a_token_secret_gets_a_token_and_goes_with_its_account() {
         jwks::Keys::new(&keys).verify(&token).unwrap()["iss"],
         discovery["issuer"]
     );
-    cluster.ok(&kubectl, &["delete", "serviceaccount", "robot"], "");
+    kubectl.run(&["delete", "serviceaccount", "robot"]);
     cluster.wait("the secret is gone", || {
-        !cluster
-            .run(&kubectl, &["get", "secret", "robot"], "")
-            .status
-            .success()
+        !kubectl.succeeds(&["get", "secret", "robot"])
     });
 }
 
@@ -213,30 +182,22 @@ fn users_log_in_with_tokens_of_a_provider() {
     let cluster = Cluster::configured(move |config| {
         config.providers = provider::read(&configuration.to_string()).unwrap()
     });
-    let kubectl = kubectls().pop().unwrap();
-    cluster.ok(
-        &kubectl,
-        &[
-            "create",
-            "clusterrolebinding",
-            "ops",
-            "--clusterrole=view",
-            "--group=ops",
-        ],
-        "",
-    );
+    let kubectl = cluster.kubectl();
+    kubectl.run(&[
+        "create",
+        "clusterrolebinding",
+        "ops",
+        "--clusterrole=view",
+        "--group=ops",
+    ]);
     // Without the administrator's certificate.
-    let config = cluster.ok(&kubectl, &["config", "view", "--raw", "-o", "json"], "");
+    let config = kubectl.run(&["config", "view", "--raw", "-o", "json"]);
     let mut config: Value = serde_json::from_str(&config).unwrap();
     let mut run = |token: String, arguments: &[&str]| {
         config["users"][0]["user"] = json!({"token": token});
         let file = cluster.home.path().join("ann");
         std::fs::write(&file, config.to_string()).unwrap();
-        cluster.run(
-            &kubectl,
-            &[&["--kubeconfig", file.to_str().unwrap()], arguments].concat(),
-            "",
-        )
+        kubectl.output(&[&["--kubeconfig", file.to_str().unwrap()], arguments].concat())
     };
     let claims = |audience: &str, expires: u64| json!({"iss": url, "sub": "ann", "groups": ["ops"], "aud": audience, "exp": expires});
     let output = run(

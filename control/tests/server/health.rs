@@ -1,7 +1,7 @@
 //! What a real API server tells of its own health and load.
 
+use crate::support::Cluster;
 use crate::support::client::Client;
-use crate::support::{Cluster, kubectls};
 
 #[test]
 fn the_server_reports_its_health_and_counts_requests() {
@@ -37,11 +37,8 @@ fn named_checks(cluster: &Cluster, client: &Client) {
 
 fn component_statuses(cluster: &Cluster, client: &Client) {
     let table = cluster
-        .run(
-            &kubectls().pop().unwrap(),
-            &["get", "componentstatuses"],
-            "",
-        )
+        .kubectl()
+        .output(&["get", "componentstatuses"])
         .stdout;
     let words = String::from_utf8(table)
         .unwrap()

@@ -2,16 +2,21 @@
 //! an error or a warning.
 
 use std::collections::BTreeSet;
-use std::path::Path;
 
-use crate::support::{Cluster, kubectls, minor};
+use kontiki_harness::{Kubectl, succeed};
 
-fn each(test: impl Fn(&Cluster, &Path, &str)) {
+use crate::support::Cluster;
+
+/// Gives each version a namespace of its own.
+fn each(test: impl Fn(&Kubectl, &str)) {
     let cluster = Cluster::start(false);
-    for (index, kubectl) in kubectls().iter().enumerate() {
+    for (index, kubectl) in cluster.kubectl().versions().iter().enumerate() {
         let namespace = format!("test-{index}");
-        cluster.ok(kubectl, &["create", "namespace", &namespace], "");
-        test(&cluster, kubectl, &namespace);
+        kubectl.run(&["create", "namespace", &namespace]);
+        test(
+            &kubectl.with(format!("--namespace={namespace}")),
+            &namespace,
+        );
     }
 }
 
@@ -44,69 +49,70 @@ spec:
 
 #[test]
 fn objects_can_be_applied_read_updated_and_deleted() {
-    each(|cluster, kubectl, ns| {
-        let ok = |arguments: &[&str], stdin: &str| {
-            let mut all = vec!["-n", ns];
-            all.extend(arguments);
-            cluster.ok(kubectl, &all, stdin)
-        };
+    each(|kubectl, _| {
         assert_eq!(
-            ok(&["apply", "-f", "-"], CONFIG),
+            kubectl.input(CONFIG).run(&["apply", "-f", "-"]),
             "configmap/settings created\n"
         );
         assert_eq!(
-            ok(&["apply", "-f", "-"], CONFIG),
+            kubectl.input(CONFIG).run(&["apply", "-f", "-"]),
             "configmap/settings unchanged\n"
         );
         let green = CONFIG.replace("blue", "green");
         assert_eq!(
-            ok(&["apply", "-f", "-"], &green),
+            kubectl.input(&green).run(&["apply", "-f", "-"]),
             "configmap/settings configured\n"
         );
-        assert!(ok(&["get", "cm", "settings", "-o", "yaml"], "").contains("colour: green"));
         assert!(
-            ok(&["get", "cm", "-o", "json", "-l", "app=web"], "").contains("\"colour\": \"green\"")
+            kubectl
+                .run(&["get", "cm", "settings", "-o", "yaml"])
+                .contains("colour: green")
         );
         assert!(
-            ok(&["get", "cm", "-l", "app=web"], "")
+            kubectl
+                .run(&["get", "cm", "-o", "json", "-l", "app=web"])
+                .contains("\"colour\": \"green\"")
+        );
+        assert!(
+            kubectl
+                .run(&["get", "cm", "-l", "app=web"])
                 .starts_with("NAME       DATA   AGE\nsettings   1      ")
         );
-        ok(&["label", "cm", "settings", "tier=one"], "");
-        ok(&["annotate", "cm", "settings", "note=two"], "");
+        kubectl.run(&["label", "cm", "settings", "tier=one"]);
+        kubectl.run(&["annotate", "cm", "settings", "note=two"]);
         for (kind, patch) in [
             ("strategic", r#"{"data":{"a":"1"}}"#),
             ("merge", r#"{"data":{"b":"2"}}"#),
             ("json", r#"[{"op":"add","path":"/data/c","value":"3"}]"#),
         ] {
-            ok(
-                &["patch", "cm", "settings", "--type", kind, "-p", patch],
-                "",
-            );
+            kubectl.run(&["patch", "cm", "settings", "--type", kind, "-p", patch]);
         }
-        ok(&["edit", "cm", "settings"], "");
-        let data = ok(&["get", "cm", "settings", "-o", "jsonpath={.data}"], "");
+        let editor = "sed -i s/colour:.*/colour:\\ edited/";
+        let edited = succeed(kubectl.line("edit cm settings").env("KUBE_EDITOR", editor));
+        assert_eq!(edited.stderr, b"");
+        let data = kubectl.run(&["get", "cm", "settings", "-o", "jsonpath={.data}"]);
         assert_eq!(data, r#"{"a":"1","b":"2","c":"3","colour":"edited"}"#);
-        assert!(ok(&["describe", "cm", "settings"], "").contains("note: two"));
+        assert!(
+            kubectl
+                .run(&["describe", "cm", "settings"])
+                .contains("note: two")
+        );
         // Newer versions append the namespace.
         assert!(
-            ok(&["delete", "cm", "settings"], "").starts_with("configmap \"settings\" deleted")
+            kubectl
+                .run(&["delete", "cm", "settings"])
+                .starts_with("configmap \"settings\" deleted")
         );
-        ok(
-            &["create", "configmap", "made", "--from-literal", "k=v"],
-            "",
-        );
-        ok(
-            &[
-                "create",
-                "secret",
-                "generic",
-                "hidden",
-                "--from-literal",
-                "k=v",
-            ],
-            "",
-        );
-        ok(&["delete", "cm,secret", "--all"], "");
+        kubectl.run(&["create", "configmap", "made", "--from-literal", "k=v"]);
+        kubectl.run(&[
+            "create",
+            "secret",
+            "generic",
+            "hidden",
+            "--from-literal",
+            "k=v",
+        ]);
+        kubectl.run(&["delete", "cm,secret", "--all"]);
     });
 }
 
@@ -114,12 +120,7 @@ fn objects_can_be_applied_read_updated_and_deleted() {
 /// removed, while entries of others remain.
 #[test]
 fn apply_merges_lists_by_key() {
-    each(|cluster, kubectl, ns| {
-        let ok = |arguments: &[&str], stdin: &str| {
-            let mut all = vec!["-n", ns];
-            all.extend(arguments);
-            cluster.ok(kubectl, &all, stdin)
-        };
+    each(|kubectl, _| {
         let two = RC
             .replace(
                 "containers: [",
@@ -132,104 +133,91 @@ fn apply_merges_lists_by_key() {
         let one = two
             .replace("{name: side, image: debian}, ", "")
             .replace(", {name: B, value: b}", "");
-        ok(&["apply", "-f", "-"], &two);
+        kubectl.input(&two).run(&["apply", "-f", "-"]);
         let third =
             r#"{"spec":{"template":{"spec":{"containers":[{"name":"third","image":"debian"}]}}}}"#;
-        ok(&["patch", "rc", "many", "-p", third], "");
-        let dry = ok(&["apply", "--dry-run=server", "-f", "-"], &one);
+        kubectl.run(&["patch", "rc", "many", "-p", third]);
+        let dry = kubectl
+            .input(&one)
+            .run(&["apply", "--dry-run=server", "-f", "-"]);
         assert_eq!(
             dry,
             "replicationcontroller/many configured (server dry run)\n"
         );
         let containers = || {
-            ok(
-                &[
-                    "get",
-                    "rc",
-                    "many",
-                    "-o",
-                    "jsonpath={.spec.template.spec.containers[*].name}",
-                ],
-                "",
-            )
+            kubectl.run(&[
+                "get",
+                "rc",
+                "many",
+                "-o",
+                "jsonpath={.spec.template.spec.containers[*].name}",
+            ])
         };
         assert_eq!(containers(), "third side main");
-        ok(&["apply", "-f", "-"], &one);
+        kubectl.input(&one).run(&["apply", "-f", "-"]);
         let names: BTreeSet<String> = containers().split(' ').map(str::to_owned).collect();
         assert_eq!(
             names,
             BTreeSet::from(["main".to_owned(), "third".to_owned()])
         );
         let path = "jsonpath={.spec.template.spec.containers[?(@.name=='main')].env[*].name}";
-        assert_eq!(ok(&["get", "rc", "many", "-o", path], ""), "A");
+        assert_eq!(kubectl.run(&["get", "rc", "many", "-o", path]), "A");
     });
 }
 
 #[test]
 fn pods_can_be_watched_described_and_scaled() {
-    each(|cluster, kubectl, ns| {
-        let ok = |arguments: &[&str], stdin: &str| {
-            let mut all = vec!["-n", ns];
-            all.extend(arguments);
-            cluster.ok(kubectl, &all, stdin)
-        };
-        let mut watching = cluster.background(kubectl, &["-n", ns, "get", "pods", "-w"]);
-        ok(&["create", "-f", "-"], POD);
+    each(|kubectl, ns| {
+        let mut watching = kubectl.background(&["get", "pods", "-w"]);
+        kubectl.input(POD).run(&["create", "-f", "-"]);
         watching.until("Pending");
-        assert!(ok(&["get", "pods", "-o", "wide"], "").contains("<none>"));
         assert!(
-            ok(
-                &[
+            kubectl
+                .run(&["get", "pods", "-o", "wide"])
+                .contains("<none>")
+        );
+        assert!(
+            kubectl
+                .run(&[
                     "get",
                     "pods",
                     "-A",
                     "--field-selector",
                     "status.phase=Pending"
-                ],
-                ""
-            )
-            .contains(ns)
+                ])
+                .contains(ns)
         );
-        assert!(ok(&["describe", "pod", "one"], "").contains("Status:"));
+        assert!(kubectl.run(&["describe", "pod", "one"]).contains("Status:"));
         let status =
             r#"{"status":{"phase":"Running","conditions":[{"type":"Ready","status":"True"}]}}"#;
         // `--subresource` exists since 1.24.
-        if minor(kubectl) >= 24 {
-            ok(
-                &[
-                    "patch",
-                    "pod",
-                    "one",
-                    "--subresource",
-                    "status",
-                    "--type",
-                    "merge",
-                    "-p",
-                    status,
-                ],
-                "",
-            );
+        if kubectl.minor() >= 24 {
+            kubectl.run(&[
+                "patch",
+                "pod",
+                "one",
+                "--subresource",
+                "status",
+                "--type",
+                "merge",
+                "-p",
+                status,
+            ]);
             watching.until("Running");
-            ok(
-                &["wait", "--for=condition=Ready", "pod/one", "--timeout=10s"],
-                "",
-            );
+            kubectl.run(&["wait", "--for=condition=Ready", "pod/one", "--timeout=10s"]);
         }
-        ok(&["create", "-f", "-"], RC);
-        ok(&["scale", "rc", "many", "--replicas=3"], "");
+        kubectl.input(RC).run(&["create", "-f", "-"]);
+        kubectl.run(&["scale", "rc", "many", "--replicas=3"]);
         assert_eq!(
-            ok(
-                &["get", "rc", "many", "-o", "jsonpath={.spec.replicas}"],
-                ""
-            ),
+            kubectl.run(&["get", "rc", "many", "-o", "jsonpath={.spec.replicas}"]),
             "3"
         );
-        ok(&["get", "all"], "");
-        ok(&["delete", "pod", "one"], "");
-        ok(&["delete", "rc", "many"], "");
+        kubectl.run(&["get", "all"]);
+        kubectl.run(&["delete", "pod", "one"]);
+        kubectl.run(&["delete", "rc", "many"]);
         assert!(
-            cluster
-                .refused(kubectl, &["-n", ns, "get", "pod", "one"], "")
+            kubectl
+                .refused(&["get", "pod", "one"])
                 .contains("(NotFound)")
         );
     });
@@ -237,46 +225,30 @@ fn pods_can_be_watched_described_and_scaled() {
 
 #[test]
 fn discovery_documentation_and_access_reviews_work() {
-    each(|cluster, kubectl, ns| {
+    each(|kubectl, ns| {
+        assert!(kubectl.run(&["api-resources"]).contains("configmaps"));
+        assert!(kubectl.run(&["api-versions"]).contains("batch/v1"));
         assert!(
-            cluster
-                .ok(kubectl, &["api-resources"], "")
-                .contains("configmaps")
-        );
-        assert!(
-            cluster
-                .ok(kubectl, &["api-versions"], "")
-                .contains("batch/v1")
-        );
-        assert!(
-            cluster
-                .ok(kubectl, &["explain", "pod.spec.containers"], "")
+            kubectl
+                .run(&["explain", "pod.spec.containers"])
                 .contains("image")
         );
         assert!(
-            cluster
-                .ok(kubectl, &["explain", "jobs", "--recursive"], "")
+            kubectl
+                .run(&["explain", "jobs", "--recursive"])
                 .contains("terminationGracePeriodSeconds")
         );
         assert!(
-            cluster
-                .ok(
-                    kubectl,
-                    &["get", "svc,ns,nodes,events", "-A", "--ignore-not-found"],
-                    ""
-                )
+            kubectl
+                .run(&["get", "svc,ns,nodes,events", "-A", "--ignore-not-found"])
                 .contains("kubernetes")
         );
         assert!(
-            cluster
-                .ok(kubectl, &["auth", "can-i", "create", "pods"], "")
+            kubectl
+                .run(&["auth", "can-i", "create", "pods"])
                 .contains("yes")
         );
-        assert!(
-            cluster
-                .ok(kubectl, &["auth", "can-i", "--list"], "")
-                .contains("*.*")
-        );
+        assert!(kubectl.run(&["auth", "can-i", "--list"]).contains("*.*"));
         let node = [
             "auth",
             "can-i",
@@ -287,30 +259,25 @@ fn discovery_documentation_and_access_reviews_work() {
             "--as-group",
             "system:nodes",
         ];
-        let answer = cluster.run(kubectl, &node, "").stdout;
+        let answer = kubectl.output(&node).stdout;
         assert_eq!(
             String::from_utf8_lossy(&answer),
             "no - No Object name found\n"
         );
-        assert_eq!(cluster.ok(kubectl, &["get", "--raw", "/readyz"], ""), "ok");
-        cluster.ok(kubectl, &["describe", "ns", ns], "");
-        let version = cluster.run(kubectl, &["version"], "");
+        assert_eq!(kubectl.run(&["get", "--raw", "/readyz"]), "ok");
+        kubectl.run(&["describe", "ns", ns]);
+        let version = kubectl.output(&["version"]);
         assert!(String::from_utf8_lossy(&version.stdout).contains("v1.37.0+kontiki"));
     });
 }
 
 #[test]
 fn errors_match_kubernetes() {
-    each(|cluster, kubectl, ns| {
-        let refused = |arguments: &[&str], stdin: &str| {
-            let mut all = vec!["-n", ns];
-            all.extend(arguments);
-            cluster.refused(kubectl, &all, stdin)
-        };
+    each(|kubectl, _| {
         let unknown = POD.replace("spec:", "spec:\n  foo: bar");
         let nameless = POD.replace("name: main, ", "");
         // Before 1.27, kubectl validates fields itself, using OpenAPI v2.
-        let (unknown_field, no_name) = if minor(kubectl) >= 27 {
+        let (unknown_field, no_name) = if kubectl.minor() >= 27 {
             (
                 "unknown field \"spec.foo\"",
                 "spec.containers[0].name: Required value",
@@ -321,22 +288,48 @@ fn errors_match_kubernetes() {
                 "missing required field \"name\"",
             )
         };
-        assert!(refused(&["create", "-f", "-"], &unknown).contains(unknown_field));
-        assert!(refused(&["apply", "-f", "-"], &unknown).contains(unknown_field));
-        assert!(refused(&["create", "-f", "-"], &nameless).contains(no_name));
         assert!(
-            refused(&["get", "pods", "--field-selector", "spec.x=y"], "")
+            kubectl
+                .input(&unknown)
+                .refused(&["create", "-f", "-"])
+                .contains(unknown_field)
+        );
+        assert!(
+            kubectl
+                .input(&unknown)
+                .refused(&["apply", "-f", "-"])
+                .contains(unknown_field)
+        );
+        assert!(
+            kubectl
+                .input(&nameless)
+                .refused(&["create", "-f", "-"])
+                .contains(no_name)
+        );
+        assert!(
+            kubectl
+                .refused(&["get", "pods", "--field-selector", "spec.x=y"])
                 .contains("field label not supported")
         );
-        assert!(refused(&["delete", "namespace", "default"], "").contains("may not be deleted"));
-        cluster.ok(kubectl, &["-n", ns, "create", "-f", "-"], CONFIG);
-        assert!(refused(&["create", "-f", "-"], CONFIG).contains("(AlreadyExists)"));
+        assert!(
+            kubectl
+                .refused(&["delete", "namespace", "default"])
+                .contains("may not be deleted")
+        );
+        kubectl.input(CONFIG).run(&["create", "-f", "-"]);
+        assert!(
+            kubectl
+                .input(CONFIG)
+                .refused(&["create", "-f", "-"])
+                .contains("(AlreadyExists)")
+        );
     });
 }
 
 #[test]
 fn an_object_is_the_same_without_the_empty_values_that_go_clients_omit() {
-    let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
+    let cluster = Cluster::start(false);
+    let kubectl = cluster.kubectl();
     let deployment = |empty: &str| {
         let template = format!(
             "{{metadata: {{labels: {{a: b}}}}, spec: {{containers: [{{{empty} name: c, image: i}}]}}}}"
@@ -347,32 +340,36 @@ fn an_object_is_the_same_without_the_empty_values_that_go_clients_omit() {
     };
     let shown = "-o=jsonpath={..generation},{.spec.replicas},{..resourceVersion}";
     let apply = || {
-        cluster.ok(
-            &kubectl,
-            &["apply", "--server-side", "-f-", shown],
-            &deployment("tty: false, env: [], workingDir: '',"),
-        )
+        kubectl
+            .input(&deployment("tty: false, env: [], workingDir: '',"))
+            .run(&["apply", "--server-side", "-f-", shown])
     };
     let first = apply();
     // The times of managers have whole seconds.
     let start = std::time::Instant::now();
     cluster.wait("the next second", || start.elapsed().as_secs() > 0);
     assert_eq!(apply(), first);
-    let replaced = cluster.ok(&kubectl, &["replace", "-f-", shown], &deployment(""));
+    let replaced = kubectl
+        .input(&deployment(""))
+        .run(&["replace", "-f-", shown]);
     assert!(replaced.starts_with("1,0,"), "{replaced}");
 }
 
 #[test]
 fn applied_objects_are_compared_pruned_and_migrated_to_server_side_apply() {
-    let (cluster, kubectl) = (Cluster::start(false), kubectls().pop().unwrap());
-    let ok = |arguments: &[&str], stdin: &str| cluster.ok(&kubectl, arguments, stdin);
+    let cluster = Cluster::start(false);
+    let kubectl = cluster.kubectl();
     let large = CONFIG.replace("blue", "blue, size: large");
-    ok(
-        &["apply", "-f-"],
-        &format!("{large}---{}", CONFIG.replace("settings", "obsolete")),
-    );
+    kubectl
+        .input(&format!(
+            "{large}---{}",
+            CONFIG.replace("settings", "obsolete")
+        ))
+        .run(&["apply", "-f-"]);
 
-    let diff = cluster.run(&kubectl, &["diff", "-f-"], &large.replace("blue", "green"));
+    let diff = kubectl
+        .input(&large.replace("blue", "green"))
+        .output(&["diff", "-f-"]);
     let shown = String::from_utf8_lossy(&diff.stdout);
     let changed: Vec<&str> = shown
         .lines()
@@ -383,17 +380,14 @@ fn applied_objects_are_compared_pruned_and_migrated_to_server_side_apply() {
         (Some(1), vec!["-  colour: blue", "+  colour: green"])
     );
 
-    let pruned = ok(
-        &[
-            "apply",
-            "--prune",
-            "-l",
-            "app=web",
-            "--prune-allowlist=core/v1/ConfigMap",
-            "-f-",
-        ],
-        &large,
-    );
+    let pruned = kubectl.input(&large).run(&[
+        "apply",
+        "--prune",
+        "-l",
+        "app=web",
+        "--prune-allowlist=core/v1/ConfigMap",
+        "-f-",
+    ]);
     assert_eq!(
         pruned,
         "configmap/settings unchanged\nconfigmap/obsolete pruned\n"
@@ -401,15 +395,11 @@ fn applied_objects_are_compared_pruned_and_migrated_to_server_side_apply() {
 
     // Neither does the changed value conflict with the client-side manager, nor does that keep the
     // removed one.
-    ok(
-        &["apply", "--server-side", "-f-"],
-        &CONFIG.replace("blue", "green"),
-    );
+    kubectl
+        .input(&CONFIG.replace("blue", "green"))
+        .run(&["apply", "--server-side", "-f-"]);
     let path = "-o=jsonpath={.data} {.metadata.managedFields[*].manager}";
-    let stored = ok(
-        &["get", "cm", "settings", "--show-managed-fields", path],
-        "",
-    );
+    let stored = kubectl.run(&["get", "cm", "settings", "--show-managed-fields", path]);
     assert!(
         stored.starts_with(r#"{"colour":"green"} kubectl"#) && !stored.contains("client-side"),
         "{stored}"

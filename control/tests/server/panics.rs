@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 use tokio::sync::watch;
 use tower::ServiceExt as _;
 
-use crate::support::Etcd;
-use crate::support::world::{TIMEOUT, call};
+use crate::support::world::{TIMEOUT, call, start_etcd};
 
 tokio::task_local! {
     /// Set in the task of the request that is to panic.
@@ -21,8 +20,8 @@ tokio::task_local! {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_panic_in_a_request_is_an_event_and_one_in_a_watch_cache_fails_the_server() {
-    let (etcd, dir) = (Etcd::start(), tempfile::tempdir().unwrap());
-    let channel = tonic::transport::Endpoint::from_shared(etcd.endpoint.clone())
+    let etcd = start_etcd();
+    let channel = tonic::transport::Endpoint::from_shared(etcd.client_url(0))
         .unwrap()
         .connect_lazy();
     // The end of the path of the call that panics next.
@@ -36,7 +35,7 @@ async fn a_panic_in_a_request_is_an_event_and_one_in_a_watch_cache_fails_the_ser
         assert_eq!(sprung, None, "a bug");
         request
     });
-    let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path());
+    let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), etcd.path().join("control"));
     config.run_controllers = false;
     let (_leadership, leads) = watch::channel(false);
     let running = ControlPlane::start(config, Storage::new(transport), leads)

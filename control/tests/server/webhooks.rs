@@ -2,9 +2,9 @@
 
 use std::sync::atomic::Ordering;
 
+use crate::support::Cluster;
 use crate::support::client::Client;
 use crate::support::https::Server;
-use crate::support::{Cluster, kubectls};
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use serde_json::{Value, json};
@@ -42,28 +42,22 @@ fn configuration(kind: &str, url: &str, authority: &str) -> String {
 #[test]
 fn webhooks_change_and_deny_objects() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let (url, authority) = serve(|request| {
         assert_eq!(request["operation"], "CREATE");
         let patch = json!([{"op": "add", "path": "/data", "value": {"seen": request["name"]}}]);
         json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string()), "warnings": ["changed"]})
     });
-    cluster.ok(
-        &kubectl,
-        &["create", "-f", "-"],
-        &configuration("Mutating", &url, &authority),
-    );
-    let created = cluster.run(&kubectl, &["create", "configmap", "a"], "");
+    kubectl
+        .input(&configuration("Mutating", &url, &authority))
+        .run(&["create", "-f", "-"]);
+    let created = kubectl.output(&["create", "configmap", "a"]);
     assert_eq!(
         String::from_utf8_lossy(&created.stderr),
         "Warning: changed\n"
     );
     assert_eq!(
-        cluster.ok(
-            &kubectl,
-            &["get", "configmap", "a", "-o", "jsonpath={.data.seen}"],
-            ""
-        ),
+        kubectl.run(&["get", "configmap", "a", "-o", "jsonpath={.data.seen}"]),
         "a"
     );
 
@@ -71,12 +65,10 @@ fn webhooks_change_and_deny_objects() {
         let is_allowed = request["object"]["metadata"]["name"] != "bad";
         json!({"allowed": is_allowed, "status": {"message": "no bad names", "code": 403}})
     });
-    cluster.ok(
-        &kubectl,
-        &["create", "-f", "-"],
-        &configuration("Validating", &url, &authority),
-    );
-    let refused = cluster.refused(&kubectl, &["create", "configmap", "bad"], "");
+    kubectl
+        .input(&configuration("Validating", &url, &authority))
+        .run(&["create", "-f", "-"]);
+    let refused = kubectl.refused(&["create", "configmap", "bad"]);
     assert!(
         refused.contains("admission webhook \"test.example.com\" denied the request: no bad names"),
         "{refused}"
@@ -86,15 +78,15 @@ fn webhooks_change_and_deny_objects() {
 #[test]
 fn a_webhook_that_cannot_be_reached_fails_the_write_unless_it_is_ignored() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let closed = std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
     let webhook = configuration(
         "Validating",
         &format!("https://localhost:{}", closed.port()),
         "",
     );
-    cluster.ok(&kubectl, &["create", "-f", "-"], &webhook);
-    let refused = cluster.refused(&kubectl, &["create", "configmap", "a"], "");
+    kubectl.input(&webhook).run(&["create", "-f", "-"]);
+    let refused = kubectl.refused(&["create", "configmap", "a"]);
     assert!(
         refused.contains("failed calling webhook \"test.example.com\": failed to call webhook"),
         "{refused}"
@@ -103,14 +95,14 @@ fn a_webhook_that_cannot_be_reached_fails_the_write_unless_it_is_ignored() {
         "\"sideEffects\"",
         "\"failurePolicy\":\"Ignore\",\"sideEffects\"",
     );
-    cluster.ok(&kubectl, &["replace", "-f", "-"], &ignored);
-    cluster.ok(&kubectl, &["create", "configmap", "a"], "");
+    kubectl.input(&ignored).run(&["replace", "-f", "-"]);
+    kubectl.run(&["create", "configmap", "a"]);
 }
 
 #[test]
 fn policies_deny_what_violates_them() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let policy = json!({
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicy", "metadata": {"name": "small"},
         "spec": {
@@ -124,24 +116,20 @@ fn policies_deny_what_violates_them() {
         "apiVersion": "admissionregistration.k8s.io/v1", "kind": "ValidatingAdmissionPolicyBinding", "metadata": {"name": "all"},
         "spec": {"policyName": "small", "validationActions": ["Deny"]},
     });
-    cluster.ok(&kubectl, &["create", "-f", "-"], &policy.to_string());
-    cluster.ok(&kubectl, &["create", "-f", "-"], &binding.to_string());
-    cluster.ok(
-        &kubectl,
-        &["create", "configmap", "a", "--from-literal=a=b"],
-        "",
-    );
-    let refused = cluster.refused(
-        &kubectl,
-        &[
-            "create",
-            "configmap",
-            "b",
-            "--from-literal=a=b",
-            "--from-literal=c=d",
-        ],
-        "",
-    );
+    kubectl
+        .input(&policy.to_string())
+        .run(&["create", "-f", "-"]);
+    kubectl
+        .input(&binding.to_string())
+        .run(&["create", "-f", "-"]);
+    kubectl.run(&["create", "configmap", "a", "--from-literal=a=b"]);
+    let refused = kubectl.refused(&[
+        "create",
+        "configmap",
+        "b",
+        "--from-literal=a=b",
+        "--from-literal=c=d",
+    ]);
     assert!(
         refused.contains(
             "ValidatingAdmissionPolicy 'small' with binding 'all' denied request: too many keys"
@@ -153,7 +141,7 @@ fn policies_deny_what_violates_them() {
 #[test]
 fn webhooks_see_the_version_that_they_ask_for() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let (url, authority) = serve(|request| {
         assert_eq!(
             (
@@ -173,7 +161,9 @@ fn webhooks_see_the_version_that_they_ask_for() {
     let mut webhook: Value =
         serde_json::from_str(&configuration("Mutating", &url, &authority)).unwrap();
     webhook["webhooks"][0]["rules"] = rules;
-    cluster.ok(&kubectl, &["create", "-f", "-"], &webhook.to_string());
+    kubectl
+        .input(&webhook.to_string())
+        .run(&["create", "-f", "-"]);
     let target = json!({"type": "Utilization", "averageUtilization": 80});
     let autoscaler = json!({
         "apiVersion": "autoscaling/v2", "kind": "HorizontalPodAutoscaler", "metadata": {"name": "web"},
@@ -182,7 +172,9 @@ fn webhooks_see_the_version_that_they_ask_for() {
             "metrics": [{"type": "Resource", "resource": {"name": "cpu", "target": target}}],
         },
     });
-    let created = cluster.run(&kubectl, &["create", "-f", "-"], &autoscaler.to_string());
+    let created = kubectl
+        .input(&autoscaler.to_string())
+        .output(&["create", "-f", "-"]);
     assert!(
         created.status.success(),
         "{}",
@@ -190,11 +182,7 @@ fn webhooks_see_the_version_that_they_ask_for() {
     );
     let path = "jsonpath={.spec.metrics[0].resource.target.averageUtilization}";
     assert_eq!(
-        cluster.ok(
-            &kubectl,
-            &["get", "hpa.v2.autoscaling", "web", "-o", path],
-            ""
-        ),
+        kubectl.run(&["get", "hpa.v2.autoscaling", "web", "-o", path]),
         "55"
     );
 }
@@ -244,123 +232,108 @@ fn convert(request: &Value) -> Value {
 #[test]
 fn custom_resources_are_converted_by_their_webhook() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
-    let ok = |arguments: &[&str], stdin: &str| cluster.ok(&kubectl, arguments, stdin);
+    let kubectl = cluster.kubectl();
     let (url, authority) = serve(convert);
-    ok(&["create", "-f", "-"], &widgets(&url, &authority, "v1"));
-    ok(
-        &[
-            "wait",
-            "--for=condition=Established",
-            "crd/widgets.test.io",
-            "--timeout=60s",
-        ],
-        "",
-    );
+    kubectl
+        .input(&widgets(&url, &authority, "v1"))
+        .run(&["create", "-f", "-"]);
+    kubectl.run(&[
+        "wait",
+        "--for=condition=Established",
+        "crd/widgets.test.io",
+        "--timeout=60s",
+    ]);
     let widget = |version: &str, name: &str, field: &str, value: u32| {
         let api_version = format!("test.io/{version}");
         json!({"apiVersion": api_version, "kind": "Widget", "metadata": {"name": name}, "spec": {field: value}})
             .to_string()
     };
-    ok(&["create", "-f", "-"], &widget("v1", "a", "size", 1));
-    ok(&["create", "-f", "-"], &widget("v2", "b", "width", 2));
-    ok(
-        &["apply", "--server-side", "--force-conflicts", "-f", "-"],
-        &widget("v2", "a", "width", 3),
-    );
+    kubectl
+        .input(&widget("v1", "a", "size", 1))
+        .run(&["create", "-f", "-"]);
+    kubectl
+        .input(&widget("v2", "b", "width", 2))
+        .run(&["create", "-f", "-"]);
+    kubectl.input(&widget("v2", "a", "width", 3)).run(&[
+        "apply",
+        "--server-side",
+        "--force-conflicts",
+        "-f",
+        "-",
+    ]);
     assert_eq!(
-        ok(
-            &["get", "widgets.v1.test.io", "a", "-o", "jsonpath={.spec}"],
-            ""
-        ),
+        kubectl.run(&["get", "widgets.v1.test.io", "a", "-o", "jsonpath={.spec}"]),
         "{\"size\":3}"
     );
     assert_eq!(
-        ok(
-            &[
-                "get",
-                "widgets.v1.test.io",
-                "-o",
-                "jsonpath={.items[*].spec}"
-            ],
-            ""
-        ),
+        kubectl.run(&[
+            "get",
+            "widgets.v1.test.io",
+            "-o",
+            "jsonpath={.items[*].spec}"
+        ]),
         "{\"size\":3} {\"size\":2}"
     );
     assert_eq!(
-        ok(
-            &[
-                "get",
-                "widgets.v2.test.io",
-                "-o",
-                "jsonpath={.items[*].spec}"
-            ],
-            ""
-        ),
+        kubectl.run(&[
+            "get",
+            "widgets.v2.test.io",
+            "-o",
+            "jsonpath={.items[*].spec}"
+        ]),
         "{\"width\":3} {\"width\":2}"
     );
-    let mut watching = cluster.background(
-        &kubectl,
-        &["get", "widgets.v2.test.io", "-w", "-o", "jsonpath={.spec}"],
-    );
-    ok(
-        &[
-            "patch",
-            "widgets.v1.test.io",
-            "b",
-            "--type=merge",
-            "-p",
-            "{\"spec\": {\"size\": 4}}",
-        ],
-        "",
-    );
+    let mut watching =
+        kubectl.background(&["get", "widgets.v2.test.io", "-w", "-o", "jsonpath={.spec}"]);
+    kubectl.run(&[
+        "patch",
+        "widgets.v1.test.io",
+        "b",
+        "--type=merge",
+        "-p",
+        "{\"spec\": {\"size\": 4}}",
+    ]);
     watching.until("{\"width\":4}");
 
-    let refused = cluster.refused(
-        &kubectl,
-        &["create", "-f", "-"],
-        &widget("v2", "c", "width", 13),
-    );
+    let refused = kubectl
+        .input(&widget("v2", "c", "width", 13))
+        .refused(&["create", "-f", "-"]);
     assert!(
         refused.contains("conversion webhook for test.io/v2, Kind=Widget failed: 13 is unlucky"),
         "{refused}"
     );
 
     // After a change of the stored version, writing an object as it is migrates it.
-    ok(
-        &["apply", "--server-side", "--force-conflicts", "-f", "-"],
-        &widgets(&url, &authority, "v2"),
-    );
+    kubectl.input(&widgets(&url, &authority, "v2")).run(&[
+        "apply",
+        "--server-side",
+        "--force-conflicts",
+        "-f",
+        "-",
+    ]);
     assert_eq!(
-        ok(
-            &[
-                "get",
-                "crd",
-                "widgets.test.io",
-                "-o",
-                "jsonpath={.status.storedVersions}"
-            ],
-            ""
-        ),
+        kubectl.run(&[
+            "get",
+            "crd",
+            "widgets.test.io",
+            "-o",
+            "jsonpath={.status.storedVersions}"
+        ]),
         "[\"v1\",\"v2\"]"
     );
     let version = || {
-        ok(
-            &[
-                "get",
-                "widgets.v2.test.io",
-                "a",
-                "-o",
-                "jsonpath={.metadata.resourceVersion}",
-            ],
-            "",
-        )
+        kubectl.run(&[
+            "get",
+            "widgets.v2.test.io",
+            "a",
+            "-o",
+            "jsonpath={.metadata.resourceVersion}",
+        ])
     };
     let replace = || {
-        ok(
-            &["replace", "-f", "-"],
-            &ok(&["get", "widgets.v2.test.io", "a", "-o", "json"], ""),
-        )
+        kubectl
+            .input(&kubectl.run(&["get", "widgets.v2.test.io", "a", "-o", "json"]))
+            .run(&["replace", "-f", "-"])
     };
     let before = version();
     replace();
@@ -373,44 +346,42 @@ fn custom_resources_are_converted_by_their_webhook() {
 #[test]
 fn reads_name_a_conversion_webhook_that_cannot_be_reached() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let closed = std::net::SocketAddr::from(([127, 0, 0, 1], kontiki_eventually::free_port()));
     let definition = widgets(&format!("https://localhost:{}", closed.port()), "", "v1");
-    cluster.ok(&kubectl, &["create", "-f", "-"], &definition);
-    cluster.ok(
-        &kubectl,
-        &[
-            "wait",
-            "--for=condition=Established",
-            "crd/widgets.test.io",
-            "--timeout=60s",
-        ],
-        "",
-    );
+    kubectl.input(&definition).run(&["create", "-f", "-"]);
+    kubectl.run(&[
+        "wait",
+        "--for=condition=Established",
+        "crd/widgets.test.io",
+        "--timeout=60s",
+    ]);
     let widget = json!({"apiVersion": "test.io/v1", "kind": "Widget", "metadata": {"name": "a"}, "spec": {"size": 1}});
-    cluster.ok(&kubectl, &["create", "-f", "-"], &widget.to_string());
-    cluster.ok(&kubectl, &["get", "widgets.v1.test.io"], "");
+    kubectl
+        .input(&widget.to_string())
+        .run(&["create", "-f", "-"]);
+    kubectl.run(&["get", "widgets.v1.test.io"]);
     for arguments in [
         &["get", "widgets.v2.test.io"][..],
         &["get", "widgets.v2.test.io", "a"],
     ] {
-        let refused = cluster.refused(&kubectl, arguments, "");
+        let refused = kubectl.refused(arguments);
         assert!(
             refused.contains("conversion webhook for test.io/v1, Kind=Widget failed: Post ")
                 && refused.contains(": dial tcp localhost:"),
             "{refused}"
         );
     }
-    assert_eq!(cluster.ok(&kubectl, &["get", "--raw", "/readyz"], ""), "ok");
+    assert_eq!(kubectl.run(&["get", "--raw", "/readyz"]), "ok");
 }
 
 #[test]
 fn webhooks_see_requests_to_subresources_as_their_own_kinds() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
-    cluster.ok(&kubectl, &["create", "serviceaccount", "default"], "");
-    cluster.ok(&kubectl, &["run", "p", "--image=i"], "");
-    cluster.ok(&kubectl, &["create", "deployment", "d", "--image=i"], "");
+    let kubectl = cluster.kubectl();
+    kubectl.run(&["create", "serviceaccount", "default"]);
+    kubectl.run(&["run", "p", "--image=i"]);
+    kubectl.run(&["create", "deployment", "d", "--image=i"]);
     let (url, authority) = serve(|request| {
         let seen = json!([
             request["operation"],
@@ -422,7 +393,9 @@ fn webhooks_see_requests_to_subresources_as_their_own_kinds() {
     let mut everything: Value =
         serde_json::from_str(&configuration("Validating", &url, &authority)).unwrap();
     everything["webhooks"][0]["rules"] = json!([{"operations": ["*"], "apiGroups": ["*"], "apiVersions": ["*"], "resources": ["*/*"]}]);
-    cluster.ok(&kubectl, &["create", "-f", "-"], &everything.to_string());
+    kubectl
+        .input(&everything.to_string())
+        .run(&["create", "-f", "-"]);
     let (eviction, binding) = (
         r#"{"metadata":{"name":"p"}}"#,
         r#"{"metadata":{"name":"p"},"target":{"name":"n"}}"#,
@@ -473,7 +446,9 @@ fn webhooks_see_requests_to_subresources_as_their_own_kinds() {
         ("delete pod p", "", "DELETE,Pod", "null]"),
     ] {
         let command = command.replace("NS", "/api/v1/namespaces/default");
-        let refused = cluster.refused(&kubectl, &Vec::from_iter(command.split(' ')), body);
+        let refused = kubectl
+            .input(body)
+            .refused(&Vec::from_iter(command.split(' ')));
         assert!(
             refused.contains(operation) && refused.contains(part),
             "{command}: {refused}"
@@ -484,20 +459,18 @@ fn webhooks_see_requests_to_subresources_as_their_own_kinds() {
 #[test]
 fn an_object_that_a_webhook_renames_is_stored_under_its_new_name() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let (url, authority) = serve(|request| {
         let path = format!("/metadata/{}", request["name"].as_str().unwrap());
         let patch = json!([{"op": "add", "path": path, "value": "other"}]);
         json!({"allowed": true, "patchType": "JSONPatch", "patch": STANDARD.encode(patch.to_string())})
     });
-    cluster.ok(
-        &kubectl,
-        &["create", "-f", "-"],
-        &configuration("Mutating", &url, &authority),
-    );
-    cluster.ok(&kubectl, &["create", "configmap", "name"], "");
-    cluster.ok(&kubectl, &["get", "configmap", "other"], "");
-    let refused = cluster.refused(&kubectl, &["create", "configmap", "namespace"], "");
+    kubectl
+        .input(&configuration("Mutating", &url, &authority))
+        .run(&["create", "-f", "-"]);
+    kubectl.run(&["create", "configmap", "name"]);
+    kubectl.run(&["get", "configmap", "other"]);
+    let refused = kubectl.refused(&["create", "configmap", "namespace"]);
     assert!(
         refused.contains("must not change /metadata/namespace"),
         "{refused}"
@@ -507,7 +480,7 @@ fn an_object_that_a_webhook_renames_is_stored_under_its_new_name() {
 #[test]
 fn a_policy_also_applies_to_other_versions_of_its_resource() {
     let cluster = Cluster::start(false);
-    let kubectl = kubectls().pop().unwrap();
+    let kubectl = cluster.kubectl();
     let policy = "
 apiVersion: admissionregistration.k8s.io/v1
 kind: ValidatingAdmissionPolicy
@@ -522,7 +495,7 @@ kind: ValidatingAdmissionPolicyBinding
 metadata: {name: all}
 spec: {policyName: calm, validationActions: [Deny]}
 ";
-    cluster.ok(&kubectl, &["create", "-f", "-"], policy);
+    kubectl.input(policy).run(&["create", "-f", "-"]);
     let autoscaler = |percent: u32| {
         let target = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d"});
         json!({
@@ -531,8 +504,10 @@ spec: {policyName: calm, validationActions: [Deny]}
         })
         .to_string()
     };
-    cluster.ok(&kubectl, &["create", "-f", "-"], &autoscaler(50));
-    let refused = cluster.refused(&kubectl, &["create", "-f", "-"], &autoscaler(5));
+    kubectl.input(&autoscaler(50)).run(&["create", "-f", "-"]);
+    let refused = kubectl
+        .input(&autoscaler(5))
+        .refused(&["create", "-f", "-"]);
     assert!(refused.contains("too eager"), "{refused}");
 }
 

@@ -53,7 +53,7 @@ fn a_node_takes_its_pods_along_and_comes_back() {
             .find(|now| now["name"] == name)
             .unwrap()["pid"]
             .clone();
-        crate::support::dev::signal(
+        crate::support::signal(
             pid.as_i64().unwrap().try_into().unwrap(),
             rustix::process::Signal::KILL,
         );

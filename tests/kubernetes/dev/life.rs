@@ -6,7 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use rustix::process::Signal;
 
 use super::*;
-use crate::support::dev::signal;
+use crate::support::signal;
 
 const SMALL: &str = "--servers=1 --agents=0";
 

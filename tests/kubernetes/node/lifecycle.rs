@@ -12,7 +12,7 @@ use serde_json::{Value, json};
 use super::{AGENT, boot, pod};
 use crate::support::dev::TIMEOUT;
 use crate::support::machines::{Machine, Network};
-use crate::support::{KONTIKI, await_eq, wait_for};
+use crate::support::{KONTIKI, await_eq, stories, wait_for};
 
 /// A store on the node, whose health service answers gRPC probes.
 const STORE: &str = "kontiki store --data-dir /var/lib/probed \
@@ -42,16 +42,18 @@ fn pods_live_through_probes_hooks_an_upgrade_and_a_reboot() {
         ]
         .concat(),
     );
-    rejected_pods_take_nothing_from_others(&node);
-    pods_end_with_their_messages_or_at_their_deadline(&node);
-    a_readiness_gate_holds_a_pod_back(&node);
-    probes_decide_about_restarts_and_readiness(&node);
-    containers_start_in_order(&node);
-    containers_stop_in_order_after_their_hooks(&node);
-    an_upgrade_of_the_agent_changes_nothing(&node);
-    reboot(&node);
-    init_containers_run_again_after_a_reboot(&node);
-    a_pod_that_never_restarts_runs_once_although_the_api_missed_its_start(&node);
+    stories![
+        rejected_pods_take_nothing_from_others(&node),
+        pods_end_with_their_messages_or_at_their_deadline(&node),
+        a_readiness_gate_holds_a_pod_back(&node),
+        probes_decide_about_restarts_and_readiness(&node),
+        containers_start_in_order(&node),
+        containers_stop_in_order_after_their_hooks(&node),
+        an_upgrade_of_the_agent_changes_nothing(&node),
+        reboot(&node),
+        init_containers_run_again_after_a_reboot(&node),
+        a_pod_that_never_restarts_runs_once_although_the_api_missed_its_start(&node),
+    ];
 }
 
 struct Node {

@@ -1,6 +1,5 @@
 //! Attacks on the store's client port: idle connections, unfinished requests, unread responses.
 
-use std::path::Path;
 use std::process::Command;
 use std::time::{Duration, Instant};
 
@@ -15,13 +14,13 @@ use tokio::net::TcpStream;
 use tonic::transport::{Channel, Endpoint};
 
 use super::{GROWTH_BYTES, PROMPT, idle_connections, limited};
+use crate::support::KONTIKI;
 use crate::support::memory::{peak_bytes, reset_peak};
-use crate::support::{KONTIKI, Process, free_ports};
+use crate::support::store::StoreCluster;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn idle_connections_do_not_exhaust_a_stores_descriptors() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(dir.path(), limited(900));
+    let store = Store::start(limited(900));
     let before = store.client();
     put(before.clone(), 0).await;
     let _idle = idle_connections(&store.address, 1000).await;
@@ -35,46 +34,19 @@ async fn idle_connections_do_not_exhaust_a_stores_descriptors() {
 struct Store {
     address: String,
     peer_address: String,
-    process: Process,
+    pid: i32,
+    _cluster: StoreCluster,
 }
 
 impl Store {
-    fn start(dir: &Path, mut command: Command) -> Self {
-        let ports = free_ports(2);
-        let (client, peer) = (
-            format!("http://127.0.0.1:{}", ports[0]),
-            format!("http://127.0.0.1:{}", ports[1]),
-        );
-        command.args([
-            "store",
-            "--name",
-            "m0",
-            "--listen-client-urls",
-            &client,
-            "--advertise-client-urls",
-            &client,
-        ]);
-        command.args([
-            "--listen-peer-urls",
-            &peer,
-            "--initial-advertise-peer-urls",
-            &peer,
-        ]);
-        command
-            .args(["--initial-cluster", &format!("m0={peer}")])
-            .arg("--data-dir")
-            .arg(dir.join("data"));
-        let process = Process::spawn("m0", &mut command, &dir.join("log"));
-        let address = |port: u16| format!("127.0.0.1:{port}");
+    fn start(mut command: Command) -> Self {
+        let mut cluster = StoreCluster::single(command.arg("store"));
         Self {
-            address: address(ports[0]),
-            peer_address: address(ports[1]),
-            process,
+            address: cluster.client_url(0).replace("http://", ""),
+            peer_address: cluster.peer_url(0).replace("http://", ""),
+            pid: cluster.process(0).pid().cast_signed(),
+            _cluster: cluster,
         }
-    }
-
-    fn pid(&self) -> i32 {
-        i32::try_from(self.process.pid()).unwrap()
     }
 
     fn channel(&self) -> Channel {
@@ -165,8 +137,7 @@ const KEPT_BYTES: u64 = 900 << 20;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(dir.path(), Command::new(KONTIKI));
+    let store = Store::start(Command::new(KONTIKI));
     put(store.client(), 0).await;
     let message = pb::PutRequest {
         key: "k".into(),
@@ -184,8 +155,8 @@ async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
         ),
         ("/v3/kv/put", "application/json", json, 500),
     ] {
-        reset_peak(store.pid());
-        let before = peak_bytes(store.pid());
+        reset_peak(store.pid);
+        let before = peak_bytes(store.pid);
         let mut client = Raw::connect(&store.address, 1 << 16).await;
         let mut started = Vec::new();
         for _ in 0..count {
@@ -194,7 +165,7 @@ async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
         let (answers, _unfinished): (Vec<_>, Vec<_>) = started.into_iter().unzip();
         let refused = futures::future::select_all(answers);
         let grows = async {
-            while peak_bytes(store.pid()).saturating_sub(before) < KEPT_BYTES {
+            while peak_bytes(store.pid).saturating_sub(before) < KEPT_BYTES {
                 tokio::time::sleep(Duration::from_millis(20)).await;
             }
         };
@@ -206,15 +177,14 @@ async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
         put(store.client(), 1).await;
         println!(
             "{path}: {} MB more",
-            peak_bytes(store.pid()).saturating_sub(before) >> 20
+            peak_bytes(store.pid).saturating_sub(before) >> 20
         );
     }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn unread_responses_do_not_exhaust_a_stores_memory() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(dir.path(), Command::new(KONTIKI));
+    let store = Store::start(Command::new(KONTIKI));
     for n in 0..30 {
         put(store.client(), n).await;
     }
@@ -224,7 +194,7 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
         ..Default::default()
     };
     let everything = framed(&prost::Message::encode_to_vec(&everything), true);
-    let before = peak_bytes(store.pid());
+    let before = peak_bytes(store.pid);
     let mut clients = Vec::new();
     for _ in 0..8 {
         let mut client = Raw::connect(&store.address, 0).await;
@@ -249,7 +219,7 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
         clients.push((client, begun, bodies));
     }
     put(store.client(), 1).await;
-    let grown = peak_bytes(store.pid()).saturating_sub(before);
+    let grown = peak_bytes(store.pid).saturating_sub(before);
     println!("{} MB more", grown >> 20);
     assert!(grown < KEPT_BYTES, "{grown} bytes more");
     // A client that reads is served, at the latest once the others are disconnected.
@@ -275,10 +245,9 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn many_watchers_of_one_client_do_not_slow_others() {
     const WATCHERS: usize = 100_000;
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(dir.path(), Command::new(KONTIKI));
+    let store = Store::start(Command::new(KONTIKI));
     put(store.client(), 0).await;
-    let before = peak_bytes(store.pid());
+    let before = peak_bytes(store.pid);
     let requests = futures::stream::iter((0..WATCHERS).map(|n| {
         let create = pb::WatchCreateRequest {
             key: format!("w{n}").into(),
@@ -305,7 +274,7 @@ async fn many_watchers_of_one_client_do_not_slow_others() {
     for n in 0..10 {
         put(store.client(), n).await;
     }
-    let grown = peak_bytes(store.pid()).saturating_sub(before);
+    let grown = peak_bytes(store.pid).saturating_sub(before);
     println!("{} MB more", grown >> 20);
     assert!(grown < GROWTH_BYTES, "{grown} bytes more");
 }
@@ -313,10 +282,9 @@ async fn many_watchers_of_one_client_do_not_slow_others() {
 /// CVE-2023-44487 (rapid reset).
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn rapid_resets_do_not_slow_others() {
-    let dir = tempfile::tempdir().unwrap();
-    let store = Store::start(dir.path(), Command::new(KONTIKI));
+    let store = Store::start(Command::new(KONTIKI));
     put(store.client(), 0).await;
-    let before = peak_bytes(store.pid());
+    let before = peak_bytes(store.pid);
     let range = pb::RangeRequest {
         key: "k0".into(),
         ..Default::default()
@@ -348,7 +316,7 @@ async fn rapid_resets_do_not_slow_others() {
         }
     };
     tokio::join!(flood, others);
-    let grown = peak_bytes(store.pid()).saturating_sub(before);
+    let grown = peak_bytes(store.pid).saturating_sub(before);
     println!("{} MB more", grown >> 20);
     assert!(grown < GROWTH_BYTES, "{grown} bytes more");
 }

@@ -1,7 +1,5 @@
 //! Requests as data, and responses as text without IDs and Raft terms.
 
-use std::time::Duration;
-
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::auth_client::AuthClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
@@ -78,22 +76,6 @@ impl Server {
 
     pub fn channel(&self) -> Channel {
         self.channel.clone()
-    }
-
-    pub async fn await_ready(&self) {
-        let deadline = tokio::time::Instant::now() + super::TIMEOUT;
-        let call = pb::RangeRequest {
-            key: "ready".into(),
-            ..Default::default()
-        };
-        while let Err(status) = KvClient::new(self.channel()).range(call.clone()).await {
-            assert!(
-                tokio::time::Instant::now() < deadline,
-                "{} is not ready: {status}",
-                self.name
-            );
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
     }
 
     pub async fn answer(&self, call: &Call) -> String {

@@ -1,14 +1,11 @@
-//! A control plane on a real etcd, in a temporary directory.
+//! A control plane that runs its controllers, and typed access to its objects.
 
 use std::collections::HashSet;
 use std::fmt::Debug;
-use std::time::Duration;
 
 use futures::StreamExt;
 use k8s_openapi::NamespaceResourceScope;
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_control::server::{ControlConfig, ControlPlane, Running};
-use kontiki_control::storage::Storage;
 use kontiki_controllers::{self, ControllersConfig};
 use kontiki_eventually::eventually;
 use kube::api::PostParams;
@@ -17,49 +14,29 @@ use kube::{Api, Client, Resource, ResourceExt};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
-use tokio::sync::watch;
 use tokio::task::JoinHandle;
 use tokio_util::sync::CancellationToken;
 
-use crate::support::Etcd;
-
-/// Timeout of every wait, generous for busy machines.
-const TIMEOUT: Duration = Duration::from_secs(60);
+use crate::support::world::{TIMEOUT, World};
 
 pub struct TestCluster {
-    running: Running,
+    world: World,
     config: ControllersConfig,
-    _leadership: watch::Sender<bool>,
-    _etcd: Etcd,
-    _dir: tempfile::TempDir,
 }
 
 impl TestCluster {
-    pub async fn start(change: impl FnOnce(&mut ControllersConfig)) -> Self {
-        let filter = tracing_subscriber::EnvFilter::from_default_env();
-        let _ = tracing_subscriber::fmt()
-            .with_env_filter(filter)
-            .with_test_writer()
-            .try_init();
-        let dir = tempfile::tempdir().unwrap();
-        let etcd = Etcd::start();
-        let storage = Storage::connect(std::slice::from_ref(&etcd.endpoint)).unwrap();
-        let mut config =
-            ControlConfig::new("127.0.0.1:0".parse().unwrap(), dir.path().join("control"));
-        change(&mut config.controllers);
-        let controllers = config.controllers.clone();
-        let (leadership, leads) = watch::channel(true);
-        let running = tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads))
-            .await
-            .unwrap()
-            .unwrap();
+    pub async fn start(change: impl Fn(&mut ControllersConfig)) -> Self {
+        let mut config = None;
+        let world = World::configured(1, |control| {
+            change(&mut control.controllers);
+            config = Some(control.controllers.clone());
+        })
+        .await;
         let cluster = Self {
-            running,
-            config: controllers,
-            _leadership: leadership,
-            _etcd: etcd,
-            _dir: dir,
+            world,
+            config: config.unwrap(),
         };
+
         let accounts = cluster.api::<k8s_openapi::api::core::v1::ServiceAccount>();
         eventually("the controllers are running", async || {
             accounts.get_opt("default").await.is_ok_and(|a| a.is_some())
@@ -69,7 +46,7 @@ impl TestCluster {
     }
 
     pub fn client(&self) -> Client {
-        self.running.client()
+        self.world.servers[0].client()
     }
 
     /// The API for objects in the namespace `default`.
@@ -130,7 +107,7 @@ impl TestCluster {
     pub fn start_more_controllers(&self) -> Controllers {
         let shutdown = CancellationToken::new();
         let task = tokio::spawn(kontiki_controllers::run(
-            self.running.clients(),
+            self.world.servers[0].clients(),
             self.config.clone(),
             shutdown.clone(),
         ));

@@ -8,6 +8,7 @@ use http::header::CONTENT_TYPE;
 use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use kontiki_control::storage::Storage;
 use kontiki_eventually::eventually;
+use kontiki_harness::store::{self, StoreCluster};
 use kube::Client;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
@@ -22,8 +23,11 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct World {
     pub servers: Vec<Running>,
     _leadership: watch::Sender<bool>,
-    _dir: tempfile::TempDir,
-    etcd: super::Etcd,
+    pub(super) etcd: StoreCluster,
+}
+
+pub fn start_etcd() -> StoreCluster {
+    StoreCluster::single(store::etcd().args(["--unsafe-no-fsync", "--log-level=error"]))
 }
 
 /// Delay of the second server's responses from the store.
@@ -110,32 +114,32 @@ pub async fn call(client: &Client, method: &str, path: &str, body: Value) -> Rep
 
 impl World {
     pub async fn start() -> Self {
-        Self::of(2).await
+        Self::configured(2, |config| config.run_controllers = false).await
     }
 
     /// One server. It leads, so it establishes CustomResourceDefinitions.
     pub async fn single() -> Self {
-        Self::of(1).await
+        Self::configured(1, |config| config.run_controllers = false).await
     }
 
-    async fn of(count: usize) -> Self {
+    pub async fn configured(count: usize, mut configure: impl FnMut(&mut ControlConfig)) -> Self {
         let filter = tracing_subscriber::EnvFilter::from_default_env();
         let _ = tracing_subscriber::fmt()
             .with_env_filter(filter)
             .with_test_writer()
             .try_init();
         let _ = rustls::crypto::aws_lc_rs::default_provider().install_default();
-        let etcd = super::Etcd::start();
-        let dir = tempfile::tempdir().unwrap();
+
+        let etcd = start_etcd();
         let (leadership, leads) = watch::channel(count == 1);
         let mut servers = Vec::new();
         let endpoints = [
-            ("one", etcd.endpoint.clone()),
-            ("two", slow_proxy(&etcd.endpoint).await),
+            ("one", etcd.client_url(0)),
+            ("two", slow_proxy(&etcd.client_url(0)).await),
         ];
         for (name, endpoint) in endpoints.into_iter().take(count) {
-            let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), dir.path().join(name));
-            config.run_controllers = false;
+            let mut config = ControlConfig::new(([127, 0, 0, 1], 0).into(), etcd.path().join(name));
+            configure(&mut config);
             let storage = Storage::connect(&[endpoint]).unwrap();
             let started =
                 tokio::time::timeout(TIMEOUT, ControlPlane::start(config, storage, leads.clone()));
@@ -144,7 +148,6 @@ impl World {
         let world = Self {
             servers,
             _leadership: leadership,
-            _dir: dir,
             etcd,
         };
         let admin = world.admin(0).await;
@@ -163,12 +166,12 @@ impl World {
     }
 
     pub fn storage(&self) -> Storage {
-        Storage::connect(std::slice::from_ref(&self.etcd.endpoint)).unwrap()
+        Storage::connect(&[self.etcd.client_url(0)]).unwrap()
     }
 
     /// The store's metrics page.
     pub async fn store_metrics(&self) -> String {
-        let mut stream = TcpStream::connect(self.etcd.endpoint.trim_start_matches("http://"))
+        let mut stream = TcpStream::connect(self.etcd.client_url(0).trim_start_matches("http://"))
             .await
             .unwrap();
         stream

@@ -90,8 +90,10 @@ impl Cluster {
     }
 
     fn prepare(&self, pod_port: u16) {
-        assert!(self.etcdctl(&["user", "add", "root:secret"]));
-        assert!(self.etcdctl(&["auth", "enable"]));
+        self.store
+            .etcdctl(&[0])
+            .run(&["user", "add", "root:secret"]);
+        self.store.etcdctl(&[0]).run(&["auth", "enable"]);
 
         let kubectl = self.dev.kubectl();
         kubectl.file("apply", &ingress(pod_port));
@@ -157,7 +159,12 @@ impl Cluster {
 
         if port.name.starts_with("store") {
             let put = ["--user", "root:secret", "put", "key", "value"];
-            return expect("a put of the administrator", &|| self.etcdctl(&put));
+            let etcdctl = self
+                .store
+                .etcdctl(&[0])
+                .with("--dial-timeout=30s")
+                .with("--command-timeout=30s");
+            return expect("a put of the administrator", &|| etcdctl.succeeds(&put));
         }
 
         // The write needs the other members.
@@ -178,13 +185,6 @@ impl Cluster {
                 || is_success(Command::new(client("curl")).args(["-m30", "--noproxy", "*", url]));
             expect("the answer of the Ingress proxy", &curl);
         }
-    }
-
-    fn etcdctl(&self, arguments: &[&str]) -> bool {
-        let mut command = Command::new(client("etcdctl"));
-        command.args(["--endpoints", &self.store.endpoints()]);
-        command.args(["--dial-timeout=30s", "--command-timeout=30s"]);
-        is_success(command.args(arguments))
     }
 }
 

@@ -7,7 +7,7 @@ use std::process::Command;
 
 use serde_json::json;
 
-use super::{succeed, text};
+use crate::{succeed, text};
 
 /// Builds a root filesystem with busybox, as a tar file.
 pub fn busybox_image(dir: &Path) -> PathBuf {

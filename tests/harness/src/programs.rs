@@ -1,11 +1,22 @@
-//! Finds kubectl and etcd in the versions that `cargo xtask setup` downloads, whatever is on PATH.
-//! The tests of `control` use this file too.
+//! Finds the program under test, and kubectl and etcd in the versions that `cargo xtask setup`
+//! downloads, whatever is on PATH.
 
 use std::collections::BTreeMap;
 use std::env;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::LazyLock;
+
+/// The program that cargo names, or else the one that it has built with this test or example.
+pub fn kontiki() -> Command {
+    if let Some(program) = env::var_os("CARGO_BIN_EXE_kontiki") {
+        return Command::new(program);
+    }
+
+    // This one is in `deps/` or `examples/` beside it.
+    let own = env::current_exe().unwrap();
+    Command::new(own.parent().unwrap().with_file_name("kontiki"))
+}
 
 /// Where pinned programs are. `KONTIKI_TOOLS` names a directory that comes first, to try another
 /// etcd for example.
@@ -75,7 +86,7 @@ fn on_path() -> Vec<PathBuf> {
 }
 
 /// 33 for 1.33.
-pub fn minor_version(kubectl: &Path) -> u32 {
+pub(crate) fn minor_version(kubectl: &Path) -> u32 {
     let output = Command::new(kubectl)
         .args(["version", "--client", "--output=json"])
         .output()
