@@ -153,7 +153,7 @@ async fn demonstrate(cluster: &Dev) -> Result<()> {
 /// Applies the example, and prints the time of each step.
 async fn one_command(cluster: &Dev, kubectl: &Kubectl) -> Result<()> {
     let client = cluster.client(None).await;
-    let watch = timeline::watch(client, "default", "command-demo");
+    let watch = timeline::watch(client, "default", "command-demo").await?;
     print!("{EXAMPLE_POD}");
 
     let applied = Instant::now();
@@ -164,7 +164,7 @@ async fn one_command(cluster: &Dev, kubectl: &Kubectl) -> Result<()> {
     );
     let timeline = tokio::time::timeout(STEP_TIMEOUT, watch)
         .await
-        .context("the pod did not finish in time")??;
+        .context("the pod did not finish in time")???;
     timeline.print(applied);
 
     let log = kubectl.run(&["logs", "command-demo"]);

@@ -6,6 +6,7 @@ use anyhow::{Context, Result};
 use futures::{Stream, StreamExt, TryStreamExt};
 use k8s_openapi::api::core::v1::{ContainerStatus, Event, Pod};
 use kube::api::{Api, WatchEvent, WatchParams};
+use tokio::task::JoinHandle;
 
 use crate::millis;
 
@@ -19,8 +20,13 @@ pub struct Timeline {
     finished: Option<(Instant, i32)>,
 }
 
-/// Watches until the pod's container has terminated once.
-pub async fn watch(client: kube::Client, namespace: &str, name: &str) -> Result<Timeline> {
+/// Watches until the pod's container has terminated once. The watches are established when this
+/// returns, and a task reads them, so that the times are right while the caller blocks.
+pub async fn watch(
+    client: kube::Client,
+    namespace: &str,
+    name: &str,
+) -> Result<JoinHandle<Result<Timeline>>> {
     let this = format!("metadata.name={name}");
     let about = format!("involvedObject.name={name}");
     let pods = Api::<Pod>::namespaced(client.clone(), namespace);
@@ -35,14 +41,16 @@ pub async fn watch(client: kube::Client, namespace: &str, name: &str) -> Result<
             .await?,
     ));
 
-    let mut timeline = Timeline::default();
-    while timeline.finished.is_none() || timeline.image.is_none() {
-        tokio::select! {
-            pod = pods.next() => timeline.see_pod(&pod.context("the watch of the pod ended")??),
-            event = events.next() => timeline.see_event(&event.context("the watch of the events ended")??),
+    Ok(tokio::spawn(async move {
+        let mut timeline = Timeline::default();
+        while timeline.finished.is_none() || timeline.image.is_none() {
+            tokio::select! {
+                pod = pods.next() => timeline.see_pod(&pod.context("the watch of the pod ended")??),
+                event = events.next() => timeline.see_event(&event.context("the watch of the events ended")??),
+            }
         }
-    }
-    Ok(timeline)
+        Ok(timeline)
+    }))
 }
 
 fn changes<K: Clone + std::fmt::Debug>(
