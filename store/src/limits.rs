@@ -127,6 +127,14 @@ pub(crate) const PATH_TEST_BYTES: usize = 10 << 10;
 pub(crate) const PATH_TEST_ROUND_TRIPS: u32 = 8;
 /// Probes that must overtake a path test before it fails.
 pub(crate) const PATH_TEST_ANSWERS: u64 = 3;
+/// Delay beyond three base round trips from which a link may be congested.
+pub(crate) const CONGESTION_DELAY: Duration = Duration::from_millis(200);
+/// How long the delay must last. Longer election timeouts extend this.
+pub(crate) const CONGESTION_WINDOW: Duration = Duration::from_millis(600);
+/// A congested leader is replaced only by a quorum that is this many times nearer.
+pub(crate) const CONGESTION_RATIO: u32 = 4;
+/// Rise of a link's base round trip per probe, so that a lasting delay becomes distance.
+pub(crate) const BASE_ROUND_TRIP_DRIFT: Duration = Duration::from_millis(1);
 /// Silence at a member's peer URLs after which another process may move the member elsewhere.
 pub(crate) const HOLDER_SILENCE: Duration = Duration::from_secs(2);
 /// Time for one write of the log from which the disk counts as stalled in the choice of a leader.

@@ -25,6 +25,7 @@ mod authenticator;
 mod autocompact;
 mod cluster_version;
 mod config;
+mod congestion;
 mod copies;
 mod corruption_check;
 pub mod credentials;

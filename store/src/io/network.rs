@@ -24,6 +24,10 @@ impl<T: AsyncRead + AsyncWrite + Send + Unpin + 'static> Stream for T {}
 pub trait Network: Send + Sync + 'static {
     /// Connects to a peer URL: `http://host:port`, `unix://path`, or `https` if TLS is configured.
     async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>>;
+    /// Opens and closes a connection, without a handshake that needs the peer's process.
+    async fn ping(&self, url: &str) -> io::Result<()> {
+        self.connect(url).await.map(drop)
+    }
     /// Listens on `address`; port 0 selects a free port.
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>>;
     /// Whether a verified certificate identifies the member at `url`.

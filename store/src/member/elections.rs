@@ -9,6 +9,7 @@ use bytes::Bytes;
 use futures::FutureExt;
 use futures::future::Fuse;
 
+use super::congestion;
 use super::election_timer::{ElectionTimer, Role};
 use super::idle::Idle;
 use super::leadership::Contact;
@@ -164,8 +165,10 @@ impl Elections {
         request: VoteRequest,
     ) -> Result<VoteResponse, RaftError> {
         let raft = self.replica.raft.state();
+        let leader = raft.vote.leader_id.node_id;
         let heard = match self.role(&raft) {
             Role::Leader => self.contact.last_acknowledged(&raft),
+            Role::Follower if congestion::is_confirmed(&self.replica, leader) => None,
             Role::Follower => Some(self.contact.last_heard()),
             Role::Undecided => None,
         };

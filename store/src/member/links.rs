@@ -13,8 +13,8 @@ use super::report::{Holder, Incarnation, Promise, Report};
 use crate::ids::MemberId;
 use crate::io::time::Instant;
 use crate::limits::{
-    CALL_ROUND_TRIPS, HOLDER_SILENCE, PATH_TEST_ANSWERS, PATH_TEST_ROUND_TRIPS,
-    PEER_ROUND_TRIP_MAX, PEER_SILENCE,
+    BASE_ROUND_TRIP_DRIFT, CALL_ROUND_TRIPS, CONGESTION_DELAY, HOLDER_SILENCE, PATH_TEST_ANSWERS,
+    PATH_TEST_ROUND_TRIPS, PEER_ROUND_TRIP_MAX, PEER_SILENCE,
 };
 
 /// For each member that has reported, the members to which its calls do not get through.
@@ -27,11 +27,15 @@ pub(super) struct Links(Mutex<BTreeMap<MemberId, Link>>);
 pub(super) struct Link {
     /// The latest round trips, newest first.
     samples: Option<[Duration; 3]>,
+    /// The shortest recent round trip: the distance without any queue.
+    base: Option<Duration>,
     /// When the first probe since the last answer was started.
     unanswered_since: Option<Instant>,
     pub(super) answers: u64,
     /// Small messages get through, but a large one has not, or too slowly.
     pub(super) is_degraded: bool,
+    /// The latest verdict of `congestion`.
+    pub(super) is_congested: bool,
 
     // From its answers.
     unreached: Option<BTreeSet<MemberId>>,
@@ -51,6 +55,10 @@ impl Link {
         self.unanswered_since = None;
         self.answers += 1;
 
+        let drifted = self.base.unwrap_or(round_trip) + BASE_ROUND_TRIP_DRIFT;
+        self.base = Some(drifted.min(round_trip));
+        self.is_congested &= round_trip > self.delay_max();
+
         let details = report.details.as_ref();
         self.unreached.clone_from(&report.unreached);
         self.incarnation = details.map(|details| details.incarnation);
@@ -65,6 +73,20 @@ impl Link {
         let mut samples = self.samples.unwrap_or_default();
         samples.sort_unstable();
         samples[1].min(PEER_ROUND_TRIP_MAX)
+    }
+
+    pub(super) fn latest(&self) -> Duration {
+        self.samples.unwrap_or_default()[0]
+    }
+
+    /// How long a small message takes at present, at least.
+    pub(super) fn delay(&self, now: Instant) -> Duration {
+        self.latest().max(self.silence(now))
+    }
+
+    /// The longest delay that distance and jitter explain.
+    pub(super) fn delay_max(&self) -> Duration {
+        3 * self.base.unwrap_or(PEER_ROUND_TRIP_MAX) + CONGESTION_DELAY
     }
 
     pub(super) fn time_limit(&self) -> Duration {
@@ -184,6 +206,19 @@ mod tests {
             link.round_trip().as_millis()
         });
         assert_eq!(estimates, [1, 1, 1, 1, 1, 1, 500, 500, 1000, 1000, 1]);
+    }
+
+    #[test]
+    fn a_rise_of_the_round_trip_is_a_queue_at_first_and_distance_later() {
+        let far = Duration::from_millis(500);
+        let mut link = Link::default();
+        link.record(Duration::from_millis(1), &Report::default());
+        link.is_congested = true;
+
+        for is_congested in [true, false] {
+            (0..60).for_each(|_| link.record(far, &Report::default()));
+            assert_eq!(link.is_congested, is_congested);
+        }
     }
 
     #[test]

@@ -12,6 +12,7 @@ use futures::future::BoxFuture;
 use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
+use super::congestion;
 use super::copies::Copies;
 use super::leadership::Contact;
 use super::replica::Replica;
@@ -36,6 +37,8 @@ pub(super) struct Probes {
 enum Check {
     Probe(MemberId, Lane),
     Path(MemberId),
+    Congestion(MemberId),
+    Campaign,
 }
 
 #[derive(Default)]
@@ -120,6 +123,15 @@ impl Probes {
             Check::Probe(member, Lane::Control),
             self.exchange_reports(control.clone()),
         );
+
+        if congestion::is_suspect(&self.replica, member) {
+            let test = congestion::test(&self.replica, control.clone());
+            running.start(Check::Congestion(member), test);
+        }
+        // In every round: the others may agree later, or have had a longer log so far.
+        if congestion::is_confirmed(&self.replica, member) {
+            running.start(Check::Campaign, self.replica.raft.campaign(true).map(drop));
+        }
 
         let mut is_suspect = is_full_round && self.is_reported(member);
         for lane in [Lane::Append, Lane::Bulk] {

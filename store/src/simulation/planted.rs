@@ -26,6 +26,7 @@ listed! {
         RollbackNotReplicated,
         CopyTrusted,
         OnlySmallProbes,
+        QueueTakenForDistance,
         StaleRead,
         ReadWithoutQuorum,
         ReadBeforeApply,

@@ -26,6 +26,9 @@ const FAILOVER_MAX: Duration = Duration::from_secs(2);
 const GRAY_FAILOVER_MAX: Duration = Duration::from_secs(3);
 const MTU: usize = 1300;
 const TRICKLE_BYTES_PER_SECOND: u32 = 4000;
+/// A queue that fills adds this much delay in twice this time.
+const BLOAT_STEP: Duration = Duration::from_millis(50);
+const BLOAT_STEPS: u32 = 10;
 /// Of an entry that needs several packets.
 const LARGE_BYTES: usize = 3000;
 /// From the end of a fault until all members serve.
@@ -63,6 +66,8 @@ listed! {
         Clone,
         /// A member forgets writes that only a bare quorum had.
         Rollback,
+        /// The queues to and from one machine fill up, slowly enough for its timeouts to follow.
+        Bufferbloat,
     }
 }
 
@@ -98,7 +103,9 @@ pub(super) async fn check(
         .collect::<Vec<_>>();
 
     let failover_max = trial.stretch(match lasting {
-        Lasting::BlackHole | Lasting::Trickle | Lasting::DiskHang => GRAY_FAILOVER_MAX,
+        Lasting::BlackHole | Lasting::Trickle | Lasting::DiskHang | Lasting::Bufferbloat => {
+            GRAY_FAILOVER_MAX
+        }
         _ => FAILOVER_MAX,
     });
     let length = failover_max + OBSERVED + trial.stretch(SERVICE_MAX);
@@ -114,6 +121,15 @@ pub(super) async fn check(
             Lasting::Trickle => {
                 let rate = Bottleneck::BytesPerSecond(TRICKLE_BYTES_PER_SECOND);
                 switch.narrow(&links[0], rate, length).await;
+            }
+            Lasting::Bufferbloat => {
+                let end = now() + length;
+                for step in 1..=BLOAT_STEPS {
+                    switch.delay(&links.concat(), step * (BLOAT_STEP + trial.round_trip));
+                    sleep(2 * BLOAT_STEP).await;
+                }
+                reach(end).await;
+                switch.delay(&links.concat(), Duration::ZERO);
             }
             Lasting::DiskHang => {
                 target.disk.hang(length);

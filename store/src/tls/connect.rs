@@ -82,6 +82,10 @@ impl Network for SecureTcp {
         Ok(Box::new(stream.await?))
     }
 
+    async fn ping(&self, url: &str) -> io::Result<()> {
+        Tcp.ping(&url.replacen("https://", "http://", 1)).await
+    }
+
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
         let Address::Tcp(address) = address else {
             return Tcp.listen(address).await;
@@ -121,8 +125,12 @@ impl Listener for SecureListener {
             }
             io::Result::Ok(stream)
         };
-        let handshake = handshake
-            .inspect_err(|error| tracing::warn!(%error, "rejected connection on peer endpoint"));
+        let handshake = handshake.inspect_err(|error| {
+            // A ping or a port probe just hangs up.
+            if error.kind() != io::ErrorKind::UnexpectedEof {
+                tracing::warn!(%error, "rejected connection on peer endpoint");
+            }
+        });
 
         let stream = Handshaking(try_maybe_done(handshake.boxed()));
         Ok((Box::new(stream), from.to_string()))

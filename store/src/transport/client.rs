@@ -282,6 +282,15 @@ impl Client {
         }
     }
 
+    /// Returns when the member's kernel has accepted or refused a connection at any of its URLs.
+    pub(crate) async fn ping(&self) {
+        let urls = self.urls.lock().clone();
+        let network = self.dialer.network();
+
+        let mut attempts: FuturesUnordered<_> = urls.iter().map(|url| network.ping(url)).collect();
+        attempts.next().await;
+    }
+
     /// Makes a `Version` call without a timeout over a new connection, where it queues behind
     /// nothing.
     pub(crate) async fn send_apart(&self, body: Bytes) -> Result<(), PeerError> {
