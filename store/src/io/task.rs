@@ -2,12 +2,16 @@
 
 use futures::FutureExt as _;
 #[cfg(not(test))]
+pub(crate) use futures::stream::FuturesUnordered;
+#[cfg(not(test))]
 use tokio::task as runtime;
 use tokio_util::task::TaskTracker;
 
 pub(crate) use self::runtime::{JoinError, JoinHandle};
 #[cfg(test)]
 use crate::simulation::task as runtime;
+#[cfg(test)]
+pub(crate) use crate::simulation::task::FuturesUnordered;
 
 /// Boxes the task, because tokio compiles its harness anew for each type of future.
 pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHandle<F::Output> {

@@ -9,7 +9,6 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use futures::{FutureExt, StreamExt};
 
 use super::congestion;
@@ -20,6 +19,7 @@ use super::report::{self, Details, Report};
 use super::rollback::Rollback;
 use super::succession::Succession;
 use crate::ids::MemberId;
+use crate::io::task::FuturesUnordered;
 use crate::io::time::{Instant, Ticks, sleep};
 use crate::limits::{DISK_STALL, PATH_TEST_BYTES, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS};
 use crate::transport::Lane;

@@ -146,3 +146,45 @@ pub(crate) fn start_worker(
         while !current().is_dead() && step.lock()(Cause::Stop) != Next::Exit {}
     })
 }
+
+/// Polls its futures in the order of their arrival. The real one follows the order of their
+/// wake-ups, which tokio's watch channels draw at random, so a seed would not replay.
+pub(crate) struct FuturesUnordered<F>(Vec<F>);
+
+impl<F> Default for FuturesUnordered<F> {
+    fn default() -> Self {
+        Self(Vec::new())
+    }
+}
+
+impl<F> FuturesUnordered<F> {
+    pub(crate) fn push(&mut self, future: F) {
+        self.0.push(future);
+    }
+
+    pub(crate) fn len(&self) -> usize {
+        self.0.len()
+    }
+
+    pub(crate) fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+}
+
+impl<F: Future + Unpin> futures::Stream for FuturesUnordered<F> {
+    type Item = F::Output;
+
+    fn poll_next(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Option<F::Output>> {
+        if self.is_empty() {
+            return Poll::Ready(None);
+        }
+
+        for index in 0..self.len() {
+            if let Poll::Ready(output) = Pin::new(&mut self.0[index]).poll(context) {
+                drop(self.0.remove(index));
+                return Poll::Ready(Some(output));
+            }
+        }
+        Poll::Pending
+    }
+}

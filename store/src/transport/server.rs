@@ -8,7 +8,6 @@ use std::task::{Context, Poll, ready};
 
 use futures::StreamExt;
 use futures::future::BoxFuture;
-use futures::stream::FuturesUnordered;
 use kontiki_connections::limits::STRANGER_BYTES_MAX;
 use kontiki_connections::strangers::Budget;
 use prometheus::IntCounter;
@@ -21,7 +20,7 @@ use super::frame::{Frame, FrameReader, write_frames};
 use super::slots::Slot;
 use super::{Answer, JOINER, Kind, Service, handshake, status_pages};
 use crate::io::network::{Listener, Stream};
-use crate::io::task::spawn;
+use crate::io::task::{FuturesUnordered, spawn};
 use crate::io::time::{sleep, timeout};
 use crate::limits::{
     PEER_ACCEPT_PAUSE, PEER_CALLS_RUNNING, PEER_CALLS_WAITING, PEER_HANDSHAKE_TIMEOUT,
@@ -226,7 +225,7 @@ async fn run_calls(
     let (out, queue) = mpsc::channel(PEER_CALLS_WAITING);
     let writer = write_frames(write, queue);
     tokio::pin!(writer);
-    let mut running: FuturesUnordered<Running> = FuturesUnordered::new();
+    let mut running: FuturesUnordered<Running> = FuturesUnordered::default();
     let sent = &traffic.sent_bytes;
 
     loop {
