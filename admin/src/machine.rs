@@ -158,6 +158,7 @@ mod tests {
             address_towards("https://127.0.0.1:6443").unwrap(),
             Ipv4Addr::LOCALHOST
         );
-        assert!(address_towards("nonsense").is_err());
+        let refusal = address_towards("a b").unwrap_err();
+        assert_eq!(refusal.to_string(), r#""a b" is not a URL"#);
     }
 }

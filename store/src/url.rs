@@ -247,6 +247,7 @@ mod tests {
         let urls = Url::parse_list("http://b:1, http://a:1,http://b:1").unwrap();
         assert_eq!(strings(&urls), ["http://a:1", "http://b:1"]);
         assert_eq!(Url::parse_list(""), Ok(Vec::new()));
-        assert!(Url::parse_list("http://a:1,").is_err());
+        let refusal = Url::parse_list("http://a:1,").unwrap_err().to_string();
+        assert!(refusal.contains("URL scheme must be"), "{refusal}");
     }
 }

@@ -223,7 +223,10 @@ mod tests {
             ..Entry::default()
         };
         assert!(newest(&[None, Some("a"), Some("a")].map(of)).is_ok());
-        assert!(newest(&[Some("lost"), Some("empty")].map(of)).is_err());
+        let refusal = newest(&[Some("lost"), Some("empty")].map(of))
+            .err()
+            .unwrap();
+        assert!(refusal.to_string().contains("is of another cluster"));
     }
 
     #[test]

@@ -389,10 +389,8 @@ mod tests {
                 "{name}: forged"
             );
             for length in 0..token.len() {
-                assert!(
-                    jwt.verify(&token[..length], 1000).is_err(),
-                    "{name}: cut at {length}"
-                );
+                let refusal = jwt.verify(&token[..length], 1000).unwrap_err().to_string();
+                assert!(refusal.contains("invalid auth token"), "{refusal}");
             }
         }
     }

@@ -112,7 +112,11 @@ fn the_bytes_between_members_never_change() {
 
 #[test]
 fn invalid_bytes_are_rejected() {
-    assert!(decode::<Vote>(&[0xff; 3]).is_err());
+    let refusal = decode::<Vote>(&[0xff; 3]).unwrap_err().to_string();
+    assert!(refusal.contains("InvalidIntegerType"), "{refusal}");
     let url_of_a_petabyte = [&[1, 253][..], &(1_u64 << 50).to_le_bytes()].concat();
-    assert!(decode::<Address>(&url_of_a_petabyte).is_err());
+    let refusal = decode::<Address>(&url_of_a_petabyte)
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("LimitExceeded"), "{refusal}");
 }

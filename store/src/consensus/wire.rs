@@ -394,10 +394,10 @@ mod tests {
     fn a_truncated_message_is_an_error() {
         let whole = encode_append(request());
         for length in 0..whole.len() {
-            assert!(
-                decode_append(whole.slice(..length)).is_err(),
-                "{length} bytes"
-            );
+            let refusal = decode_append(whole.slice(..length))
+                .unwrap_err()
+                .to_string();
+            assert!(refusal.contains("truncated"), "{refusal}");
         }
     }
 

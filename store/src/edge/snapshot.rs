@@ -219,7 +219,8 @@ mod tests {
         assert!(receiver.blocking_recv().unwrap().unwrap().remaining_bytes > 1_000_000);
         assert!(path.exists());
         drop(receiver);
-        assert!(sending.join().unwrap().is_err());
+        let refusal = sending.join().unwrap().unwrap_err();
+        assert!(refusal.contains("broken pipe"), "{refusal}");
         assert!(!path.exists());
     }
 }

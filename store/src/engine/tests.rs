@@ -94,7 +94,11 @@ fn a_checkpoint_has_all_earlier_writes_and_no_later_one() {
         put(&engine, "a");
         engine.checkpoint(&dir.join("copy")).unwrap();
         put(&engine, "b");
-        assert!(engine.checkpoint(&dir.join("copy")).is_err());
+        let refusal = engine
+            .checkpoint(&dir.join("copy"))
+            .unwrap_err()
+            .to_string();
+        assert!(refusal.contains("exists"), "{refusal}");
         assert_eq!(
             keys(&open(&dir.join("copy")).unwrap(), Family::Records, "").unwrap(),
             "a"

@@ -188,8 +188,14 @@ mod tests {
             ..kv
         };
         assert_eq!(decode_head(&record).unwrap(), (Kind::Put, head));
-        for damaged in [&record[..record.len() - 1], b"", b"\x02", b"\x00\x0a\x05a"] {
-            assert!(decode_head(damaged).is_err(), "{damaged:?}");
+        for (damaged, reason) in [
+            (&record[..record.len() - 1], "invalid varint"),
+            (b"", "empty record"),
+            (b"\x02", "unknown kind"),
+            (b"\x00\x0a\x05a", "buffer underflow"),
+        ] {
+            let refusal = decode_head(damaged).unwrap_err().to_string();
+            assert!(refusal.contains(reason), "{refusal}");
         }
     }
 

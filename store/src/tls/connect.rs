@@ -261,7 +261,8 @@ mod tests {
         };
         assert_eq!(call(&strict, member).await.unwrap(), 7);
         assert_eq!(call(member, other).await.unwrap(), 7);
-        assert!(call(other, &strict).await.is_err());
+        let refusal = call(other, &strict).await.unwrap_err().to_string();
+        assert!(refusal.contains("HandshakeFailure"), "{refusal}");
         let refused = call(&strict, other).await.unwrap_err().to_string();
         assert!(
             refused.contains("client certificate authentication failed"),

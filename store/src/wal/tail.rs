@@ -400,10 +400,11 @@ mod tests {
                     .replay(Record::Truncate { from: *from }, place(2))
                     .unwrap()
             });
-            assert!(
-                recovered.replay(entry(2, 40), place(3)).is_err(),
-                "it is purged"
-            );
+            let refusal = recovered
+                .replay(entry(2, 40), place(3))
+                .unwrap_err()
+                .to_string();
+            assert!(refusal.contains("entry 40 follows entry 50"), "{refusal}");
             for record in [entry(2, 50), entry(2, 51), Record::Purge(id(2, 50))] {
                 recovered.replay(record, place(4)).unwrap();
             }

@@ -209,7 +209,10 @@ fn a_frame_whose_sync_failed_is_durable_once_it_has_been_recovered() {
     append(&wal, 1, 50);
     drop(wal);
     disk.set(|faults| (faults.lies, faults.fails_next_sync) = (false, true));
-    assert!(open_with(&disk, options(64 << 10)).is_err());
+    assert!(matches!(
+        open_with(&disk, options(64 << 10)),
+        Err(super::OpenError::Io(_))
+    ));
     let wal = open(&disk);
     append(&wal, 2, 50);
     assert_eq!(indices(&open(&disk.crash(0))), [0, 1, 2]);

@@ -108,10 +108,12 @@ mod tests {
         assert!(!values.bool("pre-vote") && values.bool("unsafe-no-fsync"));
         assert_eq!(values.signed("quota-backend-bytes"), -1);
         assert!(!values.is_given("data-dir"));
+        let refusal = command.try_get_matches_from(["server", "--snapshot-count", "x"]);
         assert!(
-            command
-                .try_get_matches_from(["server", "--snapshot-count", "x"])
-                .is_err()
+            refusal
+                .unwrap_err()
+                .to_string()
+                .contains("invalid value 'x'")
         );
     }
 }

@@ -100,7 +100,10 @@ fn bytes_are_base64_in_either_alphabet_with_optional_padding() {
     ] {
         check("etcdserverpb.PutRequest", input, r#"{"key":"+/8="}"#);
     }
-    assert!(json::parse(&message("etcdserverpb.PutRequest"), br#"{"key":"***"}"#).is_err());
+    let refusal = json::parse(&message("etcdserverpb.PutRequest"), br#"{"key":"***"}"#)
+        .unwrap_err()
+        .to_string();
+    assert!(refusal.contains("invalid base64"), "{refusal}");
 }
 
 #[test]

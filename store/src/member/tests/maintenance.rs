@@ -301,10 +301,11 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
                 .to_string(),
             "3.7.0"
         );
-        assert!(
-            within(member.enable_downgrade("3.6")).await.is_err(),
-            "a downgrade is in progress"
-        );
+        let refusal = within(member.enable_downgrade("3.6")).await.unwrap_err();
+        assert!(matches!(
+            refusal,
+            DowngradeRefusal::Rule(DowngradeError::InProgress)
+        ));
         let other = cluster.members[&MemberId(3)].clone();
         until(async || other.cluster_version().as_deref() == Some("3.6.0")).await;
         let info = other.agreed().downgrade_info();
@@ -313,10 +314,11 @@ fn the_cluster_agrees_on_its_version_and_on_a_downgrade() {
             (true, "3.6.0")
         );
         within(other.cancel_downgrade()).await.unwrap();
-        assert!(
-            within(other.cancel_downgrade()).await.is_err(),
-            "no downgrade is in progress"
-        );
+        let refusal = within(other.cancel_downgrade()).await.unwrap_err();
+        assert!(matches!(
+            refusal,
+            DowngradeRefusal::Rule(DowngradeError::NoneInFlight)
+        ));
         until(async || member.cluster_version().as_deref() == Some("3.7.0")).await;
         drop((member, other));
         stop_all(&cluster).await;

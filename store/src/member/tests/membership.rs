@@ -638,7 +638,12 @@ fn a_joiner_saves_the_members_before_it_creates_its_log() {
             tuning,
             ..cluster.joining(&url)
         };
-        assert!(within(Member::start(joining.clone())).await.is_err());
+        let refusal = within(Member::start(joining.clone()))
+            .await
+            .err()
+            .unwrap()
+            .to_string();
+        assert!(refusal.contains("Not a directory"), "{refusal}");
         let saved = member_file::load(&joining.data_dir.join("member"))
             .unwrap()
             .unwrap();

@@ -170,7 +170,8 @@ fn a_damaged_checkpoint_leaves_the_state_unchanged() {
     let bad = harness.path("bad");
     std::fs::create_dir(&bad).unwrap();
     std::fs::write(bad.join("CURRENT"), "nonsense").unwrap();
-    assert!(harness.state.install(&bad).is_err());
+    let refusal = harness.state.install(&bad).unwrap_err().to_string();
+    assert!(refusal.contains("Corruption"), "{refusal}");
     assert_eq!(everything(&harness), "a=1");
     assert_eq!(harness.put("a", "2"), 3);
     assert_eq!(everything(&harness.reopen()), "a=2");
