@@ -119,6 +119,7 @@ fn main() -> io::Result<()> {
     };
     match library_dir.as_deref() {
         Some(LEFT_TO_THIS_SCRIPT) => link_library(&sources, levels)?,
+        // The user has a library of their own.
         Some(_) => {}
         None => link_checksums(&sources, levels.hot),
     }

@@ -59,6 +59,7 @@ impl Failover {
         let address = listener.local_addr()?;
 
         let mut configured = servers_of(&file).context("the kubeconfig has no current cluster")?;
+        // The kubeconfig may already point here, and the proxy must not forward to itself.
         configured.retain(|server| {
             ![address.to_string(), format!("localhost:{}", address.port())].contains(server)
         });

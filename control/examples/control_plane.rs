@@ -13,6 +13,7 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
     tracing_subscriber::fmt()
         .with_env_filter(tracing_subscriber::EnvFilter::from_default_env())
         .init();
+
     let mut arguments = std::env::args().skip(1);
     let mut next = |what: &str| {
         arguments
@@ -25,12 +26,15 @@ async fn main() -> Result<(), Box<dyn std::error::Error>> {
         next("data directory")?,
     );
     let data_dir = PathBuf::from(data_dir);
+
     let (_leader, leadership) = tokio::sync::watch::channel(true);
     let config = ControlConfig::new(listen.parse()?, &data_dir);
     let running = ControlPlane::start(config, Storage::connect(&[etcd])?, leadership).await?;
+
     let kubeconfig = running.admin_kubeconfig(&[format!("https://{}", running.address())])?;
     std::fs::write(data_dir.join("kubeconfig"), kubeconfig)?;
     println!("https://{}", running.address());
+
     tokio::signal::ctrl_c().await?;
     running.shutdown().await;
     Ok(())

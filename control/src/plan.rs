@@ -152,6 +152,7 @@ pub fn plan_with(
 async fn forecast(client: &Client, answers: Vec<Answer>, mut plan: Plan) -> kube::Result<Plan> {
     let mut sandbox = Sandbox::new(clock::timestamp());
     match copy_cluster(client, &answers, &mut sandbox).await {
+        // Without the right to read the cluster, the plan still has the dry runs' results.
         Err(kube::Error::Api(status)) if status.code == 403 => plan.failure = Some(status.message),
         copied => copied?,
     }
@@ -292,6 +293,7 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
                 ));
             } else {
                 add_once(&mut plan.problems, format!("{needs} does not exist"));
+                // Go on as if the namespace existed, to find the other problems too.
                 if !sandbox.has_namespace(namespace) {
                     let object = json!({"metadata": {"name": namespace}});
                     sandbox.create(&Resource::NAMESPACE, "", object)?;

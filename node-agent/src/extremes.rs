@@ -257,6 +257,7 @@ fn any_pod_is_admitted_or_rejected_and_gets_plain_files() {
             Usage::of(&pod),
             &resources::Allocatable::default(),
         );
+        // The results do not matter: these calls only must not panic.
 
         let _ = (
             resources::pod_limits(spec),

@@ -60,6 +60,7 @@ pub fn expand(mut words: Vec<OsString>, program: impl Fn() -> Command) -> Result
             .map(|word| word.to_string_lossy().into_owned())
             .collect::<Vec<_>>(),
     );
+    // Help and version must work even if the file is broken.
     if line
         .0
         .iter()

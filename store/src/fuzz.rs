@@ -115,6 +115,7 @@ const NONCE: u64 = 7;
 /// The input as the frames of a segment, after mending their checksums, which a fuzzer cannot
 /// guess.
 fn wal(data: &[u8]) -> bool {
+    // Only a panic is a finding.
     let _ = SegmentHeader::decode(data);
 
     let mut frame = data.to_vec();

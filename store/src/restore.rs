@@ -117,6 +117,7 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
         data_dir, wal_dir, ..
     } = restore;
 
+    // Needed even if it is not checked: the new ids are derived from it.
     let sum = if restore.skip_hash_check {
         trailer::sum(snapshot)?
     } else {
@@ -287,6 +288,7 @@ fn build_state(
     };
 
     let imported = import::import(db, &engine, &changes)?;
+    // The engine has no WAL, so only a flush makes the import durable.
     engine.flush().map_err(at(dir))?;
     drop(engine);
     engine::switch_generation(dir, GENERATION).map_err(at(dir))?;

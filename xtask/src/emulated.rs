@@ -112,6 +112,7 @@ fn debian_12() -> Result<PathBuf, Failure> {
     }
 
     create_dir(&images)?;
+    // Renamed last, so that an interrupted run leaves nothing that looks cached.
     fs::rename(&partial, &unpacked)
         .map_err(|error| Failure::new(format!("cannot keep Debian for arm64: {error}")))?;
     Ok(unpacked)

@@ -133,6 +133,7 @@ pub fn patroni() -> Result<[(&'static str, PathBuf); 2], Failure> {
 pub fn virtual_environment(folder: &str, packages: &[&str]) -> Result<PathBuf, Failure> {
     let home = cache().join(folder);
     let python = home.join("bin/python");
+    // The marker is named after the packages, so another version rebuilds the environment.
     let done = home.join(packages.join("+"));
     if !done.is_file() {
         setup::ensure(setup::PYTHON)?;

@@ -201,6 +201,7 @@ impl Backup {
             ..Manifest::default()
         };
 
+        // Leave room for the header, which `finish` writes.
         file.seek(SeekFrom::Start(HEADER as u64))?;
         Ok(Self {
             manifest,

@@ -221,6 +221,8 @@ impl Save {
         match server.store().await {
             Ok(store) => save_and_print(store, options).await?,
             Err(unreachable) => {
+                // If the data cannot be locked, the server may be running: report why it was
+                // unreachable.
                 let Ok(stopped) = Stopped::lock(data_dir, None) else {
                     return Err(unreachable);
                 };

@@ -65,6 +65,7 @@ pub(crate) async fn save(
             continue;
         };
 
+        // The rename is durable only once the directory is synced.
         let named = part
             .persist(file)
             .map_err(io::Error::from)

@@ -137,6 +137,7 @@ impl Runner {
         }
 
         let stop = CancellationToken::new();
+        // Aborting this task does not stop a blocking thread. The token does.
         let _stops_on_abort = stop.clone().drop_guard();
         let mut pause = FIRST_DELAY;
         loop {

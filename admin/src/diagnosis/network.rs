@@ -53,6 +53,7 @@ pub(super) fn add_findings(snapshot: &Snapshot, findings: &mut Vec<Finding>) {
         findings.extend(of_service(snapshot, service, &selected));
     }
 
+    // After Services, so that an Ingress inherits their findings.
     for ingress in snapshot
         .all("Ingress")
         .filter(|ingress| !is_deleted(ingress))
@@ -122,6 +123,7 @@ impl<'a> Labelled<'a> {
                 .iter()
                 .all(|(key, value)| template(object).metadata().labels().get(key) == Some(value))
         };
+        // Every match has all the labels, so the shortest list is enough.
         candidates
             .min_by_key(|some| some.len())
             .unwrap_or_default()
@@ -205,6 +207,7 @@ fn of_service(snapshot: &Snapshot, json: &Value, selected: &[&Value]) -> Option<
         .map(|workload| Suspect::Touched(name_of(workload), "/spec/template/spec/containers"));
     let trouble = Trouble::new(Cause::Port, sentence)
         .suspecting(suspects.chain([Suspect::Touched(name.clone(), "/spec/ports")]));
+    // Probably just an undeclared port, since the Service has another that fits.
     let is_quiet =
         lost.target_port().is_number() && spec.ports().iter().any(|port| is_served(&port));
     Some(Finding {

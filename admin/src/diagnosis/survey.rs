@@ -141,6 +141,8 @@ pub async fn diagnose(client: &Client, namespace: &str) -> Result<Diagnosis, Fai
             &mut snapshot,
         )
         .await?;
+        // Add it to the scope only if all its kinds were readable. Otherwise forbidden objects
+        // would look missing.
         if std::mem::replace(&mut snapshot.unread, unread).is_empty() {
             snapshot.scope.insert(other);
         }

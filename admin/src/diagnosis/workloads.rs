@@ -35,6 +35,7 @@ pub(super) fn findings(snapshot: &Snapshot) -> Vec<Finding> {
         .all("Pod")
         .filter_map(|pod| of_pod(snapshot, pod))
         .collect();
+    // Oldest first: a merged finding keeps the sentence and time of its first pod.
     troubled.sort_by_key(|finding| finding.since);
     troubled.into_iter().for_each(&mut add);
 

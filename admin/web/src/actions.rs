@@ -148,6 +148,8 @@ impl Draft {
                 .save(client, typed::metadata(&live).resource_version())
                 .await
             {
+                // The fingerprint decides on the next attempt whether the conflicting write
+                // matters.
                 Err(kube::Error::Api(status)) if status.code == 409 && attempt < SAVE_ATTEMPTS => {
                     attempt += 1
                 }

@@ -218,6 +218,7 @@ impl Drill {
             sleep(SAMPLE_INTERVAL).await;
             let caches = app.caches();
             let mut record = self.record.lock();
+            // A deposed leader may still claim to lead, so the highest term wins.
             let leader = terms
                 .lock()
                 .iter()

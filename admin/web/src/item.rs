@@ -131,6 +131,7 @@ impl Item {
     fn read_node(&mut self, node: &Value) {
         (self.cpu_millis, self.memory_bytes) = amounts(&node["status"]["allocatable"]);
         let mut conditions = list(node, "/status/conditions").iter();
+        // `Ready` is healthy when true, the other conditions when false.
         match conditions.find(|one| (one["type"] == "Ready") != (one["status"] == "True")) {
             _ if condition(node, "Ready", "True").is_none() => {
                 let ready =

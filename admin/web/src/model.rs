@@ -89,6 +89,7 @@ impl App {
             let mut failure = self
                 .watch(index, Api::all_with(self.client.clone(), &resource), false)
                 .await;
+            // The user may have rights in one namespace only.
             if failure.code == Some(403) && kind != "Node" {
                 failure = self
                     .watch(
@@ -122,6 +123,7 @@ impl App {
             ((item.namespace.clone(), item.name.clone()), item)
         };
 
+        // Collect a relist on the side, so that pages never show half of it.
         let mut listed = BTreeMap::new();
         while let Some(event) = events.next().await {
             match event {

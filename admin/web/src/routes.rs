@@ -116,12 +116,14 @@ async fn guard(
             );
             ([(header::SET_COOKIE, cookie)], Redirect::to("/")).into_response()
         }
+        // Assets need no session: the locked page uses them too.
         (_, Some((_, kind, text))) => ([(header::CONTENT_TYPE, *kind)], *text).into_response(),
         (Verdict::Unknown, None) => (
             StatusCode::UNAUTHORIZED,
             Html(pages::locked().into_string()),
         )
             .into_response(),
+        // Take the used token out of the address bar.
         (Verdict::Admitted, None) if token.is_some() => Redirect::to("/").into_response(),
         (Verdict::Admitted, None) => next.run(request).await,
     };

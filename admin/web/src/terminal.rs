@@ -110,6 +110,7 @@ impl Terminal {
             }
         };
 
+        // Typing jumps back to the bottom, as in other terminals.
         screen.set_scrollback(0);
         typed
     }

@@ -74,6 +74,7 @@ pub(crate) async fn prepare(load: Load, server: &Server, keys: Keys) -> Result<(
         ..get(key(prefix, 0))
     };
     let kv = || KvClient::new(connection.clone());
+    // An earlier load or round may have put them already.
     if persist(|| async { kv().range(all.clone()).await })
         .await?
         .into_inner()
@@ -204,6 +205,7 @@ impl Operate for Update {
             }
             _ => answer.header.map_or(0, |header| header.revision),
         };
+        // Clients share `known`, and their responses arrive in any order.
         known.fetch_max(revision, Ordering::Relaxed);
         Ok(())
     }

@@ -61,6 +61,7 @@ impl Responses {
             .map_err(|error| Status::unavailable(error.to_string()))?;
         let (head, body) = answer.into_parts();
         match Status::from_header_map(&head.headers) {
+            // A status in the headers is gRPC's trailers-only response: the call has ended.
             Some(status) => Err(ended(status)),
             None if head.status != http::StatusCode::OK => {
                 Err(Status::unknown(format!("HTTP {}", head.status)))

@@ -155,6 +155,7 @@ async fn verify(
         }
         clients.settle().await
     };
+    // The history is checked even if the run has failed.
     let error = served.await.err();
 
     let (history, leaders) = clients.stop().await;

@@ -56,6 +56,7 @@ impl<I: AsyncRead + AsyncWrite + Unpin> AsyncWrite for Lingering<I> {
             ready!(Pin::new(&mut *io).poll_shutdown(context))?;
         }
         if !shutdown.is_cancelled() {
+            // Only a shutdown of the whole server lingers.
             return Poll::Ready(Ok(()));
         }
 

@@ -247,6 +247,7 @@ impl<'a> Written<'a> {
             }
         }
 
+        // As upstream, round away from zero, so that a tiny amount does not become none.
         let nanos = nanos.saturating_add(i128::from(is_inexact)).min(NANOS_MAX);
         Quantity {
             nanos: if self.is_negative { -nanos } else { nanos },

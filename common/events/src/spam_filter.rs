@@ -43,6 +43,7 @@ impl SpamFilter {
                 now
             });
 
+        // A token bucket, kept as the time at which it is full again.
         let next = now.max(*full_at) + EVENT_REFILL_PERIOD;
         let has_token = next <= now + EVENT_REFILL_PERIOD * EVENT_BURST_MAX;
         if has_token {

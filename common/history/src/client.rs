@@ -157,6 +157,7 @@ where
         let current = revision(page.header);
         let count = page.count;
         if past == 0 {
+            // Read the other pages at the revision of the first.
             request.revision = current;
         }
 
@@ -288,6 +289,7 @@ where
                     .message()
                     .await?
                     .ok_or_else(|| Status::unavailable("the stream ended"))?;
+                // etcd answers a keep-alive of an unknown lease with TTL 0, not with an error.
                 Ok(if renewed.ttl > 0 {
                     Response::Leased { ttl_s: renewed.ttl }
                 } else {

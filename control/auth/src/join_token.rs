@@ -143,6 +143,7 @@ impl FromStr for JoinToken {
         let (id, secret) = parts(bootstrap).ok_or(Malformed)?;
 
         let mut authority = Fingerprint::default();
+        // Slicing below would panic inside a multi-byte character.
         if digits.len() != 2 * authority.len() || !digits.is_ascii() {
             return Err(Malformed);
         }

@@ -106,6 +106,7 @@ impl Controller for AttachDetach {
         }
 
         let driver = cluster.csi_drivers.get(&Key::cluster(&source.driver));
+        // A driver without a CSIDriver object needs attaching too.
         if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
             let is_shared = spec
                 .access_modes

@@ -78,6 +78,7 @@ impl Controller for Autoscalers {
         };
 
         let state = states.entry(key.clone()).or_default();
+        // An autoscaler that was recreated under the same name inherits no history.
         if state
             .used
             .as_ref()
@@ -163,6 +164,7 @@ impl<'a> Decision<'a> {
                 return self.report.after(Plan::nothing());
             }
         };
+
         let Some((desired, reason)) = self.desired(scale, &mut state.history) else {
             return self.report.after(Plan::nothing());
         };
@@ -248,6 +250,7 @@ impl<'a> Decision<'a> {
         let Proposal { replicas, name, .. } = proposal
             .map_err(|why| self.report.event(true, "FailedComputeMetricsReplicas", why))
             .ok()?;
+
         let message =
             format!("the HPA was able to successfully calculate a replica count from {name}");
         self.report

@@ -76,6 +76,7 @@ impl Controller for CertificateRequests {
         } else {
             approve(cluster, request, attempt, now)
         };
+
         if let Some(at) = expires {
             plan.wake(at);
         }
@@ -99,6 +100,7 @@ fn expiry(request: &CertificateSigningRequest) -> Option<Timestamp> {
     } else {
         pending.push(updated("Approved"));
     }
+
     let status = request.status.as_ref();
     let conditions = status.and_then(|status| status.conditions.as_ref());
     if conditions.is_none_or(Vec::is_empty) {
@@ -215,6 +217,7 @@ fn sign(request: &CertificateSigningRequest, now: Timestamp) -> Plan {
     };
 
     match checked {
+        // The request is for another signer.
         None => Plan::nothing(),
         Some(Ok((subject, usages))) => {
             let lifetime = spec

@@ -215,6 +215,7 @@ impl Cluster {
                 .any(|kind| kind.resource == *resource && kind.watchable)
         };
         self.customs.retain(|resource, _| is_served(resource));
+
         let mut removed = Vec::new();
         for (resource, _) in self
             .others
@@ -422,6 +423,7 @@ impl Cluster {
         if self.nodes.is_listed() && self.leases.is_listed() {
             self.heartbeats.set_listed();
         }
+
         changed.extend(vertices.into_iter().map(Changed::Vertex));
         changed
     }

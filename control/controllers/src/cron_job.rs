@@ -262,6 +262,7 @@ type Start = (Vec<Vec<Step>>, Option<Timestamp>);
 fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<Start, Box<Step>> {
     let spec = &cron_job.spec;
     let (schedule, zone) = parse_schedule(cron_job)?;
+
     let last = cron_job
         .status
         .as_ref()
@@ -272,6 +273,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
         .starting_deadline_seconds
         .map(|seconds| std::time::Duration::from_secs(seconds.unsigned_abs()));
     if let Some(deadline) = deadline {
+        // Times that were missed by more than the deadline are skipped.
         since = since.max(now.checked_sub(deadline).unwrap_or(since));
     }
 
@@ -304,6 +306,7 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
     }
 
     steps.push(vec![create(cron_job, due, &zone)]);
+    // After the Job exists: a crash between the two steps must not skip this run.
     steps.push(vec![patch_status(
         cron_job,
         json!({"lastScheduleTime": object::time(due)}),

@@ -238,6 +238,7 @@ fn by_node(owned: &[Arc<Pod>]) -> BTreeMap<String, Vec<Arc<Pod>>> {
         }
     }
 
+    // Duplicates are pruned from the end, so the oldest bound pod stays.
     let age = |pod: &Arc<Pod>| {
         (
             pods::node_name(pod).is_none(),

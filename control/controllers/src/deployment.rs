@@ -244,6 +244,7 @@ fn roll(
                 steps.push(patch(set, wanted).into());
             }
         }
+        // Recreate makes the new set only once the old pods are gone.
         None if goal.is_paused || (goal.is_recreate && new_size == 0 && goal.replicas > 0) => {}
         None if pods::can_create(cluster, deployment.namespace()) => {
             steps.push(create(deployment, new_size, &annotations, attempt));
@@ -292,6 +293,7 @@ fn create(
         .as_ref()
         .and_then(|status| status.collision_count)
         .unwrap_or(0);
+    // If the name was taken, a higher count gives another hash.
     let collisions =
         collisions + i32::from(matches!(attempt.last, Some(Failure::AlreadyExists(_))));
     let hash = pods::names::template_hash(&deployment.spec.template, collisions);
@@ -362,6 +364,7 @@ fn prune_history(deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<
     }
 
     let is_empty = |set: &&Arc<ReplicaSet>| {
+        // A status of an older generation may not count all pods yet.
         let current = set
             .status
             .as_ref()

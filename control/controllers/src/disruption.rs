@@ -117,6 +117,7 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
         Err(why) => {
             let message = format!("Failed to calculate the number of expected pods: {why}");
             let mut status = json!(budget.status.clone().unwrap_or_default());
+            // Fail safe: without the expected count, no eviction is known to be harmless.
             status["disruptionsAllowed"] = 0.into();
             status["conditions"] = condition(budget, "False", "SyncFailed", &why, now);
             (
@@ -230,6 +231,7 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
 
         let (uid, replicas) =
             found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
+        // By uid, so that an owner counts once for all of its pods.
         scales.insert(uid, i64::from(replicas.unwrap_or(1)));
     }
     Ok(scales.values().sum())

@@ -72,6 +72,7 @@ impl Driver {
                 .map(|controller| controller.name())
                 .collect(),
         );
+
         Self {
             cluster,
             controllers,

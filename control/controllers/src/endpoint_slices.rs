@@ -298,6 +298,7 @@ fn endpoint(
         node.label(ZONE).map(str::to_owned)
     });
     let spec = pod.spec.as_ref();
+    // A pod has a DNS name of its own only under the Service that its subdomain names.
     let hostname = spec.filter(|spec| spec.subdomain.as_deref() == Some(service));
 
     Endpoint {
@@ -363,6 +364,7 @@ fn update(
     ports: &[EndpointPort],
     labels: &BTreeMap<String, String>,
 ) -> Option<Step> {
+    // A different order alone is not worth a write.
     kept.sort_by(|a, b| a.addresses.cmp(&b.addresses));
     let mut old: Vec<_> = slice.endpoints.iter().flatten().collect();
     old.sort_by(|a, b| a.addresses.cmp(&b.addresses));
@@ -388,6 +390,7 @@ fn update(
     if !has_ports {
         patch["ports"] = json!(ports);
     }
+
     let target = object::target(&Resource::ENDPOINT_SLICE, slice);
     Some(
         Action::Patch {

@@ -84,6 +84,8 @@ impl Controller for ServiceEndpoints {
                 if old.subsets.as_deref().unwrap_or_default() != subsets
                     || old.metadata.labels.as_ref() != Some(&labels) =>
             {
+                // A merge patch removes a label only if it is null. The wanted labels override
+                // these.
                 let stale = old
                     .metadata
                     .labels

@@ -37,6 +37,7 @@ impl Controller for GarbageCollector {
         let Changed::Vertex(change) = changed else {
             return;
         };
+
         // An owner may be waiting for this reference to go.
         let owners = change
             .old
@@ -222,10 +223,12 @@ fn check_owners(graph: &OwnerGraph, vertex: &Vertex) -> Plan {
     }
 
     plan.then(warnings);
+    // A failed check ends the plan, so an owner that is merely not cached keeps its dependents.
     plan.then(checks);
     if !present.is_empty() {
         plan.then([keep_owners(vertex, |o| present.contains(&o))]);
     } else if waiting.is_empty() {
+        // As upstream, a finalizer that the object already has chooses the policy.
         let policy = if vertex.has_finalizer(ORPHAN) {
             Propagation::Orphan
         } else if vertex.has_finalizer(FOREGROUND) {
@@ -255,6 +258,7 @@ enum OwnerState {
 
 fn owner_state(graph: &OwnerGraph, vertex: &Vertex, owner: &OwnerReference) -> OwnerState {
     let namespace = &vertex.key.namespace;
+    // A reference has no namespace, so a cluster-scoped object cannot name a namespaced owner.
     if namespace.is_empty() && graph.resource_of(owner).is_some_and(|kind| kind.namespaced) {
         return OwnerState::Unresolvable;
     }
@@ -354,6 +358,7 @@ fn invalid_owner(vertex: &Vertex, owner: &OwnerReference) -> Step {
         "ownerRef [{api_version}/{kind}, namespace: {}, name: {name}, uid: {uid}] does not exist in namespace {:?}",
         key.namespace, key.namespace
     );
+
     let reason = "OwnerRefInvalidNamespace";
     EventRecord {
         about,

@@ -61,6 +61,7 @@ impl Controller for Ingresses {
                 .or_default()
                 .insert(socket.port());
         }
+
         let point = |(address, ports): (&IpAddr, &BTreeSet<u16>)| {
             let ports: Vec<Value> = ports
                 .iter()

@@ -269,6 +269,7 @@ fn start_or_suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<St
             );
             events.push(event(view.job, false, "Suspended", "Job suspended"));
         }
+        // `activeDeadlineSeconds` starts over when the Job is resumed.
         status.start_time = None;
         return;
     }
@@ -375,6 +376,7 @@ fn release_orphans(cluster: &Cluster, key: &Key, current_uid: Option<&str>) -> P
         if owner.is_some_and(|o| Some(o.uid.as_str()) == current_uid) {
             continue;
         }
+        // The Job may merely not be cached yet, so the API has to confirm its absence.
         if let Some(owner) = owner.filter(|o| !cluster.graph.was_deleted(&o.uid)) {
             let target = Target {
                 resource: KIND,

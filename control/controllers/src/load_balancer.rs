@@ -133,6 +133,7 @@ impl Controller for LoadBalancers {
             }
             Ok(_) => return plan,
         };
+
         let about = object::reference(&Resource::SERVICE, service.as_ref());
         let component = self.name();
         let warning = outcome.is_err();

@@ -125,6 +125,7 @@ impl<K: Clone + Eq + Hash + Ord, O: Observer<K>> WorkQueue<K, O> {
             }
         }
 
+        // A key that changed while it was processed does not wait for the backoff.
         if dirty {
             self.add(key.clone());
         }

@@ -248,6 +248,7 @@ fn status<K: Owner>(
         "observedGeneration": owner.metadata().generation,
         "conditions": conditions(owner, missing, attempt, now),
     });
+    // A ReplicationController's status has no such field.
     if K::KIND.group == "apps" {
         status["terminatingReplicas"] = terminating.into();
     }
@@ -274,6 +275,8 @@ fn conditions<K: Owner>(owner: &K, missing: i64, attempt: &Attempt, now: Timesta
         } else {
             "FailedDelete"
         };
+        // The first message stays. A new one for each attempt would be a write, and cause another
+        // sync.
         let known = old
             .iter()
             .find(|c| c["type"] == "ReplicaFailure" && c["reason"] == reason);

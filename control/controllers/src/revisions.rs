@@ -80,6 +80,7 @@ impl Revisions {
             None => {}
         }
 
+        // If the name was taken, each retry tries another hash.
         let collisions = match &attempt.last {
             Some(Failure::AlreadyExists(_)) => i32::try_from(attempt.failures).unwrap_or(i32::MAX),
             _ => 0,
@@ -101,6 +102,7 @@ impl Revisions {
                 "name": format!("{prefix}-{hash}"),
                 "namespace": owner.namespace(),
                 "labels": labels,
+                // `kubectl rollout history` reads the change cause from these annotations.
                 "annotations": owner.metadata().annotations,
                 "ownerReferences": [object::controller_reference(kind, owner)],
             },

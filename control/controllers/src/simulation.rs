@@ -162,8 +162,10 @@ impl Simulation {
             for action in writes.take(if fault == Fault::Crash { 1 } else { usize::MAX }) {
                 lines.extend(self.apply(action));
             }
+
             if fault == Fault::StaleLeader {
                 for action in std::mem::replace(&mut stale, plan).actions() {
+                    // As in the executor, a refused write ends the plan.
                     if !self.accepts(action) {
                         break;
                     }

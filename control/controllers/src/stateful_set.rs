@@ -201,6 +201,7 @@ fn status(view: &View<'_>) -> Value {
     let is_complete = [replicas, ready, updated]
         .iter()
         .all(|number| *number == wanted);
+    // The update becomes the current revision only when the rollout is complete.
     let current = if is_complete {
         &view.update
     } else {

@@ -167,6 +167,7 @@ fn protect(
 ) -> Plan {
     let is_leaving = object.is_terminating();
     let is_protected = object.has_finalizer(finalizer);
+    // Only two states need a write: alive without the finalizer, and deleted with it.
     if is_leaving != is_protected || (is_leaving && is_used) {
         return Plan::nothing();
     }

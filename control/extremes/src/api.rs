@@ -99,6 +99,7 @@ pub fn create(kind: &Kind, sent: &Value, plugins: &[&dyn Plugin]) -> Result<Valu
         .try_for_each(|plugin| plugin.mutate(&write, &mut object, &EmptyCluster))?;
 
     let mut object = verbs::finish_create(kind, object, &ctx)?;
+    // Only a panic matters here, so the result is dropped.
     kind.strategy.warnings(&object);
     plugins
         .iter()

@@ -47,7 +47,9 @@ pub(crate) fn run(test: &str, work: impl FnOnce()) {
     }
 
     let status = child.wait().expect("the child can be awaited");
+    // A test name that matches nothing would otherwise pass.
     let last = last.unwrap_or_else(|| panic!("{test} has checked no object ({status})"));
+    // No exit code means that a signal ended the child.
     assert!(
         status.code().is_some(),
         "out of memory, stack or time ({status}) in: {last}"

@@ -220,6 +220,7 @@ fn extremes(element: Element, above: usize, items: usize) -> Vec<Value> {
         Element::Raw | Element::Fields => {
             let nested =
                 |depth: usize| (above + 1..depth).fold(json!({}), |inner, _| json!({"f:a": inner}));
+            // Around serde_json's recursion limit of 128.
             [128, 127, 126, 124, 120].map(nested).into()
         }
         Element::Message(_) | Element::SchemaOr(..) => vec![plain(element), json!({})],
@@ -227,6 +228,7 @@ fn extremes(element: Element, above: usize, items: usize) -> Vec<Value> {
 }
 
 fn texts(items: usize) -> Vec<String> {
+    // 253 and 63 are the longest DNS subdomain and label.
     let long = [items * 10, 253, 63].map(|size| "a".repeat(size));
     let odd = [
         "\u{0}\n\u{1b}[2J\"'\\ #$(a)%s",
@@ -251,6 +253,7 @@ fn texts(items: usize) -> Vec<String> {
         "::/0",
         "0.0.0.0/0",
     ];
+    // serde_json gives an object with this key a special meaning.
     let reserved = "$serde_json::private::RawValue";
     long.into_iter()
         .chain(

@@ -28,6 +28,7 @@ fn trim_pod(pod: &mut Pod) {
             .for_each(trim_container);
 
         if let Some(volumes) = &mut spec.volumes {
+            // Only the volumes that stand for a claim are read from the cache.
             volumes.retain(|volume| {
                 volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
             });

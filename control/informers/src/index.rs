@@ -168,6 +168,7 @@ impl Indexes {
 
         self.remove(key, former);
         for index in current {
+            // A shape counts distinct indexes, not the objects filed under them.
             if let Index::Selector {
                 namespace, keys, ..
             } = &index

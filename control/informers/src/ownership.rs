@@ -202,6 +202,7 @@ impl OwnerGraph {
             && (&known.resource, &known.key, &known.owners)
                 == (&vertex.resource, &vertex.key, &vertex.owners)
         {
+            // Keeps one allocation of the uid, shared with the indexes.
             vertex.uid = Arc::clone(&known.uid);
             let old = std::mem::replace(known, Arc::new(vertex));
             return Some(Change {

@@ -328,6 +328,7 @@ pub fn best_match<'a>(
     let selector = selector.map(LabelSelector::of_object);
     let is_selected = |volume: &PersistentVolume| match &selector {
         Some(Some(selector)) => selector.matches(|key| volume.label(key)),
+        // An invalid selector matches nothing.
         Some(None) => false,
         None => true,
     };

@@ -189,6 +189,7 @@ pub fn check_type_of(
             );
             return Err(ApiError::bad_request(why));
         }
+
         match map.get(field).and_then(Value::as_str) {
             Some(found) if found == wanted => {}
             None | Some("") => {

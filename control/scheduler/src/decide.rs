@@ -115,6 +115,7 @@ fn only_node(pod: &Pod) -> Option<&str> {
         .required_during_scheduling_ignored_during_execution
         .as_ref()?
         .node_selector_terms;
+    // Terms are alternatives, so a second one could allow other nodes.
     let [term] = terms.as_slice() else {
         return None;
     };

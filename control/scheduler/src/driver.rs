@@ -185,6 +185,7 @@ impl Driver {
     /// Schedules queued pods. Returns whether more may be left.
     fn decide(&mut self) -> bool {
         let is_listed = self.pods.is_listed() && self.nodes.is_listed() && self.view.is_listed();
+        // With a partial view, a full node could look empty.
         if !is_listed {
             return false;
         }
@@ -374,6 +375,7 @@ impl Driver {
 
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
+            // With the uid, a pod that was recreated under the same name is not bound by mistake.
             let body = json!({
                 "apiVersion": "v1",
                 "kind": "Binding",
@@ -429,6 +431,7 @@ impl Driver {
             Outcome::Unschedulable,
             self.clock.now(),
         );
+
         if self.view.node_count() > 0 {
             message = format!("{message} {}", preemption.message());
         }
@@ -442,9 +445,11 @@ impl Driver {
             Preemption::Ineligible { .. } => self.queue.unschedulable(&pod.key(), cycle, now),
             Preemption::Futile { .. } => {
                 nominated = None;
+                // The room that was kept for this pod is free for others now.
                 if self.view.forget_nomination(&pod.key()) {
                     self.queue.cluster_changed(now);
                 }
+                // Its claims are the obstacle, so a change of nodes or other pods cannot help.
                 if self.view.storage.of_pod(pod, |_| false).is_err() {
                     self.queue.incomplete(&pod.key(), now);
                 } else {

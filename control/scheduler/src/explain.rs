@@ -60,6 +60,7 @@ impl fmt::Display for Explanation {
 
 /// Decides again where the pod could run, as if it had no node yet.
 pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
+    // A running pod must not compete with itself.
     view.displace(&pod.key());
     let view = &*view;
     let mut summary = escaped(&summary(pod)).into_owned();
@@ -160,6 +161,7 @@ fn details(info: &PodInfo<'_>, found: Candidate<'_>) -> Vec<String> {
     }
 
     let taints = untolerated(info.pod, found.node, &["NoSchedule", "NoExecute"]);
+    // That taint only repeats that the node is cordoned.
     let others = taints.filter(|taint| taint.key != "node.kubernetes.io/unschedulable");
     details.extend(others.map(|taint| {
         format!(

@@ -130,6 +130,7 @@ fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
         let has = view.allocatable.get(name);
         if amount > has - view.requested.get(name) {
             refusal.reasons.push(format!("Insufficient {name}").into());
+            // No preemption helps if even the empty node is too small.
             refusal.is_final |= amount > has;
         }
     }

@@ -81,6 +81,8 @@ impl<'a> Incoming<'a> {
             self.shift(placed, found.id, -1);
         }
 
+        // The pod must fit without the nominated pods too: they may never come, so its affinity
+        // cannot rely on them.
         refusal.or_else(|| self.check(found, changed))
     }
 

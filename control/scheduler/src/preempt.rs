@@ -74,6 +74,7 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
             message: "not eligible due to preemptionPolicy=Never.".into(),
         };
     }
+
     let Ok(mut incoming) = Incoming::of(pod, view) else {
         return Preemption::Futile {
             message: message(nodes, &[(NOT_HELPFUL.into(), nodes)].into()),
@@ -104,6 +105,7 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
                 .for_each(|reason| *reasons.entry(reason).or_insert(0) += 1),
         }
 
+        // As upstream, a tenth of the nodes is enough to choose from.
         let is_enough = choices.len() >= (nodes / 10).max(limits::NODES_COMPARED_MIN);
         if is_enough && choices.iter().any(|choice| choice.violations == 0) {
             break;
@@ -145,6 +147,7 @@ fn is_under_way(incoming: &mut Incoming<'_>) -> bool {
             && priority(&placed.pod) < own
             && target.is_some_and(|condition| condition.reason.as_deref() == Some(REASON))
     };
+    // If the node can no longer run the pod at all, there is no point in waiting for it.
     found.view.pods().any(is_victim)
         && incoming
             .refusal(found)

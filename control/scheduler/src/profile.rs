@@ -131,6 +131,7 @@ impl Profiles {
             }
         }
 
+        // Pods that name no scheduler need a profile even if the file has none for them.
         all.entry(NAME.to_owned()).or_default();
         Ok(Self(all))
     }

@@ -107,6 +107,7 @@ impl PendingQueue {
             return;
         }
 
+        // An entry with another uid is of an earlier pod, whose backoff must not carry over.
         self.remove(key);
         self.arrivals += 1;
         let order = (-i64::from(priority), self.arrivals);
@@ -331,6 +332,7 @@ impl PendingQueue {
         } else if matches!(state, State::Incomplete { .. }) {
             self.incomplete.insert(key.clone());
         }
+
         match state {
             State::Ready { order } => {
                 self.ready.insert((order, key.clone()));
@@ -347,6 +349,7 @@ impl PendingQueue {
     fn unlink(&mut self, key: &Key, state: &State) {
         self.unschedulable.remove(key);
         self.incomplete.remove(key);
+
         match state {
             State::Ready { order } => {
                 let position = (*order, key.clone());

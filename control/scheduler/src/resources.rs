@@ -161,6 +161,7 @@ fn sum(pod: &Pod, request: impl Fn(&Container) -> Quantities) -> Resources {
         Quantities::raise_to,
     );
 
+    // `extend` overwrites: the pod's own requests replace those of its containers.
     total.0.extend(own_request(pod).0);
     total.add(&Quantities::parse(spec.overhead.as_ref()));
     total.into()
@@ -173,6 +174,7 @@ fn own_request(pod: &Pod) -> Quantities {
             .as_ref()
             .and_then(|spec| spec.resources.as_ref()?.requests.as_ref()),
     );
+
     if let Some(status) = &pod.status
         && !wanted.0.is_empty()
     {

@@ -326,6 +326,7 @@ impl ClusterView {
                 .pod(&key)
                 .filter(|placed| placed.pod.uid() == pod.uid())
         {
+            // Most updates change only the status, and leave the counts as they are.
             if placed.request == request && has_same_labels(&placed.pod, pod) {
                 view.renew(pod);
                 return false;

@@ -140,6 +140,7 @@ impl<'a> Unknown<'a> {
         let mut unknown = Self::default();
         let mut fields = Reader::new(body);
         while let Some((tag, wire)) = fields.next()? {
+            // `runtime.Unknown` is {1: {1: apiVersion, 2: kind}, 2: raw}.
             match tag {
                 1 => {
                     let mut type_meta = Reader::new(wire.bytes(tag)?);

@@ -59,6 +59,8 @@ fn shallow(json: &[u8]) -> Option<Cow<'_, [u8]>> {
             }
             b'}' | b']' => {
                 if depth == SERVED_DEPTH_MAX && std::mem::take(&mut is_too_deep) {
+                    // The container at the limit keeps its brackets, and loses all that is between
+                    // them.
                     kept.extend_from_slice(&json[rest..=opened]);
                     rest = at;
                 }
@@ -154,6 +156,7 @@ fn check_field(field: &Field, value: &Value) -> Result<(), WrongType> {
             .iter()
             .try_for_each(one)
     };
+
     match field.shape {
         Shape::One => one(value),
         Shape::List => list(value),
@@ -192,6 +195,7 @@ fn check_element(element: Element, value: &Value) -> Result<(), WrongType> {
         Element::IntOrString => value.is_string() || is_int32(),
         Element::Raw | Element::Fields | Element::SchemaOr(..) => true,
     };
+
     if is_right {
         Ok(())
     } else {

@@ -205,6 +205,7 @@ impl Table {
 
     fn parse(text: &'static str) -> Self {
         let heads = || text.lines().filter(|line| !line.starts_with([' ', '#']));
+        // Number all messages first: a field may refer to one further down.
         let names: HashMap<&str, MessageId> = heads()
             .enumerate()
             .map(|(at, line)| {

@@ -66,6 +66,7 @@ impl TokenWebhookClient {
             .review(token, audiences)
             .to_string()
             .into_bytes();
+        // Concurrent requests with the same token and audiences share one call.
         let entry = self.entry(Sha256::digest(&review).into());
 
         let call = || async {

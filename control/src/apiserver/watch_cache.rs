@@ -377,6 +377,7 @@ impl WatchCache {
                 continue;
             }
 
+            // Truncate only on finding another match, so that the last page has no continue token.
             if limit > 0 && items.len() == limit {
                 let rest = 1 + range.count();
                 return Snapshot {
@@ -499,6 +500,7 @@ impl WatchCache {
     ) {
         let mut state = self.state.write();
 
+        // Revisions go backwards only after a restore.
         let is_newer = |(key, old): (&str, &Entry)| {
             items
                 .get(key)

@@ -234,6 +234,7 @@ fn keep_own_finalizers(object: &mut Value) {
                 || entry.manager() == "helm"
         });
     let is_own = |finalizer: &&Value| {
+        // `FieldsV1` names a member of a set as `v:` and its JSON.
         let key = format!("v:{finalizer}");
         items(&applied, "/metadata/finalizers").contains(finalizer)
             || authors.clone().any(|entry| {

@@ -70,6 +70,7 @@ impl Release {
         else {
             return Ok(self);
         };
+        // After a failed upgrade, Helm still compares with the last deployed revision.
         let deployed = records
             .iter()
             .rfind(|record| label(record, "status") == "deployed");

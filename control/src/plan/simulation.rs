@@ -288,6 +288,7 @@ impl<'a> Simulation<'a> {
     }
 
     fn find_node(&mut self, pod: &Pod) -> Result<String, String> {
+        // No randomness, so that a plan is repeatable.
         let message = match schedule(&self.sandbox.view, pod, &mut |_| 0) {
             Decision::Bind { node } => return Ok(node),
             Decision::Unschedulable { message } => message,

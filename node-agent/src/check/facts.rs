@@ -129,6 +129,8 @@ fn has_controller(name: &str) -> bool {
 }
 
 fn closed_firewall(chains: &[BaseChain]) -> Option<Firewall> {
+    // A heuristic: a firewall that mentions the kubelet's port, 10250, counts as configured for a
+    // cluster.
     if chains.iter().any(BaseChain::is_of_firewalld) {
         let zones = std::fs::read_dir("/etc/firewalld/zones")
             .into_iter()

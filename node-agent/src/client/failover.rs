@@ -206,6 +206,7 @@ impl Failover {
             .is_some_and(|query| query.split('&').any(|pair| pair == "watch=true"));
 
         let mut attempts_left = self.server_count();
+        // Giving up early helps only if there is another server to try.
         let timeout = match parts.extensions.get() {
             Some(FailOverAfter(shortened)) if attempts_left > 1 => *shortened,
             _ => API_RESPONSE_TIMEOUT,

@@ -108,6 +108,7 @@ impl Registry {
             unreadable: Vec::new(),
             applied: BTreeSet::new(),
         };
+        // In CDI, later directories take precedence, and `inject` takes the first match.
         for directory in directories.iter().rev() {
             // Most machines have neither directory.
             let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
@@ -157,6 +158,7 @@ impl Registry {
                 });
             }
 
+            // A file's common edits apply once, however many of its devices the container gets.
             let is_first = self.applied.insert(file.clone());
             let common = if is_first {
                 specification.container_edits.as_ref()
@@ -174,6 +176,7 @@ impl Registry {
         }
 
         let missing = format!("no file in {} has it", DIRECTORIES.join(" or "));
+        // The device may be in a file that could not be read.
         let why = [&[missing][..], &self.unreadable].concat().join("; ");
         Err(CdiError::Unknown {
             name: name.to_owned(),
@@ -215,6 +218,7 @@ impl Edits {
             .overrides
             .extend(self.env.iter().flatten().cloned());
         additions.hooks.extend(self.hooks.iter().flatten().cloned());
+        // The CDI specification ignores group 0.
         additions.groups.extend(
             self.additional_gids
                 .iter()

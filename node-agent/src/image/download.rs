@@ -55,6 +55,7 @@ impl Download {
                     }
 
                     self.received += bytes.len() as u64;
+                    // The limit counts only consecutive attempts without progress.
                     self.resumes = 0;
                     return Ok(Some((bytes, self)));
                 }

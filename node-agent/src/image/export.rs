@@ -97,6 +97,7 @@ fn configuration(config: &ImageConfig, layers: &[Value]) -> Value {
             "Env": env, "Entrypoint": entrypoint, "Cmd": cmd, "WorkingDir": working_dir, "User": user,
             "StopSignal": stop_signal, "Volumes": volumes,
         },
+        // The layers are not compressed, so their digests are also their diffIDs.
         "rootfs": {"type": "layers", "diff_ids": Vec::from_iter(layers.iter().map(|layer| &layer["digest"]))},
     })
 }

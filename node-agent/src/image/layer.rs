@@ -261,6 +261,8 @@ impl Unpacker {
             Err(error) => return Err(error.into()),
         }
 
+        // Directories stay in memory until the end, because each new entry changes their
+        // modification time.
         let left = self
             .path_bytes_left
             .checked_sub(path.as_os_str().len() + size_of::<(PathBuf, i64)>());
@@ -404,6 +406,7 @@ fn whiteout(parent: &OwnedFd, name: &OsStr) -> io::Result<()> {
         Ok(stat) if file_type(&stat) == FileType::Directory => set_opaque(parent, name),
         Ok(_) => Ok(()),
         Err(Errno::NOENT) => {
+            // To overlayfs, a character device 0/0 is a whiteout.
             let device = rustix::fs::makedev(0, 0);
             Ok(rustix::fs::mknodat(
                 parent,

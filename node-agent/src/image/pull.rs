@@ -152,6 +152,7 @@ impl PullingStore {
         let (session, access, Resolved { digest, content }) =
             self.resolve_with(source, reference, credentials).await?;
 
+        // The signature is verified before any layer is downloaded.
         let keys = self.keys_for(reference);
         let is_verified =
             matches!(&content, Content::Stored { record, .. } if is_signed(&record.signers, &keys));

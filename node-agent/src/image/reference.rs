@@ -44,6 +44,7 @@ impl Reference {
         };
 
         let (registry, path) = match name.split_once('/') {
+            // As in Docker, the first component is a registry only if it looks like a host.
             Some((first, path)) if first.contains(['.', ':']) || first == "localhost" => {
                 (first, path.to_owned())
             }

@@ -231,6 +231,7 @@ impl Session {
     ) -> Result<Response<Incoming>, Failure> {
         for _ in 0..=REDIRECTS_MAX {
             let endpoint = self.registry.transport.check_target(&self.home, &url)?;
+            // Authorizations are kept per endpoint, so a redirect never takes one to another host.
             let known = self.authorizations.lock().get(&endpoint).cloned();
             let mut response = self.send(&url, template, known).await?;
             if response.status() == StatusCode::UNAUTHORIZED

@@ -391,6 +391,8 @@ impl ImageStore {
             Err(error) => return Err(with_path(&path, error)),
         };
 
+        // The index is replaced by rename, so each version has a new inode. The cached file stays
+        // open, so its number is not reused.
         if cached
             .file
             .as_ref()

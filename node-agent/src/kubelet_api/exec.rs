@@ -164,6 +164,7 @@ async fn send(
         code: close_code::NORMAL,
         reason: Utf8Bytes::default(),
     };
+    // The client may be gone already.
     let _ = to.send(Message::Close(Some(normal))).await;
 }
 
@@ -291,6 +292,7 @@ async fn read_sizes(resize: Option<mpsc::Receiver<Bytes>>, to: &mpsc::Sender<Fro
         let read = sizes.byte_offset();
         let _ = buffer.split_to(read);
 
+        // Only the newest size matters to a terminal.
         if let Some(size) = last {
             let _ = to.send(size.into()).await;
         }

@@ -62,6 +62,7 @@ pub(crate) async fn read(
         Err(error) => (StatusCode::BAD_REQUEST, error).into_response(),
     };
 
+    // An error stays a plain HTTP response, so that the client sees its status.
     match upgrade {
         Ok(upgrade) if response.status() == StatusCode::OK => {
             let upgrade = upgrade

@@ -224,6 +224,7 @@ impl Reader {
             frames: self.frames.clone(),
             _in_use: in_use,
         };
+        // Queued before the handler gets the stream, so that the reply precedes its data.
         let _ = self.frames.send(Sent::Accept { stream }).await;
         let _ = self
             .opened

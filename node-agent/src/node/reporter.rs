@@ -237,6 +237,8 @@ impl NodeReporter {
 
         match nodes.create(&PostParams::default(), &node).await {
             Ok(_) => {}
+            // The Node exists. Its taints stay: as with the kubelet, the configured ones apply only
+            // at its creation.
             Err(kube::Error::Api(status)) if status.code == 409 => {
                 // Keep the result of the earlier link test.
                 if self.config.network == Mode::Auto && has_bad_link(&nodes.get(name).await?) {
@@ -612,6 +614,7 @@ fn conditions(
         Err(why) => ("NetworkUnavailable", "True", "NoRouteCreated", why.as_str()),
     });
 
+    // The condition appears only on a Node whose firewall has blocked pods at some time.
     let was_blocked = existing
         .iter()
         .any(|condition| condition.type_ == FIREWALL_CONDITION);

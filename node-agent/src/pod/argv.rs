@@ -40,6 +40,7 @@ pub(crate) fn resolve(
     let entrypoint = if entrypoint == [""] { &[] } else { entrypoint };
     let command = command.filter(|words| !words.is_empty());
     let args = args.filter(|words| !words.is_empty());
+    // `$(NAME)` is expanded only in the pod's words, never in the image's.
     let argv = match (command, args) {
         (Some(command), args) => [expanded(command)?, expanded(args.unwrap_or_default())?].concat(),
         (None, Some(args)) => [entrypoint.to_vec(), expanded(args)?].concat(),

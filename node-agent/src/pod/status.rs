@@ -80,6 +80,8 @@ pub(crate) fn of(
         allocated_resources: reported_total(machine.spec()).requests,
         resources: Some(machine.total_resources())
             .filter(|total| *total != ResourceRequirements::default()),
+        // As with the kubelet, init containers keep the order of the spec, and the others are
+        // sorted by name.
         init_container_statuses: some(statuses(&[ContainerKind::Init, ContainerKind::Sidecar])),
         container_statuses: Some(by_name(ContainerKind::Main)),
         ephemeral_container_statuses: some(by_name(ContainerKind::Ephemeral)),
@@ -370,6 +372,7 @@ fn container_status(
             .and_then(|last| id_of(&last.container_id)),
     };
 
+    // The kubelet reports an init container that has succeeded as ready.
     let is_completed_init = record.kind == ContainerKind::Init && record.has_succeeded();
     ContainerStatus {
         name: record.name.clone(),

@@ -53,6 +53,7 @@ pub(crate) fn of(status: &PodStatus, own_types: &[&str], stored: Option<&PodStat
         merged(conditions, "type", transient),
     );
 
+    // These lists are merged by key, so a former address has to be deleted explicitly.
     let host_ips = stored
         .host_ips
         .iter()

@@ -171,6 +171,7 @@ fn freeze(directory: &Path, is_frozen: bool) -> io::Result<()> {
     }
 
     std::fs::write(&switch, "1")?;
+    // Freezing is asynchronous: `cgroup.events` tells when all processes have stopped.
     let deadline = Instant::now() + FREEZE_TIMEOUT;
     while keyed_value(
         &std::fs::read_to_string(directory.join("cgroup.events"))?,

@@ -174,6 +174,7 @@ impl NodeNetwork {
             .allocate(self.now())
             .ok_or_else(|| RuntimeError::NoFreeAddress(network.to_string()))?;
 
+        // A pod has the same offset in the range of each family, so one allocator serves both.
         let offset = network.offset(address).unwrap_or_default();
         let gateway_mac = stable_mac(&self.bridge);
         let ranges = self

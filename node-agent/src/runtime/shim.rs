@@ -227,6 +227,7 @@ impl Shim {
                 });
                 return self.resend_exits();
             }
+            // The reply follows once all containers have exited.
             Call::RemoveSandbox => {
                 self.closing = Some(number);
                 self.kill_all();
@@ -432,6 +433,7 @@ impl Shim {
         let started = launched.started;
         let stop_signal = running::parse_signal(&plan.stop_signal);
         let token = self.next_token;
+        // The two low bits of a token tell the pidfd, stdout and stderr apart.
         self.next_token += 4;
         let running = Running::new(key.clone(), launched, log, cgroup, stop_signal);
 

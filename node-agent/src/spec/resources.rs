@@ -178,6 +178,7 @@ fn with_overhead(spec: &PodSpec, overhead: &Amounts) -> Amounts {
      -> Option<u64> {
         let value = |container: &Container| pick(&Amounts::of(container.resources.as_ref()));
         let own = pick(&Amounts::of(spec.resources.as_ref()));
+        // One container without a limit leaves the whole pod without one.
         if own.is_none()
             && needs_all
             && all_containers(spec).any(|container| value(container).is_none())
@@ -192,6 +193,7 @@ fn with_overhead(spec: &PodSpec, overhead: &Amounts) -> Amounts {
         .filter(|total| *total > 0)
     };
 
+    // The overhead is a single amount per resource, which is added to both request and limit.
     Amounts {
         cpu_request_milli: of(
             |amounts| amounts.cpu_request_milli,

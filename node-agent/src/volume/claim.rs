@@ -80,6 +80,7 @@ pub(crate) fn volume_of<'a>(
             owner.controller == Some(true) && Some(&owner.uid) == pod.metadata.uid.as_ref()
         })
     };
+    // The name of an ephemeral volume's claim is predictable, so an unrelated claim may have it.
     if volume.ephemeral.is_some() && !is_owned() {
         let name = |namespace: &Option<String>, name: &Option<String>| {
             format!(
@@ -173,6 +174,7 @@ pub(crate) fn source(
     }
 
     if let Some(source) = spec.nfs {
+        // As in Kubernetes, the older annotation overrides `spec.mountOptions`.
         let annotated = volume
             .metadata
             .annotations

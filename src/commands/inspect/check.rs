@@ -29,6 +29,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     let data_dir = std::path::absolute(&arguments.data_dir).context("--data-dir")?;
     let directories = Directories::around(&data_dir);
 
+    // A port that our own server or agent holds is not a conflict.
     let own = [&directories.server, &directories.agent].map(|dir| local::holder(dir));
     let is_own_port = |port| {
         let holder = net::holder(port).map(u32::cast_signed);

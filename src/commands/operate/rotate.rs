@@ -136,6 +136,7 @@ impl Arguments {
                     );
                 }
                 Some(_) => tokio::time::sleep(POLL_INTERVAL).await,
+                // First a check that changes no key: every server has to report on it.
                 None => drop(
                     state
                         .set_record(storage, Record::new(wanted, Phase::Check, false).as_ref())

@@ -124,6 +124,7 @@ pub async fn issue(
     loop {
         match secrets.create(&PostParams::default(), &secret).await {
             Ok(_) => return Ok(token),
+            // 404: the namespace of tokens may not exist yet.
             Err(kube::Error::Api(status))
                 if matches!(status.code, 404 | 503) && begun.elapsed() < RETRY_TIMEOUT =>
             {

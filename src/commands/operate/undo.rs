@@ -135,6 +135,7 @@ fn undo_object(arguments: &Arguments, runtime: &Runtime, cluster: &Chosen) -> Re
     }
     arguments.confirm.ask(&text(&preview))?;
 
+    // With a basis, the server writes, but only if the object is still as previewed.
     request.basis = Some(preview.basis);
     // The server may have closed the first connection while the user was thinking.
     let client = runtime.block_on(cluster.client())?;
@@ -176,6 +177,7 @@ fn recover(
         .confirm
         .ask(&format!("{plan}{count} to restore, {left_out} left out."))?;
 
+    // The server may have closed the first connection during the prompt.
     let client = runtime.block_on(cluster.client())?;
     let (steps, undos): (Vec<Step>, Vec<Undo>) = recovery.steps.iter().cloned().unzip();
     let mut titles = undos.iter().map(title);

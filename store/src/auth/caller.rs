@@ -56,6 +56,7 @@ impl Caller {
             }
             Some(&USER) => {
                 bytes.advance(1);
+                // The revision, and the length of the name.
                 if bytes.len() < 12 {
                     return None;
                 }
@@ -71,6 +72,7 @@ impl Caller {
                     revision,
                 })
             }
+            // No marker: this byte is the command's kind, and stays.
             _ => Some(Self::Anonymous),
         }
     }

@@ -201,6 +201,7 @@ impl Jwt {
             .transpose()?;
         let public_key = match (&signer, public) {
             (None, None) => return Err(KeyError::Missing(name)),
+            // Such a member verifies tokens, but cannot issue any.
             (None, Some(public)) => public,
             (Some(signer), public) => {
                 let own = signer.public_key();

@@ -188,6 +188,7 @@ impl AuthState {
                 self.role_grant(&request.name, request.perm.as_ref())?
             }
             AuthCommand::RoleRevokePermission(request) => self.role_revoke(request)?,
+            // The only command with an answer of its own.
             AuthCommand::AssignToken(request) => return self.assign_token(index, request),
         };
         Ok((AuthAnswer::Done, effects))
@@ -444,6 +445,7 @@ impl AuthState {
                 }
             }
 
+            // Merged, because adjacent ranges of several roles may cover a request together.
             let grants = Grants {
                 read: Union::of(read),
                 write: Union::of(write),

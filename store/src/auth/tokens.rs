@@ -79,12 +79,14 @@ impl TokenTable {
     }
 
     fn assign(&mut self, token: &str, user: &str, now: Duration) {
+        // A full table evicts the least recently used token, so that logins keep working.
         if self.tokens.len() >= limits::AUTH_TOKENS_MAX
             && let Some((_, oldest)) = self.by_use.pop_first()
         {
             self.tokens.remove(&oldest);
         }
 
+        // The counter keeps apart the uses of one instant.
         self.next += 1;
         let last_use = (now, self.next);
         let before = self.tokens.insert(

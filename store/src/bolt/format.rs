@@ -121,6 +121,7 @@ impl Meta {
                 "format version {version} is not supported, only {VERSION}"
             )));
         }
+        // The checksum follows the fields that it covers.
         if word(56)? != fnv1a(&bytes[..56]) {
             return Err(BoltError::Invalid(
                 "wrong checksum of the meta page".to_owned(),

@@ -151,6 +151,7 @@ impl<S: Source + ?Sized> Import<'_, S> {
         let mut last = None;
         let found = self.pairs(schema::KEY, &mut |import, key, value| {
             let (stamp, kind) = schema::parse_revision(schema::KEY, key)?;
+            // Equal stamps would overwrite each other in the database.
             if last >= Some(stamp) {
                 return Err(wrong(stamp, "is duplicated or out of order").into());
             }

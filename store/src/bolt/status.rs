@@ -65,6 +65,7 @@ pub fn status<S: Source + ?Sized>(db: &Db<'_, S>) -> Result<Status, BoltError> {
                     bucket: KEY,
                     what: error.to_string(),
                 })?;
+                // Records come by revision, so what remains at the end are the live keys.
                 match kind {
                     Kind::Put => live.insert(hasher.hash_one(&kv.key)),
                     Kind::Delete => live.remove(&hasher.hash_one(&kv.key)),

@@ -372,6 +372,7 @@ impl Node {
             .sum();
 
         let elements = self.elements(kind, count);
+        // A page that is too large takes the following page numbers too.
         let overflow = (PAGE_HEADER + elements.len() + length).div_ceil(PAGE_SIZE) - 1;
         let header = PageHeader {
             id: pages.next,

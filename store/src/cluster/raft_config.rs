@@ -86,10 +86,12 @@ pub fn next(
     me: MemberId,
     replication: &impl Replication,
 ) -> Option<Step> {
+    // An earlier change was cut off halfway, and no other can start before it ends.
     if raft.is_joint() {
         return Some(Step::LeaveJoint);
     }
 
+    // Also a voter starts as a learner, so that it never counts for the quorum while it is empty.
     for (id, member) in table.iter() {
         match raft.nodes.get(&id) {
             None => return Some(Step::AddLearner(id, member.peer_ur_ls.clone())),
@@ -121,6 +123,7 @@ pub fn next(
         return Some(Step::PromoteLearners(promoted));
     }
 
+    // Raft sends a removed node nothing, so it stays until it has had the chance to learn of that.
     let removed: BTreeSet<MemberId> = removed_learners(table, raft)
         .filter(|id| replication.is_notified(*id))
         .collect();

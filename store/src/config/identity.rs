@@ -98,6 +98,7 @@ pub fn initial_peers(
     }
 
     let peer = |(name, mut urls): (&str, Vec<Url>)| {
+        // Ids derive from the URLs, and must not depend on their order in the flag.
         urls.sort();
         Peer {
             name: name.to_owned(),

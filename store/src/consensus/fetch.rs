@@ -100,6 +100,8 @@ impl Outgoing {
         let number = body.get_u32_le();
         let offset = body.get_u64_le();
 
+        // The disk is read without the lock. The clone keeps the checkpoint from being deleted
+        // meanwhile.
         let (dir, part) = {
             let mut copies = self.copies.lock();
             let copy = copies
@@ -176,6 +178,7 @@ pub async fn fetch(
             let chunk = peer
                 .call(Kind::FetchPart, request.freeze(), SNAPSHOT_CALL_TIMEOUT)
                 .await?;
+            // `incoming` moves to the blocking thread and back.
             incoming = blocking(move || incoming.chunk(chunk).map(|()| incoming)).await?;
             offset += SNAPSHOT_CHUNK_BYTES as u64;
         }

@@ -249,6 +249,7 @@ impl Raft {
                 .map(|at| at.elapsed())
         };
 
+        // Only a leader has these metrics.
         let others = metrics
             .replication
             .as_ref()?

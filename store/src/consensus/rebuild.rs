@@ -116,6 +116,7 @@ fn catch_up<M: StateMachine>(state: &mut M, log: &WalReader, target: &Applied) -
             last = Some(log_id);
         }
 
+        // An empty read would repeat for ever.
         let last = last.ok_or_else(|| io::Error::other(format!("the log has no entry {next}")))?;
         next = last.index + 1;
         let mut consensus = codec::encode(&Some(last));

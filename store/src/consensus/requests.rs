@@ -59,6 +59,7 @@ impl Requests {
         let (sender, reply) = oneshot::channel();
         let number = {
             let mut state = self.state.lock();
+            // The first number is random, and may be near the end of the range.
             state.next = state.next.wrapping_add(1);
             let number = state.next;
             let replaced = state.waiting.insert(number, sender);

@@ -255,6 +255,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
                 return Ok(());
             }
 
+            // A rebuild takes this lock exclusively, to pause between two batches.
             let shared = self.apply_lock.clone().read_owned().await;
             let before = Reached {
                 last: self.mark.last,

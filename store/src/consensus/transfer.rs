@@ -161,6 +161,7 @@ impl Incoming {
 
         let mut files = Vec::with_capacity(parts.len());
         for part in parts {
+            // The path comes from a peer, and must not leave the directory.
             let path = within(dir.path(), &part.path)?;
             if let Some(parent) = path.parent() {
                 disk().create_dir(parent)?;
@@ -222,6 +223,7 @@ impl Incoming {
                     .map(Path::to_owned),
             );
         }
+        // A file's sync does not make its name durable.
         for dir in dirs {
             disk().sync_dir(&dir)?;
         }

@@ -243,6 +243,7 @@ const ERRORS: [StoreError; 34] = [
 ];
 
 fn error_number(error: &StoreError) -> u8 {
+    // Members of different releases exchange these numbers, so none may change.
     match error {
         StoreError::EmptyKey => 0,
         StoreError::KeyNotFound => 1,

@@ -55,6 +55,7 @@ impl Election for Edge {
         let standing = session.txn(stand).await?;
         let mut rev = standing.header.as_ref().map_or(0, |header| header.revision);
 
+        // A campaign that fails or is cancelled must not leave its key in the queue.
         let withdraw = Withdraw::new(&session, &key);
         // A repeated campaign with the same lease keeps its place in the queue.
         if let (false, Some(mine)) = (standing.succeeded, ranged(&standing, 0).first()) {
@@ -195,6 +196,7 @@ impl Observer {
             None => self.first_after(revision).await?,
         };
 
+        // A leader that was waited for is newer than the range.
         let since = revision.max(leader.mod_revision);
         self.following = Some(
             self.session

@@ -132,6 +132,7 @@ async fn admit(State(edge): State<Edge>, request: Request, next: Next) -> Respon
         return plain(StatusCode::BAD_REQUEST, COMMON_NAME_IGNORED.to_owned());
     }
 
+    // Over TLS, the browser's check of the certificate already defeats DNS rebinding.
     if request.extensions().get::<OverTls>().is_none() {
         let host = host_name(authority(&request));
         if !allows(&config.host_whitelist, &host) && !config.host_whitelist.is_empty() {

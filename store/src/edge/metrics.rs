@@ -68,6 +68,7 @@ impl Edge {
         let promoted = metrics
             .rpc
             .handled("/etcdserverpb.Cluster/MemberPromote", Code::Ok);
+        // A counter cannot be set, so add the difference.
         server
             .learners_promoted
             .inc_by(promoted.saturating_sub(server.learners_promoted.get()));

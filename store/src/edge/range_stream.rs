@@ -58,6 +58,7 @@ pub(super) async fn start(
     } else {
         current
     };
+    // A limit of zero or less means no limit.
     let keys_left = usize::try_from(request.limit)
         .ok()
         .filter(|limit| *limit > 0);

@@ -39,12 +39,14 @@ impl Edge {
             let mut last = None;
             let mut stops = false;
             loop {
+                // Before the status is read, so that a change in between is not missed.
                 leadership.mark_unchanged();
                 quarantine.mark_unchanged();
                 let status = self.serving_status();
                 if last.replace(status) != Some(status) {
                     yield Ok(answer(status));
                 }
+                // Only after the final status has been sent.
                 if stops {
                     return;
                 }

@@ -48,6 +48,7 @@ where
 async fn poll_elsewhere(mut future: BoxFuture<'static, Erased>) -> Erased {
     let woken = Arc::new(Woken::default());
     loop {
+        // The permit covers one poll, so a future that waits holds none.
         let permit = RUNNING
             .acquire()
             .await

@@ -106,6 +106,7 @@ impl Schedule {
                 if !leads || now.saturating_sub(*last_at) < *due_after {
                     return None;
                 }
+                // Only the first compaction waits for a whole period.
                 *due_after = *interval;
                 Some(target)
             }

@@ -114,6 +114,7 @@ impl Authenticator {
         user: &str,
         password: &str,
     ) -> Result<String, StoreError> {
+        // A lagging member must not accept a password that has been changed.
         self.reads.barrier().await?;
 
         for _ in 0..AUTHENTICATE_RETRIES {

@@ -53,6 +53,7 @@ impl Copies {
         }
 
         let mut sightings = self.sightings.lock();
+        // Counts are comparable only while neither the witness nor the holder has restarted.
         let first = sightings.get(&from).filter(|(witness, first)| {
             *witness == details.incarnation && first.incarnation == holder.incarnation
         });

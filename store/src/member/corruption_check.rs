@@ -144,6 +144,7 @@ impl CorruptionCheck {
                 }
             }
             Verdict::NoMajority => {
+                // Member 0 stands for the whole cluster.
                 self.quarantine.set(MemberId(0), true).await;
             }
         }
@@ -208,6 +209,7 @@ impl CorruptionCheck {
         });
         let digest = digest.await.map_err(|error| error.to_string())?;
 
+        // Hashes above different compaction floors cover different revisions.
         match digest.compact_revision == point.floor {
             true => Ok(digest.hash),
             false => Err("the member has compacted further".to_owned()),

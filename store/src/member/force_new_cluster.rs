@@ -46,6 +46,7 @@ pub(super) async fn append_configuration(
         true => None,
         false => Some(codec::decode::<Vote>(&vote).map_err(io::Error::other)?),
     };
+    // A term above any that this member has seen, as if it had won an election.
     let term = vote
         .map_or(0, |vote| vote.leader_id.term)
         .max(end.map_or(0, |end| end.leader_id.term))

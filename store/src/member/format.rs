@@ -79,6 +79,8 @@ impl DataFormat {
             let dir = self.replica.config.data_dir.clone();
             match blocking(move || format::set(&dir, next)).await {
                 Ok(()) => {
+                    // Only once it is on disk: an older release must not start on data in the new
+                    // format.
                     dialer.set_format(next);
                     tracing::info!(
                         format = next,

@@ -176,6 +176,7 @@ impl Contact {
                 biased;
                 () = self.replica.stop.cancelled() => return,
                 changed = changes.changed() => if changed.is_err() { break },
+                // Raft reports no change when contact is lost, so a timer has to notice.
                 () = sleep(left.max(self.replica.config.timing.election_min)) => {}
                 () = self.resumed.notified() => {}
             }

@@ -303,6 +303,7 @@ impl Leases {
 
         let mut leadership = self.replica.leadership.clone();
         let mut changes = self.replica.reader.lease_version();
+        // The leadership may have changed during the barrier.
         if *leadership.borrow_and_update() != mine {
             return;
         }

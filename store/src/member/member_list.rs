@@ -72,6 +72,7 @@ pub(super) async fn fetch_peers(
         let list = answer
             .ok()
             .and_then(|answer| codec::decode::<MemberList>(&answer).ok());
+        // A former member's address may belong to another cluster by now.
         if let Some(list) =
             list.filter(|list| list.cluster == config.cluster_id && !list.members.is_empty())
         {
@@ -136,6 +137,7 @@ pub(super) async fn peer_urls(
         return urls.into_iter().collect();
     }
 
+    // It may have been added by an entry that this member has not applied yet.
     let known = applied(replica)
         .members
         .into_iter()
@@ -160,6 +162,7 @@ pub(super) async fn save_changes(replica: &Replica) {
             let saved = list.clone();
             let keys = replica.clients.dialer().keys().clone();
             let save = move || {
+                // A member has no name until it has started and published one.
                 let joined = saved
                     .members
                     .iter()

@@ -66,6 +66,7 @@ impl Moves {
                     .update_member(self.replica.config.id, urls.clone())
                     .await
                 {
+                    // Two members that have swapped addresses would otherwise wait for each other.
                     Err(StoreError::PeerUrlExists) if self.is_in_the_way() => self.vacate().await,
                     Err(error @ StoreError::PeerUrlExists) => return Err(error),
                     Err(error) => {

@@ -194,6 +194,7 @@ impl Probes {
             while client.is_connected() {
                 sleep(PEER_PROBE_INTERVAL / 2).await;
                 let link = links.to(member);
+                // Then small messages fail too, which is no matter of size.
                 if link.is_silent(Instant::now()) {
                     break;
                 }

@@ -123,10 +123,12 @@ impl Proposer {
     }
 
     async fn propose_until_known(&self, caller: &Caller, command: &Command) -> Reply {
+        // Shed load before the command is encoded and queued.
         if self.requests.waiting() >= PROPOSALS_MAX {
             return Err(StoreError::TooManyRequests);
         }
 
+        // One deadline and one request id cover all attempts.
         let deadline = self.replica.deadline();
         let mut request = self.requests.register(caller, command);
         loop {
@@ -150,6 +152,8 @@ impl Proposer {
                     self.replica.wait_for_leader(Some(leader), deadline).await?
                 }
                 Attempt::Unknown => {
+                    // Without a reply, the entry is known to be lost, so the loop may propose it
+                    // again.
                     if let Some(reply) = self.resolve(&mut request, leader.id, deadline).await {
                         return reply;
                     }

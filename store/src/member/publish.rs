@@ -25,6 +25,7 @@ pub(super) async fn run(
     }
 
     loop {
+        // The barrier makes the comparison current, so an ordinary restart writes nothing.
         if reads.barrier().await.is_ok() && confirm_or_pause(replica, lost_log).await {
             let published = replica.reader.member_attributes(replica.config.id);
             if published == Some((name.clone(), client_urls.clone())) {

@@ -206,10 +206,12 @@ impl Reconfiguration {
         let Some(view) = self.view() else {
             return false;
         };
+        // Raft allows one uncommitted configuration at a time.
         if view.is_changing {
             return true;
         }
 
+        // A block, so that no lock is held while the step is taken.
         let (step, is_pending) = {
             let table = self.replica.reader.members();
             let removed: BTreeSet<MemberId> =
@@ -221,6 +223,7 @@ impl Reconfiguration {
             });
 
             let step = raft_config::next(&table, &view.raft, view.me, &view);
+            // A step is retried until it succeeds, but logged once.
             if let Some(step) = &step
                 && state.last_step.as_ref() != Some(step)
             {
@@ -260,6 +263,7 @@ impl Reconfiguration {
                 let active = staying
                     .into_iter()
                     .filter(|id| view.activity.is_active(*id));
+                // The longest log needs the least catching up before it can be elected.
                 let to = active
                     .max_by_key(|id| view.matched.get(id))
                     .ok_or("no remaining voter is active")?;

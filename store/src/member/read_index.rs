@@ -79,6 +79,8 @@ impl Reads {
         let deadline = self.replica.deadline();
         let mut progress = self.replica.progress.clone();
         loop {
+            // An attempt ends before the deadline, so that a silent leader leaves time for its
+            // successor.
             let attempt =
                 deadline.min(Instant::now() + self.replica.links.stretch(READ_INDEX_TIMEOUT));
             let leader = self.replica.leader();

@@ -41,6 +41,7 @@ impl Rebuild {
     pub(super) async fn run(&self) {
         let mut version = self.replica.reader.agreed_version();
         loop {
+            // Before the check, so that an alarm raised right after it still wakes this task.
             version.mark_unchanged();
             if self
                 .replica

@@ -49,6 +49,7 @@ pub(super) async fn recover(
         }
         match fetch_from_any(config, others, &checkpoints, metrics).await {
             Ok(()) => tracing::info!("fetched the state from another member"),
+            // Nobody sends its state to a removed member, so retries would never end.
             Err(_) if others.clients.removed().is_cancelled() => {
                 return Err(StartError::Removed(config.id));
             }

@@ -55,6 +55,7 @@ impl Removal {
         }
 
         tracing::warn!("the member has been permanently removed from the cluster");
+        // Responses that are under way, such as that to the removal itself, may still go out.
         tokio::select! {
             biased;
             () = self.replica.stop.cancelled() => {}
@@ -94,6 +95,7 @@ impl Removal {
     ///
     /// [`Clients::removed`]: crate::transport::client::Clients::removed
     async fn call_all(&self) {
+        // The flags also name members, in case the table is still empty.
         let mut others: BTreeMap<MemberId, Vec<String>> = self
             .replica
             .config

@@ -58,6 +58,7 @@ impl Snapshots {
             tracing::warn!(%from, "{disk} has no space for a snapshot; rejecting it");
         }
 
+        // Only the last call of a transfer yields a snapshot.
         let Some(Received { vote, meta, dir }) = received.map_err(|error| error.to_string())?
         else {
             return Ok(Bytes::new());

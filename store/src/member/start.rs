@@ -68,6 +68,7 @@ pub(super) async fn start_on(
     let admission = Admission::new(dialer.clone());
     let stop = CancellationToken::new();
     let tasks = Tasks::default();
+    // From here on, an early return must close the ports again.
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {
         tasks.spawn(essential::task(
@@ -106,6 +107,8 @@ pub(super) async fn start_on(
         checkpoints,
     } = recovery::recover(&config, &others, &metrics).await?;
 
+    // Request ids start at random, so that replayed entries of an earlier run answer no new
+    // request.
     let requests = Requests::new(config.id, SystemRandom.next_u64());
     let reader = state.reader();
     let storage = StateMachine::storage(&state);
@@ -117,6 +120,7 @@ pub(super) async fn start_on(
             .await
             .map_err(|error| data(&config.data_dir, &error))?;
     }
+    // By its disk alone, a member that has lost its log looks like a founder. Only peers can tell.
     if origin.is_unconfirmed() && mode == StartMode::NewCluster {
         lost_log::refuse_if_known(&config, &clients).await?;
     }
@@ -159,6 +163,7 @@ pub(super) async fn start_on(
     };
     let parts = Arc::new(Parts::new(replica, prepared));
 
+    // Weak, because the parts own the tasks that hold this service.
     admission.open(
         parts.replica.clients.me(),
         Arc::new(PeerService(Arc::downgrade(&parts))),

@@ -49,6 +49,7 @@ fn successor(
     candidates: &[MemberId],
     reports: &Reports,
 ) -> Option<Successor> {
+    // A member without a report gets the benefit of the doubt, but is no candidate.
     let calls = |from, to| {
         reports
             .get(&from)
@@ -86,6 +87,7 @@ impl<'a> Succession<'a> {
 
     /// Called once per round of probes.
     pub(super) fn yield_to_better_leader(&mut self) {
+        // Taken, so that the time starts again whenever no member is better.
         let outranked_for = self
             .outranked_for
             .take()
@@ -102,6 +104,7 @@ impl<'a> Succession<'a> {
             self.contact.width()
         };
         let delay = links.stretch(width * YIELD_DELAY);
+        // While the leader serves a quorum, a flapping link is not worth a transfer.
         let delay = if is_urgent {
             delay
         } else {

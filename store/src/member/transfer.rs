@@ -40,6 +40,7 @@ pub(super) async fn transfer_leadership(
         .map_err(|_| StoreError::Stopped)?;
 
     let mut leadership = replica.leadership.clone();
+    // Another member than `to` may win the election, which also ends the wait.
     let moved = leadership.wait_for(|now| now.leader.is_some_and(|now| now != leader.member));
     match timeout_at(
         Instant::now() + replica.links.stretch(TRANSFER_TIMEOUT),

@@ -423,6 +423,7 @@ impl Collector for Families {
             ),
         ];
 
+        // There are no histograms without `--metrics=extensive`.
         let handling = self
             .methods
             .iter()

@@ -182,6 +182,7 @@ impl StateMetrics {
         } = *counts;
 
         let add = |counter: &IntCounter, by: u64| {
+            // Most counts of a batch are zero, and need no atomic operation.
             if by > 0 {
                 counter.inc_by(by);
             }

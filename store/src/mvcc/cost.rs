@@ -116,6 +116,7 @@ impl Estimate<'_> {
             Request::RequestRange(body) => self.range(body),
             Request::RequestPut(body) => self.put(body),
             Request::RequestDeleteRange(body) => self.delete_range(body),
+            // Also an empty transaction has a price, or nesting would be free.
             Request::RequestTxn(body) => self.budget.spend(1, 0).and_then(|()| self.txn(body)),
         })
     }

@@ -192,6 +192,7 @@ impl Index {
             }
             left -= 1;
 
+            // A response counts all keys of its range, also those beyond the limit.
             let full = found.located.len() >= walk.limit;
             if full && !walk.count_all {
                 return ControlFlow::Break(());

@@ -179,6 +179,7 @@ impl Leaf {
             }
             Err(index) => {
                 let entries = &mut self.entries;
+                // Doubling would leave up to half of each leaf's memory unused.
                 if entries.len() == entries.capacity() {
                     entries.reserve_exact(LEAF_GROWTH);
                 }
@@ -282,6 +283,7 @@ impl Inner {
             ..
         } = std::mem::take(self);
         let right = Self::new(separators.split_off(at), children.split_off(at));
+        // The separator between the two halves moves up into the parent.
         let separator = separators
             .pop()
             .expect("one separator between two children");
@@ -333,6 +335,7 @@ impl Inner {
                     mut children,
                     ..
                 } = std::mem::take(left);
+                // The parent's separator moves down, between the two lists of children.
                 separators.push(separator);
                 separators.append(&mut right.separators);
                 children.append(&mut right.children);
@@ -414,6 +417,7 @@ impl Node {
             Self::Inner(inner) => {
                 let first = start.map_or(0, |start| inner.child_of(start));
                 for (index, child) in inner.children.iter().enumerate().skip(first) {
+                    // Later children lie wholly behind `start`, and need no search.
                     let start = if index == first { start } else { None };
                     child.node.scan(start, end, visit)?;
                 }

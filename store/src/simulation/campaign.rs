@@ -288,6 +288,7 @@ fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
 
     let faults = FAULTS.iter().map(|fault| format!("{fault:?}"));
     let faults = faults.chain(LASTING.iter().map(|lasting| format!("{lasting:?}")));
+    // A campaign that never injects a fault would pass without proving anything about it.
     let expected = faults.chain(RARE_PATHS.iter().map(|path| (*path).to_owned()));
     let missed: Vec<_> = expected.filter(|what| !counts.contains_key(what)).collect();
     assert!(

@@ -241,6 +241,7 @@ impl Machine {
                 member.removed().await;
                 member.shutdown().await;
             }
+            // Crashes and power failures alone must never leave data that cannot be opened.
             Err(error @ StartError::Data { .. }) if !current().has_bad_disk() => {
                 fail(format!("m{} cannot start: {error}", self.number));
             }

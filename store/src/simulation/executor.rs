@@ -150,6 +150,7 @@ impl Executor {
     }
 
     fn poll(&self, id: u64) {
+        // The task leaves the table while it is polled, because it may spawn others.
         let Some(mut task) = self.tasks.borrow_mut().remove(&id) else {
             return;
         };

@@ -72,6 +72,7 @@ pub(super) async fn inject(cluster: &Rc<Cluster>) {
     let end = now() + plan.length;
     while now() < end {
         sleep(between(Duration::ZERO, plan.calm)).await;
+        // Wakes the clients, so that the fault hits requests in flight.
         cluster.rush.notify_waiters();
         sleep(between(
             Duration::ZERO,
@@ -241,6 +242,7 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
                 }
             })
             .await;
+            // Unlike a pause, a suspend stops the monotonic clock.
             process.set_clock(clock);
         }
         Fault::LeaderStall => {

@@ -150,6 +150,7 @@ async fn remove(cluster: &Cluster, machine: &Machine) {
 
     until(cluster, move |member| async move {
         let removed = member.remove_member(id).await;
+        // `MemberNotFound`: an earlier attempt may have succeeded without an answer.
         (matches!(removed, Ok(()) | Err(StoreError::MemberNotFound))
             && !member.voters().contains(&id))
         .then_some(())

@@ -143,6 +143,7 @@ pub(crate) fn start_worker(
 
     Box::new(move || {
         thread.abort();
+        // The remaining steps run here, in place of joining a thread. A killed process gets none.
         while !current().is_dead() && step.lock()(Cause::Stop) != Next::Exit {}
     })
 }

@@ -31,6 +31,7 @@ impl AuthRecords {
         let mut records = Self::default();
         engine.scan(Family::Auth, b"", &mut |key, mut value| {
             match key {
+                // One byte for the flag, and eight for the revision.
                 META if value.len() == 9 => {
                     records.enabled = value.get_u8() != 0;
                     records.revision = value.get_u64();

@@ -121,6 +121,7 @@ impl Compactor {
         }
         pass.removed += removed.len();
         let done = pass.next.is_none();
+        // In the same batch as the last deletions, so that it is never durable before them.
         if done {
             watermark::put_pruned(&mut batch, pass.floor);
         }

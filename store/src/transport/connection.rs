@@ -133,6 +133,7 @@ impl Connection {
             + frame.wire_bytes();
         frame.number = number;
 
+        // Registered before the frame is queued, so that the response finds its caller.
         let (sender, answer) = oneshot::channel();
         {
             let mut waiting = self.waiting.lock();

@@ -72,6 +72,7 @@ fn take(buffer: &mut BytesMut) -> io::Result<Option<Frame>> {
     }
 
     let length = u32::from_le_bytes(buffer[..4].try_into().expect("four bytes")) as usize;
+    // The length comes from the network, so it is checked before memory is reserved for it.
     if !(HEADER - 4..=PEER_FRAME_BYTES_MAX).contains(&length) {
         return Err(io::Error::new(
             io::ErrorKind::InvalidData,

@@ -120,6 +120,7 @@ async fn receive(
     };
 
     let admitted = admission.admit(&caller, is_certified).await;
+    // A refused caller gets the verdict too: it tells a removed member of its removal.
     let answered = handshake::answer(
         &mut stream,
         admitted.as_ref().map(drop).map_err(|refusal| *refusal),
@@ -141,6 +142,7 @@ async fn receive(
         return;
     }
 
+    // The limit is only for connections that are not admitted yet.
     drop(handshake_slot);
     tracing::debug!(%member, ?lane, from, "member connected");
     let is_joiner = caller.is_joiner();

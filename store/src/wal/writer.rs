@@ -220,6 +220,7 @@ impl Writer {
                         self.commit();
                     }
                 }
+                // A large append spans several frames, and completes only with the last one.
                 self.done.push(done);
             }
             Job::Vote { vote, done } => {

@@ -177,6 +177,7 @@ pub fn decode_record(bytes: &Bytes) -> Option<Record> {
 
     let body = bytes.slice(RECORD_HEADER..);
     match header[8] {
+        // An id takes 24 bytes: term, leader and index.
         ENTRY if body.len() >= 24 => Some(Record::Entry(Entry {
             id: get_id(&body),
             kind: header[9],

@@ -94,6 +94,7 @@ impl SegmentHeader {
             return None;
         }
 
+        // The numbers follow the magic, the checksum and its padding, in the order of `encode`.
         let word = |index: usize| get_u64(bytes, 16 + 8 * index);
         let purged = EntryId {
             term: word(6),

@@ -223,6 +223,8 @@ impl Hub {
         prev_kv: bool,
         slot: Arc<Slot>,
     ) -> (Registration, i64, i64) {
+        // One lock for both steps: no revision is published between choosing the start and joining
+        // the group.
         let mut inner = self.inner.lock();
         let revision = inner.ring.revision();
         let start = if start == 0 || (start > revision && planted!(FutureWatchGetsOldEvents)) {
@@ -288,6 +290,7 @@ impl Hub {
         let newest = inner.ring.revision();
         let group = &inner.groups[&registration.group];
 
+        // The group does not know which revisions before `complete_from` match.
         if next < group.complete_from {
             return if next > newest {
                 Lookup::Synced(newest)
@@ -300,6 +303,7 @@ impl Hub {
         let Some(&from) = group.matched.get(first) else {
             return Lookup::Synced(newest);
         };
+        // The ring has dropped the next matching revision.
         if from < inner.ring.first() {
             return Lookup::Behind { from, newest };
         }

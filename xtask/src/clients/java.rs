@@ -39,6 +39,7 @@ pub fn build() -> Result<(&'static str, PathBuf), Failure> {
                 COPY_LIBRARIES,
             ]);
             run(maven.arg(format!("-DoutputDirectory={}", folder.display())))?;
+            // Written last: the copy marks a complete download.
             write(&folder.join("pom.xml"), &pom)?;
         }
 

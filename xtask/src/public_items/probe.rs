@@ -92,6 +92,7 @@ fn compile(code: &str, libraries: &[PathBuf], scratch: &Path) -> Result<String, 
         ]);
     }
 
+    // The exit status is ignored: compile errors are the result.
     let output = rustc
         .output()
         .map_err(|error| Failure::new(format!("cannot run rustc: {error}")))?;

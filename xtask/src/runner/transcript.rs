@@ -71,6 +71,7 @@ impl<'a> Transcript<'a> {
                 &self.text[start.heading.1..next.map_or(self.text.len(), |next| next.heading.0)];
             let has_failed = failure.is_some() && output.contains("FAILED\n");
             is_explained |= has_failed;
+            // Blame the last test if the summary is missing, or no failed test explains the exit.
             let ended_the_process =
                 next.is_none() && !(is_explained && output.contains("\ntest result: "));
 

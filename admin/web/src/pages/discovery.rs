@@ -84,6 +84,7 @@ fn listable(discovery: &Value) -> Vec<Kind> {
                 id: format!("{name}/{}/{plural}", text(version, "/version"))
                     .trim_start_matches('/')
                     .to_owned(),
+                // Discovery lists a group's versions in order of preference.
                 is_preferred: seen.insert(resource.clone()),
                 resource,
                 name: text(one, "/responseKind/kind").to_owned(),

@@ -98,6 +98,7 @@ fn verb(action: Action) -> &'static str {
 fn lanes(record: &Record, now: Instant) -> Markup {
     let x = |time: Instant| (100.0 - (now - time).div_duration_f64(WINDOW) * 100.0).max(0.0);
     let segment = |begin: Instant, end: Instant, class: &str, label: &str| {
+        // In percent. The minimum keeps a short span visible.
         let width = (x(end) - x(begin)).max(0.15);
         html! { svg x=(format!("{:.2}%", x(begin))) width=(format!("{width:.2}%")) class=(class) {
             title { (label) }

@@ -237,6 +237,7 @@ fn events(screen: &Screen<'_>, target: &Target, kind: &Kind, hidden: Loaded<Valu
         latest?.parse::<Timestamp>().ok()
     };
 
+    // Messages may quote Secrets, so show none before the values to hide are known.
     let Some(Ok(hidden)) = hidden else {
         return screen.loading();
     };

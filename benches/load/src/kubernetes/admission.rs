@@ -94,11 +94,13 @@ impl Admission {
             .await
             .with_context(hint)?;
 
+        // Never reached: only the cost of checking the quota is measured.
         let hard = json!({"pods": "10M", "requests.cpu": "1M", "requests.memory": "1Pi"});
         let quota = json!({"metadata": {"name": "bench"}, "spec": {"hard": hard}});
         turn.client
             .create(&turn.path("resourcequotas"), &quota)
             .await?;
+        // Kubernetes refuses pods under a quota until its usage has been calculated.
         let path = turn.path("resourcequotas/bench");
         poll("the quota's status", async || {
             Ok(turn.client.read::<Value>(&path).await?["status"]["used"].is_object())

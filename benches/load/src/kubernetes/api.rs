@@ -172,6 +172,7 @@ async fn bind(turn: &Turn<'_>) -> Result<()> {
     let all_bound = async {
         let mut seen = 0;
         while seen < count {
+            // With this selector, a pod is ADDED when it is bound.
             seen += u32::from(bound.event().await?.starts_with(br#"{"type":"ADDED""#));
         }
         Ok(())

@@ -161,6 +161,7 @@ impl Driver<'_> {
             settle(&self.clusters[used], Shrink(self.common.shrink)).await?;
         }
 
+        // Set before the run, so that an interrupted turn is cleaned up too.
         self.used = Some(which);
         let cluster = &self.clusters[which];
         let load = step.name();

@@ -279,6 +279,7 @@ impl Shared {
         let members = self.members.endpoints.len() as u64;
         let round = |round: u64| {
             let key = Key((round % u64::from(KEYS)) as u16);
+            // The checker needs a unique value for each write.
             let put = Request::Put {
                 key,
                 value: Value(round * members + member as u64),

@@ -516,6 +516,7 @@ fn losses(history: &History) -> Losses {
 
     let is_lost = |operation: &&Operation| match (&operation.request, &operation.outcome) {
         (Request::Put { value, .. }, Outcome::Done(Response::Written { revision })) => {
+            // A write counts as lost only if some watch has covered its revision.
             !values.contains(value) && spans.iter().any(|span| span.contains(revision))
         }
         _ => false,

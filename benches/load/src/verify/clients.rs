@@ -267,6 +267,7 @@ impl Sender {
             sleep(POLL_INTERVAL).await;
             return None;
         };
+        // Kept only after a success, so a failure leads to a new connection.
         self.connection = Some((member, connection));
         Some(response)
     }

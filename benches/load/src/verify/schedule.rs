@@ -27,6 +27,7 @@ pub(super) fn draw(kinds: &[Fault], members: usize, duration: Duration, seed: u6
     let mut episodes = Vec::new();
     let mut total = Duration::ZERO;
     for &kind in kinds.iter().cycle() {
+        // Victims are counted from the leader, which is 0.
         let victim = if random.random_ratio(2, 3) {
             0
         } else {

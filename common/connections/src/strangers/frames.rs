@@ -163,6 +163,7 @@ impl Frames {
         let head_size = std::mem::take(&mut self.head_size);
         let length = u32::from_be_bytes([0, high, middle, low]) as usize;
         let left = length.saturating_sub(head_size - HEAD_SIZE);
+        // The top bit is not part of a stream ID.
         let stream_at = |at: usize| {
             u32::from_be_bytes([head[at] & 0x7f, head[at + 1], head[at + 2], head[at + 3]])
         };

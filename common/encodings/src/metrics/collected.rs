@@ -37,6 +37,7 @@ fn add(page: &mut Page, kind: Kind, metric: &Metric) {
         Kind::Gauge => page.add(&labels, metric.get_gauge().get_value()),
         Kind::Histogram => {
             let histogram = metric.get_histogram();
+            // `add_histogram` writes the `+Inf` bucket itself.
             let finite = histogram
                 .get_bucket()
                 .iter()

@@ -201,6 +201,7 @@ impl<'a> Evidence<'a> {
                 self.add_read(ALL_KEYS, *past, found, source)
             }
             (Request::DeleteRange { first, last }, Response::Removed { revision, found }) => {
+                // It found the state before its own revision. Deleting nothing makes no revision.
                 let before = revision - Revision::from(!found.is_empty());
                 self.add_read(*first..=*last, before, found, source)
             }

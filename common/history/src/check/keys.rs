@@ -169,6 +169,7 @@ impl Walk<'_> {
             };
 
             let least = version + self.facts.puts.range(since..kv.mod_revision).count() as i64;
+            // Each gap may hide one more put.
             let most = least + self.gaps.between(since, kv.mod_revision).len() as i64;
             let complaint = if let Some((absent, _)) =
                 self.facts.absent.range(since..=kv.mod_revision).next()

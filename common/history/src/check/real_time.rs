@@ -51,6 +51,7 @@ impl RealTime {
         }
 
         sightings.sort_by_key(|sighting| sighting.at);
+        // Keep only new highs, so that the list is sorted by both time and revision.
         sightings.dedup_by(|later, kept| later.revision <= kept.revision);
         Self(sightings)
     }

@@ -157,6 +157,7 @@ impl Reference {
         };
 
         let (authority, path) = match rest.strip_prefix(b"//") {
+            // Without a scheme, Go reads `///a` as a path.
             Some(rest) if scheme.is_some() || !rest.starts_with(b"/") => {
                 let (authority, path) = rest.split_at(cut(rest, b'/').0.len());
                 (Some(host_and_port(authority)?), path)

@@ -57,6 +57,7 @@ impl Cors {
             headers.extend(value.map(|value| (name, value)));
         }
 
+        // On by default, as in ingress-nginx.
         if reader
             .option("cors-allow-credentials", boolean)
             .unwrap_or(true)

@@ -47,6 +47,7 @@ impl ExternalAuth {
     pub(super) fn read(reader: &mut Reader<'_>, ingress: &Ingress) -> Option<Self> {
         let (service, path) = reader.guard("auth-url", url)?;
         match &service {
+            // Otherwise a client could choose who authenticates it.
             AuthService::SameHost if serves_any_host(ingress) => {
                 let why = "takes its host from the client, so every rule needs a host, and there can be no defaultBackend";
                 reader.close("auth-url", why);

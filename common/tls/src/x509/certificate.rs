@@ -45,6 +45,7 @@ impl<'a> Certificate<'a> {
 
         let version = version(&mut fields).ok_or(Malformed("version"))?;
         let serial = fields.integer(INTEGER).ok_or(Malformed("serial number"))?;
+        // RFC 5280, section 4.1.1.2: the algorithm inside the signed part must match the outer one.
         if fields.any().map(|inner| inner.der) != Some(signed.algorithm.der) {
             return Err(Malformed("signature algorithm"));
         }

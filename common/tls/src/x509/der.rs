@@ -55,6 +55,8 @@ impl<'a> Reader<'a> {
 
         let (length, rest) = match *first {
             0..=0x7f => (usize::from(*first), rest),
+            // The long form, with up to three length bytes. `0x80`, the indefinite length, is not
+            // DER.
             0x81..=0x83 => {
                 let (digits, rest) = rest.split_at_checked(usize::from(first & 0x7f))?;
                 let length = digits

@@ -72,6 +72,7 @@ impl PublicKey {
         let ecdsa = oid.strip_prefix(ECDSA).unwrap_or_default();
         let is = |known: &[u8]| identifier == known;
 
+        // The numbers are the last arcs of the algorithm's OID.
         Some(match (self.kind, pkcs1, ecdsa) {
             (Rsa { .. }, [5], _) => &signature::RSA_PKCS1_1024_8192_SHA1_FOR_LEGACY_USE_ONLY,
             (Rsa { .. }, [11], _) => &signature::RSA_PKCS1_1024_8192_SHA256_FOR_LEGACY_USE_ONLY,

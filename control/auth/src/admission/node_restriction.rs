@@ -412,6 +412,7 @@ fn token_error(
         _ => return Some("node may only request 0 or 1 audiences".to_owned()),
     };
 
+    // Otherwise a node could act as the pod towards any service that trusts the cluster's tokens.
     (!mounts_token(pod, audience) && !driver_audiences.iter().any(|wanted| wanted == audience)).then(|| {
         format!(
             "audience {audience:?} not found in pod spec volume, {} is not authorized to request tokens for this \

@@ -134,6 +134,8 @@ impl Authenticator {
                     .token
                     .iter()
                     .flat_map(|claims| &claims.audiences);
+                // A token made for another service must not work here: that service could replay
+                // it.
                 if audiences.any(|audience| audience == token::ISSUER) {
                     Ok(credentials)
                 } else {

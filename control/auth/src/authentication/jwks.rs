@@ -128,6 +128,8 @@ impl Material {
                 .verify(parameters, message, signature),
                 None => return false,
             },
+            // The token names its own algorithm, so one that does not fit the key is refused, as is
+            // `none`.
             _ => return false,
         };
         verified.is_ok()

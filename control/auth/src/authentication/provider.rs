@@ -139,6 +139,7 @@ impl Provider {
         if name.is_empty() {
             return Err("the username is empty".to_owned());
         }
+        // As upstream, a token without `email_verified` passes.
         if matches!(&self.username, Mapping::Claim { name, .. } if name == "email")
             && claims
                 .get("email_verified")

@@ -291,6 +291,7 @@ impl SigningKey {
         let payload = self
             .verified_payload(token)
             .ok_or_else(ApiError::unauthorized)?;
+        // The server that minted the token may have a clock that is ahead of ours.
         let is_current = payload.nbf <= now_s + limits::TOKEN_CLOCK_SKEW_S && now_s < payload.exp;
         if payload.iss != ISSUER || !is_current {
             return Err(ApiError::unauthorized());

@@ -101,6 +101,7 @@ fn cluster_role(name: &str, options: &[&str]) -> Default {
         let targets = options.iter().find_map(|text| text.strip_prefix(option))?;
         Some(targets.split(',').map(label).collect())
     };
+
     if let Some(labels) = labels("aggregates-to=") {
         role.object["metadata"]["labels"]
             .as_object_mut()

@@ -286,6 +286,7 @@ fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
     };
     let group = first(&wanted.api_groups);
     let resource = first(&wanted.resources);
+    // A rule for `*/scale` covers that subresource of every resource.
     let subresource = resource
         .split_once('/')
         .map(|(_, subresource)| format!("*/{subresource}"));
@@ -293,6 +294,7 @@ fn covers(own: &PolicyRule, wanted: &PolicyRule) -> bool {
     let names = own.resource_names.as_deref().unwrap_or_default();
     let wanted_names = wanted.resource_names.as_deref().unwrap_or_default();
 
+    // No names means all names, which a rule that lists some cannot cover.
     has(own.api_groups.as_deref().unwrap_or_default(), &group)
         && (has(resources, &resource) || subresource.is_some_and(|any| resources.contains(&any)))
         && (names.is_empty()

@@ -85,6 +85,7 @@ pub trait Roles: std::fmt::Debug + Send + Sync {
             namespace,
         } = &*granting;
 
+        // The name comes before the namespace, as in upstream's message.
         let binding = match namespace {
             Some(namespace) => format!("RoleBinding \"{name}/{namespace}\""),
             None => format!("ClusterRoleBinding {name:?}"),
@@ -280,6 +281,7 @@ fn bindings_in(resource: &str, object: &Value) -> Vec<Binding> {
             "User" => Subject::User(subject.name),
             "Group" => Subject::Group(subject.name),
             "ServiceAccount" => {
+                // An account without a namespace is in that of the binding.
                 let own = subject
                     .namespace
                     .as_deref()

@@ -183,6 +183,7 @@ impl ClusterKeys {
         TxnRequest {
             compare: vec![absent],
             success: self.named().map(put).map(op).collect(),
+            // The server that loses the race gets the winner's keys in the same transaction.
             failure: reads(),
         }
     }

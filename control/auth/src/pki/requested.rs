@@ -28,6 +28,7 @@ pub(super) fn sign(
     now: SystemTime,
 ) -> Result<String, PkiError> {
     let request = read(&order.request_pem)?;
+    // As upstream, backdating counts against the lifetime, unless that is short.
     let ends = if order.lifetime < SHORT_LIFETIME {
         now + order.lifetime
     } else {

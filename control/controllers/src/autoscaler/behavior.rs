@@ -127,6 +127,8 @@ impl History {
         let lowest = window(up, 0).fold(wanted, i32::min);
         let highest = window(down, SCALE_DOWN_STABILIZATION_S).fold(wanted, i32::max);
         self.recommendations.push((now, wanted));
+        // Without `behavior`, upstream takes the highest recent recommendation, even one above the
+        // current count.
         if spec.behavior.is_some() {
             current.max(lowest).min(highest)
         } else {
@@ -154,6 +156,7 @@ impl History {
 
     fn allowed(&self, spec: &HorizontalPodAutoscalerSpec, current: i32, now: Timestamp) -> Allowed {
         if spec.behavior.is_none() {
+            // Upstream's limit for such autoscalers: a sync may double the count, or raise it to 4.
             return Allowed {
                 least: 0,
                 most: current.saturating_mul(2).max(4),
@@ -202,6 +205,8 @@ impl History {
         let bounds = policies.unwrap_or(defaults).iter().map(|policy| {
             let period = Duration::from_secs(policy.period_seconds.unsigned_abs().into());
             let recent = self.changes.iter().filter(|(at, _)| *at + period > now);
+            // A policy limits the change over its whole period, so it starts from the count back
+            // then.
             let before = recent.fold(current, |count, (_, change)| count.saturating_sub(*change));
             match policy.type_.as_str() {
                 "Pods" => before.saturating_add(direction * policy.value),

@@ -208,6 +208,7 @@ impl Workload<'_> {
             )
         } else {
             let replicas = match wanted {
+                // Multiplied by the number of ready pods, the count could never leave zero.
                 0 => rounded_up(ratio),
                 _ if self.is_tolerated(ratio) => wanted,
                 _ => rounded_up(ratio * self.ready_pods()? as f64),

@@ -164,6 +164,7 @@ impl<'a> PerPod<'a> {
 
         let second = self.ratio(all);
         let replicas = rounded_up(second * all.pods as f64);
+        // The assumed values may dampen the scaling, but must not turn it around.
         let is_reversed = (first < 1.0) != (second < 1.0) || (second < 1.0) != (replicas < current);
         if workload.is_tolerated(second) || is_reversed {
             current
@@ -258,8 +259,11 @@ fn is_starting(pod: &Pod, sample: &Sample, now: Timestamp) -> bool {
             .is_none_or(|end| end > at)
     };
     if is_within(CPU_INITIALIZATION, now) {
+        // A sample whose window began before the pod was ready includes its start.
         is_unready || sample.since.is_none_or(|since| since < changed.0)
     } else {
+        // Unready since about its start: it has never been ready. A pod that became unready later
+        // counts.
         is_unready && is_within(INITIAL_READINESS_DELAY, changed.0)
     }
 }

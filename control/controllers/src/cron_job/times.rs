@@ -33,6 +33,7 @@ fn has(bits: u64, value: i8) -> bool {
 fn next_match(calendar: &Calendar, zone: &TimeZone, after: Timestamp) -> Option<Timestamp> {
     let mut at = Timestamp::from_second((after.as_second().div_euclid(60) + 1) * 60).ok()?;
     let mut local = at.to_zoned(zone.clone());
+    // A schedule such as 30 February never matches.
     let last_year = local.year() + YEARS_MAX;
 
     while local.year() <= last_year {

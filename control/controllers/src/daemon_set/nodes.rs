@@ -68,6 +68,7 @@ pub(crate) fn tolerate(spec: &mut PodSpec) {
         };
         let is_same =
             |other: &Toleration| other.key == toleration.key && other.effect == toleration.effect;
+        // Replaces a toleration with a time limit, which would get the pod evicted.
         tolerations.retain(|other| {
             !is_same(other) || other.toleration_seconds.is_none() && *other == toleration
         });

@@ -107,6 +107,7 @@ fn create_first(view: &View<'_>, limit: usize) -> Changes {
         }
     }
 
+    // Nodes whose old pod is unavailable get a new one regardless of the limit.
     candidates.truncate(limit.saturating_sub(surging));
     down.extend(candidates);
     changes.create_on = down;

@@ -80,6 +80,7 @@ fn progress(
     attempt: &Attempt,
     conditions: &mut Conditions,
 ) -> Option<Timestamp> {
+    // `i32::MAX` is upstream's value for no deadline.
     let deadline_s = deployment
         .spec
         .progress_deadline_seconds
@@ -91,6 +92,7 @@ fn progress(
 
     let reason = conditions.reason("Progressing");
     if goal.is_paused {
+        // Pausing must not hide that the rollout has timed out.
         if reason != "ProgressDeadlineExceeded" {
             conditions.set(
                 "Progressing",
@@ -169,6 +171,7 @@ fn progress(
     if deadline > conditions.now {
         return Some(deadline);
     }
+
     conditions.set(
         "Progressing",
         "False",

@@ -22,6 +22,7 @@ pub(super) fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group,
     let source = cluster.endpoints.get(&service.key());
     let source =
         source.filter(|source| selector(service).is_none() && source.label(SKIP) != Some("true"));
+    // Endpoints that serve as a leader lock change all the time. Upstream skips them too.
     let source = source.filter(|source| source.annotation(LEADER_LOCK).is_none());
 
     for subset in source

@@ -222,6 +222,8 @@ impl<'a> Route<'a> {
         let backend = |reference: &Value| {
             let weight = reference["weight"].as_u64().unwrap_or(1);
             Ok(Backend {
+                // An invalid backend keeps its weight: the Gateway API wants its share of requests
+                // to fail.
                 service: self.service(reference).ok(),
                 weight,
                 filters: filters(reference)?,
@@ -246,6 +248,7 @@ impl<'a> Route<'a> {
                 .map(backend)
                 .collect::<Result<_, Invalid>>()?,
             is_grpc: self.kind == GRPC_ROUTE,
+            // In the Gateway API, a timeout of zero means none.
             timeout_ms: timeouts
                 .filter_map(|timeout| timeout.as_millis().try_into().ok())
                 .filter(|ms| *ms > 0)

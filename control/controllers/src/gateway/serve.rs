@@ -71,6 +71,7 @@ pub(crate) fn gateway(
     let service = (!ports.is_empty()).then(|| service(resource, gateway, &ports));
     let service =
         service.and_then(|wanted| write(Resource::SERVICE, name.clone(), &existing, wanted));
+
     let served = json!(Gateway {
         service: (name.namespace, name.name),
         ports
@@ -261,6 +262,7 @@ fn write(resource: Resource, key: Key, existing: &Value, mut wanted: Value) -> O
     if existing.is_null() {
         let mut object =
             json!({"apiVersion": "v1", "kind": resource.kind, "metadata": {"name": key.name}});
+        // Merging drops the nulls, which mean something only in a patch.
         json_patch::merge(&mut object, &wanted);
         return Some(Action::Create {
             resource,

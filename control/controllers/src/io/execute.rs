@@ -136,6 +136,7 @@ impl Executor {
                 success.map(|(reason, text)| (reason, format!("{text}{name}"))),
                 false,
             ),
+            // A stale cache is nothing that the user could act on.
             Err(failure) if failure.is_stale_cache() => (None, false),
             Err(error) => (
                 failure.map(|(reason, text)| (reason, format!("{text}{error}"))),
@@ -389,6 +390,9 @@ impl Executor {
             .collect()
             .await;
         results.into_iter().collect::<Result<Vec<_>, _>>()?;
+
+        // Finalizers may keep deleted objects, and there may be more pages. Only an empty list is
+        // proof.
         if items.is_empty() {
             Ok(())
         } else {

@@ -64,6 +64,7 @@ pub(crate) async fn follow(
     let mut unlisted = BTreeSet::new();
     while let Some(event) = events.recv().await {
         match event {
+            // A relist reports no deletions: whatever it does not mention is gone.
             WatchEvent::Init => unlisted = all.keys().cloned().collect(),
             WatchEvent::Apply(autoscaler) | WatchEvent::InitApply(autoscaler) => {
                 let key = autoscaler.key();
@@ -152,6 +153,7 @@ impl Meter {
             Err(why) => Err(why),
         };
         let scale = match first {
+            // The metrics are read only if they can decide the count.
             Ok(scale) if scale.pods().is_some() && forced(&autoscaler, scale.wanted).is_none() => {
                 scale
             }
@@ -170,6 +172,7 @@ impl Meter {
             reads.push(self.samples(metric, &scale, kinds));
         }
         let mut metrics = join_all(reads).await;
+        // Results are matched to metrics by position, so those over the limit get one too.
         metrics.resize(
             specs.len(),
             Err(format!(
@@ -233,6 +236,7 @@ impl Meter {
             .map_err(|error| error.to_string())?;
 
         let answer = async {
+            // The namespace's share first, so that its waiting requests hold none of the group's.
             let _own = self
                 .shares
                 .acquire(

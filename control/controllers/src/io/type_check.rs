@@ -25,6 +25,7 @@ pub(super) async fn warnings(
     let _permit = PERMITS.acquire().await.expect("it is never closed");
     let spec = Arc::new(policy.spec.clone().unwrap_or_default());
     let served = discovery::all_versions(client).await.map_err(failure)?;
+
     let chosen = Arc::clone(&spec);
     let (matched, params) = compute(move || {
         (

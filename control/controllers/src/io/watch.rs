@@ -90,6 +90,7 @@ pub(crate) fn start(client: &Client, subscribers: &Subscribers, tasks: &mut Join
     watch(&Resource::CONFIG_MAP, root_ca, |event| {
         Ok(Watched::RootCa(read(event)?))
     });
+
     let secrets: [(String, Read); 4] = [
         (TOKEN_SECRET.to_owned(), |event| {
             Ok(Watched::TokenSecret(read(event)?))

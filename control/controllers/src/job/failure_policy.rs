@@ -48,6 +48,7 @@ fn exit_code(rule: &PodFailurePolicyRule, pod: &Pod) -> Option<String> {
         .iter()
         .chain(&status.init_container_statuses)
         .flatten();
+
     containers.find_map(|ContainerStatus { name, state, .. }| {
         let code = state.as_ref()?.terminated.as_ref()?.exit_code;
         let matches = code != 0

@@ -142,6 +142,7 @@ fn too_many_restarts(view: &View<'_>, limit: i64) -> bool {
         })
         .map(|c| i64::from(c.restart_count))
         .sum();
+    // As upstream, restarts only have to reach the limit, while failed pods have to exceed it.
     if limit == 0 {
         restarts > 0
     } else {
@@ -178,6 +179,7 @@ pub(super) fn finish(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<S
         let reason = target.reason.unwrap_or_default();
         let message = target.message.unwrap_or_default();
         set_condition(status, "Failed", "True", &reason, &message, view.now);
+        // An Event's reason is a static string.
         let reason = FAILURES
             .into_iter()
             .find(|known| *known == reason)

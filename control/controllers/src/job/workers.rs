@@ -68,6 +68,7 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         return delete_uncounted(view, &active);
     }
 
+    // Under this policy, a terminating pod keeps its place until it has stopped.
     let waiting = if view.only_replaces_failed() {
         i64::try_from(view.terminating().count()).unwrap_or(0)
     } else {
@@ -200,6 +201,7 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
     let mut pod = pods::from_template(&view.spec.template, job.namespace(), name, owner);
 
     let labels = pod.metadata.labels.get_or_insert_default();
+    // The keys without a prefix are the legacy ones, which upstream still sets.
     for key in ["batch.kubernetes.io/controller-uid", "controller-uid"] {
         labels
             .entry(key.into())

@@ -164,6 +164,7 @@ fn eviction_at(
     if !is_failure(taint) {
         return taints::toleration_s(pod, taint).map(after);
     }
+
     let seconds = match cluster.unreachable_toleration_s {
         _ if is_tied_to(cluster, pod, node) => return None,
         _ if is_marked(pod) => 0,

@@ -221,6 +221,7 @@ impl<'a> Replica<'a> {
             .node_name
             .clone_from(&self.template.node_name);
 
+        // The pod must not count against its own replacement, as it would with anti-affinity.
         view.displace(&self.pod.key());
         match schedule(view, &replacement, &mut |_| 0) {
             Decision::Bind { node } if pods::node_name(self.pod) != Some(node.as_str()) => {

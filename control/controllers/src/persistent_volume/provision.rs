@@ -59,6 +59,7 @@ pub(crate) fn plan(
                 class.name()
             )),
         },
+        // The prefix of upstream's in-tree plugins: no external provisioner would answer.
         provisioner if provisioner.starts_with("kubernetes.io/") => {
             failed(format!("no volume plugin matched name: {provisioner}"))
         }
@@ -114,6 +115,7 @@ fn local(
         plan.then([annotate(claim, &json!({volumes::SELECTED_NODE: null}))]);
         return Ok(plan);
     };
+
     let directory = node.annotation(volumes::VOLUME_DIRECTORY);
     let directory = directory.ok_or_else(|| LocalError::NoDirectory(selected.to_owned()))?;
 
@@ -144,6 +146,7 @@ fn create(
     directory: &str,
 ) -> Step {
     let spec = claim.spec.clone().unwrap_or_default();
+    // Named after the claim, so that a retry cannot make a second volume.
     let name = format!("pvc-{}", claim.uid());
     let policy = class.reclaim_policy.as_deref().unwrap_or("Delete");
     let finalizers: &[&str] = if policy == "Delete" {

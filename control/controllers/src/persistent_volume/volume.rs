@@ -212,6 +212,7 @@ fn delete(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attempt) -> Pl
     let mut plan = Plan::nothing();
     if let Some(Failure::Rejected { message, .. } | Failure::NoResponse(message)) = &attempt.last {
         plan.then(set_phase(volume, "Failed", message));
+        // Once the status shows the failure, there is nothing to write and the deletion is retried.
         if !plan.batches.is_empty() {
             return plan;
         }

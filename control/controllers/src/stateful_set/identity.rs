@@ -66,6 +66,7 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let volumes = spec.volumes.get_or_insert_default();
     let templates = set.spec.volume_claim_templates.iter().flatten();
     let mut claimed: HashSet<&str> = templates.clone().map(|template| template.name()).collect();
+    // A claim template replaces a volume of the same name.
     volumes.retain(|volume| !claimed.contains(volume.name.as_str()));
     for template in templates.filter(|template| claimed.remove(template.name())) {
         let claim_name = claims::name(set, template.name(), ordinal);

@@ -66,6 +66,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
                 .rev()
                 .find(|(_, pod)| !is_up(view, pod))
                 .map(|(_, pod)| pod.name());
+            // As upstream, an unavailable pod goes only if no surplus pod before it is down too.
             let is_blocked = !view.is_available(last) && first_unavailable != Some(last.name());
             if !last.is_terminating() && !is_blocked {
                 batches.extend(delete(view, last));
@@ -140,6 +141,7 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
         );
     }
 
+    // A pending pod may be waiting for a claim that has been deleted.
     let mut steps = if pods::phase(pod) == "Pending" {
         claims::missing(view, ordinal)
     } else {

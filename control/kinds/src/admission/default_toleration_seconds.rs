@@ -38,6 +38,7 @@ impl Plugin for DefaultTolerationSeconds {
         };
 
         for key in [NOT_READY, UNREACHABLE] {
+            // An empty effect or key matches all.
             let covers = |toleration: core_v1::Toleration<'_>| {
                 matches!(toleration.effect(), "NoExecute" | "")
                     && (toleration.key() == key || toleration.key().is_empty())

@@ -61,6 +61,7 @@ fn warnings(ingress: &Ingress, view: &dyn View) -> Vec<String> {
             )
         }));
     }
+
     annotation_warnings(ingress)
 }
 

@@ -276,6 +276,7 @@ impl Check<'_> {
                 .map(|amount| amount.nanos)
                 .filter(|nanos| *nanos > 0)
         };
+
         let Some(request) = positive(&self.requests) else {
             return Some(format!(
                 "{rule}, but no request is specified or request is 0"
@@ -290,6 +291,7 @@ impl Check<'_> {
             reason = "only the displayed ratio is inexact"
         )]
         let ratio = limit as f64 / request as f64;
+        // Cross-multiplied to stay exact. `max.nanos` is the ratio times 10⁹.
         let is_above = limit.saturating_mul(1_000_000_000) > request.saturating_mul(max.nanos);
         is_above.then(|| format!("{rule}, but provided ratio is {ratio:.6}"))
     }

@@ -39,6 +39,7 @@ impl Plugin for PersistentVolumeClaimResize {
         if old.status().phase() != "Bound" {
             return Err(write.forbidden("Only bound persistent volume claims can be expanded"));
         }
+
         let class = claim.spec().storage_class_name().unwrap_or_default();
         let class = view.get("storage.k8s.io", "storageclasses", None, class);
         if class.is_some_and(|class| {
@@ -48,6 +49,7 @@ impl Plugin for PersistentVolumeClaimResize {
         }) {
             return Ok(());
         }
+
         Err(write.forbidden(
             "only dynamically provisioned pvc can be resized and the storageclass that provisions the pvc must support resize",
         ))

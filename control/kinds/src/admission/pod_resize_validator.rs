@@ -40,6 +40,7 @@ impl Plugin for PodResizeValidator {
             return Err(write.forbidden(&format!("node {node_name:?} not found")));
         };
         let node = core_v1::Node::of(&node);
+
         let os = node
             .metadata()
             .labels()

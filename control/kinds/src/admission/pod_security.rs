@@ -110,6 +110,7 @@ impl Plugin for PodSecurity {
             write.audit.set(format!("{PREFIX}exempt"), reason);
             return Ok(());
         }
+
         if is_pod
             && write
                 .old
@@ -191,9 +192,11 @@ fn validate_namespace(
 
     let new = policy.enforce;
     let old = old_policy.enforce;
+    // Levels of different versions cannot be compared, so a new version counts as stricter.
     let is_laxer = new.minor == old.minor && new.level <= old.level;
     let is_tightened =
         write.operation == Operation::Update && new.level != Level::Privileged && !is_laxer;
+
     if settings.exempts_namespace(write.name) {
         if (is_tightened || write.operation == Operation::Create) && policy != settings.defaults {
             write

@@ -245,6 +245,7 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
         .volumes()
         .iter()
         .map(|volume| volume.name());
+    // A pod that is admitted again, or was copied from another, has the volume already.
     let present = volumes
         .into_iter()
         .find(|name| name.starts_with(TOKEN_VOLUME_PREFIX))
@@ -270,6 +271,7 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
             }
         }
     }
+
     if !mounted || present.is_some() {
         return;
     }

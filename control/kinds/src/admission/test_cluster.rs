@@ -124,6 +124,7 @@ fn run_on(
     let (old, mut new) = (old.map(object), object(new));
     let name = text(&new, "/metadata/name").to_owned();
     let (user, warnings) = (User::default(), Warnings::default());
+
     let write = Attributes {
         operation: if old.is_some() {
             Operation::Update
@@ -141,6 +142,7 @@ fn run_on(
         warnings: &warnings,
         audit: &Default::default(),
     };
+
     let result = plugin
         .mutate(&write, &mut new, cluster)
         .and_then(|()| plugin.validate(&write, &new, cluster));

@@ -100,6 +100,7 @@ impl Plugin for Unserved {
             .iter()
             .filter(|(kind, ..)| *kind == write.kind.kind)
         {
+            // A custom kind may have the name of a built-in one.
             if write.kind.strategy.custom().is_none()
                 && has(object, path)
                 && !write.old.is_some_and(|old| has(old, path))

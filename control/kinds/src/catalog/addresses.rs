@@ -38,6 +38,7 @@ pub fn endpoint_error(address: IpAddr) -> Option<String> {
             address.is_link_local(),
             address.octets()[..3] == [224, 0, 0],
         ),
+        // The mask ignores the flags of a multicast address, and keeps its scope.
         IpAddr::V6(address) => (
             address.is_unicast_link_local(),
             address.segments()[0] & 0xff0f == 0xff02,

@@ -22,6 +22,7 @@ pub(crate) fn human(duration_us: i64) -> String {
     let days = hours / 24;
     let years = hours / 24 / 365;
 
+    // A time less than two seconds ahead is put down to clock skew.
     if seconds < -1 {
         "<invalid>".to_owned()
     } else if seconds < 0 {

@@ -75,5 +75,6 @@ pub(crate) fn compiled(
     };
 
     errors.push(FieldError::invalid(path, &json!(text), &why));
+    // `dyn` fits everywhere, so an expression that uses this one gets no second error.
     Type::Dyn
 }

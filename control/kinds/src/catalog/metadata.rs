@@ -244,6 +244,7 @@ fn validate_labels(labels: &Value, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::type_invalid(path, "must be a map of strings"));
         return;
     };
+
     for (key, value) in labels {
         for why in names::qualified_name_errors(key) {
             errors.push(FieldError::invalid(path, &key.as_str().into(), &why));
@@ -271,6 +272,7 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
 
     let mut size = 0;
     for (key, value) in annotations {
+        // Unlike a label's key, an annotation's may have capitals in its prefix.
         for why in names::qualified_name_errors(&key.to_lowercase()) {
             errors.push(FieldError::invalid(path, &key.as_str().into(), &why));
         }
@@ -282,6 +284,7 @@ fn validate_annotations(annotations: &Value, errors: &mut Vec<FieldError>) {
             )),
         }
     }
+
     if size > limits::ANNOTATIONS_SIZE_MAX {
         errors.push(FieldError::too_long(path, limits::ANNOTATIONS_SIZE_MAX));
     }

@@ -91,11 +91,13 @@ fn free_range(
 
     for range in taken.filter(|range| range.family() == network.family()) {
         let first = number(range.first());
+        // The input is sorted, so no later range can overlap the candidate either.
         if first > (free | host_bits) {
             break;
         }
         let last = first + (range.size() - 1);
         if last >= free {
+            // Rounded up to the next boundary: a taken range may be smaller than a node's.
             free = (last | host_bits)
                 .checked_add(1)
                 .filter(|next| *next <= end)?;

@@ -114,6 +114,7 @@ pub fn check_namespace(
                 "unable to create new content in namespace {namespace} because it is being terminated"
             );
             let mut error = ApiError::forbidden(&kind.group, &kind.resource, name, &why);
+            // Upstream's controllers recognize the error by this cause, and stop retrying.
             let cause = serde_json::json!({
                 "reason": "NamespaceTerminating",
                 "message": format!("namespace {namespace} is being terminated"),

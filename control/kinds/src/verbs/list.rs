@@ -77,6 +77,7 @@ impl Continue {
 
         let revision = token["rv"].as_i64().ok_or_else(wrong)?;
         let start = token["start"].as_str().ok_or_else(wrong)?;
+        // As upstream, which joins it to the key prefix as a path.
         if start.split('/').any(|part| part == "..") {
             return Err(wrong());
         }
@@ -193,6 +194,7 @@ fn at(query: &impl Query, limit: i64) -> Result<At, ApiError> {
         }
         (Some(version), "Exact") => Ok(At::Exact(version)),
         (Some(0), _) => Ok(At::Any),
+        // Upstream's legacy rule: with a limit and no match, the version is exact.
         (Some(version), "") if limit > 0 => Ok(At::Exact(version)),
         (Some(version), "" | "NotOlderThan") => Ok(At::NotOlderThan(version)),
         (Some(_), other) => {
@@ -235,6 +237,7 @@ impl ListOptions {
             }
         }
 
+        // A continued list takes its revision from the token.
         let at = if continue_token.is_some() {
             At::Latest
         } else {

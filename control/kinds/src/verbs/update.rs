@@ -104,7 +104,9 @@ pub fn finish_update(
         let generation = typed::metadata(old).generation() + 1;
         set_meta(&mut new, "generation", Some(generation.into()));
     }
+
     prune_applied(kind, &mut new)?;
+    // With the stored version, an update that changes nothing compares equal below.
     set_meta(
         &mut new,
         "resourceVersion",
@@ -146,6 +148,7 @@ pub fn check_patched_uid(kind: &Kind, new: &Value, old: &Value) -> Result<(), Ap
 /// Whether an update does nothing but remove finalizers or owners. That is always valid: an object
 /// that breaks a rule which is newer than itself could otherwise never be deleted.
 fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
+    // Defaults that are newer than the stored object must not count as changes.
     let mut old = old.clone();
     drop_absent(kind, &mut old);
     kind.strategy.default(&mut old);
@@ -161,6 +164,7 @@ fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
         "managedFields",
         "resourceVersion",
     ];
+
     [&finalizers, &owners]
         .iter()
         .all(|[new, old]| new.is_subset(old))
@@ -206,6 +210,7 @@ fn check_resource_version(
                 &0.into(),
                 "must be specified for an update",
             );
+            // Upstream names the resource here, not the kind.
             Err(ApiError::invalid(
                 &kind.group,
                 &kind.resource,

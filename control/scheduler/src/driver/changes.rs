@@ -50,6 +50,7 @@ impl Driver {
                     }
                 }
             }
+            // Budgets and owners only affect preferences, so their changes retry no pod.
             Watched::PodDisruptionBudget(feed) => drop(self.view.budgets.feed(feed)),
             Watched::Service(feed) => drop(self.view.owners.services.feed(feed)),
             Watched::ReplicationController(feed) => {
@@ -106,6 +107,7 @@ impl Driver {
         if self.view.update(pod, is_deleted) || is_freed || is_relabelled(change) {
             self.queue.cluster_changed(now);
         } else if is_placed(change) {
+            // One more pod frees nothing. It only helps pods whose rules wait for it.
             let labels = PodLabels::of(pod);
             let pods = &self.pods;
             let namespaces = &self.view.namespaces;

@@ -91,6 +91,7 @@ impl Driver {
                     let message = format!("Preempted by pod {} on node {node}", pod.uid());
                     self.record_event(&victim, false, "Preempted", message);
                 }
+                // The victim is gone already, which is all that was wanted.
                 Err(Failure::NotFound(_)) => {}
                 Err(failure) => {
                     tracing::debug!(pod = %key, victim = %victim.key(), %failure, "cannot preempt a pod");

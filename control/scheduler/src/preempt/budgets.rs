@@ -47,6 +47,7 @@ impl<'a> Budgets<'a> {
                 self.0.get(namespace).into_iter().flatten().enumerate()
             {
                 let status = budget.status.as_ref();
+                // The API server has already subtracted such a pod from the budget.
                 let is_counted = status
                     .and_then(|status| status.disrupted_pods.as_ref())
                     .is_some_and(|disrupted| disrupted.contains_key(placed.pod.name()));

@@ -31,6 +31,7 @@ impl HostPort {
 
 pub(crate) fn host_ports(pod: &Pod) -> Vec<HostPort> {
     let containers = pod.spec.iter().flat_map(|s| {
+        // Other init containers exit before the pod runs, so upstream ignores their ports.
         let sidecars = s
             .init_containers
             .iter()

@@ -110,6 +110,7 @@ impl Term {
         };
 
         let namespaces: BTreeSet<Option<&str>> = match &self.namespace_selector {
+            // An empty selector means all namespaces.
             Some(selector) if selector.is_empty() => [None].into(),
             Some(selector) => {
                 let selected = all

@@ -161,6 +161,8 @@ impl Storage {
         if has_unbound {
             return Err("pod has unbound immediate PersistentVolumeClaims".to_owned());
         }
+
+        // As upstream, the smallest claim chooses its volume first.
         found
             .waiting
             .sort_by_key(|claim| (volumes::requested_size(claim), claim.key()));
@@ -279,6 +281,7 @@ impl Storage {
                 None if claim.annotation(volumes::SELECTED_NODE) == Some(node.name()) => {
                     Progress::Pending
                 }
+                // A provisioner that gives up removes the annotation.
                 None => Progress::Undone,
             }
         };
@@ -323,6 +326,7 @@ impl Storage {
                 };
                 volumes::best_match(claim, self.volumes.by(&Index::Unbound).filter(is_free))
             };
+            // With a selected node, provisioning has begun, so no other volume is looked for.
             let found = reserved.or_else(|| if selected.is_none() { on_node() } else { None });
             sources.push(match found {
                 Some(volume) => {
@@ -358,6 +362,7 @@ impl Storage {
         let Some(class) = volumes::class_of(claim, &self.classes) else {
             return false;
         };
+        // The directory is made by Kontiki's own agent.
         if class.provisioner == volumes::LOCAL_PROVISIONER && is_kubelet(node) {
             return false;
         }

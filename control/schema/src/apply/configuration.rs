@@ -45,6 +45,7 @@ pub fn apply(
     set_managed_fields(&mut base, None);
     let mut entries = managed::decode(live.and_then(managed_fields))
         .map_err(|e| failed("decode managed fields", &e))?;
+    // Fields that predate tracking get an owner, so that changing them is a conflict.
     if entries.is_empty() {
         let existing = Writer {
             manager: BEFORE_FIRST_APPLY,
@@ -59,10 +60,12 @@ pub fn apply(
     let own = field_set(type_, applied).map_err(|e| failed("get field set", &e))?;
     let own = own.without_subtrees(&FieldSet::of_paths(writer.resets));
     let mut entry = writer.entry(true, own);
+    // Taken out of the list, so that a manager never conflicts with itself.
     let last = entries
         .iter()
         .position(|other| other.identity() == entry.identity())
         .map(|at| entries.remove(at));
+
     let merged = merge(type_, Some(&base), Some(applied))
         .map_err(|e| failed("merge config", &e))?
         .unwrap_or_default();

@@ -145,7 +145,9 @@ pub(super) fn order(a: &Value, b: &Value) -> Ordering {
         Value::Object(_) => 4,
         Value::Null => 5,
     };
+
     match (a, b) {
+        // Integers are compared as such, because `f64` rounds large ones.
         (Value::Number(x), Value::Number(y)) => match (x.as_i64(), y.as_i64()) {
             (Some(x), Some(y)) => x.cmp(&y),
             _ => x

@@ -48,6 +48,7 @@ pub fn taken_over(object: &Value, manager: &str) -> Option<Value> {
     for entry in &former {
         managed::add_update(&mut entries, applying(manager, entry.fields.clone()));
     }
+
     if former.is_empty() {
         return None;
     }

@@ -30,6 +30,7 @@ pub(super) fn allow(
     {
         return;
     }
+
     let (Ok(set), Ok(difference)) = (
         field_set(type_, &last),
         compare(type_, Some(&last), Some(live)),

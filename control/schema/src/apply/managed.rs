@@ -145,6 +145,7 @@ pub(super) fn join_ancient(entries: &mut Vec<Entry<'_>>) {
         return;
     }
 
+    // An existing joined entry sorts first, so that it takes in the others.
     entries.sort_unstable_by_key(|e| {
         (
             e.is_apply,

@@ -270,6 +270,7 @@ pub(super) fn identity<'a>(
         }
     };
 
+    // An omitted key has its default, so a port without `protocol` is the same item as with `TCP`.
     let value = |key: &'a str| {
         let value = item
             .get(key)
@@ -306,6 +307,8 @@ pub(super) fn field_set<'a>(
                 let (type_, is_declared) = field_type(type_, name);
                 let mut set = field_set(type_, value)?;
                 let is_empty = value.is_null() || value.as_object().is_some_and(Map::is_empty);
+                // A declared field is owned through its leaves. An empty one has none, so it is a
+                // member itself.
                 set.is_member |= is_empty || !is_declared;
                 children.push((Element::Field(name.into()), set));
             }
@@ -315,6 +318,7 @@ pub(super) fn field_set<'a>(
             let mut sets: BTreeMap<Element<'a>, FieldSet<'a>> = BTreeMap::new();
             for (at, item) in items.iter().enumerate() {
                 let element = identity(shape, at, item)?;
+                // Several items with one identity are owned together, without their fields.
                 let set = match sets.contains_key(&element) {
                     true => FieldSet::member(),
                     false => field_set(item_type(shape), item)?.with_member(true),

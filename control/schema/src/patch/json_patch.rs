@@ -30,6 +30,7 @@ pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> 
 
         check_growth(&patched, op, &mut copied_size)?;
         check_effort(&patched, op, &mut moved_items)?;
+        // `patch_unsafe` only skips the rollback, which a copy does not need.
         if let Err(why) = json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op)) {
             let parent = op.path().parent().map_or("", |parent| parent.as_str());
             return match op {

@@ -163,6 +163,7 @@ fn apply_item_directives(
                         .ok_or_else(|| no_merge_key(&item, key))?,
                 );
             }
+            // The caller has seen this directive, and replaces the list.
             Some(Value::String(directive)) if directive == "replace" => {}
             Some(Value::String(directive)) if directive == "merge" => {
                 return Err(ApiError::new(

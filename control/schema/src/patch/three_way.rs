@@ -73,6 +73,8 @@ pub(super) fn of_object(
         .filter(|(_, value)| !value.is_null())
         .map(|(name, _)| name)
         .collect();
+    // The directive also removes what only the live object has, so it may be all that there is to
+    // send.
     let has_work = !patch.is_empty() || fields(versions.live).any(|field| is_dropped(&field));
     if retains_keys && has_work && !kept.is_empty() {
         patch.insert(RETAIN_KEYS.to_owned(), json!(kept));
@@ -92,6 +94,7 @@ fn add_list(patch: &mut Object, versions: Versions<'_>, field: &Field) {
     let last = items(versions.last);
     let new = items(versions.new);
     let live = items(versions.live);
+
     let (changes, removed, order, is_in_order) = match field.patch.strategy {
         Strategy::MergeBy(key) => {
             let keys = |list: &[Value]| {

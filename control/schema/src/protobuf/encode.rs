@@ -19,6 +19,7 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     let mut raw = Vec::new();
     match (table.kind(gvk), gvk.kind.strip_suffix("List")) {
         (Some(message), _) => fields(&mut raw, message, object, &[])?,
+        // Lists are not in the table. Each is {1: ListMeta, 2: items}.
         (None, Some(item)) => {
             let item = table.kind(&Gvk::new(&gvk.group, &gvk.version, item))?;
             let metadata = object.get("metadata").and_then(Value::as_object);
@@ -53,6 +54,7 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     let mut type_meta = Vec::new();
     put_bytes(&mut type_meta, 1, api_version.as_bytes());
     put_bytes(&mut type_meta, 2, gvk.kind.as_bytes());
+
     let mut out = MAGIC.to_vec();
     put_bytes(&mut out, 1, &type_meta);
     put_bytes(&mut out, 2, &raw);
@@ -131,6 +133,8 @@ fn encode_field(out: &mut Vec<u8>, field: &Field, value: &Value) -> Option<()> {
                 if field.shape == Shape::Map {
                     element(&mut entry, 2, field.element, value)?;
                 } else {
+                    // A protobuf map cannot hold a repeated value, so the list is a message of its
+                    // own.
                     let mut items = Vec::new();
                     for item in value.as_array().into_iter().flatten() {
                         element(&mut items, 1, field.element, item)?;
@@ -158,12 +162,14 @@ fn element(out: &mut Vec<u8>, tag: u16, element_type: Element, value: &Value) ->
             return Some(());
         }
         Element::Double => {
+            // Wire type 1: a fixed 64-bit value.
             put_varint(out, u64::from(tag) << 3 | 1);
             out.extend_from_slice(&value.as_f64()?.to_le_bytes());
             return Some(());
         }
         Element::Bytes => inner = STANDARD.decode(value.as_str()?).ok()?,
         Element::Quantity => put_bytes(&mut inner, 1, value.as_str()?.as_bytes()),
+        // {1: type, 2: number, 3: string}, where type 1 means a string.
         Element::IntOrString => match value {
             Value::String(text) => {
                 put_number(&mut inner, 1, 1);
@@ -171,6 +177,7 @@ fn element(out: &mut Vec<u8>, tag: u16, element_type: Element, value: &Value) ->
             }
             number => put_number(&mut inner, 2, number.as_i64()? as u64),
         },
+        // Go's zero time is an empty message.
         Element::Time | Element::MicroTime if value.is_null() => {}
         Element::Time | Element::MicroTime => {
             let time: Timestamp = value.as_str()?.parse().ok()?;

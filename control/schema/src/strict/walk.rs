@@ -133,6 +133,7 @@ impl Walk {
 
     /// Like Go, names the innermost struct and the path without indices.
     fn wrong_type(&mut self, got: &str, expected: &str) {
+        // Like Go, reports only the first such error.
         if self.type_error.is_some() {
             return;
         }
@@ -307,6 +308,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             Expect::Field(field) if field.shape == Shape::List => Expect::Element(field),
             Expect::ListInMap(field) => Expect::Element(field),
             expect if expect.is_untyped() => Expect::Anything,
+            // Go also reads a `[]byte` from a list of numbers.
             expect if matches!(expect.element(), Some(Element::Bytes)) => {
                 Expect::SimplerItem(Element::Int64)
             }
@@ -314,6 +316,7 @@ impl<'de> Visitor<'de> for Node<'_> {
                 Some(item) => item,
                 None => {
                     walk.wrong_type("array", &expect.go_type());
+                    // The parser can only go on once the list is consumed.
                     while seq.next_element::<IgnoredAny>()?.is_some() {}
                     return Ok(None);
                 }
@@ -330,6 +333,7 @@ impl<'de> Visitor<'de> for Node<'_> {
             })?;
             walk.path.pop();
             let Some(value) = next else { break };
+            // As in Go, `null` in a list becomes the zero value.
             items.push(value.unwrap_or_else(|| leaf::zero(item.element())));
         }
         walk.lenient_levels -= usize::from(expect.is_lenient());
@@ -406,6 +410,7 @@ fn message_fields<'de, A: MapAccess<'de>>(
         } else {
             seen.push(name);
         }
+
         walk.path.push(Step::Field(name));
         let value = map.next_value_seed(Node {
             walk: &mut *walk,

@@ -28,6 +28,7 @@ fn fill(value: &mut Value, schema: &Schema, added: &mut usize) {
                 }
             }
 
+            // A second pass, so that the defaults just added get their own defaults too.
             for (name, value) in map {
                 if let Some(property) = schema.property(name) {
                     fill(value, property, added);

@@ -34,6 +34,7 @@ pub fn default_definition(definition: &mut Value) {
     let Some(spec) = definition.get_mut("spec").and_then(Value::as_object_mut) else {
         return;
     };
+
     if let Some(names) = spec.get_mut("names").and_then(Value::as_object_mut) {
         let kind = names
             .get("kind")
@@ -123,6 +124,7 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
     check_stored_versions(definition, &mut errors);
     check_approval(definition, old, &mut errors);
 
+    // A definition that has it already may keep it.
     if spec["preserveUnknownFields"] == true
         && old.is_none_or(|old| old["spec"]["preserveUnknownFields"] != true)
     {

@@ -90,6 +90,7 @@ pub(crate) fn is_uri(text: &str) -> bool {
         && scheme
             .bytes()
             .all(|b| b.is_ascii_alphanumeric() || b"+-.".contains(&b));
+    // An opaque URI, such as `mailto:a@b.c`.
     let Some(rest) = rest.strip_prefix("//") else {
         return is_scheme && !rest.is_empty();
     };

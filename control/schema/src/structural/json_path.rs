@@ -186,6 +186,7 @@ impl Step {
                     }
                 }
             }
+            // Handled by `find`.
             Self::Union(_) => {}
         }
         Some(())
@@ -330,6 +331,7 @@ fn brackets(text: &str) -> Option<Vec<Step>> {
 
 /// After `[?(`.
 fn filter(text: &str) -> Option<(Option<Step>, &str)> {
+    // A `)` inside quotes does not end the filter.
     let mut quote = None;
     let end = text.char_indices().find_map(|(at, c)| {
         match (quote, c) {
@@ -344,6 +346,7 @@ fn filter(text: &str) -> Option<(Option<Step>, &str)> {
     let condition = &text[..end];
     let after = text[end + 1..].strip_prefix(']')?;
     let is_operator = |c: char| "!<>=".contains(c);
+    // Without an operator, the filter tests that the path exists.
     let Some(start) = condition.find(is_operator).filter(|start| *start > 0) else {
         return Some((
             Some(Step::Filter {

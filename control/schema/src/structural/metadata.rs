@@ -138,6 +138,7 @@ fn coerce_resource(
         let Some(value) = map.get(name).filter(|value| !value.is_string()) else {
             continue;
         };
+        // A stored object must stay readable, so it only loses the field.
         if origin == Origin::Request {
             return Err(text(errors::invalid(
                 &path.field(name),

@@ -49,6 +49,7 @@ pub(super) fn check(
         is_in_range
     };
 
+    // Called for the error that it records.
     is_in_range(number, "Checked");
     let multiple_of = limits
         .multiple_of

@@ -36,6 +36,7 @@ pub(crate) fn compile(pattern: &str) -> Result<Arc<Regex>, PatternError> {
         return Ok(regex.clone());
     }
 
+    // Compile without the lock. A race only compiles the pattern twice.
     let translated = translate(pattern)?;
     let regex = RegexBuilder::new(&translated)
         .size_limit(limits::PATTERN_COMPILED_SIZE_MAX)
@@ -150,6 +151,7 @@ impl Translation<'_> {
         }
 
         self.out.push_str(&operator);
+        // A `?` here means non-greedy; it is not a nested repetition.
         if self.take('?') {
             self.out.push('?');
         }
@@ -208,6 +210,7 @@ impl Translation<'_> {
                 quoted.chars().for_each(|c| self.literal(c));
                 return Ok(());
             }
+            // Go's word boundary is ASCII.
             Some('b') => self.out.push_str(r"(?-u:\b)"),
             Some(anchor @ ('A' | 'B' | 'z')) => self.out.extend(['\\', anchor]),
             _ => {
@@ -273,6 +276,7 @@ impl Translation<'_> {
                     .take(3)
                     .take_while(|b| (b'0'..=b'7').contains(b))
                     .count();
+                // A lone `\1` to `\7` would be a backreference, which Go does not support.
                 if c != '0' && digits == 1 {
                     return Err(invalid());
                 }
@@ -314,6 +318,7 @@ impl Translation<'_> {
         let mut is_first = true;
         loop {
             let rest = self.rest.as_str();
+            // A `]` in first position is a literal.
             if !is_first && self.take(']') {
                 self.out.push(']');
                 return Ok(());

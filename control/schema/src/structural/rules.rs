@@ -102,6 +102,7 @@ impl Node {
             item: schema.item().and_then(part).map(Box::new),
         };
 
+        // Drop subtrees without rules, so that validation does not walk them.
         let is_empty = node.rules.is_empty()
             && node.properties.is_empty()
             && node.additional.is_none()
@@ -244,6 +245,7 @@ impl<'v> Evaluation<'v> {
                 let (Some(node), Some(schema)) = (&node.item, cursor.schema.item()) else {
                     return;
                 };
+                // Only items of a map list can be matched with their old values.
                 let old = cursor
                     .old
                     .and_then(Json::as_array)
@@ -276,6 +278,7 @@ impl<'v> Evaluation<'v> {
 
     fn rule(&mut self, rule: &CompiledRule, cursor: Cursor<'v>, path: &Path<'_>) {
         let is_optional = rule.rule.optional_old_self == Some(true);
+        // A transition rule needs an old value.
         if rule.reads_old_self && cursor.old.is_none() && !is_optional {
             return;
         }
@@ -343,6 +346,7 @@ impl<'v> Evaluation<'v> {
             return;
         }
 
+        // If `messageExpression` fails or gives unusable text, fall back to the static message.
         let message = rule
             .message
             .as_ref()

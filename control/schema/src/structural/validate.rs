@@ -231,6 +231,7 @@ impl Validation<'_> {
 
     fn text(&self, text: &str, limits: &Limits, path: &Path<'_>, outcome: &mut Outcome) {
         let length = || i64::try_from(text.chars().count()).unwrap_or(i64::MAX);
+        // As upstream, only the first violation of length and pattern is reported.
         if let Some(max) = limits.max_length
             && length() > max
         {

@@ -216,6 +216,7 @@ impl Admission {
             Some(_) => Ok(()),
         };
 
+        // Refuse only after the cache has caught up: the namespace may have just been created.
         if check().is_ok() {
             return Ok(());
         }

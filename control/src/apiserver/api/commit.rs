@@ -238,6 +238,7 @@ impl Api {
         let usage = if quotas.is_empty() {
             Usage::of(key.kind, requested)
         } else {
+            // Writes that are decided but not yet in the cache count too.
             let mut present = cache.usage(namespace);
             reserved
                 .usage(namespace)
@@ -248,6 +249,7 @@ impl Api {
 
         let mut object = requested.clone();
         if strategy.allocates(&object) {
+            // An update may keep what the object already holds.
             let own = write.old.map(|_| key.cache_key());
             cache.indexed(|stored: &Claims| {
                 let taken = Taken {
@@ -281,6 +283,7 @@ impl Api {
             ..
         } = *commit;
         let mut preconditions: Vec<_> = fence.into_iter().collect();
+        // Only a create needs an active namespace.
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
         }

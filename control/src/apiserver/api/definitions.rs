@@ -62,6 +62,7 @@ impl Caches {
 
     /// Registers the definitions in the watch cache.
     pub(crate) fn register(&self) {
+        // Lock before reading the cache, so that an older view cannot overwrite a newer one.
         let mut known = self.known_definitions.lock();
         let definitions = self.definitions().all();
 

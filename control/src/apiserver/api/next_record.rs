@@ -40,6 +40,7 @@ impl Journal {
         };
         let idle = async || loop {
             newest.revision.closed().await;
+            // Keep the watch open between one long poll and the next.
             sleep(limits::RECORDS_WAIT_MAX).await;
             if newest.revision.is_closed() {
                 break;

@@ -240,6 +240,7 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
     let (before, after) = match (old, new) {
         (Some(old), Some(new)) => delta::between(old, new)?,
         (Some(old), None) => (delta::essence(old), Value::Null),
+        // A creation's content is derived from the later changes when it is read.
         (None, _) => (Value::Null, Value::Null),
     };
 

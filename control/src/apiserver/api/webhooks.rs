@@ -55,6 +55,7 @@ impl Admission {
             return failed("the server is starting".to_owned());
         };
 
+        // The response must echo this uid.
         let uid = clock::new_uid();
         let body = review.body(review::api_version(webhook), &uid);
         let timeout = Duration::from_secs(

@@ -197,6 +197,7 @@ impl LevelState {
             requests
                 .waiting
                 .iter()
+                // Empty queues are removed, so each has a head.
                 .map(move |(namespace, queue)| (requests.running.len(), queue[0], user, namespace))
         });
         let (_, number, user, namespace) = heads

@@ -193,6 +193,7 @@ fn name_user(headers: &mut HeaderMap, user: &User) -> Result<(), ApiError> {
     }
 
     for (key, values) in &user.extra {
+        // Keys may contain `/`, which a header name cannot. The other server decodes them.
         let name = format!(
             "x-remote-extra-{}",
             utf8_percent_encode(key, NON_ALPHANUMERIC)

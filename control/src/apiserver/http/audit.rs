@@ -89,6 +89,7 @@ impl Trail {
                 .unwrap_or_default(),
             verb: request.verb().to_owned(),
             user: user.clone(),
+            // The peer's address goes last. The client can forge all the others.
             source_ips: forwarded
                 .chain([exchange.peer.address()])
                 .map(|ip| ip.to_string())

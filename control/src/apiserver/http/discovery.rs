@@ -154,6 +154,7 @@ pub(super) fn resource_list(catalog: &Catalog, group: &str, version: &str) -> Op
     }
 
     let mut list = json!({"kind": "APIResourceList"});
+    // Upstream omits `apiVersion` for the core group.
     if !group.is_empty() {
         list["apiVersion"] = "v1".into();
     }

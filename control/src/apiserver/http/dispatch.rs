@@ -80,6 +80,7 @@ impl HttpServer {
             }
         };
 
+        // Audit first: it needs the body before it is converted or compressed.
         if let Some(trail) = exchange.trail.take() {
             response = trail.response(response, error.as_ref());
         }
@@ -241,6 +242,7 @@ impl HttpServer {
 
         let seat = || self.inner.seats.take(user, request);
         match (request.verb(), what) {
+            // A long poll takes no seat.
             ("get", "history/next") => self.inner.history.next_change(query).await,
             ("get", "history") => {
                 let _seat = seat().await?;

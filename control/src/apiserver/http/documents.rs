@@ -192,6 +192,7 @@ impl Documents {
             headers.insert(ETAG, etag);
         }
 
+        // The hash changes with the content, so clients may cache this URL for good.
         if call.query.param("hash").is_some() {
             headers.insert(CACHE_CONTROL, HeaderValue::from_static("public, immutable"));
         }

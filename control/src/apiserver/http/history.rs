@@ -134,6 +134,7 @@ impl History {
             namespace,
             name,
         } = subject;
+        // As in the API, a request for a Namespace is authorized within that namespace.
         let scope = if resource == "namespaces" {
             name
         } else {

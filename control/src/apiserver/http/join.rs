@@ -109,6 +109,7 @@ impl Joins {
             }
             (&Method::POST, "review") => self.gate.review_certificate(user, body),
             (&Method::GET, "disabled") => {
+                // Only nodes may ask.
                 node_name(user)?;
                 // From the store, because this server may not have restarted since a change.
                 let settings = cluster_settings::current(self.api.storage()).await?;
@@ -178,6 +179,7 @@ impl Joins {
             return Err(ApiError::new(409, "Conflict", conflict.to_string()));
         }
 
+        // After all checks, because a new member changes the quorum.
         let initial_cluster = self.add_member(member_name, peer_urls).await?;
         tracing::info!(
             member = member_name,

@@ -57,12 +57,14 @@ impl HttpServer {
                 shutdown: shutdown.clone(),
             };
             let server = self.clone();
+            // Per connection, so that a renewed certificate takes effect.
             let acceptor = TlsAcceptor::from(tls.get());
             connections.spawn(connection(
                 server, acceptor, stream, address, permit, upgrades,
             ));
         }
 
+        // Refuse new connections while the others drain.
         drop(listener);
         connections.close();
         connections.wait().await;

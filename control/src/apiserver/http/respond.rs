@@ -165,6 +165,7 @@ fn joined(kind: &Kind, list: &List, metadata: &Value) -> Bytes {
     );
     out.extend_from_slice(head.as_bytes());
 
+    // An item that starts like this loses its type without being parsed.
     let typed_start = format!(
         "{{\"kind\":\"{}\",\"apiVersion\":\"{}\",",
         &kind.kind,
@@ -215,6 +216,7 @@ pub(crate) fn warn(response: &mut Response<Body>, warnings: &[String]) {
             None => return,
         };
         let quoted = warning.replace('\\', "\\\\").replace('"', "\\\"");
+        // RFC 7234: 299 is "Miscellaneous Persistent Warning", and `-` an unknown agent.
         if let Ok(value) = HeaderValue::from_bytes(format!("299 - \"{quoted}\"").as_bytes()) {
             response
                 .headers_mut()

@@ -90,6 +90,8 @@ impl SeatQueue {
                 Outcome::Wait(ticket) => {
                     let (call, called) = oneshot::channel();
                     state.waiting.insert(ticket.number(), call);
+                    // Made before the wait: dropping it leaves the queue, also if the request is
+                    // cancelled.
                     (seat(ticket), called)
                 }
             }

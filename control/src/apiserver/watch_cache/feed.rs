@@ -127,6 +127,7 @@ impl WatchCache {
             let entries = self.converter.entries(&self.kind, &page.items).await?;
             for (stored, entry) in page.items.iter().zip(entries) {
                 let key = String::from_utf8_lossy(&stored.key).into_owned();
+                // The smallest key after this one.
                 start = format!("{key}\0");
                 if let Some(entry) = entry {
                     items.insert(key[prefix.len()..].into(), Arc::new(entry));

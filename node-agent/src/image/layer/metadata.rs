@@ -27,6 +27,7 @@ pub(super) fn apply(parent: BorrowedFd<'_>, name: &OsStr, entry: &Entry) -> io::
     )?;
 
     set_xattrs(parent, name, entry)?;
+    // `chmod` would follow the link, perhaps out of the layer.
     if entry.kind != EntryType::Symlink {
         rustix::fs::chmodat(
             parent,

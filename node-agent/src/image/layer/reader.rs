@@ -111,6 +111,7 @@ impl<R: Read> Reader<R> {
 
     /// `None` at the end. Some tools write neither the last file's padding nor the empty blocks.
     fn header(&mut self) -> io::Result<Option<Vec<u8>>> {
+        // Skips what the caller has not read of the previous entry, then its padding.
         io::copy(&mut self.source, &mut io::sink())?;
         if self.source.limit() > 0 {
             return Err(truncated());
@@ -228,6 +229,8 @@ impl<R: Read> Reader<R> {
         records: &Records,
         stored: u64,
     ) -> io::Result<(u64, Vec<u64>)> {
+        // The old GNU format has the sparse map in the header. PAX 0.x has it in records, and PAX
+        // 1.0 before the data.
         if block[KIND] == b'S' {
             let map = self.gnu_sparse_map(block)?;
             self.begin_data(stored);
@@ -291,6 +294,7 @@ impl<R: Read> Reader<R> {
 
 impl<R: Read> Read for Reader<R> {
     fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        // After the last extent, the rest of the file is a hole.
         let next = self
             .extents
             .front()

@@ -43,6 +43,7 @@ impl Transport {
     pub(super) fn new(registries: &Registries, proxies: Proxies) -> Self {
         let proxies = Arc::new(proxies);
         let client = |tls: &Tls| -> Client {
+            // The client certificate is for the registry, not for a proxy on the way.
             let for_proxy = tls.without_identity().client_config();
             let connector = Connector::new(tls.client_config(), for_proxy, proxies.clone());
             Client::new(connector, Pooling::default())

@@ -47,6 +47,7 @@ pub(crate) fn decode(encoding: Encoding, has_end: bool, mut message: Bytes) -> O
         Encoding::Base64 => {
             let data = STANDARD.decode(&message).ok()?.into();
             Some(Message::Data {
+                // In the base64 protocol, the channel is an ASCII digit.
                 channel: first.checked_sub(b'0')?,
                 data,
             })

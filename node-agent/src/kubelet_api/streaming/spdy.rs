@@ -221,6 +221,7 @@ impl Encoder<Sent> for Codec {
             Sent::Ping(id) => control(PING, &id.to_be_bytes()),
             Sent::GoAway { last_stream } => control(GOAWAY, &pair(last_stream, 0)),
             Sent::Data { stream, data, ends } => {
+                // Flags and length share a word: 8 bits and 24.
                 let length = u32::try_from(data.len())
                     .ok()
                     .filter(|length| length >> 24 == 0);

@@ -34,6 +34,7 @@ pub(crate) fn message(outcome: &Outcome, form: Form) -> Vec<u8> {
 fn status(outcome: &Outcome) -> Value {
     match outcome {
         Outcome::Exited(0) => json!({"metadata": {}, "status": "Success"}),
+        // client-go finds the exit code by these two reasons.
         Outcome::Exited(code) => json!({
             "metadata": {},
             "status": "Failure",

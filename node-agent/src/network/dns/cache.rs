@@ -50,6 +50,7 @@ impl Cache {
         }
 
         let expires_at = now + Duration::from_secs(ttl_s.into());
+        // The first two bytes are the query's id, which is not part of the question.
         self.entries.insert(
             query[2..].to_vec(),
             Entry {

@@ -122,6 +122,7 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
 async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
     let connections = Arc::new(Semaphore::new(DNS_CONNECTIONS_MAX));
     loop {
+        // Before accepting, so that excess connections wait in the kernel's backlog.
         let permit = connections
             .clone()
             .acquire_owned()
@@ -173,6 +174,7 @@ impl Resolver {
             Transport::Datagram => query.datagram_size(),
             Transport::Stream => usize::from(u16::MAX),
         };
+        // Resolvers cache a negative answer only if it has the zone's SOA record (RFC 2308).
         let negative = || Sections {
             authority: vec![self.zone.authority()],
             ..Sections::default()

@@ -131,6 +131,8 @@ impl Zone {
 
         match labels[..] {
             [] => of_kind(kind, vec![self.authority()]),
+            // These names have no records, but NXDOMAIN would deny all names below them too (RFC
+            // 8020).
             ["svc" | "pod"] => Outcome::found(Vec::new()),
             ["dns-version"] => of_kind(
                 kind,
@@ -342,6 +344,7 @@ impl Answerer<'_> {
             .iter()
             .map(|(port, name, _)| (*port, name.as_str()))
             .collect();
+        // As in CoreDNS, the targets share a total weight of 100.
         let weight = u16::try_from(100 / services.len().max(1))
             .unwrap_or(1)
             .max(1);

@@ -102,6 +102,7 @@ impl Host {
                 self.links.send_replace(());
             }
 
+            // An error that lasts is logged once, not at each retry.
             for error in errors.iter().filter(|error| !last_errors.contains(*error)) {
                 tracing::warn!(
                     error,

@@ -71,6 +71,7 @@ pub(crate) async fn serve(
     is_enabled: bool,
 ) {
     if !is_enabled || config.ingress_http.or(config.ingress_https).is_none() {
+        // An earlier run may have left its sockets in the Node.
         return sockets::withdraw(&client, node).await;
     }
 

@@ -65,6 +65,7 @@ pub(crate) fn describe(auth: &ExternalAuth, visit: &RoutedRequest, headers: &mut
         .iter()
         .map(|(name, value)| (name.clone(), visit.expand(value)));
 
+    // The client's header is removed even if there is no value to replace it.
     for (name, value) in usual.chain(own) {
         remove_all_spellings(headers, &name);
         if let Some(value) = HeaderValue::try_from(value)

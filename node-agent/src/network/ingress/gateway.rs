@@ -102,6 +102,7 @@ impl GatewayPort {
             .cloned()
             .collect();
 
+        // Before the check for a backend, because a rule that redirects needs none.
         if let Some(redirect) = filters
             .iter()
             .find_map(|filter| filter.request_redirect.as_ref())
@@ -134,6 +135,7 @@ impl GatewayPort {
         };
 
         let mut host = None;
+        // The backend's filters come last, so its rewrite overrides the rule's.
         if let Some(rewrite) = filters
             .iter()
             .rev()
@@ -182,6 +184,7 @@ impl GatewayPort {
 fn matches(when: &Match, path: &str, request: &Parts) -> bool {
     let is_path = match &when.path {
         PathMatch::Exact(wanted) => path == decode(wanted),
+        // A prefix matches whole segments: `/a` matches `/a/b`, but not `/ab`.
         PathMatch::PathPrefix(prefix) => path
             .strip_prefix(decode(prefix).trim_end_matches('/'))
             .is_some_and(|rest| rest.is_empty() || rest.starts_with('/')),
@@ -200,6 +203,7 @@ fn matches(when: &Match, path: &str, request: &Parts) -> bool {
             .unwrap_or_default()
             .split('&')
             .filter_map(|pair| pair.split_once('='));
+        // Of a repeated parameter, only the first value counts, as the Gateway API recommends.
         pairs
             .find(|(name, _)| decode(name) == wanted.name)
             .is_some_and(|(_, value)| decode(value) == wanted.value)

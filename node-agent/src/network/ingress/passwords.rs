@@ -45,6 +45,7 @@ impl UserLists {
                 .map(|(key, value)| (key.as_bytes(), value.0.as_slice()))
         };
         let file = data().find(|(key, _)| *key == b"auth").map(|(_, file)| {
+            // Some editors start a file with a byte order mark.
             let lines = file
                 .strip_prefix("\u{feff}".as_bytes())
                 .unwrap_or(file)

@@ -106,7 +106,9 @@ impl Scanner {
         if self.state == State::ChunkSize {
             return match number(line, 16) {
                 _ if !is_whole => State::Stopped,
+                // The last chunk is followed by trailers, which end like headers.
                 Some(0) => State::Header,
+                // The data is followed by CRLF.
                 Some(size) => State::Chunk(size.saturating_add(2)),
                 None => State::Stopped,
             };
@@ -127,6 +129,7 @@ impl Scanner {
             return State::Header;
         };
 
+        // A second framing header makes the length of the body ambiguous.
         let is_plain = is_whole && framing.is_some() && self.framing.is_none();
         self.framing = framing;
         if is_plain {

@@ -125,6 +125,7 @@ fn watch_policies(client: &Client, recorder: Recorder) -> BoxStream<'static, Cha
     watch::<NetworkPolicy>(client, watcher::Config::default(), move |policy, exists| {
         let (kept, problem) = match contain(|| (Policy::new(&policy), objects::excess(&policy))) {
             Ok((kept, excess)) => (kept, excess.map(Problem::limit)),
+            // Fail closed: ignoring the policy would leave its pods unprotected.
             Err(panic) => (Policy::closed(&policy), Some(panic.into())),
         };
         if exists && let Some(problem) = problem {

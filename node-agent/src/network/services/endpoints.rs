@@ -198,6 +198,7 @@ impl Slice {
             let is_local = endpoint.node_name.as_ref() == Some(&node.name);
             let entry = (address, is_local);
             let conditions = endpoint.conditions.clone().unwrap_or_default();
+            // The API defines an absent `ready` as true.
             if conditions.ready != Some(false) {
                 sorted.ready.push(entry);
                 sorted

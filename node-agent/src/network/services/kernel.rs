@@ -161,6 +161,7 @@ fn add(
             continue;
         };
 
+        // A chain must exist before a rule or an element refers to it.
         if chains.insert((family, Target::Balance(*balance))) {
             create_chain(transaction, balance);
         }
@@ -363,6 +364,7 @@ fn create_chain(transaction: &mut Transaction<'_>, balance: &Balance) {
                 key: libc::NFT_META_MARK,
                 to: 0,
             },
+            // `(mark & !bit) ^ bit` sets the bit and keeps those of other programs.
             E::Mask {
                 register: 0,
                 mask: !HIDE_CLIENT,

@@ -89,6 +89,7 @@ impl Objects {
             Event::Delete(service) => {
                 self.remove_service(service_name(name_of(&service.metadata)), changed)
             }
+            // Services that were deleted while the watch was down get no `Delete` event.
             Event::InitDone => {
                 let listed = std::mem::take(&mut self.listed_services);
                 let known = self
@@ -159,6 +160,7 @@ impl Objects {
             .and_then(|labels| labels.get(SERVICE_LABEL))
             .cloned();
         let owner = owner.map(|service| service_name((name.0.clone(), service)));
+        // A changed label moves the slice to another Service.
         if self.owners.get(&name) != owner.as_ref() {
             self.remove_slice(&name, changed);
         }

@@ -327,6 +327,7 @@ impl Router {
         if let Err(error) = &written {
             tracing::warn!(%error, "cannot change the rules of Services, retrying");
         }
+        // After a failure these changes are lost, so the next write replaces the whole table.
         self.is_current = written.is_ok();
     }
 }

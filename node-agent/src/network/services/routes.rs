@@ -218,6 +218,7 @@ fn add_port(
             .or_insert(inside);
         let outside = Route {
             sources: sources.clone(),
+            // The endpoint may be on another node, and its replies must return through this one.
             hides_client: !is_local,
             ..route(*owner, is_local)
         };

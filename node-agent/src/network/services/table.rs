@@ -95,6 +95,7 @@ impl Table {
                 false => self.services.insert(name, routes),
             };
 
+            // Frontends share elements, so an element leaves the kernel only with its last use.
             for (frontend, before) in frontends.iter().zip(before) {
                 let after = self.elements_of(frontend);
                 for element in after {
@@ -181,6 +182,8 @@ fn elements(frontend: Frontend, route: &Route) -> Vec<Element> {
         _ => target,
     };
 
+    // The kernel's keys for sources and members have no origin, so both origins must count as one
+    // element.
     let of_all = Frontend {
         origin: Origin::Inside,
         ..frontend

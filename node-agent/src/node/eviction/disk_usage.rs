@@ -38,6 +38,7 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
             &files.scratch_dir(),
             &Path::new(&container.id).join("upper"),
         );
+        // The sum already has the logs of all containers.
         sum = sum.plus(changed);
         let disk = Some(changed.plus(found(logs, &Path::new(own_logs).join(&container.name))));
         ContainerUse { disk, ..container }

@@ -214,6 +214,7 @@ impl Evictor {
         });
 
         let mut pods = self.running();
+        // Measuring walks the pods' directories, so it is done only when the ranking needs it.
         if matches!(resource, Resource::Disk | Resource::Inodes) {
             pods = self.measured(pods).await;
         }

@@ -203,6 +203,7 @@ fn add_traffic(page: &mut Page, sample: &Sample, accounting: &dyn Accounting) {
         .filter_map(|pod| Some((pod, counters(&accounting.traffic(&pod.total.id)?)?)))
         .collect();
 
+    // In `/proc/net/dev`, each direction has eight columns, which start with these four.
     for (direction, first_column) in [("receive", 0), ("transmit", 8)] {
         for (column, what) in
             (first_column..).zip(["bytes", "packets", "errors", "packets_dropped"])

@@ -151,6 +151,7 @@ async fn follow(
         if is_absolute {
             host = None;
         }
+        // A URL of HTTPS must not leak over plain HTTP (RFC 9110, section 10.1.3).
         let is_downgrade = url.scheme == "https" && next.scheme == "http";
         referer = if is_downgrade {
             None

@@ -267,6 +267,7 @@ async fn pull_credentials(context: &Arc<Context>, pod: &Pod) -> Vec<Credential> 
             Ok(None) | Err(_) => format!("Unable to retrieve some image pull secrets ({name})"),
         };
 
+        // Only a warning: the image may be public, or another Secret may fit.
         let message = format!("{problem}; attempting to pull the image may not succeed.");
         let note = Note {
             is_warning: true,

@@ -33,6 +33,7 @@ impl LabelCheck {
             return std::future::pending().await;
         }
 
+        // Pods that arrive during this read wait for the next one.
         let (uids, read) = self.read.get_or_insert_with(|| {
             (
                 self.waiting.keys().cloned().collect(),

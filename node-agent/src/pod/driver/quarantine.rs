@@ -99,6 +99,7 @@ async fn fail(context: &Context, pod: Arc<Pod>, panic: &Panic) {
             .patch_status(&namespace, &name, &uid, &status)
             .await
         {
+            // A retry would get the same answer.
             Err(ApiFailure::Gone(_) | ApiFailure::Refused(_)) => Ok(()),
             other => other,
         }

@@ -91,6 +91,7 @@ pub(crate) async fn start(context: Arc<Context>, start: Start) -> Input {
         attempt,
         container_id: container_id.clone(),
     });
+    // Recorded before the start, so that no crash in between lets the container run twice.
     if let Some(record) = record.clone()
         && let Err(message) = record_start(record, pod_dir.clone()).await
     {

@@ -318,6 +318,7 @@ impl Worker {
     }
 
     fn report_status(&mut self, now: Timestamp) {
+        // There is no status left to write, so exits need not wait for the API.
         if self.machine.ending == Some(Ending::Gone) {
             let keys = self.status_sync.abandon();
             return self.acknowledge(keys);

@@ -242,6 +242,7 @@ impl Machine {
 
     fn on_post_start_ended(&mut self, container: usize, attempt: u32, is_success: bool) {
         let record = &mut self.containers[container];
+        // The result may come after its container has exited or restarted.
         if !record.is_running() || record.attempt != Some(attempt) || self.ending.is_some() {
             return;
         }

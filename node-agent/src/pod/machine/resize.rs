@@ -222,6 +222,7 @@ impl Machine {
         self.resizing.error = None;
         for (container, attempt, resources) in target.containers {
             let record = &mut self.containers[container];
+            // An instance that has started meanwhile was not part of this resize.
             if record.attempt == attempt {
                 record.resources = Some(resources);
                 record.inherited = target.own;

@@ -156,6 +156,7 @@ impl Machine {
             Volumes::TornDown => {}
         }
 
+        // A pod that is gone from the API has no object left to delete.
         if self.ending == Some(Ending::Gone) {
             self.is_over = true;
         } else if !self.is_delete_requested {

@@ -196,6 +196,7 @@ impl Machine {
         };
         next.wake_at(until);
 
+        // True only once per back-off, so the Event is not repeated.
         if record.terminated().is_some() {
             let name = record.name.clone();
             let delay = record.crash_backoff.delay();
@@ -247,6 +248,7 @@ impl Machine {
             return;
         }
 
+        // The error stays in the status for a moment before it turns into `ImagePullBackOff`.
         let shown_until = after(failure.at, PULL_ERROR_SHOWN);
         if shown_until > now {
             return next.wake_at(shown_until);

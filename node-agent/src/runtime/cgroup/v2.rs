@@ -268,6 +268,8 @@ impl CgroupDriver for V2 {
             user_ns: stat(&cpu, "user_usec") * 1000,
             system_ns: stat(&cpu, "system_usec") * 1000,
             throttled_ns: stat(&cpu, "throttled_usec") * 1000,
+            // The file holds quota and period. Without a limit the quota is `max`, which gives
+            // `None`.
             cpu_quota_us: text("cpu.max")
                 .split(' ')
                 .next()

@@ -139,6 +139,7 @@ impl Connection {
     }
 
     async fn exchange(&self, number: u64, call: Call) -> Result<Reply, CallError> {
+        // Registered before the request is sent, so that the reply finds its caller.
         let (sender, receiver) = oneshot::channel();
         {
             let mut replies = self.replies.lock();

@@ -281,6 +281,7 @@ fn fits_spare(plan: &SandboxPlan) -> bool {
         annotations,
         ..
     } = plan.clone();
+    // Whole plans are compared, so a new field rules out the spare unless it has its plain value.
     *plan
         == SandboxPlan {
             namespace,

@@ -252,6 +252,7 @@ impl Inner {
                 let shim = ShimProcess::open(sandbox.shim_pid)?;
                 self.supervise(plan.clone(), shim, version, connection);
             }
+            // Without their shim, nothing supervises the pod's processes.
             None => self.kill_pod(&pod_uid, plan.qos).await,
         }
 

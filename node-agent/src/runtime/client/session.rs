@@ -146,6 +146,7 @@ impl Runtime {
                         read_start(&mut stderr, &mut err).await;
                     }
                 };
+                // Both at once, or the command could block on the pipe that is not being read.
                 tokio::join!(read_start(&mut stdout, &mut out), read_err);
             };
             tokio::pin!(reading);

@@ -394,6 +394,7 @@ fn enter_cwd(cwd: &CStr) -> Result<(), Errno> {
 pub(super) fn exec(prepared: &PreparedProcess) -> Failure {
     let mut errno = libc::ENOENT;
     for candidate in &prepared.candidates {
+        // A magic link such as `/proc/self/exe` could lead to a program of the node.
         let error = match open_no_magiclinks(candidate).map(drop) {
             Ok(()) => sys::execve(candidate, &prepared.argv, &prepared.env)
                 .raw_os_error()

@@ -130,6 +130,7 @@ fn writable(
         MountApi::Fsconfig => mount_with_fsconfig(&directories),
         MountApi::Classic => mount_classic(&directories, scratch),
     });
+    // Also after a failure, so that the thread never stays in the temporary mount namespace.
     node.enter()?;
     mounted
 }
@@ -222,6 +223,7 @@ fn mount_classic(directories: &Directories, on: &Path) -> io::Result<OwnedFd> {
         &on,
         OpenTreeFlags::OPEN_TREE_CLONE | OpenTreeFlags::OPEN_TREE_CLOEXEC,
     );
+    // Unmounted even if the clone has failed.
     unmount(&on, UnmountFlags::DETACH)?;
     Ok(tree?)
 }

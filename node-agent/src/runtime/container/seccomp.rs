@@ -156,6 +156,8 @@ fn by_abi<'a>(
     for (abi, code) in codes {
         let mut start = vec![instruction(LOAD, NUMBER, 0, 0)];
         if abi.has_x32 {
+            // A negative number has the x32 bit too, but is no x32 call: tracers use -1 to skip a
+            // call.
             start.extend([
                 instruction(JUMP_AT_LEAST, X32_BIT, 0, 2),
                 instruction(JUMP_AT_LEAST, SIGN_BIT, 1, 0),
@@ -163,6 +165,7 @@ fn by_abi<'a>(
             ]);
         }
 
+        // Conditional jumps reach only 255 instructions, so an unconditional one skips the code.
         program.extend([
             instruction(JUMP_EQUAL, abi.audit_arch, 1, 0),
             skip(start.len() + code.len()),

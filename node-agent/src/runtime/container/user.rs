@@ -117,6 +117,7 @@ pub(crate) fn resolve(passwd: &str, group: &str, spec: &str) -> Result<User, Use
         .find(|entry| entry.matches(user_part));
     let uid = match (&entry, user_part.parse()) {
         (Some(entry), _) => entry.uid,
+        // A numeric user needs no entry in `passwd`.
         (None, Ok(uid)) => uid,
         (None, Err(_)) => return Err(UserError::UnknownUser(user_part.to_owned())),
     };

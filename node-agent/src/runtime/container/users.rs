@@ -48,6 +48,7 @@ impl IdRange {
         let count = RANGES.end - RANGES.start;
         for offset in 0..count {
             let number = RANGES.start + seed.wrapping_add(offset) % count;
+            // An abstract socket is a lock that the kernel releases when its holder dies.
             let name =
                 SocketAddrUnix::new_abstract_name(format!("kontiki/users/{number}").as_bytes())?;
             let claim = rustix::net::socket_with(

@@ -179,6 +179,7 @@ pub(super) fn cgroup_mounts(
         mode: 0o755,
         group: None,
     })?;
+    // The mount points are created first, because the tmpfs may become read-only.
     for (name, _) in directories {
         rustix::fs::mkdirat(&parent, name, Mode::RWXU)?;
     }

@@ -252,6 +252,7 @@ impl Attachment {
                 .stdout(Stdio::piped())
                 .kill_on_drop(true)
                 .spawn()?;
+            // This also closes stdin, which a plugin reads to its end.
             child
                 .stdin
                 .take()
@@ -268,6 +269,7 @@ impl Attachment {
         if output.status.success() {
             return Ok(output.stdout);
         }
+        // CNI plugins report errors as JSON on stdout.
         let error: Value = serde_json::from_slice(&output.stdout).unwrap_or_default();
         Err(error["msg"]
             .as_str()

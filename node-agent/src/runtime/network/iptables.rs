@@ -112,6 +112,7 @@ impl Filter {
             "nft"
         };
 
+        // Not every `PATH` has the `sbin` directories.
         let path = std::env::var_os("PATH").unwrap_or_default();
         let folders: Vec<_> = std::env::split_paths(&path)
             .chain(["/usr/sbin".into(), "/sbin".into()])

@@ -279,6 +279,7 @@ pub(crate) fn list(
         let (length, _) = recv(socket, &mut buffer[..], RecvFlags::empty())?;
         for (kind, message) in messages(&buffer[..length]) {
             if [libc::NLMSG_DONE, libc::NLMSG_ERROR].contains(&kind.into()) {
+                // Both start with zero or a negated errno.
                 let code = message
                     .first_chunk()
                     .map_or(0, |code| i32::from_ne_bytes(*code));

@@ -162,6 +162,8 @@ fn select_sockets(
     let [accept, impair] = [Verdict::Accept, Verdict::Goto(IMPAIRED.to_owned())]
         .map(|verdict| [Expression::Verdict(verdict)]);
 
+    // The kernel compares the ancestor at one given level, and the cgroup's depth is not known
+    // here.
     for level in 1..=CGROUP_DEPTH_MAX {
         let is_own = [
             Expression::SocketCgroup { level, to: 0 },

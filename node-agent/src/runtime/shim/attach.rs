@@ -200,6 +200,7 @@ impl Shim {
 
     /// A client's pipe has room again, or the client has closed it.
     pub(super) fn handle_attachment(&mut self, token: u64, flags: EventFlags) {
+        // Tokens come in blocks of four: the two low bits name the stream.
         let first = token & !3;
         let output = if token & 3 == Output::Stdout as u64 {
             Output::Stdout

@@ -145,6 +145,7 @@ impl EmptySandbox {
             ..
         } = request;
 
+        // A pod on the host network keeps the node's hostname.
         if plan.network == NetworkMode::Pod {
             rustix::system::sethostname(plan.hostname.as_bytes())
                 .map_err(|error| context("cannot set the hostname")(error.into()))?;

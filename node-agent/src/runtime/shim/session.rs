@@ -95,6 +95,7 @@ impl Session {
             }
         }
 
+        // Writability is watched only while frames wait, or epoll would report it all the time.
         let is_blocked = !self.outbox.is_empty();
         if is_blocked != self.awaits_writable {
             let flags = if is_blocked {
@@ -136,6 +137,7 @@ impl Frame {
             SendFlags::NOSIGNAL,
         )?;
         drop(self.bytes.drain(..sent));
+        // The descriptors went with the first byte, and must not be sent again with the rest.
         self.descriptors.clear();
         Ok(())
     }

@@ -46,6 +46,8 @@ pub(crate) fn expand<'a>(
         {
             match lookup(name) {
                 Some(value) => {
+                    // Charged before it is copied: variables that repeat each other grow
+                    // exponentially.
                     budget.charge(value.len())?;
                     out.push_str(value);
                 }

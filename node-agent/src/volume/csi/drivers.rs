@@ -137,6 +137,7 @@ impl Csi {
                 let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
                 match result.unwrap_or_else(|_| Err("timed out".to_owned())) {
                     Ok(()) => is_changed |= registered.insert(registrar.clone()),
+                    // An error that lasts is logged once.
                     Err(error) if errors.get(registrar) == Some(&error) => {}
                     Err(error) => {
                         tracing::warn!(socket = %registrar.0.display(), error, "cannot register a plugin, retrying");
@@ -241,6 +242,7 @@ impl Csi {
             let keys: Vec<_> = driver.topology().map(|(key, _)| key).collect();
             let mut entry =
                 json!({"name": driver.name, "nodeID": driver.node.node_id, "topologyKeys": keys});
+            // In CSI, zero means that the driver sets no limit.
             if driver.node.max_volumes_per_node > 0 {
                 entry["allocatable"] =
                     json!({"count": driver.node.max_volumes_per_node.min(i32::MAX.into())});

@@ -82,6 +82,7 @@ impl CsiVolume {
         let mode = match self.access_modes.first().map(String::as_str) {
             Some("ReadWriteMany") => AccessMode::MultiNodeMultiWriter,
             Some("ReadOnlyMany") => AccessMode::MultiNodeReaderOnly,
+            // The two modes below are only for drivers that announce them.
             _ if !counts_writers => AccessMode::SingleNodeWriter,
             Some("ReadWriteOncePod") => AccessMode::SingleNodeSingleWriter,
             _ => AccessMode::SingleNodeMultiWriter,

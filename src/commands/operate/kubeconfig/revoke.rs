@@ -169,6 +169,7 @@ fn certificate_in(path: &Path) -> Result<Certificate> {
 
     let of_user = |user: AuthInfo| match user.client_certificate_data {
         Some(data) => Certificate::from_pem(&STANDARD.decode(data.trim()).ok()?),
+        // As in kubectl, a relative path starts at the kubeconfig's directory.
         None => Certificate::from_pem(
             &std::fs::read(path.parent()?.join(user.client_certificate?)).ok()?,
         ),

@@ -51,6 +51,7 @@ async fn stop_unit(unit: &str, stays_enabled: bool) -> Result<()> {
             .output()
             .await
     };
+    // Nothing to stop without systemd (the test of `sd_booted`), or without this unit.
     if !Path::new("/run/systemd/system").is_dir()
         || !systemctl(&["cat"])
             .await

@@ -145,6 +145,7 @@ impl Faults {
 
         let injected = self.victims.entry(name.to_owned()).or_default();
         injected.network.remove(kind);
+        // A cgroup's ID is the inode number of its directory.
         let network = ImpairedNetwork::new(fs::metadata(cgroup)?.ino(), bridge, impairment)
             .with_context(|| {
                 format!("`{kind}` needs root or agents, and Linux 5.13 with {modules}")

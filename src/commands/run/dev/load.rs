@@ -178,6 +178,7 @@ fn save(name: &str, as_path: &str, mut copy: &File) -> Result<()> {
     let mut refusals = vec![as_path.to_owned()];
     for engine in ENGINES {
         for spelling in spellings(name) {
+            // A failed attempt may have left output behind.
             copy.set_len(0)
                 .and_then(|()| std::io::Seek::rewind(&mut copy))?;
             let saved = Command::new(engine)

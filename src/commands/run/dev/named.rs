@@ -165,6 +165,7 @@ pub fn start(named: &Name, mut shape: Shape, output: Output) -> Result<()> {
 
     let ready = match running {
         Some(ready) => {
+            // Other images need no restart: they are loaded below.
             let Shape {
                 image, working_dir, ..
             } = &kept;

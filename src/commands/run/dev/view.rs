@@ -25,6 +25,7 @@ pub async fn bind(layout: &Layout, port: u16) -> Result<(View, Controls)> {
     let server = |server: &super::layout::Server| {
         let mut own = config.clone();
         own.cluster_url = server.api_url().parse()?;
+        // The drill has to see each failure, and moves on to the next server itself.
         own.default_retry = false;
         let api = own.try_into().context("invalid kubeconfig")?;
         anyhow::Ok(Server {

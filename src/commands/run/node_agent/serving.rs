@@ -43,6 +43,7 @@ pub async fn keep_address(access: watch::Sender<ClusterAccess>, address: IpAddr)
                 failures = 0;
 
                 machine::wait_during(SystemTime::now()..due).await;
+                // Still pause, so that a certificate that is due at once causes no busy loop.
                 RETRY_INTERVAL_FIRST
             }
             Err(error) if error.is_temporary() => {

@@ -76,6 +76,7 @@ fn argument(flag: &'static Flag) -> Arg {
         .value_name("VALUE");
 
     match kind {
+        // As in Go's `flag`, a boolean takes its value only after `=`.
         Kind::Bool => argument
             .num_args(0..=1)
             .require_equals(true)

@@ -54,6 +54,7 @@ pub async fn lock_out_removed(member: Member, storage: Storage) {
 
     let mut done = BTreeSet::new();
     loop {
+        // Before reading, so that a removal during this pass triggers another.
         changes.mark_unchanged();
         let removed: Vec<_> = member
             .reader()

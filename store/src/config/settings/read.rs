@@ -182,6 +182,7 @@ fn check_unserved_flags(values: &Values, notices: &mut Vec<Notice>) -> Result<()
                     format!("feature-gates={gate}={}", values.bool(flag.name)),
                 ));
             }
+            // Spelling out a default turns nothing on.
             Class::Refused(_) if given.text.is_empty() || given.text == flag.default => {}
             // etcd's sample file sets the proxy fallback, which matters only with discovery.
             Class::Refused(_)
@@ -395,6 +396,7 @@ fn compaction(values: &Values) -> Result<CompactionSettings, ConfigError> {
 
     let auto = match (mode, number) {
         ("periodic" | "revision", Some(0)) => AutoCompaction::Off,
+        // A bare number has the unit of its mode.
         ("periodic", Some(hours)) => {
             AutoCompaction::Periodic(Duration::from_secs(3600 * u64::from(hours)))
         }

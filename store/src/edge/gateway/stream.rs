@@ -53,6 +53,7 @@ pub(super) async fn over_http(
         }
         match answers.next().await? {
             Ok(line) => Some((Ok(line), Some((None, answers)))),
+            // The HTTP status has been sent, so a later error becomes the last line.
             Err(status) => Some((Ok(answer::failure_line(&status)), None)),
         }
     });

@@ -31,12 +31,14 @@ impl Meter {
             self.left -= skipped;
             data = &data[skipped..];
 
+            // The prefix of a message may be split across frames.
             let taken = data.len().min(self.prefix.len() - self.have);
             self.prefix[self.have..self.have + taken].copy_from_slice(&data[..taken]);
             self.have += taken;
             data = &data[taken..];
 
             if self.have == self.prefix.len() {
+                // The first byte is gRPC's compression flag.
                 let [_, length @ ..] = self.prefix;
                 self.left = u32::from_be_bytes(length) as usize;
                 self.have = 0;

@@ -113,6 +113,7 @@ pub(crate) fn policies_allow<'a>(
         inhibit_any = count_down(inhibit_any, policies.inhibit_any);
     }
 
+    // The leaf counts down once more (RFC 5280, section 6.1.5), so 1 means 0.
     let is_required = require_explicit <= 1 || leaf.require_explicit == Some(0);
     !is_required || !leaf.narrow(expected, inhibit_any > 0).is_empty()
 }

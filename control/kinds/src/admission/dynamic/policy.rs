@@ -231,6 +231,7 @@ fn mutated(
         let operations = run(mutation.json_patch().expression())?;
         let patched =
             kontiki_schema::patch::json_if_tests_pass(object, operations.to_string().as_bytes());
+        // As upstream, a failed `test` operation skips the patch and is no error.
         return review.decoded(patched.map_err(failed)?.unwrap_or_else(|| object.clone()));
     }
 

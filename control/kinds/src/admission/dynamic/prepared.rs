@@ -24,6 +24,7 @@ impl Prepared {
             constraints,
             programs: Programs::default(),
         };
+
         let kind = text(&object, "/kind");
         if kind.ends_with("WebhookConfiguration") {
             let webhooks = items(&object, "/webhooks").iter();

@@ -137,6 +137,7 @@ pub(super) fn refusal(
             ));
         }
     }
+
     // On a machine's address, the node ports of other Services are taken too.
     let addresses = added.all.addresses.iter().copied();
     let machine = addresses

@@ -71,6 +71,7 @@ pub(super) fn app_armor(pod: Subject<'_>) -> Option<Violation> {
     if setters.is_empty() {
         return None;
     }
+
     let reason = plural(
         values.len(),
         "forbidden AppArmor profile",
@@ -165,6 +166,7 @@ pub(super) fn host_ports(pod: Subject<'_>) -> Option<Violation> {
 
 /// Probes could reach hosts that the pod cannot.
 pub(super) fn probe_hosts(pod: Subject<'_>) -> Option<Violation> {
+    // The standard has this check since v1.34.
     if pod.minor < 34 {
         return None;
     }
@@ -248,6 +250,7 @@ pub(super) fn any_proc_mount(pod: Subject<'_>) -> Option<Violation> {
             }
         }
     });
+
     let detail = || {
         format!(
             "{} must not set securityContext.procMount to {}",
@@ -302,6 +305,7 @@ pub(super) fn selinux(pod: Subject<'_>) -> Option<Violation> {
 }
 
 pub(super) fn seccomp(pod: Subject<'_>) -> Option<Violation> {
+    // Before v1.19, the profile was set by annotations.
     if pod.minor < 19 {
         return seccomp_annotations(pod);
     }

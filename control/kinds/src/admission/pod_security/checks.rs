@@ -57,6 +57,7 @@ const RESTRICTED: [Check; 7] = [
 ];
 
 pub(super) fn evaluate(standard: Standard, pod: core_v1::Pod<'_>) -> Vec<Violation> {
+    // No version means `latest`.
     let minor = standard.minor.unwrap_or(u32::MAX);
     let subject = Subject {
         annotations: pod.metadata().annotations(),
@@ -71,6 +72,7 @@ pub(super) fn evaluate(standard: Standard, pod: core_v1::Pod<'_>) -> Vec<Violati
         .iter()
         .filter(|(_, replaced)| !is_replaced(*replaced))
         .map(|(check, _)| check);
+
     let run = |check: &Check| check(subject);
     match standard.level {
         Level::Privileged => Vec::new(),

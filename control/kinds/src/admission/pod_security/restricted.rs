@@ -128,6 +128,7 @@ pub(super) fn volumes(pod: Subject<'_>) -> Option<Violation> {
 }
 
 pub(super) fn non_root(pod: Subject<'_>) -> Option<Violation> {
+    // Root in a user namespace is not root on the node.
     if pod.has_own_users() {
         return None;
     }

@@ -26,6 +26,8 @@ impl Scopes {
         let spec = core_v1::Pod::of(object).spec();
         match resource {
             "pods" => Self::Pod {
+                // For quotas, "terminating" means that the pod has a deadline, not that it is being
+                // deleted.
                 is_terminating: spec
                     .active_deadline_seconds()
                     .is_some_and(|deadline| deadline >= 0),
@@ -35,6 +37,7 @@ impl Scopes {
             },
             "persistentvolumeclaims" => {
                 let claim = core_v1::PersistentVolumeClaim::of(object);
+                // A claim that is changing its class counts for each class involved.
                 let classes = [
                     claim
                         .spec()
@@ -67,6 +70,7 @@ impl Scopes {
                 &selector.values().to_vec(),
             )
         };
+
         quota
             .spec()
             .scopes()

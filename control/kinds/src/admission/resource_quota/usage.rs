@@ -47,6 +47,7 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
 
     match (group, resource) {
         ("", "pods") => {
+            // Extended resources cannot be overcommitted, so quotas know only their requests.
             let extended = name
                 .strip_prefix("requests.")
                 .is_some_and(|name| name.contains('/'));

@@ -76,6 +76,8 @@ impl Strategy for Policy {
             "spec.matchConditions",
             &mut errors,
         );
+
+        // Added only now: match conditions cannot read variables.
         let scope = variables(spec.variables(), scope, self.is_mutating, &mut errors);
         if self.is_mutating {
             rules::mutating_operations(constraints, "spec.matchConstraints", &mut errors);
@@ -186,6 +188,7 @@ fn variable_name(
     let is_word = name
         .bytes()
         .all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+
     if name.trim().is_empty() {
         errors.push(FieldError::required(
             format!("{path}.name"),
@@ -246,6 +249,7 @@ fn validations(
                 errors,
             );
         }
+
         for (field, message) in [
             ("messageExpression", validation.message_expression()),
             ("message", validation.message()),
@@ -295,6 +299,7 @@ fn audit_annotations(
     for (index, annotation) in annotations.iter().enumerate() {
         let path = format!("spec.auditAnnotations[{index}]");
         let key = annotation.key();
+        // Audit events have the key with this prefix, so the whole must be a valid name.
         let full_key = format!("{}/{key}", policy.metadata().name());
         checks::named(
             names::qualified_name_errors,

@@ -188,9 +188,11 @@ fn resources(list: &[&str], path: &str, errors: &mut Vec<FieldError>) {
             errors.push(FieldError::required(path, ""));
             continue;
         }
+
         let Some((resource, subresource)) = item.split_once('/') else {
             continue;
         };
+        // As upstream, only a wildcard earlier in the list counts.
         for wildcard in [format!("{resource}/*"), format!("*/{subresource}")] {
             if seen.contains(wildcard.as_str()) {
                 let detail = format!("if '{wildcard}' is present, must not specify {item}");

@@ -302,6 +302,7 @@ fn service(
     if !url_path.starts_with('/') {
         invalid("must start with a '/'");
     }
+
     let relative = url_path.strip_prefix('/').unwrap_or(url_path);
     for (index, segment) in relative
         .strip_suffix('/')

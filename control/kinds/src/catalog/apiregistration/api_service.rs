@@ -171,6 +171,7 @@ fn server(spec: apiregistration_v1::APIServiceSpec<'_>, errors: &mut Vec<FieldEr
     let path = "spec.insecureSkipTLSVerify";
     let Some(service) = spec.service().present() else {
         if !spec.ca_bundle().is_empty() {
+            // The size after base64 decoding, apart from the padding.
             let size = format!("{} bytes", spec.ca_bundle().len() / 4 * 3);
             let detail = "local APIServices may not have a caBundle";
             errors.push(FieldError::invalid("spec.caBundle", &json!(size), detail));

@@ -255,6 +255,7 @@ fn update_strategy(strategy: apps_v1::DaemonSetUpdateStrategy<'_>, errors: &mut 
             }
         }
         other => {
+            // The keys are capitalized because upstream prints its Go struct.
             let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
             errors.push(field_rules::unsupported(
                 "spec.updateStrategy",

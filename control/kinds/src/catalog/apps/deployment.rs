@@ -74,6 +74,7 @@ impl Strategy for Deployment {
         let spec = deployment.spec();
 
         not_negative(spec.replicas(), "spec.replicas", &mut errors);
+        // Upstream validates the template as a ReplicaSet's, and its messages say so.
         workload::pods(
             spec.selector(),
             spec.template(),
@@ -215,6 +216,7 @@ fn update_strategy(strategy: apps_v1::DeploymentStrategy<'_>, errors: &mut Vec<F
             int_or_percent::at_most_all(unavailable, &format!("{path}.maxUnavailable"), errors);
         }
         other => {
+            // The keys are capitalized because upstream prints its Go struct.
             let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
             errors.push(field_rules::unsupported(
                 "spec.strategy",

@@ -28,6 +28,7 @@ impl Strategy for StatefulSet {
         let Some(spec) = object_mut(object, "spec") else {
             return;
         };
+
         pod_template::default(spec);
         set_default_zero(spec, "podManagementPolicy", "OrderedReady");
         set_default(spec, "replicas", 1);
@@ -53,6 +54,7 @@ impl Strategy for StatefulSet {
             strategy["type"] = "RollingUpdate".into();
             set_default(strategy, "rollingUpdate", json!({}));
         }
+        // As upstream, an explicit type without `rollingUpdate` gets no defaults.
         if apps_v1::StatefulSetUpdateStrategy::of(strategy).type_() == "RollingUpdate"
             && let Some(rolling) = strategy.get_mut("rollingUpdate")
         {
@@ -294,6 +296,7 @@ fn update_strategy(strategy: apps_v1::StatefulSetUpdateStrategy<'_>, errors: &mu
             int_or_percent::at_most_all(most, &path, errors);
         }
         other => {
+            // The keys are capitalized because upstream prints its Go struct.
             let shown = json!({"Type": other, "RollingUpdate": rolling.json()});
             let detail = "must be 'RollingUpdate', 'OnDelete', or 'Recreate'";
             errors.push(FieldError::invalid("spec.updateStrategy", &shown, detail));

@@ -21,6 +21,7 @@ pub(super) fn pods(
     let malformed = label_selector::errors(selector, "spec.selector");
     let usable = malformed.is_empty();
     errors.extend(malformed);
+    // Upstream has a validator for each kind, and they report bad selectors differently.
     if !selector.is_object() {
         if controller != "DaemonSet" {
             errors.push(FieldError::required("spec.selector", ""));

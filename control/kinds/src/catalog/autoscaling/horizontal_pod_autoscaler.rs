@@ -207,6 +207,7 @@ fn default(object: &mut Value) {
     else {
         return;
     };
+
     let by_percent = json!({"type": "Percent", "value": 100, "periodSeconds": 15});
     let by_pods = json!({"type": "Pods", "value": 4, "periodSeconds": 15});
     if let Some(up) = object_mut(behavior, "scaleUp") {

@@ -53,15 +53,18 @@ impl Strategy for Job {
         let given = batch_v1::JobSpec::of(spec);
         let per_index = given.backoff_limit_per_index().is_some();
         let has_failure_policy = given.pod_failure_policy().is_present();
+        // With only `parallelism`, the Job is a work queue and `completions` stays unset.
         if given.completions().is_none() && given.parallelism().is_none() {
             json_fields::set_default(spec, "completions", 1);
         }
         json_fields::set_default(spec, "parallelism", 1);
 
+        // With a limit per index, the limit for the whole Job must not end it first.
         json_fields::set_default(spec, "backoffLimit", if per_index { i32::MAX } else { 6 });
         json_fields::set_default(spec, "completionMode", "NonIndexed");
         json_fields::set_default(spec, "suspend", false);
         json_fields::set_default(spec, "manualSelector", false);
+        // A failure policy needs the exit codes, which a terminating pod does not have yet.
         let replacement = if has_failure_policy {
             "Failed"
         } else {
@@ -252,6 +255,7 @@ fn generate_selector(job: &mut Value, uid: &str) {
     let Some(spec) = json_fields::object_mut(job, "spec") else {
         return;
     };
+
     let selected = json_fields::object_mut(spec, "selector")
         .and_then(|selector| json_fields::object_mut(selector, "matchLabels"));
     if let Some(selected) = selected {

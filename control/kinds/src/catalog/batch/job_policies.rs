@@ -51,6 +51,7 @@ pub(super) fn pod_failure_policy(
             exit_codes(spec, codes, &format!("{path}.onExitCodes"), errors);
         }
         pod_conditions(conditions, &format!("{path}.onPodConditions"), errors);
+
         match (codes.is_present(), conditions.is_empty()) {
             (true, false) => {
                 let detail = "specifying both OnExitCodes and OnPodConditions is not supported";

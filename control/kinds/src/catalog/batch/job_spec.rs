@@ -140,9 +140,11 @@ fn indexed(spec: batch_v1::JobSpec<'_>, path: &str, errors: &mut Vec<FieldError>
         errors.push(too_high("maxFailedIndexes", failed, detail));
     }
 
+    // The status lists the failed indexes. These limits keep that list small enough to store.
     if completions.unwrap_or(0) <= MANY_COMPLETIONS || spec.backoff_limit_per_index().is_none() {
         return;
     }
+
     let limited = format!(
         "must be less than or equal to {MANY_COMPLETIONS_MAX} when completions are above {MANY_COMPLETIONS} and used \
          with backoff limit per index"

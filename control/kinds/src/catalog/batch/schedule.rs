@@ -98,6 +98,7 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
     for ((bits, word), field) in bits.iter_mut().zip(words).zip(&FIELDS) {
         *bits = field.parse(word)?;
     }
+
     let [
         (minutes, _),
         (hours, _),
@@ -105,6 +106,7 @@ pub fn parse(text: &str) -> Result<Schedule, String> {
         (months, _),
         (days_of_week, any_weekday),
     ] = bits;
+    // Cron's rule: if both day fields are restricted, a match of either is enough.
     let either_day = !any_date && !any_weekday;
     Ok(Schedule::Calendar(Calendar {
         minutes,
@@ -175,6 +177,7 @@ impl Field {
         let bits = (first..=last)
             .filter(|value| (value - first) % step == 0)
             .fold(0, |bits, value| bits | (1 << value));
+        // As in upstream's parser, `*/2` counts as a restriction.
         Ok((bits, any && step == 1))
     }
 

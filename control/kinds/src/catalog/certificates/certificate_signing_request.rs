@@ -187,6 +187,7 @@ impl Strategy for CertificateSigningRequest {
         for name in FINAL_CONDITIONS {
             let before = conditions(old, name);
             let after = conditions(new, name);
+            // A signer may add `Failed` through `status`, but may not approve or deny.
             let is_decision = name != "Failed" && subresource != "approval";
             if after.len() < before.len() {
                 errors.push(FieldError::forbidden(
@@ -320,6 +321,7 @@ fn certificate_error(encoded: &str) -> Option<String> {
                 block.label
             ));
         }
+        // Only the error matters: the certificate need not be a CA's.
         if let Err(error) = Certificate::parse(&block.der).and_then(|it| it.is_ca()) {
             return Some(error.to_string());
         }

@@ -115,10 +115,12 @@ fn bundle_errors(bundle: &str) -> Vec<String> {
             errors.push(format!("entry {index} is no valid PEM block"));
             continue;
         };
+
         if block.label != "CERTIFICATE" {
             errors.push(format!("entry {index} has bad block type: {}", block.label));
             continue;
         }
+
         match Certificate::parse(&block.der).and_then(|it| it.is_ca()) {
             Err(_) => errors.push(format!("entry {index} does not parse as X.509")),
             Ok(false) => {

@@ -93,6 +93,7 @@ pub(super) fn immutable_errors(new: &Value, old: &Value, data_fields: &[&str]) -
 
     let changed = |field: &&&str| {
         let count = |object: &Value| json_fields::entries(object, &format!("/{field}")).count();
+        // An absent map and an empty one are the same.
         new.get(**field) != old.get(**field) && count(new) + count(old) > 0
     };
     errors.extend(

@@ -154,6 +154,7 @@ fn shown(endpoints: core_v1::Endpoints<'_>) -> String {
     let mut count = 0;
     for subset in endpoints.subsets() {
         let ips = subset.addresses().iter().map(|address| address.ip());
+        // Addresses times ports can be huge, so those that cannot be shown are only counted.
         let ips = ips.take(field_rules::SHOWN_MAX);
         let ports = subset.ports();
         count += subset.addresses().len() * ports.len().max(1);

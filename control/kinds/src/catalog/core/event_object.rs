@@ -122,6 +122,7 @@ impl Strategy for EventObject {
                 series.count(),
             )
         } else {
+            // A single event of the newer API has no count.
             let count = Some(event.count()).filter(|count| *count != 0);
             (
                 first_set(event.last_timestamp().unwrap_or_default(), first_time),

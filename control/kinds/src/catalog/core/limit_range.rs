@@ -146,6 +146,7 @@ fn item(limit: core_v1::LimitRangeItem<'_>, kind: &str, path: &str, errors: &mut
             "either minimum or maximum storage value is required, but neither was provided";
         errors.push(FieldError::required(format!("{path}.limits"), detail));
     }
+
     for name in names {
         amounts(limit, name, path, errors);
     }

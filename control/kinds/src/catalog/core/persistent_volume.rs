@@ -278,6 +278,7 @@ impl Strategy for PersistentVolume {
             ("rbd", "deprecated in v1.28, non-functional in v1.31+"),
         ] {
             if volume.spec().json().get(field).is_some() {
+                // Upstream's warning spells it differently from the field.
                 let shown = if field == "storageos" {
                     "storageOS"
                 } else {
@@ -353,6 +354,7 @@ fn capacity(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError
     if !capacity.contains_key("storage") || capacity.len() > 1 {
         errors.push(unsupported("spec.capacity", capacity.json(), &["storage"]));
     }
+
     for (name, value) in capacity.iter() {
         let detail = match Quantity::from_json(value) {
             Ok(quantity) if quantity.nanos > 0 => continue,

@@ -283,6 +283,7 @@ pub(crate) fn spec(
             source_reference(source, &format!("{path}.{field}"), errors);
         }
     }
+
     if source.is_present() && reference.is_present() {
         let elsewhere = !reference.namespace().unwrap_or_default().is_empty();
         let equal = source.api_group().unwrap_or_default()
@@ -387,15 +388,19 @@ fn with_allowed_changes(
         return allowed;
     }
 
+    // Binding sets the volume, once.
     if old.spec().volume_name().is_empty() {
         keep_field(&mut allowed, new_spec.json(), "volumeName");
     }
+
     let noted = old.metadata().annotations().get(CLASS_ANNOTATION);
+    // A claim without a class may get one later, such as a new default class.
     if old.spec().storage_class_name().is_none()
         && noted.is_none_or(|noted| Some(noted) == new_spec.storage_class_name())
     {
         keep_field(&mut allowed, new_spec.json(), "storageClassName");
     }
+
     if old.status().phase() == "Bound" {
         keep_field(&mut allowed, new_spec.json(), "volumeAttributesClassName");
         if let Some(size) = new_spec.resources().requests().get("storage") {

@@ -51,6 +51,7 @@ pub(crate) fn validate(
         errors,
     );
     for key in template.metadata().annotations().keys() {
+        // Unlike a label's key, an annotation's may have capitals in its prefix.
         for message in names::qualified_name_errors(&key.to_lowercase()) {
             errors.push(FieldError::invalid(
                 format!("{path}.annotations"),

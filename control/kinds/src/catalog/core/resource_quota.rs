@@ -83,6 +83,7 @@ impl Strategy for ResourceQuota {
             .iter()
             .map(|requirement| requirement.scope_name())
             .collect();
+        // Upstream shows `scopes` here too, not the selector.
         conflicts(&names, path, spec.scopes().json(), &mut errors);
         errors
     }

@@ -205,6 +205,7 @@ fn required_keys(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
         "kubernetes.io/dockerconfigjson" => &[".dockerconfigjson"],
         "kubernetes.io/ssh-auth" => &["ssh-privatekey"],
         "kubernetes.io/tls" => &["tls.crt", "tls.key"],
+        // One of the two is enough.
         "kubernetes.io/basic-auth" if !has("username") && !has("password") => {
             &["username", "password"]
         }
@@ -220,6 +221,7 @@ fn required_keys(secret: core_v1::Secret<'_>, errors: &mut Vec<FieldError>) {
         }
         _ => &[],
     };
+
     errors.extend(
         all_of
             .iter()

@@ -55,6 +55,7 @@ impl Strategy for Service {
             .client_ip()
             .timeout_seconds();
         if given.session_affinity() == "ClientIP" && timeout_s.is_none() {
+            // Three hours, upstream's default.
             spec["sessionAffinityConfig"] = json!({"clientIP": {"timeoutSeconds": 10_800}});
         }
         if core_v1::ServiceSpec::of(spec).session_affinity() == "None" {

@@ -51,12 +51,14 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
         ("kind", "KindConflict", &used.kinds),
         ("listKind", "ListKindConflict", &used.kinds),
     ];
+
     for (field, reason, used) in checks {
         match in_use(&requested[field], &accepted[field], used) {
             Some(message) => conflict = Some((reason, message)),
             None => copy(&requested, field, &mut names),
         }
     }
+    // Categories are shared, so they cannot conflict.
     copy(&requested, "categories", &mut names);
     definition["status"]["acceptedNames"] = Value::Object(names);
 
@@ -125,6 +127,7 @@ fn in_use(requested: &Value, accepted: &Value, used: &BTreeSet<String>) -> Optio
     let messages: Vec<String> = taken
         .map(|name| format!("{name:?} is already in use"))
         .collect();
+
     match messages.as_slice() {
         [] => None,
         [one] => Some(one.clone()),

@@ -225,6 +225,7 @@ fn endpoint(
             errors.push(FieldError::too_many(path, hints.len(), HINTS_MAX));
             continue;
         }
+
         let mut seen = HashSet::new();
         for (index, name) in hints.into_iter().enumerate() {
             if !seen.insert(name) {

@@ -126,6 +126,7 @@ impl Strategy for EventObject {
                 .get(here)
                 .is_some_and(|value| value.as_i64() == Some(0));
             if is_set(object, &format!("/{here}")) && !is_zero {
+                // Upstream reports the field under its name in `v1`.
                 errors.push(FieldError::invalid(field, &json!(""), "needs to be unset"));
             }
         }

@@ -151,6 +151,7 @@ fn rule(
             &path,
             errors,
         );
+
         if !rule.cluster_scope() || !rule.namespaces().is_empty() {
             let missing =
                 "resource rules that are not cluster scoped must supply at least one namespace";
@@ -267,6 +268,7 @@ fn subject(subject: flowcontrol_v1::Subject<'_>, path: &str, errors: &mut Vec<Fi
                 errors.push(FieldError::forbidden(path, &detail));
             }
             Some(details) => {
+                // All three kinds of subject have a `name`, so one type reads them all.
                 let account = flowcontrol_v1::ServiceAccountSubject::of(details).name();
                 if account.is_empty() {
                     errors.push(FieldError::required(format!("{path}.name"), ""));

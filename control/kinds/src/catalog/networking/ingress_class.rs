@@ -112,6 +112,7 @@ fn domain_prefixed_path(value: &str, path: &str, errors: &mut Vec<FieldError>) {
         errors.push(FieldError::required(path, ""));
         return;
     }
+
     let Some((domain, rest)) = value
         .split_once('/')
         .filter(|(domain, rest)| !domain.is_empty() && !rest.is_empty())

@@ -46,6 +46,7 @@ impl Strategy for NetworkPolicy {
             spec.pod_selector().json(),
             "spec.podSelector",
         ));
+
         for (index, rule) in spec.ingress().iter().enumerate() {
             let path = format!("spec.ingress[{index}]");
             ports(rule.ports(), &path, &mut errors);
@@ -124,6 +125,7 @@ fn size(policy: &Value) -> Vec<FieldError> {
     let entries = entries
         .chain(rules.clone().map(|(_, ports)| ports.len()))
         .sum();
+
     let errors = [
         checks::at_most(rules.count(), POLICY_RULES_MAX, "rules", "spec"),
         checks::at_most(
@@ -242,6 +244,7 @@ fn ip_block(block: networking_v1::IPBlock<'_>, path: &str, errors: &mut Vec<Fiel
             .err()
             .map(|why| FieldError::invalid(format!("{path}.cidr"), &json!(cidr), why)),
     );
+
     for (index, except) in block.except().iter().enumerate() {
         let why = match (whole, Block::parse(except)) {
             (_, Err(why)) => why,

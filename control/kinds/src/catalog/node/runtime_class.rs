@@ -40,6 +40,7 @@ impl Strategy for RuntimeClass {
             "handler",
             &mut errors,
         );
+        // Upstream validates the overhead as a container's limits, hence the path.
         for (name, amount) in class.overhead().pod_fixed().iter() {
             field_rules::resource_amount(
                 name,

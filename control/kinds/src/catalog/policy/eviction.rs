@@ -32,6 +32,7 @@ pub fn decide<'a>(pod: &Value, budgets: &'a [Value]) -> Result<Eviction<'a>, Api
     match pod.status().phase() {
         _ if is_terminating => return Ok(Eviction::Free),
         "Succeeded" | "Failed" => return Ok(Eviction::Free),
+        // A pending pod may start meanwhile, and would then need the budget.
         "Pending" => return Ok(Eviction::IfUnchanged { budget: None }),
         _ => {}
     }
@@ -86,6 +87,7 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     let name = budget.metadata().name();
     let status = budget.status();
 
+    // The status was computed for an older spec, and may allow too much.
     if status.observed_generation() < budget.metadata().generation() {
         return Err(try_again(name));
     }
@@ -117,6 +119,7 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     let mut budget = budget.json().clone();
     let allowed = status.disruptions_allowed() - 1;
     budget["status"]["disruptionsAllowed"] = allowed.into();
+    // Keeps the controller from counting the pod as healthy until it sees the deletion.
     budget["status"]["disruptedPods"][pod] = ctx.now.clone().into();
     if allowed == 0 {
         let generation = typed::metadata(&budget).generation();

@@ -26,6 +26,7 @@ impl Strategy for Role {
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {
+        // A Role has the same fields, but for `aggregationRule`.
         let role = rbac_v1::ClusterRole::of(object);
         let mut errors = Vec::new();
         for (index, rule) in role.rules().iter().enumerate() {

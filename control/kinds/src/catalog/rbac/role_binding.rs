@@ -131,6 +131,7 @@ impl RoleBinding {
                     );
                 }
                 checks::one_of(group, &[""], format!("{path}.apiGroup"), errors);
+                // In a RoleBinding, the namespace defaults to the binding's own.
                 if self.is_cluster_role_binding && subject.namespace().is_empty() {
                     errors.push(FieldError::required(format!("{path}.namespace"), ""));
                 }

@@ -23,6 +23,7 @@ impl Strategy for DeviceClass {
                 &mut errors,
             );
         }
+
         if let Some(name) = class.spec().extended_resource_name() {
             let path = "spec.extendedResourceName";
             if !name.contains('/') {

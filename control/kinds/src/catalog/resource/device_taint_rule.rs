@@ -45,6 +45,7 @@ impl Strategy for DeviceTaintRule {
         let mut errors = Vec::new();
         let taint = device_taint_rule.spec().taint();
         let selector = device_taint_rule.spec().device_selector();
+
         let subdomain: fn(&str) -> Option<String> = names::dns1123_subdomain;
         for (field, name, rule) in [
             ("driver", selector.driver(), subdomain),

@@ -161,6 +161,7 @@ fn request(request: resource_v1::DeviceRequest<'_>, path: &str, errors: &mut Vec
             let detail = format!("{detail}, but multiple fields are set");
             errors.push(FieldError::invalid(path, &Value::Null, &detail));
         }
+        // It has all the fields of an alternative that `devices` checks.
         (Some(exactly), true) => devices(
             resource_v1::DeviceSubRequest::of(exactly.json()),
             &format!("{path}.exactly"),

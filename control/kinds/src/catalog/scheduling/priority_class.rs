@@ -31,6 +31,7 @@ impl Strategy for PriorityClass {
         let path = "preemptionPolicy";
         let name = class.metadata().name();
         let value = class.value();
+
         if name.starts_with("system-") {
             if let Some(error) = system_class_error(name, value, class.global_default()) {
                 let detail =

@@ -152,6 +152,7 @@ impl<'s> Check<'s> {
             common = Some(match common {
                 None => type_,
                 Some(common) if is_assignable(&common, &type_) => more_general(common, type_),
+                // The arguments of `format` are a list, but may differ in type.
                 Some(_) if self.is_in_format => Type::Dyn,
                 Some(common) => {
                     self.report(
@@ -341,6 +342,7 @@ impl<'s> Check<'s> {
         conditions
             .iter()
             .for_each(|condition| self.expect_bool(condition));
+
         match macro_ {
             Macro::All | Macro::Exists | Macro::ExistsOne => {
                 self.expect_bool(last);
@@ -490,6 +492,7 @@ pub(super) fn is_assignable(a: &Type<'_>, b: &Type<'_>) -> bool {
                 | Type::Timestamp
         )
     };
+
     match (a, b) {
         (Type::Dyn, _) | (_, Type::Dyn) => true,
         (Type::Null, other) | (other, Type::Null) if is_nullable(other) => true,

@@ -119,6 +119,7 @@ impl<'a, 's> Estimator<'a, 's> {
             Expr::Literal(Literal::Bytes(bytes)) => Estimate::sized(0, bytes.len() as u64),
             Expr::Literal(_) => Estimate::sized(0, 1),
             Expr::Name(name) => {
+                // Backwards, because an inner variable shadows an outer one.
                 match self.variables.iter().rev().find(|(known, _)| known == name) {
                     Some((_, variable)) => variable.plus(1),
                     None => Estimate {

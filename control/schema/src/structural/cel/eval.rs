@@ -94,6 +94,7 @@ impl<'v> Run<'_, 'v> {
     }
 
     fn call(&mut self, function: &str, is_method: bool, args: &'v [Node]) -> Evaluated<'v> {
+        // Not ordinary functions: the alternative is evaluated only if it is needed.
         if let ("or" | "orValue", [optional, alternative]) = (function, args) {
             return match self.node(optional)? {
                 Value::Optional(None) => self.node(alternative),
@@ -104,6 +105,7 @@ impl<'v> Run<'_, 'v> {
         }
 
         let is_variable = |name: &str| self.variables.iter().any(|(known, _)| *known == name);
+        // `sets.contains(a, b)` parses as a method of `sets`, which is then no argument.
         let namespaced = if is_method {
             qualified(function, &args[0], is_variable)
         } else {

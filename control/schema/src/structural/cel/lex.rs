@@ -132,6 +132,7 @@ impl<'t> Lexer<'t> {
 
         let mut float_end = end;
         if radix == 10 {
+            // A dot without a digit after it is a selection, not a fraction.
             if text[end..].starts_with('.')
                 && text[end + 1..].starts_with(|c: char| c.is_ascii_digit())
             {
@@ -163,6 +164,7 @@ impl<'t> Lexer<'t> {
                 .map_err(|_| Issue::new(at, "invalid uint literal".to_owned()));
         }
         match magnitude {
+            // Valid only after a minus, which is for the parser to decide.
             Ok(magnitude) if magnitude == i64::MIN.unsigned_abs() => Ok(Token::IntMin),
             Ok(magnitude) if i64::try_from(magnitude).is_ok() => Ok(Token::Int(magnitude as i64)),
             _ => Err(Issue::new(at, "invalid int literal".to_owned())),
@@ -197,6 +199,7 @@ impl<'t> Lexer<'t> {
                 };
             }
 
+            // Only a triple-quoted string may span lines.
             let Some(c) = rest
                 .chars()
                 .next()
@@ -243,6 +246,7 @@ fn escape(text: &str, is_bytes: bool) -> Option<(Vec<u8>, usize)> {
     };
 
     let code = u32::from_str_radix(text.get(start..start + length)?, radix).ok()?;
+    // `\xff` is one byte in bytes, but the character U+00FF in a string.
     let bytes = if is_bytes {
         vec![u8::try_from(code).ok()?]
     } else {

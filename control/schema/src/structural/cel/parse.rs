@@ -149,6 +149,7 @@ impl Parser {
                 parser.binary(0)
             }
         };
+
         let first = operand(self)?;
         let at = self.at();
         if !self.take(operator) {
@@ -173,6 +174,7 @@ impl Parser {
         let Some(operators) = BINARY.get(level) else {
             return self.unary();
         };
+
         let depth = self.depth;
         let mut left = self.binary(level + 1)?;
         loop {
@@ -182,6 +184,8 @@ impl Parser {
                 return Ok(left);
             };
 
+            // The parser loops here, but each operator deepens the tree that later passes recurse
+            // into.
             self.deepen()?;
             let right = self.binary(level + 1)?;
             let function = if *operator == "in" {
@@ -400,6 +404,7 @@ impl Parser {
                 )),
             };
         }
+
         Ok(Node::new(
             paren,
             Expr::Call {

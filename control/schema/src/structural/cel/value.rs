@@ -128,6 +128,7 @@ impl<'v> Value<'v> {
             (SchemaType::Number, Json::Number(number)) => {
                 Self::Double(number.as_f64().unwrap_or(f64::NAN))
             }
+            // A whole number may be written as `1.0`.
             (SchemaType::Integer, Json::Number(number)) => Self::Int(
                 number
                     .as_i64()

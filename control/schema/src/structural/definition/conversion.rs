@@ -15,6 +15,7 @@ pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
     if conversion.is_null() {
         return;
     }
+
     check_choice(
         "spec.conversion.strategy",
         &conversion["strategy"],

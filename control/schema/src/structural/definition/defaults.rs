@@ -30,7 +30,9 @@ fn check_node(
             Some(way) => check_in_metadata(default, way, &field, errors),
             None => check_default(default, schema, &field, errors),
         }
+
         let invalid = validate::validate(default, schema, &field.to_string(), None);
+        // Rules rely on the schema's types, so they run only on a valid value.
         if invalid.is_empty() {
             errors.extend(Rules::compile(schema).validate_at(default, schema, None, &field));
         }

@@ -39,6 +39,7 @@ pub(super) fn check(schema: &Schema, path: &Path<'_>, errors: &mut Vec<FieldErro
         return;
     };
 
+    // As upstream, a rule below 1% of the limit is not blamed.
     costs.retain(|(_, cost)| *cost >= CEL_ESTIMATED_SCHEMA_COST_MAX / 100);
     costs.sort_by_key(|(_, cost)| Reverse(*cost));
     let blame =
@@ -93,6 +94,7 @@ impl Walk<'_> {
         };
 
         if let Some(item) = schema.item() {
+            // Only in a list of type `map` can an item be paired with its old version.
             let uncorrelated = context
                 .uncorrelated
                 .or((schema.list_type() != Some(ListType::Map)).then_some(path));

@@ -71,6 +71,7 @@ fn check_root(props: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>) {
         return;
     }
 
+    // The message lists Go's field names, so compare by those. A zero value counts as unset.
     let is_allowed = |(name, value): (&String, &Value)| {
         let extension = name.strip_prefix("x-kubernetes-");
         let go_name = extension.map_or_else(
@@ -318,6 +319,7 @@ fn check_list_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErr
             _ => "",
         };
         if !extension.is_empty() {
+            // Upstream shows the list type even when the map type is at fault.
             let shown = item.get("x-kubernetes-list-type").unwrap_or(&Value::Null);
             let why = "must be atomic as item of a list with x-kubernetes-list-type=set";
             errors.push(errors::invalid(
@@ -408,6 +410,7 @@ fn check_map_list(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
         let field = properties.key(name);
         if matches!(property.text("type"), "array" | "object") {
             let why = "must be a scalar type if parent array's x-kubernetes-list-type is map";
+            // Upstream shows the item's type here, not the key's.
             errors.push(errors::invalid(
                 &field.field("type"),
                 &item.text("type").into(),
@@ -435,6 +438,7 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
         .list("x-kubernetes-validations")
         .iter()
         .any(|rule| !text(&rule["fieldPath"]).is_empty());
+    // Parsing copies the whole subtree, and only `fieldPath` needs it.
     let parsed = has_field_paths
         .then(|| Schema::parse(&Value::Object(schema.0.clone())).ok())
         .flatten();

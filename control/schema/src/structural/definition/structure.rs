@@ -69,6 +69,8 @@ fn check_node(schema: Props<'_>, level: Level, path: &Path<'_>, errors: &mut Vec
         }
     }
 
+    // The one exception to "no nested types": `anyOf` integer or string, here or in the first
+    // `allOf`.
     let all_of = schema
         .list("allOf")
         .first()
@@ -262,6 +264,7 @@ fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
         ("x-kubernetes-map-type", "undefined"),
         ("x-kubernetes-validations", "empty"),
     ] {
+        // `additionalProperties: false` counts as set.
         if is_set(name) || (name == "additionalProperties" && schema.get(name).is_some()) {
             errors.push(FieldError::forbidden(
                 &path.field(name),

@@ -46,6 +46,8 @@ fn parts<'v>(
     let Some(first) = versions.first() else {
         return Vec::new();
     };
+    // Upstream validates its internal type, which moves shared values up to `spec`. Error paths
+    // show that.
     if versions.iter().all(|version| version[name] == first[name]) {
         let shared =
             (!first[name].is_null()).then(|| (format!("spec.{shared_name}"), &first[name], first));
@@ -225,6 +227,7 @@ fn check_column(column: &Value, path: &str, errors: &mut Vec<FieldError>) {
         ));
     }
 
+    // `JSONPath` in the error path is upstream's spelling.
     match text(&column["jsonPath"]) {
         "" => errors.push(FieldError::required(format!("{path}.JSONPath"), "")),
         json_path if json_path.starts_with('.') => {}

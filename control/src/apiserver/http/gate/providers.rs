@@ -69,6 +69,7 @@ impl Gate {
         let claims = match known.verify(token) {
             Some(claims) => claims,
             None => {
+                // The provider may have rotated its keys.
                 self.refresh(known, token).await;
                 known.verify(token).ok_or_else(ApiError::unauthorized)?
             }
@@ -86,6 +87,7 @@ impl Gate {
 
     /// Fetches the provider's keys, unless another request has just done so.
     async fn refresh(&self, known: &KnownProvider, token: &str) {
+        // Held during the fetch, so that concurrent requests share its result.
         let mut requested = known.requested.lock().await;
         let is_recent = requested.is_some_and(|at| at.elapsed() < limits::PROVIDER_INTERVAL);
         if is_recent || known.verify(token).is_some() {
@@ -140,6 +142,7 @@ impl Gate {
             )
         };
         let configuration = get(issuer.discovery_url.clone().unwrap_or_else(well_known)).await?;
+        // OpenID Connect Discovery 1.0, section 4.3: the issuers must be identical.
         if configuration["issuer"] != *issuer.url {
             return Err(format!(
                 "the provider calls itself {}",

@@ -43,6 +43,7 @@ impl Resources {
         let raw = body::read(call, body).await?;
         check_media_type(key.kind, media_type(&call.headers))?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
+        // Parsing loses duplicate keys, so look for them in the raw body.
         let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
 
         let decode = |new: &mut Value, old: &Value| {

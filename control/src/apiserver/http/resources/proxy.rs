@@ -64,6 +64,7 @@ impl Resources {
     pub(crate) async fn proxy(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let (prefix, path) = location::split(call.uri.path(), key.kind.namespaced);
         let is_upgrade = is_upgrade(&call.headers);
+        // Relative links resolve correctly only with a trailing slash.
         if path.is_empty() && !is_upgrade && matches!(call.method, Method::GET | Method::HEAD) {
             return redirect(prefix, call.uri.query());
         }

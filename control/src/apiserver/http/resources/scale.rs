@@ -164,6 +164,7 @@ fn merge(
         .strategy
         .scale(&merged)
         .map_or(json!(0), |new| new["spec"]["replicas"].clone());
+    // The client's values are preconditions of the write.
     for field in ["namespace", "uid", "resourceVersion"] {
         if let Some(given) = applied["metadata"].get(field) {
             set_meta(&mut scale, field, Some(given.clone()));

@@ -193,6 +193,7 @@ impl WatchResponse {
                 () = &mut self.shutdown => return None,
                 () = &mut self.ends => {
                     self.done = true;
+                    // A last bookmark lets the client resume from a recent revision.
                     if self.bookmarks.is_some() && self.bookmark(&mut out, false) {
                         return Some(out.freeze());
                     }

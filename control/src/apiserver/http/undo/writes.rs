@@ -149,6 +149,7 @@ impl Undoing<'_> {
 
         let mut present = present.unwrap_or_default();
         let mut shown = essence(&restored);
+        // Compare before masking hides the values.
         let has_changes = present != shown;
         let is_secret = subject.resource == "secrets";
         mask(is_secret, &mut present, &mut shown);

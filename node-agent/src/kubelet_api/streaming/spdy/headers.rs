@@ -62,6 +62,7 @@ impl HeaderReader {
             block = &block[read..];
 
             match status {
+                // The output is full, so zlib may have more even if all input is read.
                 Ok(Status::Ok | Status::BufError) if out.len() == out.capacity() => {
                     if out.len() >= SPDY_HEADERS_BYTES_MAX {
                         return Err(SpdyError::TooLarge);

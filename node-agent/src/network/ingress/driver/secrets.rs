@@ -102,6 +102,7 @@ impl<T> Secrets<T> {
             Err(problem) => problem,
         };
 
+        // The last known content stays in use while the API is unavailable.
         if !matches!(problem, Problem::Unavailable(_)) {
             self.known.remove(&name);
         }

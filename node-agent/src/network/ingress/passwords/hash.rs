@@ -61,6 +61,8 @@ impl Hash {
         }
 
         let text = str::from_utf8(text).or(Err(UNSUPPORTED))?;
+        // The lengths are those of the encoded digests. bcrypt's includes its 22 characters of
+        // salt.
         let (scheme, salt, expected, length) = match text.split('$').collect::<Vec<_>>()[..] {
             ["", "apr1", salt, expected] => (Scheme::Md5("$apr1$"), salt, expected, 22),
             ["", "1", salt, expected] => (Scheme::Md5("$1$"), salt, expected, 22),

@@ -65,6 +65,8 @@ impl Ingresses {
         let origin = arrival.request.headers.get(ORIGIN).cloned();
 
         let mut additions = Additions::default();
+        // The proxy's own refusals get the CORS headers too, or a browser would hide them from the
+        // page.
         let mut response = self
             .forward(backends, &visit, arrival, &mut additions)
             .await
@@ -122,6 +124,7 @@ impl Ingresses {
             headers.insert("x-forwarded-port", client.port(authority.as_ref()).into());
         }
 
+        // The password is for the proxy, not for the backend.
         if settings.access.basic.is_some() {
             headers.remove(AUTHORIZATION);
         }
@@ -181,6 +184,8 @@ impl Ingresses {
         let address = visit.client.address;
         match access.verdict(address) {
             Verdict::Admitted => return Ok(()),
+            // An ACME server has no credentials, but must reach the challenge to issue a
+            // certificate.
             Verdict::MustAuthenticate if visit.is_acme_challenge() && access.admits(address) => {
                 return Ok(());
             }

@@ -94,6 +94,7 @@ impl Proxy {
                 .unwrap_or_else(Response::from),
             false => {
                 let mut response = refuse(StatusCode::SERVICE_UNAVAILABLE, "too many connections");
+                // HTTP/2 forbids the `Connection` header.
                 if is_http1 {
                     response
                         .headers_mut()

@@ -53,6 +53,7 @@ impl<I> IdleTimeout<I> {
             } else {
                 self.read_max
             };
+        // The timer is not reset at each read or write: a later deadline is set only once it fires.
         if end < self.timer.deadline() {
             self.timer.as_mut().reset(end);
         }

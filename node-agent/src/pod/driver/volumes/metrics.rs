@@ -90,6 +90,7 @@ pub(crate) async fn write(page: &mut Page, files: &Files, pods: Vec<Pod>) {
         );
     }
 
+    // A hung mount must not hold up the other metrics.
     let claims =
         tokio::time::timeout(VOLUME_STATS_TIMEOUT, measure(Arc::new(files.clone()), pods)).await;
     let claims = claims.ok().flatten().unwrap_or_default();

@@ -121,6 +121,7 @@ fn generate(key_type: &str) -> Result<(String, Vec<u8>), String> {
     let failed = |error: rcgen::Error| format!("cannot generate a key: {error}");
     let key = KeyPair::generate_for(algorithm).map_err(failed)?;
     let mut params = CertificateParams::default();
+    // rcgen's default subject is not empty.
     params.distinguished_name = DistinguishedName::new();
     Ok((
         key.serialize_pem(),

@@ -79,6 +79,7 @@ fn rules(name: &str, action: Action) -> Vec<Value> {
     };
 
     let allow = |Pattern { mask, value }| {
+        // For this operator, `value` is the mask and `valueTwo` the expected result.
         let condition =
             json!({"index": index, "op": "SCMP_CMP_MASKED_EQ", "value": mask, "valueTwo": value});
         json!({"names": [name], "action": "SCMP_ACT_ALLOW", "args": [condition]})

@@ -66,6 +66,7 @@ impl WireGuard {
                 request.attribute(DEVICE_PRIVATE_KEY, &rand::random::<[u8; 32]>());
                 request.attribute(DEVICE_PORT, &port.to_ne_bytes());
             })?;
+            // The kernel has derived the public key.
             device.read()?;
         }
 

@@ -119,6 +119,8 @@ impl Journal {
                     .extract_if(..at, |(_, earlier)| earlier.writes(file))
                     .collect(),
                 Operation::SyncDir { dir } => {
+                    // Names reach the disk in order, so earlier changes in other directories become
+                    // durable too.
                     let last = self.pending[..at]
                         .iter()
                         .rposition(|(_, earlier)| earlier.changes(&dir));

@@ -57,6 +57,7 @@ pub(super) fn from_v2(object: &mut Value) {
             .map(|metric| metric_from_v2(metric, &SPEC_FIELDS))
             .collect();
         notes.push((METRICS, Value::from(others)));
+        // Upstream's annotation has Go's field names, which are capitalized.
         notes.push((
             BEHAVIOR,
             with_case(
@@ -105,6 +106,7 @@ pub(super) fn to_v2(object: &mut Value) {
         return;
     }
     object["apiVersion"] = "autoscaling/v2".into();
+
     let mut note = |name: &str| take_annotation(object, name);
     let others = note(METRICS);
     let behavior = note(BEHAVIOR);
@@ -244,6 +246,7 @@ fn metric_to_v2(metric: &Value, fields: &[(&'static str, &str, &str)]) -> Value 
         remove(current, "averageValue");
     }
 
+    // Version 1 has no target type, so it follows from the fields that are set.
     if let Some(target) = source.get_mut("target") {
         let has = |name: &str| target.get(name).is_some();
         let kind = match field {

@@ -146,6 +146,7 @@ fn metric(metric: &Value, path: &str, errors: &mut Vec<FieldError>) {
         .into_iter()
         .filter(|field| metric[*field].is_object())
         .collect();
+    // As upstream, only the first source is validated.
     if let Some(first) = present.first() {
         source(first, &metric[*first], &format!("{path}.{first}"), errors);
     }
@@ -326,6 +327,7 @@ fn scaling_rules(rules: v2::HPAScalingRules<'_>, path: &str, errors: &mut Vec<Fi
             "must specify at least one Policy",
         ));
     }
+
     for (index, policy) in policies.iter().enumerate() {
         let path = format!("{path}.policies[{index}]");
         let kind = policy.type_();

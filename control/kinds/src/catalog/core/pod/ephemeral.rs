@@ -22,6 +22,7 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
     }
 
     let containers = new.spec().ephemeral_containers().iter();
+    // Reversed, so that the first of two containers with the same name wins.
     let by_name: HashMap<&str, &Value> = containers
         .rev()
         .map(|after| (after.name(), after.json()))
@@ -40,6 +41,7 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
         let detail = format!("existing ephemeral containers {name:?} may not be {why}");
         Some(FieldError::forbidden(FIELD, &detail))
     };
+
     old.spec()
         .ephemeral_containers()
         .iter()

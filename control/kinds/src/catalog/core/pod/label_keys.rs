@@ -36,6 +36,7 @@ pub(crate) fn resolve(pod: &mut Value) {
 /// A rule without a selector stays one, because it matches no pod.
 fn add(rule: &mut Value, labels: &Value) {
     let mut requirements = Vec::new();
+    // A spread constraint has a term's `matchLabelKeys` and selector, so it is read as one.
     let term = core_v1::PodAffinityTerm::of(rule);
     for (keys, operator) in [
         (term.match_label_keys(), "In"),
@@ -54,6 +55,7 @@ fn add(rule: &mut Value, labels: &Value) {
     if requirements.is_empty() {
         return;
     }
+
     match selector
         .get_mut("matchExpressions")
         .and_then(Value::as_array_mut)

@@ -80,6 +80,7 @@ pub(super) fn validate_change(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> V
     }
 
     let order = order(new.spec().json(), old.spec().json());
+    // The containers are paired by position below, which needs the same order.
     if !order.is_empty() {
         errors.extend(order);
         return errors;

@@ -69,6 +69,7 @@ pub(crate) fn cells(pod: core_v1::Pod<'_>, now: &str) -> Vec<Value> {
             age::since(&summary.last_restart, now)
         );
     }
+
     let ip = pod
         .status()
         .pod_ips()
@@ -169,6 +170,7 @@ fn add_containers(summary: &mut Summary, pod: core_v1::Pod<'_>) {
     }
 
     let mut any_running = false;
+    // Backwards, so that the first container's reason is written last.
     for status in pod.status().container_statuses().iter().rev() {
         count_restarts(summary, status);
         let waiting = status.state().waiting().reason();

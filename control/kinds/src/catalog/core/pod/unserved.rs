@@ -90,6 +90,7 @@ fn in_message(message: &Message, object: &Value, path: &dyn Display, warnings: &
         if warnings.len() >= limits::WARNINGS_MAX {
             return;
         }
+
         let Some(field) = message.field(name) else {
             continue;
         };

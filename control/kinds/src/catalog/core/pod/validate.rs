@@ -91,6 +91,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
             checks::named(rule, name, format_args!("{path}.{field}"), errors);
         }
     }
+
     if let Some(seconds) = spec.active_deadline_seconds()
         && !(1..=i64::from(i32::MAX)).contains(&seconds)
     {
@@ -145,6 +146,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
             errors,
         );
     }
+
     if let Some(policy) = spec.preemption_policy() {
         enumerated(
             policy,
@@ -193,6 +195,7 @@ pub(crate) fn pod_status(status: core_v1::PodStatus<'_>) -> Vec<FieldError> {
     let mut errors = Vec::new();
     for (index, condition) in status.conditions().iter().enumerate() {
         let kind = condition.type_();
+        // The capital in `Type` is upstream's.
         checks::named(
             names::qualified_name_errors,
             kind,
@@ -253,6 +256,7 @@ pub(crate) fn pod_update(new: core_v1::Pod<'_>, old: core_v1::Pod<'_>) -> Vec<Fi
             errors.push(FieldError::forbidden(format!("spec.{list}"), detail));
         }
     }
+    // The checks below pair the containers by position.
     if !errors.is_empty() {
         return errors;
     }
@@ -305,6 +309,7 @@ fn with_allowed_changes(new: core_v1::PodSpec<'_>, old: core_v1::PodSpec<'_>) ->
     }
 
     let mut free = vec!["activeDeadlineSeconds", "tolerations", "schedulingGates"];
+    // Defaulting turns a stored negative value into 1, which must not count as a change.
     if old.termination_grace_period_seconds() < Some(0)
         && new.termination_grace_period_seconds() == Some(1)
     {

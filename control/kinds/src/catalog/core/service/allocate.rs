@@ -173,6 +173,7 @@ fn networks(
             networks.push(network);
         }
     }
+
     if errors.is_empty() {
         Ok(networks)
     } else {
@@ -279,6 +280,7 @@ fn node_ports(
             .spec()
             .health_check_node_port(),
     );
+
     for (path, number) in ports
         .chain([health_check])
         .filter(|(_, number)| *number != 0)
@@ -318,11 +320,13 @@ fn node_ports(
     if has_health_port(core_v1::ServiceSpec::of(spec)) {
         fill(spec, "healthCheckNodePort")?;
     }
+
     if core_v1::ServiceSpec::of(spec).type_() == "LoadBalancer"
         && core_v1::ServiceSpec::of(spec).allocate_load_balancer_node_ports() == Some(false)
     {
         return Ok(());
     }
+
     // A port has the same node port for all its protocols, unless another port has taken that.
     let mut by_port = HashMap::new();
     let mut assigned = HashSet::new();
@@ -342,6 +346,7 @@ fn node_ports(
         if given.node_port() != 0 {
             continue;
         }
+
         match by_port.get(&number) {
             Some(&shared) if assigned.insert((protocol, shared)) => {
                 port["nodePort"] = shared.into()
@@ -424,6 +429,8 @@ fn keep_cluster_ips(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
         json_fields::keep_field(new, old.json(), "clusterIPs");
     }
 
+    // An address that the client merely left in place is dropped. A changed one stays, and fails
+    // validation.
     if !needs_cluster_ip(core_v1::ServiceSpec::of(new))
         && core_v1::ServiceSpec::of(new).cluster_ip() == old.cluster_ip()
     {
@@ -454,6 +461,7 @@ fn keep_load_balancer_fields(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     {
         json_fields::set_default_zero(new, "healthCheckNodePort", port);
     }
+
     for (field, is_needed) in [
         ("allocateLoadBalancerNodePorts", is_balanced),
         ("loadBalancerClass", is_balanced),
@@ -462,6 +470,7 @@ fn keep_load_balancer_fields(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
             has_health_port(core_v1::ServiceSpec::of(new)),
         ),
     ] {
+        // A value that the client has changed stays, so that validation reports it.
         if was_balanced && !is_needed && new.get(field) == old.json().get(field) {
             json_fields::remove(new, field);
         }
@@ -472,6 +481,7 @@ fn keep_node_ports(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
     if !needs_node_port(old) {
         return;
     }
+
     if !needs_node_port(core_v1::ServiceSpec::of(new)) {
         let allocated: HashSet<i64> = node_ports_of(old).collect();
         for port in json_fields::items_mut(new, "ports") {

@@ -155,12 +155,14 @@ fn load_balancer(spec: core_v1::ServiceSpec<'_>, errors: &mut Vec<FieldError>) {
     let detail = "may only be used when `type` is 'LoadBalancer'";
     let ranges = spec.load_balancer_source_ranges().to_vec();
     if !is_balanced && !ranges.is_empty() {
+        // The capital in the path is upstream's.
         errors.push(FieldError::forbidden(
             "spec.LoadBalancerSourceRanges",
             detail,
         ));
     }
     for (index, range) in ranges.iter().enumerate() {
+        // Upstream has always allowed spaces around these ranges.
         if is_balanced && !is_cidr(range.trim()) {
             let path = format!("spec.LoadBalancerSourceRanges[{index}]");
             errors.push(FieldError::invalid(path, &json!(range), CIDR_RULE));

@@ -86,6 +86,7 @@ fn of_operator<'s>(function: &str, args: &[Argument<'_, 's>]) -> Option<Estimate
             ..value.estimate
         },
         ("bytes", [text]) if !matches!(text.type_, Type::Bytes) => {
+            // Upstream's product wraps around too.
             Estimate::sized(on_text(text.size())?, text.size().wrapping_mul(4))
         }
         ("string", [bytes]) if !matches!(bytes.type_, Type::String) => {

@@ -158,6 +158,7 @@ fn text_size_max(schema: &Schema) -> u64 {
 
 fn json_size_min(schema: &Schema) -> usize {
     let limits = schema.limits.as_deref();
+    // The length of the shortest JSON of each type, such as `true`, `"0"` or `"2006-01-02"`.
     match (schema.type_, limits.map_or("", |limits| &*limits.format)) {
         (SchemaType::Any | SchemaType::Integer | SchemaType::Number, _) => 1,
         (SchemaType::Boolean, _) => 4,
@@ -171,6 +172,7 @@ fn json_size_min(schema: &Schema) -> usize {
                 .flat_map(|limits| &limits.required)
                 .map(AsRef::as_ref)
                 .collect();
+            // A client may leave out a required field that has a default.
             let sent = schema.properties().filter(|(name, property)| {
                 required.contains(name)
                     && property.default.is_none()

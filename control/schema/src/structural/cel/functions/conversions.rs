@@ -10,6 +10,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
     let [value] = args else {
         return operators::optional(function, args);
     };
+
     let failed = || {
         let to = match function {
             "duration" => "google.protobuf.Duration",
@@ -39,6 +40,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             to_text(value).map(Value::from)
         }
         ("int", Value::Uint(number)) => i64::try_from(*number).ok().map(Value::Int),
+        // `as` would saturate, where CEL requires an error.
         ("int", Value::Double(number)) => {
             (number.abs() < i64::MAX as f64).then_some(Value::Int(*number as i64))
         }

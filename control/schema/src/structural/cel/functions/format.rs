@@ -32,6 +32,7 @@ pub(super) fn format<'v>(
             return Err(failed("there are fewer arguments than clauses"));
         };
 
+        // Without a precision, CEL prints six digits, as `printf` does.
         budget.charge_text(value.size().saturating_add(precision.unwrap_or(6)))?;
         if precision.is_some_and(|precision| precision > 1000) {
             return Err(failed("precision is too large"));
@@ -55,6 +56,7 @@ fn clause_text(verb: char, value: &Value<'_>, precision: usize) -> Result<String
             value.type_name()
         ))
     };
+
     Ok(match (verb, value) {
         ('s', _) => shown(value, false)?,
         ('d', Value::Int(_) | Value::Uint(_)) => to_text(value).unwrap_or_default(),

@@ -72,6 +72,7 @@ fn of_ip<'v>(function: &str, ip: IpAddr) -> Option<Value<'v>> {
     };
     let is_link_local_multicast = match ip {
         IpAddr::V4(ip) => ip.octets()[..3] == [224, 0, 0],
+        // The mask ignores the flags of a multicast address, and keeps its scope.
         IpAddr::V6(ip) => ip.segments()[0] & 0xff0f == 0xff02,
     };
 

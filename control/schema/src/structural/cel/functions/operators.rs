@@ -128,6 +128,7 @@ fn concatenate<'v>(a: &List<'v>, b: &List<'v>, budget: &mut Budget) -> Result<Va
 }
 
 fn arithmetic<'v>(operator: &str, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
+    // `checked_div` alone could not tell this from an overflow.
     let is_by_zero = matches!(
         (a, b),
         (Value::Int(_), Value::Int(0)) | (Value::Uint(_), Value::Uint(0))

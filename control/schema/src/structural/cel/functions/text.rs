@@ -52,6 +52,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
                     .collect()
             }))
         }
+        // The position after the last character is valid, and gives an empty string.
         ("charAt", [Value::Int(at)]) => Some(substring(
             text,
             *at,
@@ -72,6 +73,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         ("trim", []) => Some(Ok(text.trim().to_owned().into())),
         ("replace", [Value::String(from), Value::String(to), rest @ ..]) => {
             let count = text.matches(&**from).count().min(count(rest)?);
+            // Charged before the result is built, because it can be far larger than the text.
             let charged = budget.charge_text(count.saturating_mul(to.len()));
             Some(charged.map(|()| text.replacen(&**from, to, count).into()))
         }

@@ -33,6 +33,7 @@ pub(super) fn containers(
             probes::hooks(spec, item, &path, errors);
             security::proc_mount(spec, item, &path, errors);
             resources::resize_policies(spec, item, &path, errors);
+
             let name = item.name();
             if !name.is_empty() && !seen.insert(name) {
                 errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
@@ -57,6 +58,7 @@ pub(super) fn containers(
                 &json!(target),
             ));
         }
+
         let name = item.name();
         if !name.is_empty() && !seen.insert(name) {
             errors.push(FieldError::duplicate(format!("{path}.name"), &json!(name)));
@@ -132,6 +134,7 @@ fn container(
             detail,
         ));
     }
+
     enumerated(
         container.termination_message_policy(),
         &["File", "FallbackToLogsOnError"],

@@ -149,6 +149,7 @@ pub(super) fn field_ref(
     }
 
     let path = format!("{path}.fieldPath");
+    // Upstream has one error for a known field in the wrong place, and another for an unknown one.
     errors.push(
         if OTHER_FIELDS.contains(&field_path) || VARIABLE_FIELDS.contains(&field_path) {
             FieldError::not_supported(path, field_path, supported)

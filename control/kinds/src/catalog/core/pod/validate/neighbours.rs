@@ -99,6 +99,7 @@ pub(super) fn spreading(
             (number <= 0)
                 .then(|| FieldError::invalid(format!("{path}.{field}"), &number.into(), detail))
         };
+
         errors.extend(positive("maxSkew", constraint.max_skew()));
         if key.is_empty() {
             errors.push(FieldError::required(
@@ -106,6 +107,7 @@ pub(super) fn spreading(
                 "can not be empty",
             ));
         }
+
         let actions = ["DoNotSchedule", "ScheduleAnyway"];
         checks::one_of(
             action,
@@ -180,6 +182,7 @@ fn label_keys(rule: core_v1::PodAffinityTerm<'_>, path: &str, errors: &mut Vec<F
             ));
             continue;
         }
+
         for (index, key) in keys.iter().enumerate() {
             for message in names::qualified_name_errors(key) {
                 errors.push(FieldError::invalid(

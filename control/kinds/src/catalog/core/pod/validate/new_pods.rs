@@ -22,6 +22,7 @@ const HOSTNAME_SIZE_MAX: usize = 64;
 pub(crate) fn new_pod_spec(spec: core_v1::PodSpec<'_>, path: &str) -> Vec<FieldError> {
     let mut errors = Vec::new();
     hostname_override(spec, &format!("{path}.hostnameOverride"), &mut errors);
+
     for (index, option) in spec.dns_config().options().iter().enumerate() {
         let fields = [
             ("name", option.name()),

@@ -46,6 +46,7 @@ fn toleration(toleration: core_v1::Toleration<'_>, path: &str, errors: &mut Vec<
         ));
     }
 
+    // Upstream reports a bad value under `operator`.
     match operator {
         "" | "Equal" => checks::named(
             names::label_value,

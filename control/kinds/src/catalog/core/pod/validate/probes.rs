@@ -18,6 +18,7 @@ pub(super) fn probe(
     if !probe.is_present() {
         return;
     }
+
     handler(
         probe,
         &["exec", "httpGet", "tcpSocket", "grpc"],
@@ -58,6 +59,7 @@ pub(super) fn hooks(
     ] {
         let path = format!("{path}.lifecycle.{name}");
         if hook.is_present() {
+            // The actions that `handler` looks into are the same in hooks and probes.
             handler(
                 core_v1::Probe::of(hook.json()),
                 &["exec", "httpGet", "tcpSocket", "sleep"],

@@ -42,6 +42,7 @@ pub(super) fn pod(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<Field
     ] {
         checks::optional_one_of(policy, &policies, format_args!("{path}.{field}"), errors);
     }
+
     profiles(
         context.seccomp_profile(),
         context.app_armor_profile(),
@@ -105,6 +106,7 @@ pub(super) fn container(
                 &format!("{detail}`privileged` to true"),
             ));
         }
+        // As upstream, only this spelling is refused, not `SYS_ADMIN`.
         if context.capabilities().add().contains("CAP_SYS_ADMIN") {
             errors.push(FieldError::invalid(
                 path,

@@ -226,6 +226,7 @@ fn projected(source: core_v1::ProjectedVolumeSource<'_>, path: &str, errors: &mu
                 "may not specify more than 1 volume type per source",
             ));
         }
+
         pod_fields(
             source.downward_api().items(),
             &format!("{path}.downwardAPI"),
