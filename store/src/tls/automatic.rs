@@ -1,8 +1,11 @@
 //! `--auto-tls`: generates a self-signed certificate at the first start and keeps it.
 
+use std::fs::Permissions;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 use std::time::Duration;
 
+use kontiki_data_dir::durable;
 use rcgen::{
     CertificateParams, DistinguishedName, DnType, ExtendedKeyUsagePurpose, KeyPair, KeyUsagePurpose,
 };
@@ -65,20 +68,13 @@ fn make(cert: &Path, key: &Path, hosts: &[String], years: u64) -> Result<(), Tls
         .parent()
         .expect("the certificate file is in a directory");
     std::fs::create_dir_all(dir).map_err(|error| TlsError::file(dir, error))?;
-    write_private(key, &pair.serialize_pem())?;
-    std::fs::write(cert, certificate.pem()).map_err(|error| TlsError::file(cert, error))
-}
 
-fn write_private(path: &Path, text: &str) -> Result<(), TlsError> {
-    use std::io::Write;
-    use std::os::unix::fs::OpenOptionsExt;
+    // Atomically, because a start trusts any file that exists.
+    for (path, text) in [(key, pair.serialize_pem()), (cert, certificate.pem())] {
+        durable::write(path, text.as_bytes()).map_err(|error| TlsError::file(path, error))?;
+    }
 
-    let file = std::fs::OpenOptions::new()
-        .write(true)
-        .create(true)
-        .truncate(true)
-        .mode(0o600)
-        .open(path);
-    let written = file.and_then(|mut file| file.write_all(text.as_bytes()));
-    written.map_err(|error| TlsError::file(path, error))
+    // Clients of other users may want to pin it.
+    std::fs::set_permissions(cert, Permissions::from_mode(0o644))
+        .map_err(|error| TlsError::file(cert, error))
 }

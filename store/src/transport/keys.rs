@@ -142,19 +142,15 @@ impl Keyring {
     /// Pins the keys of `members`, which have joined, and unpins all others. Blocks on the disk.
     ///
     /// # Errors
-    /// When the disk fails; the keys then stay pinned until this process ends.
+    /// When the disk fails; the keys then stay pinned in memory, and the next call saves them.
     pub fn pin(&self, members: &[MemberId]) -> io::Result<()> {
         let text = {
             let mut known = self.known.lock();
-            let before = known.clone();
             known.retain(|id, known| !known.is_pinned || members.contains(id));
             known
                 .iter_mut()
                 .filter(|(id, _)| members.contains(id))
                 .for_each(|(_, known)| known.is_pinned = true);
-            if *known == before {
-                return Ok(());
-            }
 
             let pinned = known.iter().filter(|(_, known)| known.is_pinned);
             pinned
@@ -258,6 +254,24 @@ mod tests {
             Keyring::open(dir.path()).unwrap().check(A, &[3; KEY]),
             KeyStatus::New
         );
+    }
+
+    #[test]
+    fn pins_that_could_not_be_saved_are_saved_by_the_next_call() {
+        let dir = tempfile::tempdir().unwrap();
+        let keys = Keyring::open(dir.path()).unwrap();
+        keys.learn(A, [1; KEY]);
+
+        fs::create_dir(dir.path().join(KNOWN)).unwrap();
+        assert_eq!(
+            keys.pin(&[A]).unwrap_err().kind(),
+            io::ErrorKind::IsADirectory
+        );
+        fs::remove_dir(dir.path().join(KNOWN)).unwrap();
+        keys.pin(&[A]).unwrap();
+
+        let reopened = Keyring::open(dir.path()).unwrap();
+        assert_eq!(reopened.check(A, &[2; KEY]), KeyStatus::Mismatch);
     }
 
     #[test]
