@@ -1,7 +1,7 @@
 //! What a StatefulSet does next: fill gaps, scale down, then replace pods of old revisions.
 //!
 //! With `OrderedReady`, each step waits until all pods before it are available. With `Parallel`,
-//! only the replacement of old pods is limited.
+//! only the replacement of old pods is limited. With `Recreate`, all old pods go first.
 
 use std::collections::BTreeMap;
 use std::ops::Range;
@@ -33,6 +33,18 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
         .filter_map(|pod| Some((identity::ordinal(set, pod)?, pod)))
         .collect();
     numbered.sort_by_key(|(ordinal, _)| *ordinal);
+
+    let old = || {
+        numbered
+            .iter()
+            .map(|(_, pod)| *pod)
+            .filter(|pod| !view.is_updated(pod))
+    };
+    if strategy_type(view) == Some("Recreate") && old().next().is_some() {
+        let deletions = old().filter(|pod| !pod.is_terminating());
+        return deletions.flat_map(|pod| delete(view, pod)).collect();
+    }
+
     let slots = slots(&numbered, start..end);
     let surplus: Vec<_> = numbered
         .iter()
@@ -154,13 +166,17 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
     (vec![steps], true)
 }
 
+fn strategy_type<'a>(view: &'a View<'_>) -> Option<&'a str> {
+    view.set.spec.update_strategy.as_ref()?.type_.as_deref()
+}
+
 /// Pods of old revisions to delete now.
 fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'a Arc<Pod>> {
-    let strategy = view.set.spec.update_strategy.as_ref();
-    if strategy.and_then(|strategy| strategy.type_.as_deref()) == Some("OnDelete") {
+    if strategy_type(view) == Some("OnDelete") {
         return Vec::new();
     }
 
+    let strategy = view.set.spec.update_strategy.as_ref();
     let rolling = strategy.and_then(|strategy| strategy.rolling_update.as_ref());
     let total = i64::from(view.set.spec.replicas.unwrap_or(1));
     let limit = rolling.and_then(|rolling| rolling.max_unavailable.as_ref());

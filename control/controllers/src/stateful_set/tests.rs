@@ -154,6 +154,21 @@ fn a_rolling_update_replaces_the_highest_pod_first_down_to_the_partition() {
 }
 
 #[test]
+fn recreate_removes_all_old_pods_before_it_starts_a_new_one() {
+    let spec = json!({"replicas": 2, "updateStrategy": {"type": "Recreate"}});
+    let mut simulation = Simulation::new([set(&spec)]);
+    settle(&mut simulation);
+
+    change_image(&mut simulation, "two");
+    expect_test::expect![[r#"
+        delete Pod db-0
+        delete Pod db-1
+        create Pod db-0
+        create Pod db-1"#]]
+    .assert_eq(&settle(&mut simulation));
+}
+
+#[test]
 fn on_delete_leaves_old_pods_alone() {
     let mut simulation = Simulation::new([set(&json!({"updateStrategy": {"type": "OnDelete"}}))]);
     settle(&mut simulation);
