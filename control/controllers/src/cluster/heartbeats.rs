@@ -11,7 +11,8 @@
 //! server would never find a node dead.
 //!
 //! A quick election is no outage. A node whose Lease was renewed since the last one keeps its
-//! standing under the new leader, and its silence counts from that leader's start.
+//! standing under the new leader, and its silence counts from that leader's start. It stops being
+//! ready a little sooner if all others have reported, since it has probably died with the last one.
 //!
 //! An overloaded control plane hears most nodes just in time, and so is never cut off. But their
 //! heartbeats lag. The worse that is, the longer a silent node keeps its pods.
@@ -386,7 +387,29 @@ impl Heartbeats {
         let is_alone = self.voters == usize::from(heartbeat.has_vote());
         let is_prompt = heartbeat.standing == Standing::Steady
             || (heartbeat.standing == Standing::Heard && is_alone);
-        Some(self.deadline(heartbeat, is_prompt, self.stalled_at, now))
+        let deadline = self.deadline(heartbeat, is_prompt, self.stalled_at, now);
+
+        if !heartbeat.is_inherited || !is_prompt || is_alone {
+            return Some(deadline);
+        }
+
+        // It has been silent during the election too, and Services still route to its pods.
+        let mut early = (heartbeat.seen_at + self.grace * 3 / 4).max(heartbeat.excused_until);
+        if self.is_behind(now) {
+            early = early.max(now + limits::RETRY_STALE_FIRST);
+        }
+        if early > now || self.has_heard_all_but(node) {
+            return Some(deadline.min(early));
+        }
+        Some(deadline)
+    }
+
+    /// Whether all other nodes have found their way to this leader.
+    fn has_heard_all_but(&self, node: &str) -> bool {
+        self.nodes
+            .iter()
+            .filter(|(name, heartbeat)| *name != node && heartbeat.has_vote())
+            .all(|(_, heartbeat)| heartbeat.standing == Standing::Steady && !heartbeat.is_inherited)
     }
 
     /// Like [`Self::silent_at`], for a node that has been found silent already. An outage since
@@ -427,6 +450,11 @@ impl Heartbeats {
         )
     }
 
+    /// Whether the caller has been busy, so that heartbeats may be waiting for it.
+    fn is_behind(&self, now: Timestamp) -> bool {
+        self.check_at.is_some_and(|due| due < now)
+    }
+
     fn measure_lag(&mut self, now: Timestamp) {
         let voters = self.nodes.values().filter(|heartbeat| heartbeat.has_vote());
         let mut lags: Vec<Duration> = voters.map(|heartbeat| heartbeat.lag.peak(now)).collect();
@@ -456,8 +484,7 @@ impl Heartbeats {
                 + self.grace.max(limits::NODE_RETURN_GRACE)
         };
 
-        // The caller has been busy, and heartbeats may be waiting for it.
-        if self.check_at.is_some_and(|due| due < now) {
+        if self.is_behind(now) {
             return deadline.clamp(now + limits::RETRY_STALE_FIRST, now + self.grace);
         }
         // The node may become steady and fail before a later deadline.

@@ -100,10 +100,10 @@ fn elected(steady_revision: u64) -> Timeline {
 
 #[test]
 fn a_quick_election_is_no_outage() {
-    assert_eq!(elected(9).verdicts("a", &["b", "c"]), (Some(4), Some(4)));
+    assert_eq!(elected(9).verdicts("a", &["b", "c"]), (Some(3), Some(4)));
     assert_eq!(
         elected(9).until(2, &[]).verdicts("a", &["b", "c"]),
-        (Some(4), Some(4)),
+        (Some(3), Some(4)),
         "agents that change servers"
     );
 }
