@@ -8,7 +8,7 @@ use crate::process::{
 };
 use crate::runner::report::is_ci;
 use crate::test::Sample;
-use crate::{demo, layers, pinned, setup, suites, web_view};
+use crate::{demo, layers, model, pinned, setup, suites, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -46,6 +46,7 @@ const SHELL_SCRIPTS: [&str; 9] = [
 pub fn run_all() -> Result<(), Failure> {
     setup::ensure(setup::ALL)?;
     check_sources()?;
+    model::sample()?;
 
     let sample = Sample::prepare()?;
     let (report, documented) = std::thread::scope(|scope| {

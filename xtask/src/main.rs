@@ -28,6 +28,7 @@ mod fixtures;
 mod generators;
 mod layers;
 mod limits;
+mod model;
 mod oracle;
 mod passed;
 mod pinned;
@@ -86,6 +87,7 @@ cargo xtask <command>
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs
+  model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit
   flood [--minutes M | --seed N]  flood every port of a cluster as a client without credentials, for an hour, and check
@@ -141,6 +143,7 @@ fn main() -> ExitCode {
         "containerd-test" => containerd::test(&rest),
         "s3-test" => s3::test(&rest),
         "conformance" => conformance::test(&rest),
+        "model-check" => model::command(&rest),
         "simulate" => simulate::command(&rest),
         "drill" => drill::command(&rest),
         "flood" => generators::floods(&rest),

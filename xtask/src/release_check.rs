@@ -43,6 +43,7 @@ const SUITES: &[Suite] = &[
     suite("aarch64-test", "aarch64-test", PROGRAM),
     suite("drill", "drill", PROGRAM),
     suite("soak", "soak --program RELEASE", PROGRAM),
+    suite("model-check", "model-check", TREE),
     suite("simulate", "simulate --minutes 60", PROGRAM),
     suite("identity-test", "identity-test", PROGRAM),
     suite("flood", "flood", PROGRAM),

@@ -64,6 +64,18 @@ pub const JAVA: Needs = Needs {
     ]],
     pinned: &[],
 };
+/// Needed to check the model of Raft.
+pub const MODEL: Needs = Needs {
+    packages: &[
+        COMPILERS,
+        &[Need {
+            what: "spin",
+            package: "spin",
+            sign: Sign::Program("spin"),
+        }],
+    ],
+    pinned: &[],
+};
 /// Needed to lint shell scripts.
 pub const SHELL_LINTS: Needs = Needs {
     packages: &[&[Need {
