@@ -4,6 +4,7 @@
 //! else, `types` binds openraft's type parameters, `log_store` keeps its log in our WAL,
 //! `state_machine` applies entries to our state, `network` sends its messages over `transport`, and
 //! `wire` encodes them. `transfer` and `fetch` copy the whole state to another member.
+//! `follower_commit` and `read_quorum` save writes and reads a round trip.
 
 use std::io;
 use std::path::Path;
@@ -17,11 +18,13 @@ mod batch;
 #[cfg(test)]
 mod encoding_tests;
 pub mod fetch;
+mod follower_commit;
 mod former_paths;
 pub mod log_store;
 mod network;
 mod pipeline;
 pub mod raft;
+pub(crate) mod read_quorum;
 pub mod rebuild;
 pub mod requests;
 mod responder;

@@ -101,7 +101,18 @@ pub const PEER_CALLS_WAITING: usize = 1024;
 /// Calls served concurrently per connection; above it, the receiver stops reading.
 pub const PEER_CALLS_RUNNING: usize = 512;
 /// Unanswered appends per replication stream.
-pub const PEER_APPENDS_IN_FLIGHT: usize = 64;
+pub const PEER_APPENDS_IN_FLIGHT: usize = 256;
+/// The bytes of their commands.
+pub(crate) const PEER_APPEND_BYTES_IN_FLIGHT: usize = 64 << 20;
+/// Undelivered bytes on a connection, above which a leader leaves out its announcements of syncs.
+pub(crate) const ANNOUNCEMENT_BACKLOG_BYTES: u64 = 4 << 20;
+/// The same for the heartbeats that confirm reads, of 36 bytes each.
+pub(crate) const CONFIRMATION_BACKLOG_BYTES: u64 = 16 << 10;
+/// How long reads wait for a confirmation that is under way before they start their own. On a LAN
+/// it ends sooner, and waiting makes the batches larger.
+pub(crate) const CONFIRMATION_STAGGER: Duration = Duration::from_millis(4);
+/// Confirmations of a member that overlap; further reads wait.
+pub(crate) const CONFIRMATIONS_MAX: usize = 64;
 /// Timeout of an append; afterwards Raft restarts the replication stream.
 pub const PEER_APPEND_TIMEOUT: Duration = Duration::from_secs(5);
 /// Timeout for connecting, which covers a name lookup, TCP, TLS, the handshake and the lookup of a
@@ -202,6 +213,8 @@ pub(crate) const OUTAGE_RECOVERY: Duration = Duration::from_secs(2);
 pub const ELECTION_CALM: Duration = Duration::from_secs(60);
 /// Election timeouts that a request with `hasleader` waits for a leader before it fails.
 pub const AWAITED_ELECTIONS: u32 = 6;
+/// Pause after a failure to save the member list.
+pub(crate) const MEMBER_LIST_RETRY: Duration = Duration::from_secs(10);
 /// Pause between attempts at the same leader.
 pub const LEADER_RETRY_PAUSE: Duration = Duration::from_millis(10);
 /// Pauses between checks whether a disconnected leader still listens; if it does after the last

@@ -34,6 +34,8 @@ mod operator;
 mod plan;
 mod planted;
 mod progress;
+mod round_trip_tests;
+mod stories;
 pub(crate) mod task;
 pub(crate) mod time;
 mod timeline;

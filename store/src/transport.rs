@@ -77,9 +77,11 @@ pub enum Kind {
     Heartbeat,
     /// The caller's new peer URLs.
     Moved,
+    /// The last entry on the leader's disk. It has no response.
+    Synced,
 }
 
-const KINDS: [Kind; 21] = [
+const KINDS: [Kind; 22] = [
     Kind::Append,
     Kind::Vote,
     Kind::PreVote,
@@ -101,6 +103,7 @@ const KINDS: [Kind; 21] = [
     Kind::Version,
     Kind::Heartbeat,
     Kind::Moved,
+    Kind::Synced,
 ];
 
 impl Kind {

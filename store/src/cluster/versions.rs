@@ -7,6 +7,9 @@
 
 use kontiki_data_dir::format;
 
+/// The first protocol in which a leader announces how far it has synced its log.
+pub(crate) const PROTOCOL_SYNCED: u16 = 3;
+
 /// What a member announces in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub struct Versions {
@@ -43,7 +46,7 @@ impl Versions {
     /// This release, with a new data directory.
     pub const CURRENT: Self = Self {
         protocol_min: 2,
-        protocol_max: 2,
+        protocol_max: PROTOCOL_SYNCED,
         format: format::INITIAL,
         format_max: format::NEWEST,
     };

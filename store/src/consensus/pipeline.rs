@@ -1,21 +1,20 @@
 //! Keeps several appends to one follower in flight, and reports their responses to openraft.
 //!
 //! openraft takes an acknowledged log id for the response to every append that ends there,
-//! including later ones without entries, which only carry the commit index. It would believe that
-//! the follower still followed when the last of those was sent, and a deposed leader would confirm
-//! a linearizable read. So such an append is acknowledged in place of the one before it.
+//! including later ones without entries, which only carry the commit index. So the time at which
+//! it believes a follower to have answered can be a round trip too late. That is good enough for
+//! timeouts, but not for reads, which `read_quorum` confirms.
 
-use std::collections::VecDeque;
 use std::future::ready;
 use std::sync::Arc;
 
 use futures::{Stream, StreamExt as _, TryFutureExt as _};
 use openraft::errors::RPCError;
 use openraft::raft::{StreamAppendError, StreamAppendResult};
-use parking_lot::Mutex;
+use tokio::sync::Semaphore;
 
-use super::types::{AppendEntriesRequest, AppendEntriesResponse, LogId, Types};
-use crate::limits::PEER_APPENDS_IN_FLIGHT;
+use super::types::{AppendEntriesRequest, AppendEntriesResponse, LogId, Payload, Types};
+use crate::limits::{PEER_APPEND_BYTES_IN_FLIGHT, PEER_APPENDS_IN_FLIGHT};
 
 pub(super) type AppendResult = Result<StreamAppendResult<Types>, RPCError<Types>>;
 
@@ -27,30 +26,37 @@ pub(super) fn pipeline<F>(
 where
     F: Future<Output = Result<AppendEntriesResponse, RPCError<Types>>>,
 {
-    // Whether each append in flight is empty.
-    let in_flight = Arc::new(Mutex::new(VecDeque::new()));
-    let sent = in_flight.clone();
-    let responses = requests.map(move |request| {
-        let span = Span::of(&request);
-        sent.lock().push_back(request.entries.is_empty());
-        send(request).map_ok(|response| span.result(response))
+    let window = Arc::new(Semaphore::new(PEER_APPEND_BYTES_IN_FLIGHT));
+    let admitted = requests.then(move |request| {
+        let bytes = command_bytes(&request).min(PEER_APPEND_BYTES_IN_FLIGHT);
+        let permit = window.clone().acquire_many_owned(bytes as u32);
+        async move { (request, permit.await) }
     });
 
-    let results =
-        responses
-            .buffered(PEER_APPENDS_IN_FLIGHT)
-            .scan(true, move |continues, response| {
-                ready(continues.then(|| {
-                    let mut in_flight = in_flight.lock();
-                    in_flight
-                        .pop_front()
-                        .expect("every response belongs to an append in flight");
-                    *continues = matches!(response, Ok((_, true)));
-                    let is_superseded = *continues && in_flight.front() == Some(&true);
-                    (!is_superseded).then(|| response.map(|(result, _)| result))
-                }))
-            });
-    results.filter_map(ready)
+    let responses = admitted.map(move |(request, permit)| {
+        let span = Span::of(&request);
+        send(request).map_ok(|response| {
+            drop(permit);
+            span.result(response)
+        })
+    });
+
+    responses
+        .buffered(PEER_APPENDS_IN_FLIGHT)
+        .scan(true, |continues, response| {
+            ready(continues.then(|| {
+                *continues = matches!(response, Ok((_, true)));
+                response.map(|(result, _)| result)
+            }))
+        })
+}
+
+fn command_bytes(request: &AppendEntriesRequest) -> usize {
+    let sizes = request.entries.iter().map(|entry| match &entry.payload {
+        Payload::Normal(command) => command.0.len(),
+        Payload::Blank | Payload::Membership(_) => 0,
+    });
+    sizes.sum()
 }
 
 /// The log ids around the entries of an append, which its response does not repeat.
@@ -92,12 +98,14 @@ impl Span {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::VecDeque;
+
     use futures::FutureExt as _;
     use openraft::entry::RaftEntry as _;
     use tokio::sync::oneshot;
 
     use super::*;
-    use crate::consensus::types::{Entry, LeaderId, Vote};
+    use crate::consensus::types::{CommandBytes, Entry, LeaderId, Vote};
     use crate::ids::MemberId;
 
     fn id(index: u64) -> LogId {
@@ -139,7 +147,7 @@ mod tests {
             |(follower, (_, response)): (oneshot::Sender<_>, &(u64, AppendEntriesResponse))| {
                 follower.send(response.clone()).unwrap();
                 match results.next().now_or_never() {
-                    None => "nothing".to_owned(),
+                    Some(None) => "ended".to_owned(),
                     Some(Some(Ok(Ok(matching)))) => matching.unwrap().index.to_string(),
                     Some(Some(Ok(Err(StreamAppendError::HigherVote(_))))) => "deposed".to_owned(),
                     other => format!("{other:?}"),
@@ -149,17 +157,41 @@ mod tests {
     }
 
     #[test]
-    fn no_acknowledgement_covers_an_append_that_is_still_in_flight() {
+    fn no_acknowledgement_waits_for_a_later_append() {
         let appends = [2, 1, 0, 0, 1].map(|count| (count, AppendEntriesResponse::Success));
-        assert_eq!(reported(&appends), ["2", "nothing", "nothing", "3", "4"]);
+        assert_eq!(reported(&appends), ["2", "3", "3", "3", "4"]);
     }
 
     #[test]
-    fn a_follower_that_has_moved_on_confirms_nothing() {
+    fn large_appends_fill_the_window_sooner_than_small_ones() {
+        let quarter = PEER_APPEND_BYTES_IN_FLIGHT / 4;
+        for (size, in_flight) in [(1, PEER_APPENDS_IN_FLIGHT), (quarter, 4)] {
+            let request = AppendEntriesRequest {
+                vote: Vote::new_committed(1, MemberId(1)),
+                prev_log_id: None,
+                entries: vec![Entry {
+                    log_id: id(0),
+                    payload: Payload::Normal(CommandBytes(vec![0; size].into())),
+                }],
+                leader_commit: None,
+            };
+
+            let mut sent = 0;
+            let results = pipeline(futures::stream::repeat(request), |_| {
+                sent += 1;
+                std::future::pending()
+            });
+            assert!(results.count().now_or_never().is_none());
+            assert_eq!(sent, in_flight);
+        }
+    }
+
+    #[test]
+    fn the_stream_ends_when_the_follower_has_moved_on() {
         let higher = AppendEntriesResponse::HigherVote(Vote::new(2, MemberId(2)));
         assert_eq!(
-            reported(&[(1, AppendEntriesResponse::Success), (0, higher)]),
-            ["nothing", "deposed"]
+            reported(&[(1, higher), (0, AppendEntriesResponse::Success)]),
+            ["deposed", "ended"]
         );
     }
 }

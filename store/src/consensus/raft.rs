@@ -18,11 +18,14 @@ use openraft::errors::{ClientWriteError, InitializeError, RaftError as CoreError
 use openraft::metrics::RaftServerMetrics;
 use openraft::raft::{ClientWriteResult, Precondition};
 use openraft::storage::Snapshot;
-use openraft::{Instant, ReadPolicy, SnapshotPolicy, alias};
+use openraft::{Instant, SnapshotPolicy, alias};
+use parking_lot::Mutex;
 use tokio::sync::oneshot;
 
+use super::follower_commit::FollowerCommit;
 use super::log_store::LogStore;
 use super::network::Network;
+use super::read_quorum::{Witness, confirmed_commit};
 use super::responder::Replier;
 use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
@@ -35,11 +38,11 @@ use crate::cluster::Address;
 use crate::command::Reply;
 use crate::ids::{ClusterId, MemberId};
 use crate::io::checkpoint::CheckpointDir;
-use crate::limits;
 use crate::state::State;
 use crate::transport::ANY_MEMBER;
 use crate::transport::client::Clients;
-use crate::wal::Wal;
+use crate::wal::{Wal, WalReader};
+use crate::{codec, limits};
 
 /// Raft has stopped or rejected an operation.
 #[derive(Clone, Debug, thiserror::Error)]
@@ -115,6 +118,7 @@ pub struct LeaderState {
     pub is_membership_committed: bool,
 }
 
+pub(super) type Core = openraft::Raft<Types, Machine<State>>;
 type ServerMetrics = alias::WatchReceiverOf<Types, RaftServerMetrics<Types>>;
 
 /// Notifies of changes to [`ServerState`].
@@ -133,8 +137,13 @@ impl ServerChanges {
 
 /// A handle to the Raft core.
 pub struct Raft {
-    core: openraft::Raft<Types, Machine<State>>,
+    core: Core,
     server: ServerMetrics,
+    clients: Arc<Clients>,
+    log: WalReader,
+    follower_commit: FollowerCommit,
+    /// The last leader whose heartbeat this process has accepted.
+    followed: Mutex<Option<Vote>>,
     /// Set before a shutdown: no election starts any more.
     is_retired: AtomicBool,
     sends_heartbeats: AtomicBool,
@@ -154,9 +163,10 @@ impl Raft {
     ) -> Result<Self, RaftError> {
         let running = machine.running();
         let config = Arc::new(config(options).validate().map_err(RaftError::new)?);
+        let reader = log.reader();
         let log = LogStore::new(Arc::new(log), options.member);
         let retention = Retention::default();
-        let network = Network::new(clients, retention.clone());
+        let network = Network::new(clients.clone(), retention.clone());
 
         let core = openraft::Raft::new(options.member, config, network, log, machine).await;
         let core = core.map_err(RaftError::new)?;
@@ -164,7 +174,11 @@ impl Raft {
 
         Ok(Self {
             server: core.server_metrics(),
+            follower_commit: FollowerCommit::new(core.clone(), clients.clone()),
             core,
+            clients,
+            log: reader,
+            followed: Mutex::default(),
             is_retired: AtomicBool::new(false),
             sends_heartbeats: AtomicBool::new(true),
             campaigns: AtomicBool::new(true),
@@ -329,20 +343,46 @@ impl Raft {
     }
 
     /// Confirms with a quorum that this member leads, and returns the last entry that a
-    /// linearizable read must see.
+    /// linearizable read must see. A later leader may replace that entry.
     pub async fn read_index(&self) -> Option<LogId> {
+        self.read_index_for(None).await
+    }
+
+    /// [`Raft::read_index`] for another member, which may count towards the quorum.
+    pub(crate) async fn read_index_for(&self, witness: Option<Witness>) -> Option<LogId> {
         // The confirmation is a heartbeat too.
         if !self.sends_heartbeats.load(Ordering::Relaxed) {
             return None;
         }
 
-        let linearizer = self
-            .core
-            .get_read_linearizer(ReadPolicy::ReadIndex)
-            .await
-            .ok()?;
-        let read = linearizer.read_log_id();
-        Some(LogId::new(*read.committed_leader_id(), read.index()))
+        // Taken first, so that it is of the confirmed term, or of an earlier one and then lower.
+        let announced = self.announced();
+        let committed = confirmed_commit(&self.core, &self.clients, witness).await?;
+        if planted!(ReadAtCommitIndex) {
+            return Some(committed);
+        }
+        announced.max(Some(committed))
+    }
+
+    /// The last entry that followers may have committed before this member, as their leader.
+    pub(crate) fn announced(&self) -> Option<LogId> {
+        self.follower_commit.announced()
+    }
+
+    /// The vote with which this member can be its leader's [`Witness`].
+    pub(crate) fn vouch(&self) -> Option<Vote> {
+        // A copy of a member, or one whose disk was rolled back, does not know all its votes. The
+        // first gets no heartbeats, and the second may not campaign.
+        let followed = (*self.followed.lock())?;
+        // From the log, which has a vote before any candidate does. The metrics have it later.
+        let vote: Vote = codec::decode(&self.log.vote()).ok()?;
+
+        (vote == followed && !self.abstains()).then_some(vote)
+    }
+
+    /// Announces what a leader has synced, and commits it on a follower, until Raft stops.
+    pub(crate) async fn run_follower_commit(&self) {
+        self.follower_commit.run().await;
     }
 
     /// Starts an election, after a pre-vote if `pre_vote`. Does nothing on a leader or a learner.
@@ -524,13 +564,18 @@ impl Raft {
             .map_err(RaftError::new)
     }
 
+    /// Notes that the leader which has appended `entry` has it on disk.
+    pub(crate) fn handle_synced(&self, entry: LogId) {
+        self.follower_commit.receive(entry);
+    }
+
     /// Answers a heartbeat without waiting for the disk.
     ///
     /// Raft answers an append once everything accepted before it is on disk. With that, a leader
-    /// would lose its followers when their disks are slow, and linearizable reads would wait for
-    /// writes. But the answer to a heartbeat only says that this member knows no later leader,
-    /// which Raft can tell as soon as it has processed the heartbeat. The vote need not be durable
-    /// either: if it were lost, no other member could win its term, whose leader is elected.
+    /// would lose its followers when their disks are slow. But the answer to a heartbeat only says
+    /// that this member knows no later leader, which Raft can tell as soon as it has processed the
+    /// heartbeat. The vote need not be durable either: if it were lost, no other member could win
+    /// its term, whose leader is elected.
     ///
     /// # Errors
     /// When Raft has stopped.
@@ -558,6 +603,10 @@ impl Raft {
                 false => appended.await,
             },
         };
+
+        if matches!(response, Ok(AppendEntriesResponse::Success)) {
+            *self.followed.lock() = Some(vote);
+        }
         response.map_err(RaftError::new)
     }
 

@@ -127,6 +127,16 @@ pub fn decode_append_response(mut bytes: Bytes) -> Result<AppendEntriesResponse,
     })
 }
 
+pub(crate) fn encode_log_id(id: &LogId) -> Bytes {
+    let mut buffer = BytesMut::with_capacity(ID_LENGTH);
+    put_id(&mut buffer, entry_id(id));
+    buffer.freeze()
+}
+
+pub(crate) fn decode_log_id(mut bytes: Bytes) -> Result<LogId, WireError> {
+    get_id(&mut bytes).map(log_id)
+}
+
 const FAILED: u8 = 0;
 const PUT: u8 = 1;
 const DELETE_RANGE: u8 = 2;

@@ -19,7 +19,7 @@ pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHa
 }
 
 /// Tasks that a shutdown waits for.
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(crate) struct Tasks(TaskTracker);
 
 impl Tasks {

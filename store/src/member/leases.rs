@@ -231,9 +231,15 @@ impl Leases {
             return encode_times(Lease::NotPrimary);
         };
 
-        // A lease whose grant is committed but not applied yet would be reported as missing.
         let term = Term(proof.leader_id.term);
         let mut progress = self.replica.progress.clone();
+        // The wait below may be for the followers' disks, and must not cost a holder its lease.
+        if kind == Kind::KeepAlive && progress.borrow().next <= proof.index {
+            self.deadlines
+                .with_lessor(term, |lessor, now| lessor.renew(lease, now));
+        }
+
+        // A grant or a revoke may be committed, but not applied here yet.
         let applied = progress.wait_for(|progress| progress.next > proof.index);
         match timeout(self.replica.links.stretch(READ_INDEX_TIMEOUT), applied).await {
             Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.deadlines.renew(term, lease)),

@@ -14,8 +14,8 @@ use crate::cluster::join::{ListedMember, MemberList};
 use crate::codec;
 use crate::ids::MemberId;
 use crate::io::offload::blocking;
-use crate::io::time::timeout;
-use crate::limits::{IS_KNOWN_TIMEOUT, PEER_CONNECT_TIMEOUT};
+use crate::io::time::{sleep, timeout};
+use crate::limits::{IS_KNOWN_TIMEOUT, MEMBER_LIST_RETRY, PEER_CONNECT_TIMEOUT};
 use crate::transport::Kind;
 use crate::transport::client::{Clients, call_url};
 
@@ -156,6 +156,7 @@ pub(super) async fn save_changes(replica: &Replica) {
     loop {
         table.borrow_and_update();
         let list = applied(replica);
+        let mut has_failed = false;
         // A joiner's table is empty at first, and must not replace the list that it has saved.
         if !list.members.is_empty() && last_saved.as_ref() != Some(&list) {
             let dir = directory(&replica.config);
@@ -172,13 +173,17 @@ pub(super) async fn save_changes(replica: &Replica) {
             };
             match blocking(save).await {
                 Ok(()) => last_saved = Some(list),
-                Err(error) => tracing::warn!(%error, "cannot save the member list"),
+                Err(error) => {
+                    tracing::warn!(%error, "cannot save the member list, retrying");
+                    has_failed = true;
+                }
             }
         }
 
         tokio::select! {
             biased;
             () = replica.stop.cancelled() => return,
+            () = sleep(MEMBER_LIST_RETRY), if has_failed => {}
             changed = table.changed() => if changed.is_err() { return },
         }
     }

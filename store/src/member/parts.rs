@@ -95,6 +95,12 @@ const TASKS: &[(&str, Task)] = &[
     ("election timer", |parts| {
         parts.elections.run_timer().boxed()
     }),
+    ("follower commit", |parts| {
+        let Replica { raft, stop, .. } = &*parts.replica;
+        stop.run_until_cancelled(raft.run_follower_commit())
+            .map(drop)
+            .boxed()
+    }),
     ("probes", |parts| parts.probes.run().boxed()),
     ("failover", |parts| parts.failover.run().boxed()),
     ("leases", |parts| parts.leases.run().boxed()),

@@ -9,7 +9,6 @@ use futures::future::BoxFuture;
 use serde::{Deserialize, Serialize};
 
 use super::parts::Parts;
-use super::read_index::encode_index;
 use super::replica::Replica;
 use super::{member_list, report};
 use crate::codec;
@@ -143,6 +142,11 @@ fn dispatch(
         Kind::Append => async move { Some(append(&parts, body).await) }.boxed(),
         Kind::Heartbeat => async move { Some(heartbeat(&parts, body).await) }.boxed(),
         Kind::Propose => async move { parts.proposer.propose_for(body, deferred).await }.boxed(),
+        Kind::Synced => {
+            let noted =
+                wire::decode_log_id(body).map(|entry| parts.replica.raft.handle_synced(entry));
+            futures::future::ready(noted.err().map(|error| Err(text(error)))).boxed()
+        }
         Kind::Version if report::is_probe(&body) => {
             futures::future::ready(Some(Ok(parts.probes.answer(from, &body)))).boxed()
         }
@@ -152,7 +156,9 @@ fn dispatch(
 
 async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer {
     match kind {
-        Kind::Append | Kind::Heartbeat | Kind::Propose => unreachable!("handled by `dispatch`"),
+        Kind::Append | Kind::Heartbeat | Kind::Propose | Kind::Synced => {
+            unreachable!("handled by `dispatch`")
+        }
         Kind::Vote | Kind::PreVote => {
             let request = codec::decode(&body).map_err(text)?;
             let response = parts.elections.answer_candidate(kind, request).await;
@@ -166,10 +172,7 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer 
         Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
             parts.snapshots.receive(from, kind, body).await
         }
-        Kind::ReadIndex => match parts.reads.read_index().await {
-            Some(index) => Ok(encode_index(index)),
-            None => Err("not the leader".to_owned()),
-        },
+        Kind::ReadIndex => parts.reads.handle_read_index(from, &body).await,
         Kind::KeepAlive | Kind::TimeToLive => {
             Ok(parts.leases.handle_lease_call(kind, lease(&body)?).await)
         }
@@ -240,7 +243,12 @@ fn is_in_raft(replica: &Replica, member: MemberId) -> bool {
 fn is_raft_message(kind: Kind) -> bool {
     matches!(
         kind,
-        Kind::Vote | Kind::PreVote | Kind::Heartbeat | Kind::Append | Kind::SnapshotBegin
+        Kind::Vote
+            | Kind::PreVote
+            | Kind::Heartbeat
+            | Kind::Append
+            | Kind::Synced
+            | Kind::SnapshotBegin
     )
 }
 

@@ -3,8 +3,8 @@
 //!
 //! The leader confirms with a quorum that it still leads. A follower gets the read index from the
 //! leader and waits until it has applied up to there. A read that arrives during a confirmation
-//! waits for the next one, because the running one may have started before a write that the read
-//! must see.
+//! needs another one, because the running one may have started before a write that the read must
+//! see.
 
 use std::sync::Arc;
 
@@ -12,13 +12,54 @@ use bytes::{Buf, Bytes};
 
 use super::replica::{Leader, Replica, until};
 use super::single_flight::SingleFlight;
-use crate::consensus::types::LogId;
+use crate::codec;
+use crate::consensus::read_quorum::Witness;
+use crate::consensus::state_machine::Progress;
+use crate::consensus::types::{LeaderId, LogId, Vote};
+use crate::consensus::wire;
 use crate::error::StoreError;
+use crate::ids::MemberId;
 use crate::io::time::{Instant, timeout_at};
 use crate::limits::READ_INDEX_TIMEOUT;
-use crate::transport::{Kind, Lane};
+use crate::transport::{Answer, Kind, Lane};
 
 type Outcome = Result<(), StoreError>;
+
+/// The last entry that a read must see.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+struct ReadIndex {
+    index: u64,
+    /// Who has appended it. A leader of release 0.3.0 does not say.
+    leader: Option<LeaderId>,
+}
+
+impl From<LogId> for ReadIndex {
+    fn from(id: LogId) -> Self {
+        Self {
+            index: id.index,
+            leader: Some(id.leader_id),
+        }
+    }
+}
+
+impl ReadIndex {
+    fn decode(mut answer: Bytes) -> Option<Self> {
+        if answer.len() == size_of::<u64>() {
+            return Some(Self {
+                index: answer.get_u64_le(),
+                leader: None,
+            });
+        }
+        wire::decode_log_id(answer).ok().map(Self::from)
+    }
+
+    /// The entry may never commit, and the log may end before it. But all that its leader has
+    /// committed precedes the entries of a successor.
+    fn is_covered_by(self, progress: &Progress) -> bool {
+        let is_superseded = self.leader.is_some() && progress.leader > self.leader;
+        is_superseded || progress.next + u64::from(planted!(ReadBeforeApply)) > self.index
+    }
+}
 
 pub(super) struct Reads {
     replica: Arc<Replica>,
@@ -74,6 +115,24 @@ impl Reads {
             .flatten()
     }
 
+    /// Lets a leader catch up with what its followers have committed. Unlike a barrier, this returns
+    /// soon without a quorum.
+    pub(super) async fn await_announced(&self) {
+        let Some(index) = self.replica.raft.announced().map(ReadIndex::from) else {
+            return;
+        };
+
+        let mut progress = self.replica.progress.clone();
+        let applied = progress.wait_for(|progress| index.is_covered_by(progress));
+        let deadline = Instant::now() + self.replica.links.stretch(READ_INDEX_TIMEOUT);
+        if timeout_at(deadline, applied).await.is_err() {
+            tracing::warn!(
+                index.index,
+                "no quorum has confirmed the last writes; going on without them"
+            );
+        }
+    }
+
     /// Runs one confirmation, with retries until there is a leader.
     async fn confirm(&self) -> Outcome {
         let deadline = self.replica.deadline();
@@ -93,9 +152,7 @@ impl Reads {
             }
 
             if let Some(index) = read_index {
-                let applied = progress.wait_for(|progress| {
-                    progress.next + u64::from(planted!(ReadBeforeApply)) > index
-                });
+                let applied = progress.wait_for(|progress| index.is_covered_by(progress));
                 return match timeout_at(deadline, applied).await {
                     Ok(Ok(_)) => Ok(()),
                     Ok(Err(_)) => Err(StoreError::Stopped),
@@ -107,40 +164,82 @@ impl Reads {
         }
     }
 
-    async fn fetch_read_index(&self, leader: Leader, attempt: Instant) -> Option<u64> {
+    async fn fetch_read_index(&self, leader: Leader, attempt: Instant) -> Option<ReadIndex> {
         if leader.is_self {
-            return timeout_at(
-                attempt,
-                self.replica.while_leading(leader, self.read_index()),
-            )
-            .await
-            .ok()
-            .flatten();
+            if planted!(ReadWithoutQuorum) {
+                let index = self.replica.raft.committed()?;
+                return Some(ReadIndex {
+                    index,
+                    leader: None,
+                });
+            }
+
+            let confirmed = self
+                .replica
+                .while_leading(leader, self.replica.raft.read_index());
+            return timeout_at(attempt, confirmed)
+                .await
+                .ok()?
+                .map(ReadIndex::from);
         }
 
         let client = self.replica.client(leader.member, Lane::Control)?;
-        let answer = client.call(Kind::ReadIndex, Bytes::new(), until(attempt));
-        decode_index(
-            self.replica
-                .while_leading(leader, async { answer.await.ok() })
-                .await?,
-        )
+        let vote = codec::encode(&self.replica.raft.vouch());
+        let answer = client.call(Kind::ReadIndex, vote.into(), until(attempt));
+        let answer = self
+            .replica
+            .while_leading(leader, async { answer.await.ok() });
+        ReadIndex::decode(answer.await?)
     }
 
-    /// The index up to which a member must have applied to serve the read; `None` if this member
-    /// does not lead.
-    pub(super) async fn read_index(&self) -> Option<u64> {
-        if planted!(ReadWithoutQuorum) {
-            return self.replica.raft.committed();
+    /// Answers a follower. Release 0.3.0 sends no body, ignores ours, and knows only plain indexes.
+    pub(super) async fn handle_read_index(&self, member: MemberId, body: &[u8]) -> Answer {
+        let vote: Option<Vote> = match body {
+            [] => None,
+            _ => codec::decode(body).map_err(|error| error.to_string())?,
+        };
+        let witness = vote.map(|vote| Witness { member, vote });
+
+        let confirmed = self.replica.raft.read_index_for(witness).await;
+        let id = confirmed.ok_or("not the leader")?;
+        Ok(match body {
+            [] => Bytes::copy_from_slice(&id.index.to_le_bytes()),
+            _ => wire::encode_log_id(&id),
+        })
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn leader(term: u64) -> LeaderId {
+        LeaderId {
+            term,
+            node_id: MemberId(1),
         }
-        Some(self.replica.raft.read_index().await?.index)
     }
-}
 
-pub(super) fn encode_index(index: u64) -> Bytes {
-    Bytes::copy_from_slice(&index.to_le_bytes())
-}
+    /// Whether it is covered after entries 8 and 9 of term 2, and after entry 8 of term 3.
+    fn coverage(answer: Bytes) -> [bool; 3] {
+        let index = ReadIndex::decode(answer).unwrap();
+        [(2, 8), (2, 9), (3, 8)].map(|(term, applied)| {
+            index.is_covered_by(&Progress {
+                next: applied + 1,
+                leader: Some(leader(term)),
+            })
+        })
+    }
 
-fn decode_index(mut bytes: Bytes) -> Option<u64> {
-    (bytes.len() == 8).then(|| bytes.get_u64_le())
+    #[test]
+    fn a_read_waits_for_its_entry_or_for_one_of_a_successor() {
+        let answer = wire::encode_log_id(&LogId::new(leader(2), 9));
+        assert_eq!(coverage(answer), [false, true, true]);
+    }
+
+    #[test]
+    fn the_plain_index_of_an_older_release_is_always_waited_for() {
+        let answer = Bytes::copy_from_slice(&9_u64.to_le_bytes());
+        assert_eq!(coverage(answer), [false, true, false]);
+    }
 }

@@ -1,15 +1,24 @@
-//! Single-flight: callers that arrive during a run share the next one.
+//! Single-flight: callers that arrive during a run share the next one. A slow run does not hold
+//! that one up.
 
 use std::future::Future;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
-use tokio::sync::oneshot;
+use tokio::sync::{Semaphore, oneshot};
 
+use crate::io::essential;
 use crate::io::task::Tasks;
+use crate::io::time::timeout;
+use crate::limits::{CONFIRMATION_STAGGER, CONFIRMATIONS_MAX};
+
+const TASK: &str = "read index";
 
 /// Coalesces calls whose result must not be older than the call.
-pub(super) struct SingleFlight<T>(Mutex<State<T>>);
+pub(super) struct SingleFlight<T> {
+    state: Mutex<State<T>>,
+    runs: Arc<Semaphore>,
+}
 
 struct State<T> {
     waiting: Vec<oneshot::Sender<T>>,
@@ -18,10 +27,13 @@ struct State<T> {
 
 impl<T> Default for SingleFlight<T> {
     fn default() -> Self {
-        Self(Mutex::new(State {
-            waiting: Vec::new(),
-            running: false,
-        }))
+        Self {
+            state: Mutex::new(State {
+                waiting: Vec::new(),
+                running: false,
+            }),
+            runs: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)),
+        }
     }
 }
 
@@ -34,28 +46,29 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
     {
         let (sender, result) = oneshot::channel();
         let start = {
-            let mut state = self.0.lock();
+            let mut state = self.state.lock();
             state.waiting.push(sender);
             !std::mem::replace(&mut state.running, true)
         };
 
         if start {
-            tasks.spawn(crate::io::essential::task(
-                "read index",
-                self.clone().serve(work),
+            tasks.spawn(essential::task(
+                TASK,
+                self.clone().serve(tasks.clone(), work),
             ));
         }
         result.await.ok()
     }
 
-    async fn serve<Q, A>(self: Arc<Self>, work: Q)
+    async fn serve<Q, A>(self: Arc<Self>, tasks: Tasks, work: Q)
     where
         Q: Fn() -> A + Send + 'static,
         A: Future<Output = T> + Send + 'static,
     {
         loop {
+            let permit = self.runs.clone().acquire_owned().await;
             let mut waiting = {
-                let mut state = self.0.lock();
+                let mut state = self.state.lock();
                 if state.waiting.is_empty() {
                     state.running = false;
                     return;
@@ -63,13 +76,22 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
                 std::mem::take(&mut state.waiting)
             };
 
-            let result = work().await;
-            if planted!(ReadJoinsRunningRound) {
-                waiting.append(&mut self.0.lock().waiting);
-            }
-            for caller in waiting {
-                // The caller may have been cancelled.
-                let _ = caller.send(result.clone());
+            let work = work();
+            let this = self.clone();
+            let mut run = Box::pin(async move {
+                let result = work.await;
+                drop(permit);
+                if planted!(ReadJoinsRunningRound) {
+                    waiting.append(&mut this.state.lock().waiting);
+                }
+                for caller in waiting {
+                    // The caller may have been cancelled.
+                    let _ = caller.send(result.clone());
+                }
+            });
+
+            if timeout(CONFIRMATION_STAGGER, &mut run).await.is_err() {
+                tasks.spawn(essential::task(TASK, run));
             }
         }
     }

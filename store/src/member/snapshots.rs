@@ -85,7 +85,7 @@ impl Snapshots {
         // A quorum confirms it, because a deposed leader may not know yet.
         if kind == Kind::FetchBegin
             && *body == *ONLY_LEADER
-            && self.reads.read_index().await.is_none()
+            && self.reads.prove_leadership().await.is_none()
         {
             return Err("not the leader".to_owned());
         }
@@ -107,6 +107,9 @@ impl Snapshots {
     }
 
     pub(super) async fn checkpoint(&self) -> io::Result<CheckpointDir> {
+        // Whoever backs up the leader expects all acknowledged writes.
+        self.reads.await_announced().await;
+
         let storage = self.replica.storage.clone();
         let dir = self.checkpoints.outgoing();
         blocking(move || storage.checkpoint(dir.path()).map(|_| dir)).await

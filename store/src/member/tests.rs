@@ -399,7 +399,7 @@ fn a_leader_keeps_its_followers_while_their_disks_stall() {
         let member = &cluster.members[&leader];
         let begin = Instant::now();
         while begin.elapsed() < 4 * election_max {
-            within(member.read_barrier())
+            within(member.parts.reads.prove_leadership())
                 .await
                 .expect("followers respond without their disks");
             tokio::time::sleep(TIMING.heartbeat / 10).await;

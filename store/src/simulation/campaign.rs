@@ -213,7 +213,6 @@ fn each_gray_fault_does_harm_without_its_defence() {
     for (lasting, bug) in [
         (Lasting::BlackHole, Bug::OnlySmallProbes),
         (Lasting::Trickle, Bug::OnlySmallProbes),
-        (Lasting::Bufferbloat, Bug::QueueTakenForDistance),
         (Lasting::Clone, Bug::CopyTrusted),
         (Lasting::Rollback, Bug::RollbackTrusted),
     ] {

@@ -42,6 +42,8 @@ listed! {
         /// A copy of the disk runs at another address.
         CopiedDisk,
         Isolation,
+        /// Of the leader and one more machine from all others.
+        SplitOff,
         OneWayPartition,
         /// Between two machines only.
         BrokenLink,
@@ -199,6 +201,11 @@ async fn strike(cluster: Rc<Cluster>, fault: Fault, machine: Rc<Machine>, length
             switch.narrow(&links[below(2) as usize], rate, length).await;
         }
         Fault::Isolation => switch.block(&links.concat(), length).await,
+        Fault::SplitOff => {
+            let leader = cluster.leader().unwrap_or(machine);
+            let cut = around(&leader, &cluster.any());
+            futures::future::join(switch.block(&cut, length), rush(&cluster)).await;
+        }
         Fault::OneWayPartition => switch.block(&links[below(2) as usize], length).await,
         Fault::BrokenLink => {
             switch
@@ -293,6 +300,14 @@ async fn during(length: Duration, switch: impl Fn(bool)) {
 
 pub(super) fn both_ways(one: &Machine, other: &Machine) -> Vec<Link> {
     vec![(one.number, other.number), (other.number, one.number)]
+}
+
+/// The links between these two machines and all others.
+pub(super) fn around(one: &Machine, other: &Machine) -> Vec<Link> {
+    let inner = both_ways(one, other);
+    let mut links = [one.links(), other.links()].concat().concat();
+    links.retain(|link| !inner.contains(link));
+    links
 }
 
 async fn black_out(cluster: &Cluster, length: Duration) {

@@ -1,53 +1,16 @@
 //! Stories of members that answer without working, and of healthy ones that only look like it.
 
-use std::rc::Rc;
-use std::time::Duration;
-
 use futures::future::{join, join_all};
 
-use super::campaign::calm;
-use super::clients::no_op;
+use super::Bug;
 use super::cluster::{Cluster, Machine, POLL};
 use super::faults::both_ways;
 use super::images::{self, Intent};
 use super::network::{Bottleneck, url};
 use super::plan::RECOVERY_MAX;
+use super::stories::{MOMENT, check, finds, write};
 use super::time::{sleep, timeout};
-use super::{executor, operator, timeline};
 use crate::limits::LEADER_DISK_STALL_MAX;
-
-/// Several rounds of probes.
-const MOMENT: Duration = Duration::from_secs(1);
-
-/// Runs a story that gets the leader and its two followers, and returns whether all went well.
-fn check(story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; 3]) -> bool + 'static) {
-    let whole = async move {
-        let mut plan = calm(0);
-        plan.tuning.segment_bytes = 1 << 20;
-        let cluster = Cluster::start(plan);
-        operator::await_founders(&cluster).await;
-        sleep(MOMENT).await;
-
-        let leader = cluster.leader().unwrap().number;
-        let mut machines = cluster.machines();
-        machines.sort_by_key(|machine| machine.number != leader);
-        let machines = std::array::from_fn(|at| machines[at].clone());
-
-        match timeout(RECOVERY_MAX, story(&cluster, machines)).await {
-            Ok(true) => {}
-            Ok(false) => timeline::fail("the story ends badly".to_owned()),
-            Err(_) => timeline::fail("the story does not end".to_owned()),
-        }
-    };
-
-    let (_, timeline) = timeline::record(|| executor::run(0, whole));
-    assert_eq!(timeline.failure, None, "{}", timeline.lines.join("\n"));
-}
-
-async fn write(machine: &Machine, size: usize) -> bool {
-    let write = machine.call(async move |serving| serving.member.propose(no_op(size)).await);
-    matches!(write.unwrap().await, Ok(Ok(_)))
-}
 
 async fn await_url(asked: &Machine, of: &Machine, is_wanted: impl Fn(&str) -> bool) {
     let at = of.number - 1;
@@ -72,6 +35,36 @@ fn a_leader_stays_while_its_links_are_merely_full() {
 
         let (_, written) = join(narrow, join_all([(); 2].map(|()| write(&leader, 500_000)))).await;
         written == [true; 2] && cluster.term() == term
+    });
+}
+
+/// Whether the leader stays while its queue grows, and it writes `size` bytes ten times a second.
+/// The writes keep the followers' election timers from firing.
+async fn outlasts_queue(cluster: &Cluster, leader: &Machine, size: usize) -> bool {
+    let term = cluster.term();
+    let links = leader.links().concat();
+
+    let writes = (0..30).map(async |step| {
+        sleep(step * MOMENT / 10).await;
+        cluster
+            .switch
+            .delay_exactly(&links, step.min(10) * MOMENT / 40);
+        assert!(write(leader, size).await);
+    });
+    join_all(writes).await;
+
+    cluster.term() == term
+}
+
+#[test]
+fn a_leader_stays_while_entries_fill_the_queue_of_its_link() {
+    check(async |cluster, [leader, ..]| outlasts_queue(cluster, &leader, 50_000).await);
+}
+
+#[test]
+fn a_leader_is_replaced_if_little_gets_through_the_queue_of_its_link() {
+    finds::<3>(Bug::QueueTakenForDistance, async |cluster, [leader, ..]| {
+        !outlasts_queue(cluster, &leader, 1).await
     });
 }
 

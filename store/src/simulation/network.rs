@@ -36,6 +36,8 @@ struct State {
     /// The same for connections, by who has opened them to whom: a firewall before the peer port.
     firewalls: BTreeMap<Link, u32>,
     delays: BTreeMap<Link, Duration>,
+    /// Delays without jitter.
+    queues: BTreeMap<Link, Duration>,
     /// With the time at which each ends.
     bottlenecks: BTreeMap<Link, (Bottleneck, Duration)>,
     listeners: BTreeMap<usize, mpsc::UnboundedSender<Socket>>,
@@ -163,6 +165,13 @@ impl Switch {
         self.0.lock().latency = latency;
     }
 
+    pub(super) fn delay_exactly(&self, links: &[Link], delay: Duration) {
+        self.0
+            .lock()
+            .queues
+            .extend(links.iter().map(|link| (*link, delay)));
+    }
+
     pub(super) fn delay(&self, links: &[Link], delay: Duration) {
         self.0
             .lock()
@@ -200,7 +209,8 @@ impl Switch {
     fn travel_time(&self, link: Link) -> Duration {
         let state = self.0.lock();
         let mean = state.latency + state.delays.get(&link).copied().unwrap_or_default();
-        between(mean / 2, mean * 3 / 2)
+        let queue = state.queues.get(&link).copied().unwrap_or_default();
+        queue + between(mean / 2, mean * 3 / 2)
     }
 
     async fn cross(&self, link: Link, dialed: Link) {

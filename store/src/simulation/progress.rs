@@ -125,11 +125,12 @@ pub(super) async fn check(
             Lasting::Bufferbloat => {
                 let end = now() + length;
                 for step in 1..=BLOAT_STEPS {
-                    switch.delay(&links.concat(), step * (BLOAT_STEP + trial.round_trip));
+                    // Jitter of this size would start an election by itself.
+                    switch.delay_exactly(&links.concat(), step * (BLOAT_STEP + trial.round_trip));
                     sleep(2 * BLOAT_STEP).await;
                 }
                 reach(end).await;
-                switch.delay(&links.concat(), Duration::ZERO);
+                switch.delay_exactly(&links.concat(), Duration::ZERO);
             }
             Lasting::DiskHang => {
                 target.disk.hang(length);

@@ -79,12 +79,15 @@ impl Clients {
             .collect()
     }
 
+    /// For calls that are not worth connecting for.
+    pub(crate) fn open_connection(&self, member: MemberId, lane: Lane) -> Option<Ordered> {
+        let peers = self.peers.lock();
+        peers.get(&(member, lane))?.open_connection().map(Ordered)
+    }
+
     #[cfg(test)]
     pub(crate) fn reaches(&self, member: MemberId, lane: Lane) -> bool {
-        self.peers
-            .lock()
-            .get(&(member, lane))
-            .is_some_and(|client| client.open_connection().is_some())
+        self.open_connection(member, lane).is_some()
     }
 
     pub fn me(&self) -> Identity {
@@ -497,5 +500,16 @@ pub(crate) struct Ordered(Arc<Connection>);
 impl Ordered {
     pub(crate) fn call(&self, kind: Kind, body: Bytes) -> Result<Call, PeerError> {
         self.0.call(kind, body)
+    }
+
+    /// Whether the other end knows this protocol.
+    pub(crate) fn speaks(&self, protocol: u16) -> bool {
+        self.0.versions.protocol_max >= protocol
+    }
+
+    /// Whether to send a call that nothing else throttles. Such calls would pile up before a stalled
+    /// member, and crowd out the others.
+    pub(crate) fn has_room(&self, undelivered_bytes_max: u64) -> bool {
+        self.0.is_queue_half_empty() && self.0.undelivered_bytes() < undelivered_bytes_max
     }
 }

@@ -116,6 +116,10 @@ impl Connection {
             .saturating_sub(delivered)
     }
 
+    pub(super) fn is_queue_half_empty(&self) -> bool {
+        self.out.capacity() > PEER_CALLS_WAITING / 2
+    }
+
     pub(super) fn is_open(&self) -> bool {
         self.waiting.lock().closed.is_none()
     }
