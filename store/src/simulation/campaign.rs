@@ -16,7 +16,8 @@ use crate::member::{Timing, Tuning};
 /// The arguments of `cargo xtask simulate`.
 const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 const FIXED_SEEDS: std::ops::Range<u64> = 0..3;
-const PLANTED_TIME: Duration = Duration::from_secs(60);
+/// Not a time, so that the verdict does not depend on the machine's speed.
+const PLANTED_SEEDS: u64 = 1000;
 
 /// A campaign of this many seeds fails unless it has reached every fault and every one of
 /// [`RARE_PATHS`].
@@ -303,7 +304,7 @@ fn explore(seeds: impl Iterator<Item = u64>, limit: Duration) {
 
 fn is_found(bug: Bug) -> bool {
     let started = Instant::now();
-    for seed in (0..).take_while(|_| started.elapsed() < PLANTED_TIME) {
+    for seed in 0..PLANTED_SEEDS {
         if let Some(failure) = simulate(Plan::draw(seed), Some(bug)).failure {
             println!(
                 "{bug:?}: seed {seed}, after {:.1?}: {}",

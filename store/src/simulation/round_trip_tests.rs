@@ -15,6 +15,7 @@ use super::time::{sleep, timeout};
 use super::{Bug, timeline};
 use crate::command::Command;
 use crate::ids::LeaseId;
+use crate::limits::CONFIRMATION_STAGGER;
 
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// For the disks, and for the wait between two confirmations.
@@ -117,6 +118,29 @@ fn a_lease_that_is_renewed_outlasts_a_stall_of_the_followers_disks() {
 
         write(&leader, 1).await && matches!(renewed.unwrap().await, Ok(Ok(2)))
     });
+}
+
+#[test]
+fn a_read_does_not_share_a_confirmation_that_began_before_it() {
+    finds(
+        Bug::ReadJoinsRunningRound,
+        async |cluster, [_, follower, _]| {
+            // A confirmation ends before the next one would start beside it.
+            let round_trip = CONFIRMATION_STAGGER / 2;
+            cluster.switch.set_latency(Duration::from_micros(10));
+            cluster
+                .switch
+                .delay_exactly(&follower.links()[0], round_trip);
+            sleep(MOMENT / 10).await;
+
+            let later = async {
+                sleep(round_trip / 2).await;
+                let start = now();
+                read(&follower).await && now() - start >= round_trip
+            };
+            join(read(&follower), later).await.1
+        },
+    );
 }
 
 /// Whether a write through `machine` waits for the disks that hang.
