@@ -19,6 +19,17 @@ pub(crate) fn required(value: &str, path: impl Display, errors: &mut Vec<FieldEr
     }
 }
 
+/// The field is a file's path, and must not have a `..` segment.
+pub(crate) fn no_backsteps(value: &str, path: impl Display, errors: &mut Vec<FieldError>) {
+    if value.split('/').any(|part| part == "..") {
+        errors.push(FieldError::invalid(
+            path.to_string(),
+            &json!(value),
+            "must not contain '..'",
+        ));
+    }
+}
+
 /// The field must have one of the `supported` values.
 pub(crate) fn enumerated(
     value: &str,

@@ -10,7 +10,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::core::persistent_volume_claim::{CLASS_ANNOTATION, or_unset};
 use crate::catalog::core::pod;
-use crate::catalog::field_rules::{required, unsupported};
+use crate::catalog::field_rules::{no_backsteps, required, unsupported};
 use crate::catalog::json_fields::{
     entries, items_mut, object_mut, remove, same, set_default, set_default_zero,
 };
@@ -419,6 +419,7 @@ fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>)
         }
         "local" => {
             required(spec.local().path(), format_args!("{path}.path"), errors);
+            no_backsteps(spec.local().path(), format_args!("{path}.path"), errors);
             if !spec.node_affinity().is_present() {
                 errors.push(FieldError::required(
                     "spec.nodeAffinity",

@@ -109,3 +109,12 @@ fn no_spelling_of_the_root_is_recycled() {
     let volume = "spec: {persistentVolumeReclaimPolicy: Recycle, hostPath: {path: //.}}";
     assert!(invalid(kind("", "persistentvolumes"), volume).ends_with("hostPath mount of '/'"));
 }
+
+#[test]
+fn a_local_path_has_no_backsteps() {
+    let volume = DISK.replace("hostPath: {path: /data}", "local: {path: /data/../etc}");
+    expect![[r#"
+        spec.local.path: Invalid value: "/data/../etc": must not contain '..'
+        spec.nodeAffinity: Required value: Local volume requires node affinity"#]]
+    .assert_eq(&invalid(kind("", "persistentvolumes"), &volume));
+}

@@ -10,7 +10,7 @@ use serde_json::json;
 
 use super::{certificates, environment};
 use crate::catalog::core::persistent_volume_claim as claim;
-use crate::catalog::field_rules::required;
+use crate::catalog::field_rules::{no_backsteps, required};
 use crate::catalog::{checks, json_fields};
 
 const CLAIM_NAME_SIZE_MAX: usize = 253;
@@ -175,14 +175,7 @@ fn image(source: core_v1::ImageVolumeSource<'_>, path: &str, errors: &mut Vec<Fi
 
 fn host_path(source: core_v1::HostPathVolumeSource<'_>, path: &str, errors: &mut Vec<FieldError>) {
     required(source.path(), format_args!("{path}.path"), errors);
-    let host_path = source.path();
-    if host_path.split('/').any(|part| part == "..") {
-        errors.push(FieldError::invalid(
-            format!("{path}.path"),
-            &json!(host_path),
-            "must not contain '..'",
-        ));
-    }
+    no_backsteps(source.path(), format_args!("{path}.path"), errors);
 
     let kind = source.type_().unwrap_or_default();
     checks::one_of(kind, &HOST_PATH_TYPES, format_args!("{path}.type"), errors);
@@ -349,13 +342,7 @@ pub(super) fn relative_path(text: &str, path: impl Display, errors: &mut Vec<Fie
             "must be a relative path",
         ));
     }
-    if text.split('/').any(|part| part == "..") {
-        errors.push(FieldError::invalid(
-            path.to_string(),
-            &json!(text),
-            "must not contain '..'",
-        ));
-    }
+    no_backsteps(text, path, errors);
 }
 
 fn mode(mode: Option<i64>, path: impl Display, errors: &mut Vec<FieldError>) {
