@@ -1,7 +1,7 @@
 //! Evictions: deletions of pods that respect PodDisruptionBudgets.
 
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, core_v1, policy_v1};
+use kontiki_schema::typed::{core_v1, policy_v1};
 use serde_json::{Value, json};
 
 use crate::catalog::Context;
@@ -122,13 +122,32 @@ pub fn spend(budget: &Value, pod: &str, ctx: &Context) -> Result<Value, ApiError
     // Keeps the controller from counting the pod as healthy until it sees the deletion.
     budget["status"]["disruptedPods"][pod] = ctx.now.clone().into();
     if allowed == 0 {
-        let generation = typed::metadata(&budget).generation();
-        budget["status"]["conditions"] = json!([{
-            "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
-            "observedGeneration": generation, "lastTransitionTime": ctx.now,
-        }]);
+        budget["status"]["conditions"] = exhausted_conditions(status, &ctx.now).into();
     }
     Ok(budget)
+}
+
+/// The budget's conditions, with `DisruptionAllowed` set to false.
+fn exhausted_conditions(status: policy_v1::PodDisruptionBudgetStatus<'_>, now: &str) -> Vec<Value> {
+    let old = status.conditions();
+    let position = old
+        .iter()
+        .position(|condition| condition.type_() == "DisruptionAllowed");
+    let since = position
+        .and_then(|at| old.get(at))
+        .filter(|condition| condition.status() == "False")
+        .and_then(|condition| condition.last_transition_time());
+    let new = json!({
+        "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
+        "observedGeneration": status.observed_generation(), "lastTransitionTime": since.unwrap_or(now),
+    });
+
+    let mut conditions = old.as_slice().to_vec();
+    match position {
+        Some(at) => conditions[at] = new,
+        None => conditions.push(new),
+    }
+    conditions
 }
 
 fn explanation(budget: policy_v1::PodDisruptionBudget<'_>) -> String {
@@ -271,6 +290,24 @@ mod tests {
                 (code, &json!("DisruptionBudget"))
             );
             assert_eq!(cause["message"], expected);
+        }
+    }
+
+    #[test]
+    fn the_last_eviction_keeps_other_conditions() {
+        let ctx = crate::catalog::testing::context();
+        let other = json!({"type": "example.com/Audited", "status": "True"});
+        let allowed = json!({"type": "DisruptionAllowed", "status": "True"});
+        let exhausted = json!({
+            "type": "DisruptionAllowed", "status": "False", "reason": "InsufficientPods", "message": "",
+            "observedGeneration": 2, "lastTransitionTime": ctx.now,
+        });
+
+        for old in [json!([other]), json!([other, allowed])] {
+            let status =
+                json!({"observedGeneration": 2, "disruptionsAllowed": 1, "conditions": old});
+            let spent = spend(&budget(&status), "p", &ctx).unwrap();
+            assert_eq!(spent["status"]["conditions"], json!([other, exhausted]));
         }
     }
 }
