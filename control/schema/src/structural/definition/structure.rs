@@ -264,8 +264,8 @@ fn check_nested(schema: Props<'_>, skips: Skips, path: &Path<'_>, errors: &mut V
         ("x-kubernetes-map-type", "undefined"),
         ("x-kubernetes-validations", "empty"),
     ] {
-        // `additionalProperties: false` counts as set.
-        if is_set(name) || (name == "additionalProperties" && schema.get(name).is_some()) {
+        // These are pointers in Go, so `false`, `""` and `[]` count as set.
+        if is_set(name) || (must_be == "undefined" && schema.get(name).is_some()) {
             errors.push(FieldError::forbidden(
                 &path.field(name),
                 &format!("must be {must_be} to be structural"),

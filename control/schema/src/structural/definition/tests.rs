@@ -84,3 +84,16 @@ fn an_established_definition_keeps_its_scope() {
         r#"Invalid value: "Cluster": field is immutable"#
     );
 }
+
+#[test]
+fn an_alternative_has_no_default_even_if_it_is_empty() {
+    for default in [json!(false), json!(""), json!([])] {
+        let spec = json!({"type": "object", "anyOf": [{"default": default}]});
+        check(
+            |d| d["spec"]["versions"][0]["schema"]["openAPIV3Schema"]["properties"]["spec"] = spec,
+            &[
+                "spec.validation.openAPIV3Schema.properties[spec].anyOf[0].default: Forbidden: must be undefined to be structural",
+            ],
+        );
+    }
+}
