@@ -14,7 +14,7 @@ use kontiki_schema::protobuf;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::respond;
+use super::{respond, seats};
 
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
 
@@ -44,7 +44,7 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
         return response;
     }
 
-    let (mut parts, body) = response.into_parts();
+    let (mut parts, mut body) = response.into_parts();
     parts.headers.remove(CONTENT_LENGTH);
     if parts.extensions.get::<IsWatch>().is_some() {
         parts.headers.insert(
@@ -55,7 +55,7 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
         return Response::from_parts(parts, Body::from_stream(events));
     }
 
-    let Ok(collected) = body.collect().await else {
+    let Ok(collected) = (&mut body).collect().await else {
         return respond::failure(&ApiError::internal("no response"));
     };
     match serde_json::from_slice(&collected.to_bytes())
@@ -66,7 +66,8 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
             parts
                 .headers
                 .insert(CONTENT_TYPE, HeaderValue::from_static(PROTOBUF));
-            Response::from_parts(parts, Body::from(bytes))
+            // The original body holds the request's seat.
+            seats::holding(Response::from_parts(parts, Body::from(bytes)), body)
         }
         None => {
             let why =
@@ -107,6 +108,8 @@ fn events(chunk: &Bytes) -> Bytes {
 
 #[cfg(test)]
 mod tests {
+    use std::sync::Arc;
+
     use super::*;
 
     #[test]
@@ -137,5 +140,17 @@ mod tests {
         let framed = events(&Bytes::from(event.repeat(2)));
         let length = u32::from_be_bytes(framed[..4].try_into().unwrap()) as usize;
         assert_eq!(framed.len(), 2 * (length + 4));
+    }
+
+    #[tokio::test]
+    async fn a_converted_response_keeps_its_seat() {
+        let seat = Arc::new(());
+        let pod = serde_json::json!({"apiVersion": "v1", "kind": "Pod"});
+        let response = seats::holding(respond::json(StatusCode::OK, &pod), seat.clone());
+
+        let converted = convert(response).await;
+        assert_eq!(Arc::strong_count(&seat), 2);
+        drop(converted);
+        assert_eq!(Arc::strong_count(&seat), 1);
     }
 }
