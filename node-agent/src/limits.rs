@@ -235,7 +235,9 @@ pub const DNS_ALIASES_MAX: usize = 8;
 /// DNS queries that wait for the node's resolvers. Further ones for outside names get `SERVFAIL`.
 pub const DNS_QUERIES_MAX: usize = 1024;
 /// DNS connections over TCP at once. Further ones wait.
-pub const DNS_CONNECTIONS_MAX: usize = 128;
+pub const DNS_CONNECTIONS_MAX: usize = 256;
+/// Those from one address. Further ones are closed.
+pub(crate) const DNS_CONNECTIONS_PER_CLIENT_MAX: usize = 128;
 /// An idle DNS connection is closed after this time.
 pub const DNS_IDLE_TIMEOUT: Duration = Duration::from_secs(10);
 /// How long one of the node's resolvers may take before the next one is asked.

@@ -11,8 +11,11 @@ use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
 
+use futures::FutureExt as _;
+use kontiki_connections::semaphores::Semaphores;
 use tokio::net::{TcpListener, UdpSocket};
 use tokio::sync::Semaphore;
+use tokio::task::unconstrained;
 use tokio::time::timeout;
 
 use super::forwarder::Forwarder;
@@ -21,8 +24,8 @@ use super::transport::{Transport, receive, send};
 use super::zone::{Outcome, Zone};
 use crate::io::machine;
 use crate::limits::{
-    DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_IDLE_TIMEOUT, DNS_MESSAGE_BYTES_MAX,
-    DNS_SERVER_TIMEOUT,
+    DNS_CACHE_TTL_MAX_S, DNS_CONNECTIONS_MAX, DNS_CONNECTIONS_PER_CLIENT_MAX, DNS_IDLE_TIMEOUT,
+    DNS_MESSAGE_BYTES_MAX, DNS_SERVER_TIMEOUT,
 };
 use crate::network::services::Backend;
 use crate::network::services::driver::Services;
@@ -121,6 +124,7 @@ async fn serve_datagrams(socket: Arc<UdpSocket>, resolver: Arc<Resolver>) {
 
 async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
     let connections = Arc::new(Semaphore::new(DNS_CONNECTIONS_MAX));
+    let clients = Semaphores::default();
     loop {
         // Before accepting, so that excess connections wait in the kernel's backlog.
         let permit = connections
@@ -128,7 +132,7 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
             .acquire_owned()
             .await
             .expect("invariant: the semaphore is never closed");
-        let (mut stream, _) = match listener.accept().await {
+        let (mut stream, client) = match listener.accept().await {
             Ok(accepted) => accepted,
             Err(error) => {
                 // For lack of file descriptors, say.
@@ -136,6 +140,13 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
                 tokio::time::sleep(DNS_SERVER_TIMEOUT).await;
                 continue;
             }
+        };
+
+        // A client over its share cannot wait: it would hold the permits that others need.
+        // Without `unconstrained`, tokio's request to yield would look like a full share.
+        let share = clients.acquire(client.ip(), 1, DNS_CONNECTIONS_PER_CLIENT_MAX);
+        let Some(share) = unconstrained(share).now_or_never() else {
+            continue;
         };
 
         let resolver = resolver.clone();
@@ -151,7 +162,7 @@ async fn serve_streams(listener: TcpListener, resolver: Arc<Resolver>) {
                     break;
                 }
             }
-            drop(permit);
+            drop((share, permit));
         });
     }
 }
@@ -277,3 +288,45 @@ pub(crate) fn resolv_conf_for_pods() -> String {
 
 /// Lists the servers behind the stub of systemd-resolved.
 const RESOLVED_UPSTREAM: &str = "/run/systemd/resolve/resolv.conf";
+
+#[cfg(test)]
+mod tests {
+    use std::path::PathBuf;
+
+    use tokio::net::TcpSocket;
+
+    use super::*;
+
+    /// `cluster.local. IN SOA`, which is never forwarded.
+    const QUERY: &[u8] = b"\0\x07\x01\0\0\x01\0\0\0\0\0\0\x07cluster\x05local\0\0\x06\0\x01";
+
+    #[tokio::test]
+    async fn one_client_cannot_hold_all_connections() {
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let server = listener.local_addr().unwrap();
+        let resolver = Resolver {
+            services: Arc::default(),
+            zone: Zone::new("cluster.local"),
+            forwarder: Forwarder::new(PathBuf::new(), server.port()),
+        };
+        tokio::spawn(serve_streams(listener, Arc::new(resolver)));
+
+        let ask_from = async |host: u8| {
+            let socket = TcpSocket::new_v4().unwrap();
+            socket.bind(([127, 0, 0, host], 0).into()).unwrap();
+            let mut stream = socket.connect(server).await.unwrap();
+            send(&mut stream, QUERY).await?;
+            receive(&mut stream).await.map(|_| stream)
+        };
+        let mut held = Vec::new();
+        for _ in 0..DNS_CONNECTIONS_PER_CLIENT_MAX {
+            held.push(ask_from(2).await.unwrap());
+        }
+
+        // The close is a reset if the query has arrived before it.
+        let closed = [io::ErrorKind::UnexpectedEof, io::ErrorKind::ConnectionReset];
+        let error = ask_from(2).await.unwrap_err();
+        assert!(closed.contains(&error.kind()), "{error}");
+        ask_from(3).await.unwrap();
+    }
+}
