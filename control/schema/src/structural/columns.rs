@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::errors::go_float;
 use super::json_path::JsonPath;
+use crate::typed::apiextensions_v1 as v1;
 
 /// The columns after the name.
 #[derive(Clone, Debug)]
@@ -39,11 +40,10 @@ impl Columns {
                             the system. Read-only. Null for lists. More info: \
                             https://git.k8s.io/community/contributors/devel/sig-architecture/api-conventions.md#metadata",
         });
-        match version["additionalPrinterColumns"].as_array() {
-            Some(columns) if !columns.is_empty() => {
-                Self(columns.iter().map_while(Column::new).collect())
-            }
-            _ => Self(Column::new(&age).into_iter().collect()),
+        let given = v1::CustomResourceDefinitionVersion::of(version).additional_printer_columns();
+        match given.as_slice() {
+            [] => Self(Column::new(&age).into_iter().collect()),
+            columns => Self(columns.iter().map_while(Column::new).collect()),
         }
     }
 
@@ -63,12 +63,13 @@ impl Columns {
 
 impl Column {
     fn new(column: &Value) -> Option<Self> {
-        let json_path = column["jsonPath"].as_str()?;
-        let description = match column["description"].as_str() {
-            Some(text) if !text.is_empty() => text.to_owned(),
-            _ => format!("Custom resource definition column (in JSONPath format): {json_path}"),
+        let column = v1::CustomResourceColumnDefinition::of(column);
+        let json_path = column.json_path();
+        let description = match column.description() {
+            "" => format!("Custom resource definition column (in JSONPath format): {json_path}"),
+            text => text.to_owned(),
         };
-        let type_ = match column["type"].as_str()? {
+        let type_ = match column.type_() {
             "integer" => ColumnType::Integer,
             "number" => ColumnType::Number,
             "boolean" => ColumnType::Boolean,
@@ -77,11 +78,11 @@ impl Column {
         };
 
         let definition = json!({
-            "name": column["name"],
-            "type": column["type"],
-            "format": column["format"].as_str().unwrap_or_default(),
+            "name": column.name(),
+            "type": column.type_(),
+            "format": column.format(),
             "description": description,
-            "priority": column["priority"].as_i64().unwrap_or_default(),
+            "priority": column.priority(),
         });
         Some(Self {
             definition,

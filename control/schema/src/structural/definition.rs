@@ -26,25 +26,25 @@ pub use warnings::definition_warnings;
 
 use super::errors;
 use crate::status::FieldError;
+use crate::typed::apiextensions_v1 as v1;
+
+type Definition<'a> = v1::CustomResourceDefinition<'a>;
+type Spec<'a> = v1::CustomResourceDefinitionSpec<'a>;
 
 const APPROVAL: &str = "api-approved.kubernetes.io";
 
 /// Fills in a definition's defaults. The storage version also becomes one of the stored versions.
 pub fn default_definition(definition: &mut Value) {
+    let kind = Definition::of(definition).spec().names().kind().to_owned();
     let Some(spec) = definition.get_mut("spec").and_then(Value::as_object_mut) else {
         return;
     };
 
-    if let Some(names) = spec.get_mut("names").and_then(Value::as_object_mut) {
-        let kind = names
-            .get("kind")
-            .and_then(Value::as_str)
-            .unwrap_or_default()
-            .to_owned();
-        if !kind.is_empty() {
-            fill(names, "singular", kind.to_lowercase().into());
-            fill(names, "listKind", format!("{kind}List").into());
-        }
+    if let Some(names) = spec.get_mut("names").and_then(Value::as_object_mut)
+        && !kind.is_empty()
+    {
+        fill(names, "singular", kind.to_lowercase().into());
+        fill(names, "listKind", format!("{kind}List").into());
     }
 
     fill(spec, "conversion", json!({"strategy": "None"}));
@@ -53,10 +53,9 @@ pub fn default_definition(definition: &mut Value) {
         fill(service, "port", 443.into());
     }
 
-    let storage = list(&definition["spec"]["versions"])
-        .iter()
-        .find(|version| version["storage"] == true);
-    let Some(storage) = storage.map(|version| version["name"].clone()) else {
+    let versions = Definition::of(definition).spec().versions();
+    let storage = versions.iter().find(|version| version.storage());
+    let Some(storage) = storage.map(|version| Value::from(version.name())) else {
         return;
     };
     let Some(definition) = definition.as_object_mut() else {
@@ -88,36 +87,29 @@ fn fill(map: &mut Map<String, Value>, name: &str, default: Value) {
 /// Validates a definition with its defaults, on creation or on an update of `old`. The caller
 /// validates the metadata, except for the name's relation to the spec.
 pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<FieldError> {
-    let spec = &definition["spec"];
+    let definition = Definition::of(definition);
+    let old = old.map(Definition::of);
+    let spec = definition.spec();
     let mut errors = Vec::new();
-    if old.is_none() {
-        let expected = format!(
-            "{}.{}",
-            text(&spec["names"]["plural"]),
-            text(&spec["group"])
-        );
-        let name = &definition["metadata"]["name"];
-        if *name != expected {
-            errors.push(errors::invalid(
-                "metadata.name",
-                name,
-                r#"must be spec.names.plural+"."+spec.group"#,
-            ));
-        }
+
+    let name = definition.metadata().name();
+    if old.is_none() && name != format!("{}.{}", spec.names().plural(), spec.group()) {
+        let why = r#"must be spec.names.plural+"."+spec.group"#;
+        errors.push(invalid("metadata.name", name, why));
     }
 
-    names::check_group(spec, &mut errors);
-    names::check_scope(spec, &mut errors);
-    versions::check(spec, old.map(|old| &old["spec"]), &mut errors);
-    names::check_required(&spec["names"], &mut errors);
-    names::check(&spec["names"], "spec.names", &mut errors);
-    conversion::check(&spec["conversion"], &mut errors);
+    names::check_group(spec.group(), &mut errors);
+    names::check_scope(spec.scope(), &mut errors);
+    versions::check(spec, old.map(Definition::spec), &mut errors);
+    names::check_required(spec.names(), &mut errors);
+    names::check(spec.names(), "spec.names", &mut errors);
+    conversion::check(spec.conversion(), &mut errors);
     if let Some(old) = old {
         check_immutable(spec, old, &mut errors);
     }
 
     names::check(
-        &definition["status"]["acceptedNames"],
+        definition.status().accepted_names(),
         "status.acceptedNames",
         &mut errors,
     );
@@ -125,97 +117,84 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
     check_approval(definition, old, &mut errors);
 
     // A definition that has it already may keep it.
-    if spec["preserveUnknownFields"] == true
-        && old.is_none_or(|old| old["spec"]["preserveUnknownFields"] != true)
+    if spec.preserve_unknown_fields()
+        && !old.is_some_and(|old| old.spec().preserve_unknown_fields())
     {
-        if list(&spec["versions"])
-            .iter()
-            .any(|version| has_defaults(&version["schema"]["openAPIV3Schema"]))
-        {
+        let mut versions = spec.versions().iter();
+        if versions.any(|version| has_defaults(version.schema().open_apiv3_schema())) {
             let why = "must be false in order to use defaults in the schema";
-            errors.push(errors::invalid(
-                "spec.preserveUnknownFields",
-                &true.into(),
-                why,
-            ));
+            errors.push(invalid("spec.preserveUnknownFields", true, why));
         }
         let why = "cannot set to true, set x-kubernetes-preserve-unknown-fields to true in spec.versions[*].schema instead";
-        errors.push(errors::invalid(
-            "spec.preserveUnknownFields",
-            &true.into(),
-            why,
-        ));
+        errors.push(invalid("spec.preserveUnknownFields", true, why));
     }
     errors
 }
 
-fn has_defaults(schema: &Value) -> bool {
-    let properties = schema["properties"]
-        .as_object()
-        .into_iter()
-        .flat_map(Map::values);
-    let mut parts = properties
-        .chain(schema.get("items"))
-        .chain(schema.get("additionalProperties"));
-    !schema["default"].is_null() || parts.any(has_defaults)
+fn has_defaults(schema: v1::JSONSchemaProps<'_>) -> bool {
+    let properties = schema.properties().iter().map(|(_, property)| property);
+    let others = [schema.items(), schema.additional_properties()].map(v1::JSONSchemaProps::of);
+    let mut parts = properties.chain(others).filter(|part| part.is_present());
+    !schema.default().is_null() || parts.any(has_defaults)
 }
 
-fn check_immutable(spec: &Value, old: &Value, errors: &mut Vec<FieldError>) {
-    let conditions = list(&old["status"]["conditions"]);
-    let is_established = conditions
-        .iter()
-        .any(|c| c["type"] == "Established" && c["status"] == "True");
-    for (path, must_stay) in [
-        ("/scope", is_established),
-        ("/names/kind", is_established),
-        ("/group", true),
-        ("/names/plural", true),
-    ] {
-        let value = spec.pointer(path).unwrap_or(&Value::Null);
-        if must_stay && Some(value) != old["spec"].pointer(path) {
-            let field = format!("spec{}", path.replace('/', "."));
-            errors.push(errors::invalid(field, value, "field is immutable"));
+fn check_immutable(spec: Spec<'_>, old: Definition<'_>, errors: &mut Vec<FieldError>) {
+    let mut conditions = old.status().conditions().iter();
+    let is_established = conditions.any(|it| it.type_() == "Established" && it.status() == "True");
+    let mut keep = |field: &str, read: fn(Spec<'_>) -> &str| {
+        if read(spec) != read(old.spec()) {
+            errors.push(invalid(field, read(spec), "field is immutable"));
         }
+    };
+
+    if is_established {
+        keep("spec.scope", |spec| spec.scope());
+        keep("spec.names.kind", |spec| spec.names().kind());
     }
+    keep("spec.group", |spec| spec.group());
+    keep("spec.names.plural", |spec| spec.names().plural());
 }
 
-fn check_stored_versions(definition: &Value, errors: &mut Vec<FieldError>) {
+fn check_stored_versions(definition: Definition<'_>, errors: &mut Vec<FieldError>) {
     let field = "status.storedVersions";
-    let stored = &definition["status"]["storedVersions"];
-    if list(stored).is_empty() {
+    let stored = definition.status().stored_versions();
+    if stored.is_empty() {
         errors.push(errors::invalid(
             field,
-            stored,
+            stored.json(),
             "must have at least one stored version",
         ));
         return;
     }
 
-    let versions = list(&definition["spec"]["versions"]);
-    for version in versions.iter().filter(|version| version["storage"] == true) {
-        if !list(stored).contains(&version["name"]) {
-            let why = format!("must have the storage version {}", text(&version["name"]));
-            errors.push(errors::invalid(field, stored, &why));
+    let versions = definition.spec().versions();
+    for version in versions.iter().filter(|version| version.storage()) {
+        if !stored.contains(version.name()) {
+            let why = format!("must have the storage version {}", version.name());
+            errors.push(errors::invalid(field, stored.json(), &why));
         }
     }
 
-    let names: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
-    for (at, name) in list(stored).iter().enumerate() {
+    let names: HashSet<&str> = versions.iter().map(|version| version.name()).collect();
+    for (at, name) in stored.iter().enumerate() {
         if !names.contains(name) {
-            let shown = text(name);
             let why = format!(
-                "missing from spec.versions; {shown} was previously a storage version, and must remain in spec.versions \
-                 until a storage migration ensures no data remains persisted in {shown} and removes {shown} from \
+                "missing from spec.versions; {name} was previously a storage version, and must remain in spec.versions \
+                 until a storage migration ensures no data remains persisted in {name} and removes {name} from \
                  status.storedVersions"
             );
-            errors.push(errors::invalid(format!("{field}[{at}]"), name, &why));
+            errors.push(invalid(format!("{field}[{at}]"), name, &why));
         }
     }
 }
 
 /// Groups of the Kubernetes project need an approval.
-fn check_approval(definition: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    let group = text(&definition["spec"]["group"]);
+fn check_approval(
+    definition: Definition<'_>,
+    old: Option<Definition<'_>>,
+    errors: &mut Vec<FieldError>,
+) {
+    let group = definition.spec().group();
     let is_protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| {
         group
             .strip_suffix(domain)
@@ -236,11 +215,8 @@ fn check_approval(definition: &Value, old: Option<&Value>, errors: &mut Vec<Fiel
             let why = format!(
                 r#"{must} with either a URL or a reason starting with "unapproved", {see}"#
             );
-            errors.push(errors::invalid(
-                field,
-                &definition["metadata"]["annotations"][APPROVAL],
-                &why,
-            ));
+            let given = definition.metadata().annotations().get(APPROVAL);
+            errors.push(invalid(field, given, &why));
         }
     }
 }
@@ -253,8 +229,9 @@ enum Approval {
     Invalid,
 }
 
-fn approval(definition: &Value) -> Approval {
-    let text = text(&definition["metadata"]["annotations"][APPROVAL]);
+fn approval(definition: Definition<'_>) -> Approval {
+    let annotations = definition.metadata().annotations();
+    let text = annotations.get(APPROVAL).unwrap_or_default();
     let has_host = text
         .split_once("://")
         .is_some_and(|(_, rest)| !rest.is_empty() && !rest.starts_with('/'));
@@ -267,12 +244,8 @@ fn approval(definition: &Value) -> Approval {
     }
 }
 
-fn list(value: &Value) -> &[Value] {
-    value.as_array().map_or(&[], Vec::as_slice)
-}
-
-fn text(value: &Value) -> &str {
-    value.as_str().unwrap_or_default()
+fn invalid(field: impl Into<String>, value: impl Into<Value>, why: &str) -> FieldError {
+    errors::invalid(field, &value.into(), why)
 }
 
 #[cfg(test)]

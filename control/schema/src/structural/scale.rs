@@ -4,6 +4,7 @@ use serde_json::{Map, Value, json};
 
 use super::errors;
 use crate::status::FieldError;
+use crate::typed::apiextensions_v1 as v1;
 
 /// `subresources.scale` of a version.
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -16,17 +17,13 @@ pub struct ScalePaths {
 impl ScalePaths {
     /// `None` if the version has no `scale`.
     pub fn new(version: &Value) -> Option<Self> {
-        let scale = version["subresources"]["scale"].as_object()?;
-        let path = |name: &str| {
-            scale
-                .get(name)
-                .and_then(Value::as_str)
-                .filter(|path| !path.is_empty())
-        };
+        let version = v1::CustomResourceDefinitionVersion::of(version);
+        let scale = version.subresources().scale();
+        let given = |path: &str| (!path.is_empty()).then(|| path.to_owned());
         Some(Self {
-            spec_replicas: path("specReplicasPath")?.to_owned(),
-            status_replicas: path("statusReplicasPath")?.to_owned(),
-            label_selector: path("labelSelectorPath").map(str::to_owned),
+            spec_replicas: given(scale.spec_replicas_path())?,
+            status_replicas: given(scale.status_replicas_path())?,
+            label_selector: scale.label_selector_path().and_then(given),
         })
     }
 

@@ -8,6 +8,7 @@
 use serde_json::{Map, Value};
 
 use super::cel::Sizes;
+use crate::typed::apiextensions_v1 as v1;
 
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Schema {
@@ -243,14 +244,14 @@ impl Type {
 
 impl Rule {
     fn parse(rule: &Value) -> Self {
-        let text = |name: &str| rule[name].as_str().unwrap_or_default().to_owned();
+        let rule = v1::ValidationRule::of(rule);
         Self {
-            rule: text("rule"),
-            message: text("message"),
-            message_expression: text("messageExpression"),
-            reason: rule["reason"].as_str().map(str::to_owned),
-            field_path: text("fieldPath"),
-            optional_old_self: rule["optionalOldSelf"].as_bool(),
+            rule: rule.rule().to_owned(),
+            message: rule.message().to_owned(),
+            message_expression: rule.message_expression().to_owned(),
+            reason: rule.reason().map(str::to_owned),
+            field_path: rule.field_path().to_owned(),
+            optional_old_self: rule.optional_old_self(),
         }
     }
 }

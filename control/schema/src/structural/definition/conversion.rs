@@ -3,39 +3,39 @@
 use std::collections::HashSet;
 
 use kontiki_encodings::names::{dns1035_label, dns1123_subdomain};
-use serde_json::Value;
 
 use super::names::check_choice;
-use super::{errors, list, text};
+use super::{errors, invalid};
 use crate::status::FieldError;
+use crate::typed::{Items, apiextensions_v1 as v1};
 
 const CLIENT: &str = "spec.conversion.webhookClientConfig";
 
-pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
-    if conversion.is_null() {
+pub(super) fn check(conversion: v1::CustomResourceConversion<'_>, errors: &mut Vec<FieldError>) {
+    if !conversion.is_present() {
         return;
     }
 
     check_choice(
         "spec.conversion.strategy",
-        &conversion["strategy"],
+        conversion.strategy(),
         &["None", "Webhook"],
         errors,
     );
 
-    let client = &conversion["webhook"]["clientConfig"];
-    let reviews = &conversion["webhook"]["conversionReviewVersions"];
-    if conversion["strategy"] == "Webhook" {
+    let client = conversion.webhook().client_config();
+    let reviews = conversion.webhook().conversion_review_versions();
+    if conversion.strategy() == "Webhook" {
         check_client(client, errors);
         check_review_versions(reviews, errors);
         return;
     }
 
     let why = "should not be set when strategy is not set to Webhook";
-    if !client.is_null() {
+    if client.is_present() {
         errors.push(FieldError::forbidden(CLIENT, why));
     }
-    if !list(reviews).is_empty() {
+    if !reviews.is_empty() {
         errors.push(FieldError::forbidden(
             "spec.conversion.conversionReviewVersions",
             why,
@@ -43,8 +43,8 @@ pub(super) fn check(conversion: &Value, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
-    if client.is_null() {
+fn check_client(client: v1::WebhookClientConfig<'_>, errors: &mut Vec<FieldError>) {
+    if !client.is_present() {
         errors.push(FieldError::required(
             CLIENT,
             "required when strategy is set to Webhook",
@@ -52,9 +52,9 @@ fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
         return;
     }
 
-    match (client["url"].as_str(), client["service"].is_object()) {
+    match (client.url(), client.service().is_present()) {
         (Some(url), false) => check_url(url, &format!("{CLIENT}.url"), errors),
-        (None, true) => check_service(&client["service"], &format!("{CLIENT}.service"), errors),
+        (None, true) => check_service(client.service(), &format!("{CLIENT}.service"), errors),
         _ => errors.push(FieldError::required(
             CLIENT,
             "exactly one of url or service is required",
@@ -66,8 +66,7 @@ fn check_client(client: &Value, errors: &mut Vec<FieldError>) {
 fn check_url(url: &str, field: &str, errors: &mut Vec<FieldError>) {
     let form = "; desired format: https://host[/path]";
     let (scheme, rest) = url.split_once("://").unwrap_or(("", url));
-    let mut refuse =
-        |value: &str, why: String| errors.push(errors::invalid(field, &value.into(), &why));
+    let mut refuse = |value: &str, why: String| errors.push(invalid(field, value, &why));
     if scheme != "https" {
         refuse(
             scheme,
@@ -97,26 +96,22 @@ fn check_url(url: &str, field: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
-    for name in ["name", "namespace"] {
-        if text(&service[name]).is_empty() {
+fn check_service(service: v1::ServiceReference<'_>, field: &str, errors: &mut Vec<FieldError>) {
+    for (name, value) in [("name", service.name()), ("namespace", service.namespace())] {
+        if value.is_empty() {
             errors.push(FieldError::required(format!("{field}.{name}"), ""));
         }
     }
 
-    let port = &service["port"];
-    if !port.is_null()
-        && !port
-            .as_i64()
-            .is_some_and(|port| (1..=65535).contains(&port))
+    if let Some(port) = service.port()
+        && !(1..=65535).contains(&port)
     {
         let why = "port is not valid: must be between 1 and 65535, inclusive";
-        errors.push(errors::invalid(format!("{field}.port"), port, why));
+        errors.push(invalid(format!("{field}.port"), port, why));
     }
 
-    let path = text(&service["path"]);
-    let mut refuse =
-        |why: String| errors.push(errors::invalid(format!("{field}.path"), &path.into(), &why));
+    let path = service.path().unwrap_or_default();
+    let mut refuse = |why: String| errors.push(invalid(format!("{field}.path"), path, &why));
     if path.is_empty() || path == "/" {
         return;
     }
@@ -142,9 +137,8 @@ fn check_service(service: &Value, field: &str, errors: &mut Vec<FieldError>) {
     }
 }
 
-fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
+fn check_review_versions(names: Items<'_, &str>, errors: &mut Vec<FieldError>) {
     let field = "spec.conversion.conversionReviewVersions";
-    let names = list(versions);
     if names.is_empty() {
         errors.push(FieldError::required(field, ""));
         return;
@@ -153,23 +147,16 @@ fn check_review_versions(versions: &Value, errors: &mut Vec<FieldError>) {
     let mut seen = HashSet::new();
     for (at, name) in names.iter().enumerate() {
         if !seen.insert(name) {
-            errors.push(errors::invalid(
-                format!("{field}[{at}]"),
-                name,
-                "duplicate version",
-            ));
-        } else if let Some(why) = dns1035_label(text(name)) {
-            errors.push(errors::invalid(format!("{field}[{at}]"), name, &why));
+            errors.push(invalid(format!("{field}[{at}]"), name, "duplicate version"));
+        } else if let Some(why) = dns1035_label(name) {
+            errors.push(invalid(format!("{field}[{at}]"), name, &why));
         }
     }
 
-    if !names
-        .iter()
-        .any(|name| matches!(text(name), "v1" | "v1beta1"))
-    {
+    if !names.iter().any(|name| matches!(name, "v1" | "v1beta1")) {
         errors.push(errors::invalid(
             field,
-            versions,
+            names.json(),
             "must include at least one of v1, v1beta1",
         ));
     }

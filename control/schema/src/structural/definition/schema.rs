@@ -4,12 +4,13 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::{defaults, errors, rules, structure, text};
+use super::{defaults, errors, rules, structure};
 use crate::status::FieldError;
 use crate::structural::field_path;
 use crate::structural::path::Path;
 use crate::structural::prune::is_type_or_metadata;
 use crate::structural::schema::{Props, Schema};
+use crate::typed::apiextensions_v1 as v1;
 
 /// `path` is that of the schema, `spec.validation.openAPIV3Schema`.
 pub(super) fn check(schema: &Value, has_status: bool, path: &str, errors: &mut Vec<FieldError>) {
@@ -268,7 +269,7 @@ fn check_map_type(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldErro
         return;
     };
     check_type(schema, "object", "x-kubernetes-map-type", path, errors);
-    if !matches!(text(map_type), "atomic" | "granular") {
+    if !matches!(map_type.as_str(), Some("atomic" | "granular")) {
         let field = path.field("x-kubernetes-map-type");
         errors.push(errors::unsupported(
             &field,
@@ -437,7 +438,7 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
     let has_field_paths = schema
         .list("x-kubernetes-validations")
         .iter()
-        .any(|rule| !text(&rule["fieldPath"]).is_empty());
+        .any(|rule| !v1::ValidationRule::of(rule).field_path().is_empty());
     // Parsing copies the whole subtree, and only `fieldPath` needs it.
     let parsed = has_field_paths
         .then(|| Schema::parse(&Value::Object(schema.0.clone())).ok())
@@ -489,7 +490,7 @@ fn check_rules(schema: Props<'_>, path: &Path<'_>, errors: &mut Vec<FieldError>)
         ];
         if let Some(reason) = rule
             .get("reason")
-            .filter(|reason| !reasons.contains(&text(reason)))
+            .filter(|reason| !reasons.contains(&reason.as_str().unwrap_or_default()))
         {
             errors.push(errors::unsupported(
                 &path.field("reason"),

@@ -6,106 +6,100 @@ use std::collections::HashSet;
 use kontiki_encodings::names::dns1035_label;
 use serde_json::Value;
 
-use super::{errors, list, schema, text};
+use super::{Spec, errors, invalid, schema};
 use crate::limits;
 use crate::status::FieldError;
 use crate::structural::field_path;
 use crate::structural::schema::{Schema, Type};
+use crate::typed::{Items, apiextensions_v1 as v1};
 
-pub(super) fn check(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    let versions = list(&spec["versions"]);
+type Version<'a> = v1::CustomResourceDefinitionVersion<'a>;
+type Versions<'a> = Items<'a, Version<'a>>;
+
+pub(super) fn check(spec: Spec<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldError>) {
+    let versions = spec.versions();
     check_names(versions, errors);
-    check_schemas(spec, old, errors);
-    for (path, subresources, _) in parts(versions, "subresources", "subresources") {
-        check_scale(&subresources["scale"], &format!("{path}.scale"), errors);
+    check_schemas(versions, old, errors);
+    for (path, version) in parts(versions, "subresources", |it| it.subresources().json()) {
+        if let Some(scale) = version.subresources().scale().present() {
+            check_scale(scale, &format!("{path}.scale"), errors);
+        }
     }
 
-    for (path, columns, _) in parts(
-        versions,
-        "additionalPrinterColumns",
-        "additionalPrinterColumns",
-    ) {
-        for (at, column) in list(columns).iter().enumerate() {
+    let with_columns = parts(versions, "additionalPrinterColumns", |it| {
+        it.additional_printer_columns().json()
+    });
+    for (path, version) in with_columns {
+        for (at, column) in version.additional_printer_columns().iter().enumerate() {
             check_column(column, &format!("{path}[{at}]"), errors);
         }
     }
-    for (path, fields, version) in parts(versions, "selectableFields", "selectableFields") {
-        let schema = &version["schema"]["openAPIV3Schema"];
-        if let Ok(schema) = Schema::parse(schema) {
-            check_selectable_fields(fields, &schema, &path, errors);
+
+    let with_fields = parts(versions, "selectableFields", |it| {
+        it.selectable_fields().json()
+    });
+    for (path, version) in with_fields {
+        if let Ok(schema) = Schema::parse(version.schema().open_apiv3_schema().json()) {
+            check_selectable_fields(version.selectable_fields(), &schema, &path, errors);
         }
     }
 }
 
-/// A field's value for each version, with path and version; once if all versions have the same.
+/// The versions that have the field `name`, with its path; only the first if all have the same.
 fn parts<'v>(
-    versions: &'v [Value],
+    versions: Versions<'v>,
     name: &str,
-    shared_name: &str,
-) -> Vec<(String, &'v Value, &'v Value)> {
-    let Some(first) = versions.first() else {
-        return Vec::new();
-    };
+    read: fn(Version<'v>) -> &'v Value,
+) -> Vec<(String, Version<'v>)> {
     // Upstream validates its internal type, which moves shared values up to `spec`. Error paths
     // show that.
-    if versions.iter().all(|version| version[name] == first[name]) {
-        let shared =
-            (!first[name].is_null()).then(|| (format!("spec.{shared_name}"), &first[name], first));
-        return shared.into_iter().collect();
+    if let Some(first) = versions.first()
+        && !read(first).is_null()
+        && versions.iter().all(|version| read(version) == read(first))
+    {
+        let shared_name = if name == "schema" { "validation" } else { name };
+        return vec![(format!("spec.{shared_name}"), first)];
     }
 
-    let part = |(at, version): (usize, &'v Value)| {
-        (!version[name].is_null()).then(|| {
-            (
-                format!("spec.versions[{at}].{name}"),
-                &version[name],
-                version,
-            )
-        })
-    };
-    versions.iter().enumerate().filter_map(part).collect()
+    versions
+        .iter()
+        .enumerate()
+        .filter(|(_, version)| !read(*version).is_null())
+        .map(|(at, version)| (format!("spec.versions[{at}].{name}"), version))
+        .collect()
 }
 
-fn check_names(versions: &[Value], errors: &mut Vec<FieldError>) {
+fn check_names(versions: Versions<'_>, errors: &mut Vec<FieldError>) {
     for (at, version) in versions.iter().enumerate() {
         let path = format!("spec.versions[{at}]");
-        if let Some(why) = dns1035_label(text(&version["name"])) {
-            errors.push(errors::invalid(
-                format!("{path}.name"),
-                &version["name"],
-                &why,
-            ));
+        if let Some(why) = dns1035_label(version.name()) {
+            errors.push(invalid(format!("{path}.name"), version.name(), &why));
         }
         if let Some(why) = bad_deprecation(version) {
-            errors.push(errors::invalid(
+            errors.push(invalid(
                 format!("{path}.deprecationWarning"),
-                &version["deprecationWarning"],
+                version.deprecation_warning(),
                 &why,
             ));
         }
     }
 
-    let names: HashSet<&Value> = versions.iter().map(|version| &version["name"]).collect();
+    let names: HashSet<&str> = versions.iter().map(|version| version.name()).collect();
     if names.len() < versions.len() {
         errors.push(errors::invalid_without_value(
             "spec.versions",
             "must contain unique version names",
         ));
     }
-    if versions
-        .iter()
-        .filter(|version| version["storage"] == true)
-        .count()
-        != 1
-    {
+    if versions.iter().filter(|version| version.storage()).count() != 1 {
         let why = "must have exactly one version marked as storage version";
         errors.push(errors::invalid_without_value("spec.versions", why));
     }
 }
 
-fn bad_deprecation(version: &Value) -> Option<String> {
-    let warning = version["deprecationWarning"].as_str()?;
-    if version["deprecated"] != true {
+fn bad_deprecation(version: Version<'_>) -> Option<String> {
+    let warning = version.deprecation_warning()?;
+    if !version.deprecated() {
         Some("can only be set for deprecated versions".to_owned())
     } else if warning.len() > 256 {
         Some("must be <= 256 characters long".to_owned())
@@ -121,10 +115,9 @@ fn bad_deprecation(version: &Value) -> Option<String> {
     }
 }
 
-fn check_schemas(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>) {
-    let versions = list(&spec["versions"]);
+fn check_schemas(versions: Versions<'_>, old: Option<Spec<'_>>, errors: &mut Vec<FieldError>) {
     for (at, version) in versions.iter().enumerate() {
-        if !version["schema"]["openAPIV3Schema"].is_object() {
+        if !version.schema().open_apiv3_schema().is_present() {
             errors.push(FieldError::required(
                 format!("spec.versions[{at}].schema.openAPIV3Schema"),
                 "",
@@ -132,22 +125,23 @@ fn check_schemas(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>
         }
     }
 
-    let has_status = |version: &Value| version["subresources"]["status"].is_object();
-    for (path, part, version) in parts(versions, "schema", "validation") {
+    let has_status = |version: Version<'_>| version.subresources().status().is_present();
+    for (path, version) in parts(versions, "schema", |it| it.schema().json()) {
         // Checking a large schema takes long, and most updates do not change it.
         let was_valid = old.is_some_and(|old| {
-            list(&old["versions"])
+            old.versions()
                 .iter()
-                .any(|o| o["schema"] == *part && has_status(o) == has_status(version))
+                .any(|o| o.schema() == version.schema() && has_status(o) == has_status(version))
         });
         let has_status = if path == "spec.validation" {
             versions.iter().any(has_status)
         } else {
             has_status(version)
         };
-        if part["openAPIV3Schema"].is_object() && !was_valid {
+        let root = version.schema().open_apiv3_schema();
+        if root.is_present() && !was_valid {
             schema::check(
-                &part["openAPIV3Schema"],
+                root.json(),
                 has_status,
                 &format!("{path}.openAPIV3Schema"),
                 errors,
@@ -156,42 +150,43 @@ fn check_schemas(spec: &Value, old: Option<&Value>, errors: &mut Vec<FieldError>
     }
 }
 
-fn check_scale(scale: &Value, path: &str, errors: &mut Vec<FieldError>) {
-    if !scale.is_object() {
-        return;
-    }
-    for (name, prefixes, place) in [
-        ("specReplicasPath", &[".spec."][..], "under .spec"),
-        ("statusReplicasPath", &[".status."], "under .status"),
-        (
-            "labelSelectorPath",
-            &[".spec.", ".status."],
-            "under either .spec or .status",
-        ),
-    ] {
+fn check_scale(
+    scale: v1::CustomResourceSubresourceScale<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
+    let mut check = |name: &str, json_path: &str, prefixes: &[&str], parent: &str| {
         let field = format!("{path}.{name}");
-        let json_path = text(&scale[name]);
         if json_path.is_empty() {
-            if name != "labelSelectorPath" {
-                errors.push(FieldError::required(field, ""));
-            }
+            errors.push(FieldError::required(field, ""));
         } else if !json_path.starts_with('.') {
-            errors.push(errors::invalid(
-                field,
-                &scale[name],
-                "must be a simple json path starting with .",
-            ));
+            let why = "must be a simple json path starting with .";
+            errors.push(invalid(field, json_path, why));
         } else if !prefixes.iter().any(|prefix| json_path.starts_with(prefix)) {
-            errors.push(errors::invalid(
-                field,
-                &scale[name],
-                &format!("should be a json path {place}"),
-            ));
+            let why = format!("should be a json path under {parent}");
+            errors.push(invalid(field, json_path, &why));
         }
+    };
+
+    let wanted = scale.spec_replicas_path();
+    check("specReplicasPath", wanted, &[".spec."], ".spec");
+    let current = scale.status_replicas_path();
+    check("statusReplicasPath", current, &[".status."], ".status");
+    if let Some(selector) = scale.label_selector_path().filter(|it| !it.is_empty()) {
+        check(
+            "labelSelectorPath",
+            selector,
+            &[".spec.", ".status."],
+            "either .spec or .status",
+        );
     }
 }
 
-fn check_column(column: &Value, path: &str, errors: &mut Vec<FieldError>) {
+fn check_column(
+    column: v1::CustomResourceColumnDefinition<'_>,
+    path: &str,
+    errors: &mut Vec<FieldError>,
+) {
     let types = ["boolean", "date", "integer", "number", "string"];
     let formats = [
         "byte",
@@ -203,63 +198,51 @@ fn check_column(column: &Value, path: &str, errors: &mut Vec<FieldError>) {
         "int64",
         "password",
     ];
-    if text(&column["name"]).is_empty() {
+    if column.name().is_empty() {
         errors.push(FieldError::required(format!("{path}.name"), ""));
     }
 
     let why = format!("must be one of {}", types.join(","));
-    match text(&column["type"]) {
+    match column.type_() {
         "" => errors.push(FieldError::required(format!("{path}.type"), &why)),
         type_ if types.contains(&type_) => {}
-        _ => errors.push(errors::invalid(
-            format!("{path}.type"),
-            &column["type"],
-            &why,
-        )),
+        _ => errors.push(invalid(format!("{path}.type"), column.type_(), &why)),
     }
-    let format = text(&column["format"]);
+    let format = column.format();
     if !format.is_empty() && !formats.contains(&format) {
         let why = format!("must be one of {}", formats.join(","));
-        errors.push(errors::invalid(
-            format!("{path}.format"),
-            &column["format"],
-            &why,
-        ));
+        errors.push(invalid(format!("{path}.format"), format, &why));
     }
 
     // `JSONPath` in the error path is upstream's spelling.
-    match text(&column["jsonPath"]) {
+    match column.json_path() {
         "" => errors.push(FieldError::required(format!("{path}.JSONPath"), "")),
         json_path if json_path.starts_with('.') => {}
         _ => {
             let why = "must be a simple json path starting with .";
-            errors.push(errors::invalid(
-                format!("{path}.JSONPath"),
-                &column["jsonPath"],
-                why,
-            ));
+            errors.push(invalid(format!("{path}.JSONPath"), column.json_path(), why));
         }
     }
 }
 
 fn check_selectable_fields(
-    fields: &Value,
+    fields: Items<'_, v1::SelectableField<'_>>,
     schema: &Schema,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
     let mut unique = Vec::new();
-    for (at, selectable) in list(fields).iter().enumerate() {
+    for (at, selectable) in fields.iter().enumerate() {
         let field = format!("{path}[{at}].jsonPath");
-        let json_path = &selectable["jsonPath"];
-        if text(json_path).is_empty() {
+        let json_path = selectable.json_path();
+        if json_path.is_empty() {
             errors.push(FieldError::required(field, ""));
             continue;
         }
-        let (found, found_schema) = match field_path::resolve(text(json_path), schema, false) {
+        let (found, found_schema) = match field_path::resolve(json_path, schema, false) {
             Ok(found) => found,
             Err(why) => {
-                errors.push(errors::invalid(
+                errors.push(invalid(
                     field,
                     json_path,
                     &format!("is an invalid path: {why}"),
@@ -269,7 +252,7 @@ fn check_selectable_fields(
         };
 
         if found == "metadata" || found.starts_with("metadata.") {
-            errors.push(errors::invalid(
+            errors.push(invalid(
                 &field,
                 json_path,
                 "must not point to fields in metadata",
@@ -281,10 +264,10 @@ fn check_selectable_fields(
         ) {
             let why = "must point to a field of type string, boolean or integer. Enum string fields and strings with \
                        formats are allowed.";
-            errors.push(errors::invalid(&field, json_path, why));
+            errors.push(invalid(&field, json_path, why));
         }
         match unique.contains(&found) {
-            true => errors.push(errors::duplicate(field, json_path)),
+            true => errors.push(errors::duplicate(field, &json_path.into())),
             false => unique.push(found),
         }
     }

@@ -4,7 +4,7 @@ use std::collections::HashSet;
 
 use serde_json::Value;
 
-use super::list;
+use super::Definition;
 use crate::structural::formats;
 use crate::structural::schema::Props;
 
@@ -18,8 +18,8 @@ pub fn definition_warnings(definition: &Value, old: Option<&Value>) -> Vec<Strin
 
 fn warnings(definition: &Value) -> Vec<String> {
     let mut warnings = Vec::new();
-    for version in list(&definition["spec"]["versions"]) {
-        if let Some(schema) = version["schema"]["openAPIV3Schema"].as_object() {
+    for version in Definition::of(definition).spec().versions() {
+        if let Some(schema) = version.schema().open_apiv3_schema().json().as_object() {
             walk(Props(schema), &mut warnings);
         }
     }
