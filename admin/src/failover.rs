@@ -17,6 +17,7 @@ use futures::future::join_all;
 use futures::stream::FuturesUnordered;
 use http::{Request, Uri};
 use kontiki_auth::pki::API_SERVER_NAME;
+use kontiki_schema::typed::core_v1;
 use kube::config::{KubeConfigOptions, Kubeconfig};
 use serde_json::Value;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
@@ -237,13 +238,14 @@ impl Server {
         let endpoints: Value = serde_json::from_str(&endpoints)?;
 
         let mut listed = Vec::new();
-        for subset in endpoints["subsets"].as_array().into_iter().flatten() {
-            let port = serde_json::from_value(subset["ports"][0]["port"].clone())?;
-            for address in subset["addresses"].as_array().into_iter().flatten() {
-                listed.push(
-                    SocketAddr::new(serde_json::from_value(address["ip"].clone())?, port)
-                        .to_string(),
-                );
+        for subset in core_v1::Endpoints::of(&endpoints).subsets() {
+            let port = subset
+                .ports()
+                .first()
+                .context("the endpoints have no port")?;
+            let port = u16::try_from(port.port())?;
+            for address in subset.addresses() {
+                listed.push(SocketAddr::new(address.ip().parse()?, port).to_string());
             }
         }
         Ok(listed)

@@ -8,8 +8,8 @@ use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kontiki_control::history::{Change, Changes, Subject, Verb};
 use kontiki_node_agent::pod::timeline::Timeline;
+use kontiki_schema::typed;
 use kube::{Client, ResourceExt as _};
-use serde_json::Value;
 
 use crate::api::{self, Failure, encoded};
 use crate::history;
@@ -103,22 +103,14 @@ async fn requests(client: &Client, pod: &Pod) -> Vec<Stage> {
         let created = changes
             .iter()
             .rfind(|change| change.write.verb == Verb::Created);
-        let owner = created.map_or(&Value::Null, |created| {
-            &created.write.after["metadata"]["ownerReferences"][0]
-        });
-        let (Some(kind), Some(name), true) = (
-            owner["kind"].as_str(),
-            owner["name"].as_str(),
-            write.is_automatic(),
-        ) else {
+        let owners =
+            created.map(|created| typed::metadata(&created.write.after).owner_references());
+        let (Some(owner), true) = (owners.and_then(|all| all.first()), write.is_automatic()) else {
             break;
         };
-        let group = owner["apiVersion"]
-            .as_str()
-            .and_then(|version| version.split_once('/'))
-            .map_or("", |(group, _)| group);
-        subject.resource = format!("{kind}.{group}");
-        subject.name = name.to_owned();
+        let (group, _) = owner.api_version().split_once('/').unwrap_or_default();
+        subject.resource = format!("{}.{group}", owner.kind());
+        subject.name = owner.name().to_owned();
         effect = Some((change.version, change.time));
     }
     stages

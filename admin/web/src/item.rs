@@ -2,6 +2,7 @@
 
 use k8s_openapi::jiff::Timestamp;
 use kontiki_rules::quantity::Quantity;
+use kontiki_schema::typed::{batch_v1, core_v1};
 use kube::ResourceExt as _;
 use kube::api::DynamicObject;
 use serde_json::Value;
@@ -106,10 +107,13 @@ impl Item {
             "Node" => item.read_node(fields),
             "Pod" => item.read_pod(fields),
             "Job" => item.read_job(fields),
-            "CronJob" if fields["spec"]["suspend"] == true => {
+            "CronJob" if batch_v1::CronJob::of(fields).spec().suspend() == Some(true) => {
                 item.set(Health::Done, "Suspended", "")
             }
-            "CronJob" => item.set(Health::Good, text(fields, "/spec/schedule"), ""),
+            "CronJob" => {
+                let schedule = batch_v1::CronJob::of(fields).spec().schedule();
+                item.set(Health::Good, schedule, "")
+            }
             _ => item.read_replicas(fields),
         }
         if metadata.deletion_timestamp.is_some() {
@@ -129,10 +133,11 @@ impl Item {
     }
 
     fn read_node(&mut self, node: &Value) {
-        (self.cpu_millis, self.memory_bytes) = amounts(&node["status"]["allocatable"]);
-        let mut conditions = list(node, "/status/conditions").iter();
+        let view = core_v1::Node::of(node);
+        (self.cpu_millis, self.memory_bytes) = amounts(view.status().allocatable().json());
+        let mut conditions = view.status().conditions().iter();
         // `Ready` is healthy when true, the other conditions when false.
-        match conditions.find(|one| (one["type"] == "Ready") != (one["status"] == "True")) {
+        match conditions.find(|one| (one.type_() == "Ready") != (one.status() == "True")) {
             _ if condition(node, "Ready", "True").is_none() => {
                 let ready =
                     condition(node, "Ready", "False").or(condition(node, "Ready", "Unknown"));
@@ -142,47 +147,37 @@ impl Item {
                     ready.map_or("", |ready| text(ready, "/message")),
                 );
             }
-            Some(trouble) => self.set(
-                Health::Bad,
-                text(trouble, "/type"),
-                text(trouble, "/message"),
-            ),
-            None if node["spec"]["unschedulable"] == true => self.set(Health::Busy, "Cordoned", ""),
+            Some(trouble) => self.set(Health::Bad, trouble.type_(), trouble.message()),
+            None if view.spec().unschedulable() => self.set(Health::Busy, "Cordoned", ""),
             None => self.set(Health::Good, "Ready", ""),
         }
     }
 
     fn read_pod(&mut self, pod: &Value) {
-        let own = list(pod, "/status/containerStatuses");
-        let all = || list(pod, "/status/initContainerStatuses").iter().chain(own);
-        text(pod, "/spec/nodeName").clone_into(&mut self.node);
-        self.wanted = list(pod, "/spec/containers").len() as i64;
-        self.ready = own
-            .iter()
-            .filter(|container| container["ready"] == true)
-            .count() as i64;
+        let spec = core_v1::Pod::of(pod).spec();
+        let status = core_v1::Pod::of(pod).status();
+        let own = status.container_statuses();
+        let all = || status.init_container_statuses().iter().chain(own);
+        spec.node_name().clone_into(&mut self.node);
+        self.wanted = spec.containers().len() as i64;
+        self.ready = own.iter().filter(|container| container.ready()).count() as i64;
         self.restarts = all()
-            .filter_map(|container| container["restartCount"].as_i64())
+            .map(|container| container.restart_count())
             .fold(0, i64::saturating_add);
 
-        let is_starting = |waiting: &Value| {
-            matches!(
-                text(waiting, "/reason"),
-                "" | "ContainerCreating" | "PodInitializing"
-            )
-        };
+        let is_starting =
+            |reason: &str| matches!(reason, "" | "ContainerCreating" | "PodInitializing");
         let stuck = all()
-            .map(|container| &container["state"]["waiting"])
-            .find(|waiting| !is_starting(waiting));
+            .map(|container| container.state().waiting())
+            .find(|waiting| !is_starting(waiting.reason()))
+            .map(|waiting| waiting.json());
 
         match (
-            text(pod, "/status/phase"),
+            status.phase(),
             stuck.or(condition(pod, "PodScheduled", "False")),
         ) {
             ("Succeeded", _) => self.set(Health::Done, "Completed", ""),
-            ("Failed", _) if pod["status"]["reason"].is_string() => {
-                self.set_by(Health::Bad, &pod["status"])
-            }
+            ("Failed", _) if !status.reason().is_empty() => self.set_by(Health::Bad, status.json()),
             ("Failed", _) => self.set(Health::Bad, "Failed", ""),
             (_, Some(reason)) if reason["reason"] == "SchedulingGated" => {
                 self.set_by(Health::Busy, reason)
@@ -205,14 +200,15 @@ impl Item {
     }
 
     fn read_job(&mut self, job: &Value) {
-        self.ready = job["status"]["succeeded"].as_i64().unwrap_or(0);
-        self.wanted = job["spec"]["completions"].as_i64().unwrap_or(1);
+        let view = batch_v1::Job::of(job);
+        self.ready = view.status().succeeded();
+        self.wanted = view.spec().completions().unwrap_or(1);
         match condition(job, "Failed", "True") {
             Some(failed) => self.set_by(Health::Bad, failed),
             None if condition(job, "Complete", "True").is_some() => {
                 self.set(Health::Done, "Complete", "")
             }
-            None if job["spec"]["suspend"] == true => self.set(Health::Done, "Suspended", ""),
+            None if view.spec().suspend() == Some(true) => self.set(Health::Done, "Suspended", ""),
             None => self.set(Health::Busy, "Running", ""),
         }
     }

@@ -10,6 +10,7 @@ use std::str::FromStr;
 use base64::Engine as _;
 use base64::engine::general_purpose::STANDARD;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_schema::typed::{self, core_v1};
 use rand::Rng;
 use serde_json::{Value, json};
 use subtle::ConstantTimeEq as _;
@@ -186,15 +187,15 @@ pub struct StoredToken {
 impl StoredToken {
     /// `None` for a Secret that is not a valid join token.
     pub fn read(object: &Value) -> Option<Self> {
-        let id =
-            field(object, "token-id").filter(|id| object["metadata"]["name"] == object_name(id))?;
-        if object["type"] != SECRET_TYPE
+        let id = field(object, "token-id")
+            .filter(|id| typed::metadata(object).name() == object_name(id))?;
+        if core_v1::Secret::of(object).type_() != SECRET_TYPE
             || field(object, "usage-bootstrap-authentication")? != "true"
         {
             return None;
         }
         // A finalizer must not keep a deleted token valid.
-        if object["metadata"]["deletionTimestamp"].is_string() {
+        if typed::metadata(object).deletion_timestamp().is_some() {
             return None;
         }
 
@@ -298,7 +299,8 @@ pub fn credentials(object: &Value, secret: &str, now: Timestamp) -> Option<Crede
 }
 
 fn field(object: &Value, name: &str) -> Option<String> {
-    let bytes = STANDARD.decode(object["data"][name].as_str()?).ok()?;
+    let encoded = core_v1::Secret::of(object).data().get(name)?;
+    let bytes = STANDARD.decode(encoded).ok()?;
     String::from_utf8(bytes).ok()
 }
 

@@ -17,7 +17,6 @@ use kontiki_auth::authorization::defaults;
 use kontiki_auth::pki::{AGENT_CLIENT_NAME, ClusterPki, PkiError};
 use kontiki_informers::volumes::LOCAL_PROVISIONER;
 use kontiki_kinds::catalog::apiregistration::api_service;
-use kontiki_kinds::catalog::json_fields::items;
 use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::scheduling::priority_class;
 use kontiki_kinds::catalog::storage::storage_class;
@@ -26,7 +25,7 @@ use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_rules::parts::{Disabled, Part};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{self, rbac_v1};
+use kontiki_schema::typed::{self, networking_v1, rbac_v1};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -197,7 +196,10 @@ async fn create_ingress_class(api: &Api) -> Result<(), ApiError> {
     classes.wait_for_latest().await?;
     // An older cluster may already have chosen another controller.
     let has_default = classes.all().iter().any(|class| {
-        class.object()["metadata"]["annotations"][ingress_class::DEFAULT_ANNOTATION] == "true"
+        typed::metadata(&class.object())
+            .annotations()
+            .get(ingress_class::DEFAULT_ANNOTATION)
+            == Some("true")
     });
 
     let class = json!({
@@ -250,7 +252,8 @@ async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
 
     let set_ready = |old: &Value, ctx: &Context| {
         let mut new = old.clone();
-        if items(old, "/status/conditions").is_empty() {
+        let status = networking_v1::ServiceCIDR::of(old).status();
+        if status.conditions().is_empty() {
             new["status"] = json!({"conditions": [{
                 "type": "Ready", "status": "True", "reason": "", "lastTransitionTime": ctx.now,
                 "message": "Kubernetes default Service CIDR is ready",

@@ -6,9 +6,9 @@
 
 use kontiki_informers::volumes::BOUND_BY_CONTROLLER;
 use kontiki_kinds::catalog::Claim;
-use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
+use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_schema::apply::{owners, read_last_applied};
-use kontiki_schema::typed::{self, core_v1};
+use kontiki_schema::typed::{self, batch_v1, core_v1};
 use serde_json::Value;
 
 use super::delta::remove;
@@ -68,7 +68,7 @@ impl Volume {
 
 /// The ServiceAccount of a Secret that holds its token.
 pub(crate) fn account_of(secret: &Value) -> Option<&str> {
-    if secret["type"] != TOKEN_TYPE {
+    if core_v1::Secret::of(secret).type_() != TOKEN_TYPE {
         return None;
     }
     typed::metadata(secret).annotations().get(ACCOUNT_NAME)
@@ -76,8 +76,8 @@ pub(crate) fn account_of(secret: &Value) -> Option<&str> {
 
 pub(crate) fn claims_of(service: &Value) -> Vec<Claim> {
     let spec = core_v1::Service::of(service).spec();
-    let addresses = items(service, "/spec/clusterIPs").iter();
-    let addresses = addresses.filter_map(|address| address.as_str()?.parse().ok());
+    let addresses = spec.cluster_ips().iter();
+    let addresses = addresses.filter_map(|address| address.parse().ok());
     let ports = spec.ports().iter().map(|port| port.node_port());
     let ports = ports
         .chain([spec.health_check_node_port()])
@@ -117,7 +117,7 @@ pub(crate) fn prepare_creation(
         }
         "jobs.batch" => {
             // The generated selector and labels contain the old uid.
-            if object["spec"]["manualSelector"] != true {
+            if batch_v1::Job::of(object).spec().manual_selector() != Some(true) {
                 forget(object, &["/spec/selector"]);
                 for labels in ["/metadata/labels", "/spec/template/metadata/labels"] {
                     retain(object, labels, |key| !key.ends_with("controller-uid"));
@@ -199,17 +199,17 @@ pub(crate) fn prepare_replacement(resource: &str, object: &mut Value, present: &
 fn relink_owners(object: &mut Value, uids: &[Option<String>]) -> Vec<String> {
     let mut kept = Vec::new();
     let mut caveats = Vec::new();
-    for (owner, uid) in items(object, "/metadata/ownerReferences").iter().zip(uids) {
+    for (owner, uid) in typed::metadata(object).owner_references().iter().zip(uids) {
         match uid {
             Some(uid) => {
-                let mut owner = owner.clone();
+                let mut owner = owner.json().clone();
                 owner["uid"] = uid.as_str().into();
                 kept.push(owner);
             }
             None => caveats.push(format!(
                 "It no longer belongs to {} {}.",
-                text(owner, "/kind"),
-                text(owner, "/name")
+                owner.kind(),
+                owner.name()
             )),
         }
     }
@@ -233,27 +233,25 @@ fn keep_own_finalizers(object: &mut Value) {
                 || entry.manager().starts_with("kubectl")
                 || entry.manager() == "helm"
         });
-    let is_own = |finalizer: &&Value| {
+    let is_own = |finalizer: &&str| {
         // `FieldsV1` names a member of a set as `v:` and its JSON.
-        let key = format!("v:{finalizer}");
-        items(&applied, "/metadata/finalizers").contains(finalizer)
+        let key = format!("v:{}", Value::from(*finalizer));
+        typed::metadata(&applied).finalizers().contains(finalizer)
             || authors.clone().any(|entry| {
-                entry.json()["fieldsV1"]["f:metadata"]["f:finalizers"]
+                entry.fields_v1()["f:metadata"]["f:finalizers"]
                     .get(&key)
                     .is_some()
             })
     };
 
-    let own: Vec<_> = items(object, "/metadata/finalizers")
-        .iter()
-        .filter(is_own)
-        .cloned()
-        .collect();
+    let finalizers = typed::metadata(object).finalizers();
+    let own: Vec<_> = finalizers.iter().filter(is_own).map(Value::from).collect();
     set_meta(object, "finalizers", (!own.is_empty()).then(|| own.into()));
 }
 
 fn prepare_claim(claim: &mut Value, volume: Volume) -> String {
-    let name = text(claim, "/spec/volumeName").to_owned();
+    let spec = core_v1::PersistentVolumeClaim::of(claim).spec();
+    let name = spec.volume_name().to_owned();
     let is_named_by_author = !typed::metadata(claim)
         .annotations()
         .contains_key(BOUND_BY_CONTROLLER);
@@ -303,7 +301,8 @@ fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
                 ));
             }
             Claim::NodePort(number) => {
-                if service["spec"]["healthCheckNodePort"] == *number {
+                let spec = core_v1::Service::of(service).spec();
+                if spec.health_check_node_port() == *number {
                     forget(service, &["/spec/healthCheckNodePort"]);
                 }
                 let ports = service["spec"]["ports"]
@@ -311,7 +310,7 @@ fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
                     .into_iter()
                     .flatten();
                 ports
-                    .filter(|port| port["nodePort"] == *number)
+                    .filter(|port| core_v1::ServicePort::of(port).node_port() == *number)
                     .for_each(|port| forget(port, &["/nodePort"]));
                 caveats.push(format!(
                     "The Service gets a new node port: another has {number} now."
@@ -321,7 +320,7 @@ fn prepare_service(service: &mut Value, taken: &[Claim]) -> Vec<String> {
         }
     }
 
-    if service["spec"]["type"] == "LoadBalancer" {
+    if core_v1::Service::of(service).spec().type_() == "LoadBalancer" {
         caveats.push("Its load balancer may get another address.".to_owned());
     }
     caveats

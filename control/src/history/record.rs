@@ -8,7 +8,7 @@
 
 use kontiki_auth::authentication::user::APISERVER;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::items;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::{Subject, Verb, is_component};
@@ -32,9 +32,10 @@ impl Pool {
     pub(crate) fn of(kind: &Kind, object: &Value) -> Self {
         if kind.group.is_empty() && kind.resource == "secrets" {
             Self::Secrets
-        } else if items(object, "/metadata/ownerReferences")
+        } else if typed::metadata(object)
+            .owner_references()
             .iter()
-            .any(|owner| owner["controller"] == true)
+            .any(|owner| owner.controller() == Some(true))
         {
             Self::Owned
         } else {

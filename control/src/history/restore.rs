@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 
 use kontiki_kinds::catalog::json_fields::set_meta;
+use kontiki_schema::typed;
 use serde_json::Value;
 
 use super::delta::{DERIVED_ANNOTATIONS, essence, is_in_effect, revert};
@@ -229,8 +230,8 @@ pub(crate) fn update_of(live: &Value, mut past: Value) -> Value {
     );
 
     for key in DERIVED_ANNOTATIONS {
-        if let Some(value) = live["metadata"]["annotations"].get(key) {
-            past["metadata"]["annotations"][key] = value.clone();
+        if let Some(value) = typed::metadata(live).annotations().get(key) {
+            past["metadata"]["annotations"][key] = value.into();
         }
     }
     if let Some(status) = live.get("status") {

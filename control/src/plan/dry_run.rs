@@ -10,7 +10,7 @@ use kontiki_kinds::catalog::custom::KnownDefinitions;
 use kontiki_kinds::catalog::json_fields::{items, set_meta, text};
 use kontiki_schema::apply::{Writer, apply, taken_over, without_managed_fields};
 use kontiki_schema::patch::{self, Versions};
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, apiextensions_v1};
 use kube::Client;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
@@ -181,8 +181,9 @@ impl<'a> DryRun<'a> {
                 .is_some_and(|live| live["spec"] == result["spec"])
         };
         if is_definition(given) && !result.as_ref().is_ok_and(is_same) {
+            let spec = apiextensions_v1::CustomResourceDefinition::of(given).spec();
             self.defined
-                .insert(pair(given, "/spec/group", "/spec/names/kind"));
+                .insert((spec.group().to_owned(), spec.names().kind().to_owned()));
         }
         Ok(located.answered(applier, result))
     }

@@ -242,8 +242,7 @@ impl<'a> Simulation<'a> {
         let mut new = old.clone();
         json_patch::merge(&mut new, patch);
         if new["spec"] != old["spec"] {
-            new["metadata"]["generation"] =
-                (old["metadata"]["generation"].as_i64().unwrap_or(0) + 1).into();
+            new["metadata"]["generation"] = (typed::metadata(&old).generation() + 1).into();
         }
         if new != old {
             self.sandbox.put(&target.resource, new);

@@ -131,7 +131,7 @@ pub(super) fn trace(live: &Value) -> Option<Choice> {
 
     let last_write = |names: &[&str]| {
         let own = entries().filter(|entry| names.contains(&entry.manager()));
-        own.filter_map(|entry| entry.json()["time"].as_str()).max()
+        own.filter_map(|entry| entry.time()).max()
     };
     let by_helm = last_write(&[helm::MANAGER]);
     let release = ReleaseName::of(live);
@@ -150,7 +150,7 @@ pub(super) fn trace(live: &Value) -> Option<Choice> {
     }
 
     // An operator may apply a few fields of an object that is not its own.
-    let largest = entries().max_by_key(|entry| entry.json()["fieldsV1"].to_string().len());
+    let largest = entries().max_by_key(|entry| entry.fields_v1().to_string().len());
     match largest.filter(|entry| entry.operation() == "Apply") {
         Some(entry) => Some(server_side(entry.manager())),
         None => has_annotation.then_some(Choice::ClientSide),

@@ -8,11 +8,11 @@ use kontiki_auth::authentication::user::APISERVER;
 use kontiki_auth::join_token;
 use kontiki_auth::pki::ClusterPki;
 use kontiki_encodings::bytes;
-use kontiki_kinds::catalog::json_fields::{items, meta, text};
+use kontiki_kinds::catalog::json_fields::{meta, text};
 use kontiki_kinds::catalog::{Context, Target, User};
 use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use super::lead::listed;
@@ -104,7 +104,7 @@ pub(super) async fn move_to_token_key(
         .into_iter()
         .filter(|secret| reissued(secret).is_some())
     {
-        if secret["immutable"] == true {
+        if core_v1::Secret::of(&secret).immutable() == Some(true) {
             let metadata = typed::metadata(&secret);
             immutable.push(format!("{}/{}", metadata.namespace(), metadata.name()));
         } else {
@@ -142,19 +142,18 @@ pub(super) async fn tokens_renewed_s(api: &Api, record: &Record) -> Result<Optio
 
 /// The age at which a node agent has renewed all tokens of a pod. `None` if the pod holds none.
 fn renewal_s(pod: &Value) -> Option<u64> {
-    if text(pod, "/spec/nodeName").is_empty()
-        || matches!(text(pod, "/status/phase"), "Succeeded" | "Failed")
-    {
+    let pod = core_v1::Pod::of(pod);
+    if pod.spec().node_name().is_empty() || matches!(pod.status().phase(), "Succeeded" | "Failed") {
         return None;
     }
 
-    let sources = items(pod, "/spec/volumes")
-        .iter()
-        .flat_map(|volume| items(volume, "/projected/sources"));
-    let tokens = sources.filter_map(|source| source.get("serviceAccountToken"));
-    let lifetime_s = |token: &Value| {
-        token["expirationSeconds"]
-            .as_u64()
+    let volumes = pod.spec().volumes().iter();
+    let sources = volumes.flat_map(|volume| volume.projected().sources());
+    let tokens = sources.filter_map(|source| source.service_account_token().present());
+    let lifetime_s = |token: core_v1::ServiceAccountTokenProjection<'_>| {
+        token
+            .expiration_seconds()
+            .and_then(|seconds| u64::try_from(seconds).ok())
             .unwrap_or(kontiki_auth::limits::TOKEN_EXPIRATION_S_DEFAULT)
     };
     // Agents renew a token after four fifths of its lifetime.

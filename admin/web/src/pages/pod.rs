@@ -15,7 +15,7 @@ use serde_json::Value;
 use super::Screen;
 use super::parts::{badge, cores, memory, select, table};
 use crate::feeds::after;
-use crate::item::{Health, Item, amounts, list, text};
+use crate::item::{Health, Item, amounts, list};
 use crate::target::Target;
 
 const USAGE_INTERVAL: Duration = Duration::from_secs(2);
@@ -39,7 +39,7 @@ pub(super) fn facts(pod: &Value) -> Markup {
         @if !item.node.is_empty() {
             span { "on " a href=(Target::new("v1/nodes", "", &item.node).link()) { (item.node) } }
         }
-        span.quiet { (text(pod, "/status/podIP")) }
+        span.quiet { (core_v1::Pod::of(pod).status().pod_ip()) }
     }
 }
 
@@ -100,14 +100,13 @@ fn why(screen: &Screen<'_>, item: &Item) -> Markup {
     )
 }
 
-fn specs(pod: &Value) -> impl Iterator<Item = &Value> {
-    [
-        "/spec/containers",
-        "/spec/initContainers",
-        "/spec/ephemeralContainers",
-    ]
-    .into_iter()
-    .flat_map(|place| list(pod, place))
+fn specs(pod: &Value) -> impl Iterator<Item = core_v1::Container<'_>> {
+    let spec = core_v1::Pod::of(pod).spec();
+    let ephemeral = spec.ephemeral_containers().iter().map(|it| it.common());
+    spec.containers()
+        .iter()
+        .chain(spec.init_containers())
+        .chain(ephemeral)
 }
 
 fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
@@ -116,28 +115,29 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
         encoded(&item.namespace),
         encoded(&item.name)
     );
-    let is_running = pod["status"]["phase"] == "Running";
+    let status = core_v1::Pod::of(pod).status();
+    let is_running = status.phase() == "Running";
     let usage = is_running
         .then(|| screen.app.polled(&path, USAGE_INTERVAL))
         .flatten()
         .and_then(Result::ok)
         .unwrap_or_default();
 
-    let places = [
-        "/status/containerStatuses",
-        "/status/initContainerStatuses",
-        "/status/ephemeralContainerStatuses",
+    let statuses = [
+        status.container_statuses(),
+        status.init_container_statuses(),
+        status.ephemeral_container_statuses(),
     ];
     let rows = html! { @for spec in specs(pod) {
-        @let is_it = |one: &&Value| one["name"] == spec["name"];
-        @let status = places.iter().flat_map(|place| list(pod, place)).find(is_it).unwrap_or(&Value::Null);
+        @let is_it = |one: &&Value| one["name"] == spec.name();
+        @let status = statuses.into_iter().flatten().find(|one| one.name() == spec.name());
+        @let status = status.unwrap_or(core_v1::ContainerStatus::of(&Value::Null));
         @let used = list(&usage, "/containers").iter().find(is_it).map(|one| amounts(&one["usage"]));
-        @let limit = amounts(&spec["resources"]["limits"]);
+        @let limit = amounts(spec.resources().limits().json());
         tr {
-            th scope="row" { (text(spec, "/name")) }
+            th scope="row" { (spec.name()) }
             td { (state(status)) }
-            @let known = core_v1::ContainerStatus::of(status);
-            td { (known.restart_count()) (last_end(screen, known)) }
+            td { (status.restart_count()) (last_end(screen, status)) }
             td {
                 (used.map_or("–".to_owned(), |used| cores(used.0))) @if limit.0 > 0 {
                     span.quiet { " of " (cores(limit.0)) }
@@ -148,7 +148,7 @@ fn containers(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
                     span.quiet { " of " (memory(limit.1)) }
                 }
             }
-            td.quiet { (text(spec, "/image")) }
+            td.quiet { (spec.image()) }
         }
     } };
     table(
@@ -165,27 +165,23 @@ fn last_end(screen: &Screen<'_>, status: core_v1::ContainerStatus<'_>) -> Markup
     } } }
 }
 
-fn state(status: &Value) -> Markup {
-    let state = &status["state"];
-    match state["terminated"]["exitCode"].as_i64() {
-        Some(0) => badge(Health::Done, "Completed"),
-        Some(code) => badge(
+fn state(status: core_v1::ContainerStatus<'_>) -> Markup {
+    let state = status.state();
+    match state.terminated().present() {
+        Some(end) if end.exit_code() == 0 => badge(Health::Done, "Completed"),
+        Some(end) => badge(
             Health::Bad,
-            &format!("{}, exit code {code}", text(state, "/terminated/reason")),
+            &format!("{}, exit code {}", end.reason(), end.exit_code()),
         ),
-        None if state["running"].is_object() && status["ready"] == true => {
-            badge(Health::Good, "Running")
-        }
-        None if state["running"].is_object() => badge(Health::Busy, "Not ready"),
-        None => badge(
-            Health::Busy,
-            state["waiting"]["reason"].as_str().unwrap_or("Waiting"),
-        ),
+        None if state.running().is_present() && status.ready() => badge(Health::Good, "Running"),
+        None if state.running().is_present() => badge(Health::Busy, "Not ready"),
+        None if state.waiting().reason().is_empty() => badge(Health::Busy, "Waiting"),
+        None => badge(Health::Busy, state.waiting().reason()),
     }
 }
 
 fn log(screen: &Screen<'_>, item: &Item, pod: &Value) -> Markup {
-    let names: Vec<_> = specs(pod).map(|spec| text(spec, "/name")).collect();
+    let names: Vec<_> = specs(pod).map(|spec| spec.name()).collect();
     let chosen = names
         .iter()
         .find(|name| **name == screen.given.get("container"))

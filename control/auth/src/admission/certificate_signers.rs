@@ -3,8 +3,9 @@
 //! publish its trust anchors.
 
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
-use kontiki_kinds::catalog::json_fields::{items, text};
+use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::certificates_v1::CertificateSigningRequest;
 use serde_json::Value;
 
 use crate::authorization;
@@ -51,8 +52,10 @@ impl Plugin for CertificateSigning {
         view: &dyn View,
     ) -> Result<(), ApiError> {
         let is_same = |old: &Value| {
-            text(old, "/status/certificate") == text(object, "/status/certificate")
-                && items(old, "/status/conditions") == items(object, "/status/conditions")
+            let old = CertificateSigningRequest::of(old).status();
+            let new = CertificateSigningRequest::of(object).status();
+            old.certificate() == new.certificate()
+                && old.conditions().as_slice() == new.conditions().as_slice()
         };
         match updated(write, "status") {
             Some(old) if !is_same(old) => require(write, old, "sign", view),

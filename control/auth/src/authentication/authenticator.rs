@@ -7,9 +7,9 @@ use http::HeaderMap;
 use http::header::AUTHORIZATION;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::{meta, text};
+use kontiki_kinds::catalog::json_fields::meta;
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1};
 use rustls_pki_types::CertificateDer;
 use serde_json::Value;
 
@@ -100,7 +100,7 @@ impl Credentials {
                 "pods" => &[
                     ("pod-name", name),
                     ("pod-uid", uid),
-                    ("node-name", text(object, "/spec/nodeName")),
+                    ("node-name", core_v1::Pod::of(object).spec().node_name()),
                 ],
                 "nodes" => &[("node-name", name)],
                 _ => &[],

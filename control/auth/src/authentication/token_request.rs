@@ -5,6 +5,7 @@ use k8s_openapi::jiff::Timestamp;
 use kontiki_schema::Gvk;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::authentication_v1::BoundObjectReference;
+use kontiki_schema::typed::core_v1;
 use serde::Deserialize as _;
 use serde_json::{Value, json};
 
@@ -102,8 +103,9 @@ pub fn respond(
 /// # Errors
 /// 400 if it does not.
 pub fn check_account(name: &str, reference: &Value, bound: Option<&Value>) -> Result<(), ApiError> {
-    match bound {
-        Some(pod) if reference["kind"] == "Pod" && pod["spec"]["serviceAccountName"] != name => {
+    let is_pod = BoundObjectReference::of(reference).kind() == "Pod";
+    match bound.map(core_v1::Pod::of) {
+        Some(pod) if is_pod && pod.spec().service_account_name() != name => {
             Err(ApiError::bad_request(account_mismatch(name)))
         }
         _ => Ok(()),

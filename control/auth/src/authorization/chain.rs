@@ -10,9 +10,9 @@ use k8s_openapi::jiff::SignedDuration;
 use kontiki_encodings::invalid::Invalid;
 use kontiki_encodings::{duration, yaml};
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::{flag, text};
 use kontiki_schema::cel;
 use kontiki_schema::cel::{Budget, Place, Program, Type};
+use kontiki_schema::typed::authorization_v1;
 use serde::de::Error as _;
 use serde::{Deserialize, Deserializer};
 use serde_json::{Value, json};
@@ -257,13 +257,12 @@ pub fn review(user: &User, request: &Attributes<'_>) -> Value {
 
 /// Reads a webhook's response. `None` if it has no opinion.
 pub fn verdict(response: &Value) -> Option<Decision> {
+    let status = authorization_v1::SubjectAccessReview::of(response).status();
     // A denial wins if the response sets both.
-    if flag(response, "/status/denied") {
-        return Some(Decision::Denied(
-            text(response, "/status/reason").to_owned(),
-        ));
+    if status.denied() {
+        return Some(Decision::Denied(status.reason().to_owned()));
     }
-    flag(response, "/status/allowed").then_some(Decision::Allowed)
+    status.allowed().then_some(Decision::Allowed)
 }
 
 fn compile<'de, D: Deserializer<'de>>(deserializer: D) -> Result<Program, D::Error> {

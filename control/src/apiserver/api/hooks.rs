@@ -8,8 +8,8 @@ use kontiki_kinds::admission::Attributes;
 use kontiki_kinds::admission::dynamic::constraints::SeenAs;
 use kontiki_kinds::admission::dynamic::prepared::Prepared;
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::typed;
+use kontiki_schema::typed::admissionregistration_v1::ValidatingAdmissionPolicyBinding as Binding;
 
 use crate::apiserver::watch_cache::index::{Index, parse};
 use crate::apiserver::watch_cache::{Entry, WatchCache};
@@ -112,7 +112,7 @@ impl Index for Configured {
             let object = parse(new);
             let named = self
                 .0
-                .entry(text(&object, "/spec/policyName").to_owned())
+                .entry(Binding::of(&object).spec().policy_name().to_owned())
                 .or_default();
             named.insert(
                 new.name.to_string(),
@@ -160,7 +160,7 @@ mod tests {
             let hooks = phase.covering(&options.attributes(Operation::Create, key, None), &[]);
             let name = |hook: &Hook| match &hook.binding {
                 Some(binding) => typed::metadata(&binding.object).name().to_owned(),
-                None => text(&hook.own.object, "/name").to_owned(),
+                None => hook.own.object["name"].as_str().unwrap().to_owned(),
             };
             Vec::from_iter(hooks.iter().map(name)).join(" ")
         };

@@ -12,6 +12,7 @@ use std::time::Duration;
 use kontiki_kinds::catalog::{Context, Target, kind};
 use kontiki_kinds::verbs::DeleteOptions;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -181,7 +182,7 @@ async fn delete_other_slices(api: &Api, wanted: &[Value]) -> Result<(), ApiError
 }
 
 fn name_of(object: &Value) -> &str {
-    object["metadata"]["name"].as_str().unwrap_or_default()
+    typed::metadata(object).name()
 }
 
 /// One subset per port, because servers on one machine have different ports.

@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use kontiki_schema::typed::{Items, admissionregistration_v1 as v1};
+use kontiki_schema::typed::{self, Items, admissionregistration_v1 as v1};
 use serde_json::Value;
 
 use crate::admission::{Attributes, Operation, View};
@@ -178,7 +178,7 @@ fn selector(value: &Value) -> Option<LabelSelector> {
 }
 
 pub(super) fn has_labels(selector: &LabelSelector, object: &Value) -> bool {
-    selector.matches(|key| object["metadata"]["labels"][key].as_str())
+    selector.matches(|key| typed::metadata(object).labels().get(key))
 }
 
 /// Matches the labels of the object's namespace. A Namespace matches by its own labels, other

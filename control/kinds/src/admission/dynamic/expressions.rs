@@ -7,12 +7,13 @@ use std::sync::Arc;
 use kontiki_schema::cel::{
     Budget, Decision, Error, Place, Program, Question, Type, Value as CelValue,
 };
+use kontiki_schema::typed::admissionregistration_v1::ValidatingAdmissionPolicy;
 use parking_lot::RwLock;
 use serde_json::{Value, json};
 
 use super::review::Review;
 use crate::admission::{Attributes, View};
-use crate::catalog::json_fields::{items, text};
+use crate::catalog::json_fields::text;
 
 /// Answers what `authorizer` is asked.
 pub type Authorizer<'a> = &'a dyn Fn(&Question) -> Decision;
@@ -184,9 +185,10 @@ impl<'a> Scope<'a> {
     /// Evaluates the `variables` of a policy in order. Each may read the earlier ones. Upstream
     /// evaluates them lazily, so an error only counts when an expression reads the variable.
     pub fn define_variables(&mut self, policy: &Value, place: Place, budget: &mut Budget) {
-        for variable in items(policy, "/spec/variables") {
-            let name = text(variable, "/name");
-            match self.run(text(variable, "/expression"), place, budget) {
+        // A mutating policy has the same field.
+        for variable in ValidatingAdmissionPolicy::of(policy).spec().variables() {
+            let name = variable.name();
+            match self.run(variable.expression(), place, budget) {
                 Ok(value) => self.variables[name] = value,
                 Err(error) => self.failed.push((name.to_owned(), error)),
             }

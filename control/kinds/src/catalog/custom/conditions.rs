@@ -1,19 +1,23 @@
 //! Conditions of a CustomResourceDefinition.
 
+use kontiki_schema::typed::apiextensions_v1::{
+    CustomResourceDefinition, CustomResourceDefinitionCondition as Condition,
+};
 use serde_json::{Value, json};
-
-use crate::catalog::json_fields::items;
 
 /// Whether a condition has the status `True`.
 pub fn is_true(definition: &Value, condition: &str) -> bool {
-    find(definition, condition).is_some_and(|found| found["status"] == "True")
+    find(definition, condition).is_some_and(|found| Condition::of(found).status() == "True")
 }
 
 /// A condition by its type.
 pub fn find<'a>(definition: &'a Value, condition: &str) -> Option<&'a Value> {
-    items(definition, "/status/conditions")
+    CustomResourceDefinition::of(definition)
+        .status()
+        .conditions()
+        .as_slice()
         .iter()
-        .find(|found| found["type"] == condition)
+        .find(|found| Condition::of(found).type_() == condition)
 }
 
 /// Sets a condition. The time of the last transition only changes with the status.
@@ -27,8 +31,10 @@ pub fn set(
 ) {
     let found = find(definition, condition);
     let since = found
-        .filter(|found| found["status"] == status)
-        .map_or(now.into(), |f| f["lastTransitionTime"].clone());
+        .filter(|found| Condition::of(found).status() == status)
+        .map_or(Some(now), |found| {
+            Condition::of(found).last_transition_time()
+        });
     let new = json!({
         "lastTransitionTime": since, "message": message, "reason": reason, "status": status, "type": condition,
     });
@@ -40,7 +46,7 @@ pub fn set(
     let conditions = conditions.as_array_mut().expect("just made a list");
     match conditions
         .iter_mut()
-        .find(|found| found["type"] == condition)
+        .find(|found| Condition::of(found).type_() == condition)
     {
         Some(found) => *found = new,
         None => conditions.push(new),

@@ -2,10 +2,10 @@
 //! and the checks of its answers. The API server sends them.
 
 use kontiki_encodings::invalid::Invalid;
-use kontiki_schema::typed::meta_v1;
+use kontiki_schema::typed::{apiextensions_v1, meta_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::json_fields::{items, meta, set_meta, text};
+use crate::catalog::json_fields::{meta, set_meta, text};
 use crate::catalog::metadata;
 
 /// Why a webhook's answer is no successful review.
@@ -42,13 +42,19 @@ pub struct ConversionWebhook {
 impl ConversionWebhook {
     /// `None` if the definition converts without a webhook.
     pub(super) fn of(definition: &Value) -> Option<Self> {
-        let conversion = &definition["spec"]["conversion"];
-        let known = |version: &Value| ["v1", "v1beta1"].into_iter().find(|known| version == known);
-        let review_version = items(conversion, "/webhook/conversionReviewVersions")
+        let spec = apiextensions_v1::CustomResourceDefinition::of(definition).spec();
+        let webhook = spec.conversion().webhook();
+        let known = |version: &str| {
+            ["v1", "v1beta1"]
+                .into_iter()
+                .find(|known| version == *known)
+        };
+        let review_version = webhook
+            .conversion_review_versions()
             .iter()
             .find_map(known)?;
-        let client_config = conversion["webhook"]["clientConfig"].clone();
-        (conversion["strategy"] == "Webhook").then_some(Self {
+        let client_config = webhook.client_config().json().clone();
+        (spec.conversion().strategy() == "Webhook").then_some(Self {
             client_config,
             review_version,
         })

@@ -90,11 +90,9 @@ impl Definition {
     }
 
     /// Changes with the spec.
-    fn identity(&self) -> (&Value, &Value) {
-        (
-            &self.head["metadata"]["uid"],
-            &self.head["metadata"]["generation"],
-        )
+    fn identity(&self) -> (&str, i64) {
+        let metadata = v1::CustomResourceDefinition::of(&self.head).metadata();
+        (metadata.uid(), metadata.generation())
     }
 
     fn kind(&self, version: &str) -> Option<&Arc<Kind>> {

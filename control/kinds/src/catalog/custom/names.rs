@@ -2,7 +2,9 @@
 
 use std::collections::BTreeSet;
 
-use kontiki_schema::typed::apiextensions_v1::CustomResourceDefinitionNames;
+use kontiki_schema::typed::apiextensions_v1::{
+    CustomResourceDefinition, CustomResourceDefinitionNames,
+};
 use serde_json::{Map, Value};
 
 use super::conditions::{self, is_true};
@@ -32,7 +34,8 @@ impl UsedNames {
 
 /// Whether a definition has all the names that it requests, and is served.
 pub fn is_settled(definition: &Value) -> bool {
-    definition["spec"]["names"] == definition["status"]["acceptedNames"]
+    let view = CustomResourceDefinition::of(definition);
+    view.spec().names() == view.status().accepted_names()
         && is_true(definition, "NamesAccepted")
         && is_true(definition, "Established")
 }
@@ -40,8 +43,9 @@ pub fn is_settled(definition: &Value) -> bool {
 /// Accepts the requested names that are free, and sets the conditions `NamesAccepted` and
 /// `Established`.
 pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
-    let requested = definition["spec"]["names"].clone();
-    let accepted = definition["status"]["acceptedNames"].clone();
+    let view = CustomResourceDefinition::of(definition);
+    let requested = view.spec().names().json().clone();
+    let accepted = view.status().accepted_names().json().clone();
     let mut names: Map<String, Value> = accepted.as_object().cloned().unwrap_or_default();
     let mut conflict = None;
     let checks = [

@@ -10,6 +10,7 @@ use http_body_util::{BodyExt as _, Limited};
 use kontiki_kinds::catalog::{Kind, metrics};
 use kontiki_kinds::verbs::list::ListOptions;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use super::Backends;
@@ -73,13 +74,9 @@ impl Backends {
 
     async fn measure(&self, kind: &Kind, objects: &[Value]) -> Vec<Value> {
         let is_node = kind.resource == "nodes";
-        let node_of = |object: &Value| {
-            let name = if is_node {
-                &object["metadata"]["name"]
-            } else {
-                &object["spec"]["nodeName"]
-            };
-            name.as_str().unwrap_or_default().to_owned()
+        let node_of = |object: &Value| match is_node {
+            true => typed::metadata(object).name().to_owned(),
+            false => core_v1::Pod::of(object).spec().node_name().to_owned(),
         };
 
         let nodes: HashSet<String> = objects

@@ -9,6 +9,7 @@ use kontiki_auth::authorization::review::AccessReview;
 use kontiki_auth::authorization::{Decision, review};
 use kontiki_kinds::catalog::{Kind, User};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::{authentication_v1, authorization_v1};
 use serde_json::{Value, json};
 
 use super::Gate;
@@ -46,7 +47,7 @@ impl Gate {
                 self.review_access(&call.user, spec).await?,
             ),
             ("authorization.k8s.io", "selfsubjectrulesreviews", None) => {
-                let namespace = spec["namespace"].as_str().unwrap_or_default();
+                let namespace = authorization_v1::SelfSubjectRulesReviewSpec::of(spec).namespace();
                 if namespace.is_empty() {
                     return Err(ApiError::bad_request("no namespace on request"));
                 }
@@ -105,7 +106,7 @@ impl Gate {
     }
 
     async fn review_token(&self, spec: &Value) -> Result<Value, ApiError> {
-        let token = spec["token"].as_str().unwrap_or_default();
+        let token = authentication_v1::TokenReviewSpec::of(spec).token();
         if token.is_empty() {
             return Err(ApiError::bad_request(
                 "token is required for TokenReview in authentication",

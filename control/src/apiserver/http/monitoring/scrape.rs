@@ -9,8 +9,8 @@ use http::{HeaderValue, Response, StatusCode};
 use kontiki_auth::pki;
 use kontiki_controllers;
 use kontiki_encodings::metrics::{Page, standard};
-use kontiki_kinds::catalog::json_fields::items;
 use kontiki_scheduler;
+use kontiki_schema::typed::core_v1;
 
 use super::Monitoring;
 use crate::apiserver::api::core_kind;
@@ -79,7 +79,7 @@ impl Monitoring {
 
         for entry in nodes {
             let node = entry.object();
-            let conditions = items(&node, "/status/conditions");
+            let conditions = core_v1::Node::of(&node).status().conditions();
             for name in [
                 "Ready",
                 "DiskPressure",
@@ -89,7 +89,7 @@ impl Monitoring {
             ] {
                 let is_true = conditions
                     .iter()
-                    .any(|one| one["type"] == name && one["status"] == "True");
+                    .any(|one| one.type_() == name && one.status() == "True");
                 page.add(
                     &[("condition", name), ("node", &entry.name)],
                     f64::from(u8::from(is_true)),

@@ -17,6 +17,7 @@ use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::{items, text};
 use kontiki_kinds::verbs::list::{Query, flag};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
@@ -57,7 +58,7 @@ impl Resources {
             ),
         };
 
-        let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        let node_name = core_v1::Pod::of(&pod).spec().node_name();
         if node_name.is_empty() {
             return Err(ApiError::bad_request(format!(
                 "pod {} does not have a host assigned",

@@ -6,7 +6,7 @@ use http::{Request, Response, StatusCode};
 use http_body_util::{BodyExt, Limited};
 use kontiki_kinds::verbs::list::{Query, number};
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, core_v1};
 use serde_json::Value;
 
 use super::Resources;
@@ -36,7 +36,7 @@ impl Resources {
         let pod = self.api.get(key, false).await?;
         let container = container(&pod, call.query.param("container").unwrap_or_default())?;
 
-        let node_name = pod["spec"]["nodeName"].as_str().unwrap_or_default();
+        let node_name = core_v1::Pod::of(&pod).spec().node_name();
         if node_name.is_empty() {
             // The pod is not scheduled yet, so it has no output.
             return Ok(respond::text(StatusCode::OK, ""));
@@ -108,24 +108,11 @@ fn check_options(query: &impl Query, pod: &str) -> Result<(), ApiError> {
 /// The requested container, or the default one.
 pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError> {
     let name = typed::metadata(pod).name();
-    let names = |list: &str| -> Vec<String> {
-        let containers = pod["spec"][list].as_array().map_or(&[][..], Vec::as_slice);
-        containers
-            .iter()
-            .filter_map(|c| c["name"].as_str().map(str::to_owned))
-            .collect()
-    };
-    let main = names("containers");
-    let init = names("initContainers");
-    let ephemeral = names("ephemeralContainers");
+    let spec = core_v1::Pod::of(pod).spec();
+    let main: Vec<_> = spec.containers().iter().map(|it| it.name()).collect();
 
     if !requested.is_empty() {
-        if main
-            .iter()
-            .chain(&init)
-            .chain(&ephemeral)
-            .any(|n| n == requested)
-        {
+        if spec.all_containers().any(|it| it.name() == requested) {
             return Ok(requested.to_owned());
         }
         return Err(ApiError::bad_request(format!(
@@ -133,15 +120,16 @@ pub(crate) fn container(pod: &Value, requested: &str) -> Result<String, ApiError
         )));
     }
 
-    if let Some(default) = pod["metadata"]["annotations"][DEFAULT_CONTAINER].as_str()
-        && main.iter().any(|n| n == default)
+    if let Some(default) = typed::metadata(pod).annotations().get(DEFAULT_CONTAINER)
+        && main.contains(&default)
     {
         return Ok(default.to_owned());
     }
     match main.as_slice() {
-        [one] => Ok(one.clone()),
-        several => {
-            let all = [init.as_slice(), several, &ephemeral].concat().join(" ");
+        [one] => Ok((*one).to_owned()),
+        _ => {
+            let all: Vec<_> = spec.all_containers().map(|it| it.name()).collect();
+            let all = all.join(" ");
             let why = format!(
                 "a container name must be specified for pod {name}, choose one of: [{all}]"
             );

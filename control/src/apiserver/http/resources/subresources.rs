@@ -9,7 +9,7 @@ use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_kinds::verbs::{check_path, check_uid};
 use kontiki_schema::status::{ApiError, FieldError};
-use kontiki_schema::typed;
+use kontiki_schema::typed::{self, authentication_v1, core_v1};
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -155,7 +155,8 @@ impl Resources {
             .await?;
 
         let namespace = key.namespace.unwrap_or_default();
-        let reference = &request["spec"]["boundObjectRef"];
+        let spec = authentication_v1::TokenRequest::of(&request).spec();
+        let reference = spec.bound_object_ref();
         let (account, bound) = tokio::join!(
             self.api.get(key, false),
             self.bound_object(namespace, reference)
@@ -166,8 +167,8 @@ impl Resources {
         check_uid(key.kind, key.name, &request, uid)?;
 
         let node = bound.as_ref().and_then(|pod| {
-            self.api
-                .cached("nodes", "", pod["spec"]["nodeName"].as_str()?)
+            let name = core_v1::Pod::of(pod).spec().node_name();
+            self.api.cached("nodes", "", name)
         });
         let node = node
             .as_ref()
@@ -184,7 +185,7 @@ impl Resources {
             .map(|pod| self.gate.driver_audiences(pod))
             .unwrap_or_default();
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
-        token_request::check_account(key.name, reference, bound.as_ref())?;
+        token_request::check_account(key.name, reference.json(), bound.as_ref())?;
 
         let bound = bound.map(|object| typed::metadata(&object).uid().to_owned());
         let signing_key = &self.signing_key;
@@ -203,20 +204,16 @@ impl Resources {
     async fn bound_object(
         &self,
         namespace: &str,
-        reference: &Value,
+        reference: authentication_v1::BoundObjectReference<'_>,
     ) -> Result<Option<Value>, ApiError> {
-        let (resource, namespace) = match reference["kind"].as_str() {
-            Some("Pod") => ("pods", Some(namespace)),
-            Some("Secret") => ("secrets", Some(namespace)),
-            Some("Node") => ("nodes", None),
+        let (resource, namespace) = match reference.kind() {
+            "Pod" => ("pods", Some(namespace)),
+            "Secret" => ("secrets", Some(namespace)),
+            "Node" => ("nodes", None),
             _ => return Ok(None),
         };
 
-        let key = ObjectKey::core(
-            resource,
-            namespace,
-            reference["name"].as_str().unwrap_or_default(),
-        );
+        let key = ObjectKey::core(resource, namespace, reference.name());
         self.api.get(key, false).await.map(Some)
     }
 }
