@@ -22,6 +22,7 @@ use futures::future::BoxFuture;
 use kontiki_informers::resource::Resource;
 use kontiki_informers::untyped::Untyped;
 use kontiki_kinds::catalog::json_fields::text;
+use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use kube::Client;
 use serde::{Deserialize, Serialize};
@@ -279,6 +280,7 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         .as_ref()
         .and_then(|resource| Some((resource, built_in(resource)?)));
 
+    let refused = |error: ApiError| error.message;
     let result = match &answer.result {
         Ok(result) => result,
         Err(Refusal::Final(why)) => return Err(why.clone()),
@@ -296,12 +298,16 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
                 // Go on as if the namespace existed, to find the other problems too.
                 if !sandbox.has_namespace(namespace) {
                     let object = json!({"metadata": {"name": namespace}});
-                    sandbox.create(&Resource::NAMESPACE, "", object)?;
+                    sandbox
+                        .create(&Resource::NAMESPACE, "", object)
+                        .map_err(refused)?;
                 }
             }
 
             if let (Some((resource, _)), None) = (known, &answer.live) {
-                return sandbox.create(resource, namespace, estimate.clone());
+                return sandbox
+                    .create(resource, namespace, estimate.clone())
+                    .map_err(refused);
             }
             estimate
         }
@@ -311,7 +317,9 @@ fn carry_out(sandbox: &mut Sandbox, answer: &Answer, plan: &mut Plan) -> Result<
         && answer.changes()
         && !result.is_null()
     {
-        sandbox.check_quota(kind, answer.live.as_ref(), result)?;
+        sandbox
+            .check_quota(kind, answer.live.as_ref(), result)
+            .map_err(refused)?;
         sandbox.put(resource, result.clone());
     }
     Ok(result.clone())

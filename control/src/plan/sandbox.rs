@@ -21,6 +21,7 @@ use kontiki_kinds::catalog::json_fields::{meta, set_meta};
 use kontiki_kinds::catalog::{self, Kind, User};
 use kontiki_kinds::verbs;
 use kontiki_scheduler::view::ClusterView;
+use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
@@ -156,28 +157,24 @@ impl Sandbox {
         resource: &Resource,
         namespace: &str,
         body: Value,
-    ) -> Result<Value, String> {
-        let kind = built_in(resource).ok_or("not a built-in kind")?;
+    ) -> Result<Value, ApiError> {
+        let kind =
+            built_in(resource).ok_or_else(|| ApiError::bad_request("not a built-in kind"))?;
         let ctx = clock::context(&administrator());
         let namespace = kind.namespaced.then_some(namespace);
-        let mut object =
-            verbs::prepare_create(kind, namespace, body, &ctx).map_err(|error| error.message)?;
+        let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
 
         // Plugins for other kinds need what only a server has, such as its roles.
         let is_admitted = [Resource::POD, Resource::PERSISTENT_VOLUME_CLAIM].contains(resource);
         let plugins = if is_admitted { PLUGINS } else { &[] };
         let request = Request::of(kind, &object);
         for plugin in plugins {
-            plugin
-                .mutate(&request.attributes(None), &mut object, &self.consulted)
-                .map_err(|error| error.message)?;
+            plugin.mutate(&request.attributes(None), &mut object, &self.consulted)?;
         }
 
-        let object = verbs::finish_create(kind, object, &ctx).map_err(|error| error.message)?;
+        let object = verbs::finish_create(kind, object, &ctx)?;
         for plugin in plugins {
-            plugin
-                .validate(&request.attributes(None), &object, &self.consulted)
-                .map_err(|error| error.message)?;
+            plugin.validate(&request.attributes(None), &object, &self.consulted)?;
         }
 
         self.check_quota(kind, None, &object)?;
@@ -190,7 +187,7 @@ impl Sandbox {
         kind: &Kind,
         old: Option<&Value>,
         object: &Value,
-    ) -> Result<(), String> {
+    ) -> Result<(), ApiError> {
         let request = Request::of(kind, object);
         let write = request.attributes(old);
         let none = Ledger::default();
@@ -199,9 +196,7 @@ impl Sandbox {
             .ledgers
             .get(&(kind.resource.clone(), request.namespace.clone()))
             .unwrap_or(&none);
-        resource_quota::check(&write, object, &quotas, ledger.totals())
-            .map(drop)
-            .map_err(|error| error.message)
+        resource_quota::check(&write, object, &quotas, ledger.totals()).map(drop)
     }
 
     /// Tracks from now on what the objects of a kind use in a namespace.

@@ -4,23 +4,24 @@
 
 use std::path::Path;
 
+use kontiki_encodings::invalid::Invalid;
 use serde::de::DeserializeOwned;
 use serde::{Deserialize, Deserializer};
 
 /// The caller adds the file's name to an error.
-pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, String> {
-    let bytes = std::fs::read(path).map_err(|error| error.to_string())?;
+pub(super) fn read<T: DeserializeOwned>(path: &Path) -> Result<T, Invalid> {
+    let bytes = std::fs::read(path).map_err(Invalid::new)?;
     kontiki_encodings::yaml::from_slice::<Traced<T>>(&bytes)
-        .map_err(|error| error.to_string())?
+        .map_err(Invalid::new)?
         .0
 }
 
-struct Traced<T>(Result<T, String>);
+struct Traced<T>(Result<T, Invalid>);
 
 impl<'de, T: Deserialize<'de>> Deserialize<'de> for Traced<T> {
     fn deserialize<D: Deserializer<'de>>(deserializer: D) -> Result<Self, D::Error> {
         Ok(Self(
-            serde_path_to_error::deserialize(deserializer).map_err(|error| error.to_string()),
+            serde_path_to_error::deserialize(deserializer).map_err(Invalid::new),
         ))
     }
 }

@@ -408,7 +408,7 @@ impl Importer<'_> {
         let mut seen = BTreeSet::new();
         repo_digests.retain(|digest| seen.insert(digest.clone()));
 
-        let parsed = parse_config(config).map_err(|what| self.content(&what))?;
+        let parsed = parse_config(config).map_err(|what| self.content(&what.to_string()))?;
         if parsed.diff_ids.len() != layers.len() {
             let configured = parsed.diff_ids.len();
             let listed = layers.len();

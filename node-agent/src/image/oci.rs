@@ -7,6 +7,7 @@
 use std::collections::BTreeMap;
 use std::slice;
 
+use kontiki_encodings::invalid::Invalid;
 use serde::Deserialize;
 use serde::de::IgnoredAny;
 
@@ -89,9 +90,8 @@ pub(super) struct ParsedConfig {
     pub(super) config: ImageConfig,
 }
 
-pub(super) fn parse_config(bytes: &[u8]) -> Result<ParsedConfig, String> {
-    let document: Configuration =
-        serde_json::from_slice(bytes).map_err(|error| format!("image configuration: {error}"))?;
+pub(super) fn parse_config(bytes: &[u8]) -> Result<ParsedConfig, Invalid> {
+    let document: Configuration = serde_json::from_slice(bytes).map_err(invalid)?;
     let execution = document.config.unwrap_or_default();
     let config = ImageConfig {
         env: execution.env.unwrap_or_default(),
@@ -114,7 +114,7 @@ pub(super) fn parse_config(bytes: &[u8]) -> Result<ParsedConfig, String> {
 }
 
 /// Rejects strings that no process can be started with, before any layer is downloaded.
-fn check_texts(config: &ImageConfig) -> Result<(), String> {
+fn check_texts(config: &ImageConfig) -> Result<(), Invalid> {
     let ImageConfig {
         env,
         entrypoint,
@@ -138,15 +138,19 @@ fn check_texts(config: &ImageConfig) -> Result<(), String> {
     for (field, texts) in fields {
         for text in texts {
             if text.contains('\0') {
-                return Err(format!("image configuration: {field} contains a NUL byte"));
+                return Err(invalid(format!("{field} contains a NUL byte")));
             }
+            let excess = || format!("{field} exceeds the total of {CONFIG_TEXT_BYTES_MAX} bytes");
             // The kernel also stores a pointer per string.
-            left = left.checked_sub(text.len() + size_of::<usize>()).ok_or_else(|| {
-                format!("image configuration: {field} exceeds the total of {CONFIG_TEXT_BYTES_MAX} bytes")
-            })?;
+            let rest = left.checked_sub(text.len() + size_of::<usize>());
+            left = rest.ok_or_else(|| invalid(excess()))?;
         }
     }
     Ok(())
+}
+
+fn invalid(reason: impl std::fmt::Display) -> Invalid {
+    Invalid::at("image configuration", reason)
 }
 
 #[cfg(test)]
@@ -157,7 +161,7 @@ mod tests {
     fn check(config: serde_json::Value) -> Result<ImageConfig, String> {
         let document = json!({"architecture": "amd64", "os": "linux", "config": config,
                               "rootfs": {"type": "layers", "diff_ids": []}, "history": []});
-        parse_config(&serde_json::to_vec(&document).unwrap()).map(|parsed| parsed.config)
+        Ok(parse_config(&serde_json::to_vec(&document).unwrap())?.config)
     }
 
     #[test]

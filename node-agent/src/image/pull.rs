@@ -242,7 +242,7 @@ impl PullingStore {
         pull: &Arc<Pull>,
     ) -> Result<Record, PullError> {
         let config = session.document(manifest.config.digest.as_str()).await?;
-        let parsed = oci::parse_config(&config).map_err(PullError::Failed)?;
+        let parsed = oci::parse_config(&config).map_err(|why| PullError::Failed(why.into()))?;
         let layers = &manifest.layers;
         if parsed.diff_ids.len() != layers.len() || layers.len() > LAYERS_MAX {
             let configured = parsed.diff_ids.len();

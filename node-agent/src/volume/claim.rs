@@ -7,6 +7,7 @@ use kontiki_rules::annotations::VOLUME_USED;
 
 use super::csi::CsiVolume;
 use super::nfs::Share;
+use crate::client::pod_api::ApiFailure;
 use crate::spec::{containers_of, spec_of};
 
 const BIND_COMPLETED: &str = "pv.kubernetes.io/bind-completed";
@@ -15,6 +16,14 @@ const MOUNT_OPTIONS: &str = "volume.beta.kubernetes.io/mount-options";
 
 #[derive(Debug, thiserror::Error, PartialEq, Eq)]
 pub(crate) enum ClaimError {
+    #[error("failed to fetch PVC from API server: {0}")]
+    FetchClaim(ApiFailure),
+    #[error("persistentvolumeclaim \"{0}\" not found")]
+    NoClaim(String),
+    #[error("failed to fetch PV \"{0}\" from API server: {1}")]
+    FetchVolume(String, ApiFailure),
+    #[error("persistentvolume \"{0}\" not found")]
+    NoVolume(String),
     #[error("PVC is being deleted")]
     Deleted,
     #[error("PVC is not bound")]

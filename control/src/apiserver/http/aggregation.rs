@@ -17,15 +17,15 @@ use http::header::{AUTHORIZATION, CONNECTION, HeaderMap, HeaderName, HeaderValue
 use kontiki_auth::authentication::user::is_unambiguous;
 use kontiki_encodings::metrics::{Metric, Page};
 use kontiki_kinds::catalog::User;
-use kontiki_kinds::catalog::json_fields::{flag, text};
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::apiregistration_v1::APIServiceSpec;
 use parking_lot::RwLock;
 use percent_encoding::{NON_ALPHANUMERIC, utf8_percent_encode};
 use serde_json::{Value, json};
 use tokio_util::sync::CancellationToken;
 
 use super::backends::Backends;
-use super::backends::outgoing::Destination;
+use super::backends::outgoing::{Destination, OutgoingError};
 use super::route::{ResourcePath, Route};
 use super::{Call, HandlerResult};
 use crate::apiserver::api::Api;
@@ -72,16 +72,16 @@ pub(super) fn write_metrics(page: &mut Page, services: &ApiServices) {
 
 impl ApiService {
     pub(super) fn group(&self) -> &str {
-        text(&self.spec, "/group")
+        APIServiceSpec::of(&self.spec).group()
     }
 
     pub(super) fn version(&self) -> &str {
-        text(&self.spec, "/version")
+        APIServiceSpec::of(&self.spec).version()
     }
 
     /// The core group is always served here.
     pub(super) fn is_remote(&self) -> bool {
-        self.spec["service"].is_object() && !self.group().is_empty()
+        APIServiceSpec::of(&self.spec).service().is_present() && !self.group().is_empty()
     }
 
     /// `None` unless the other server is available.
@@ -89,10 +89,10 @@ impl ApiService {
         self.checked.as_ref()?.as_ref().ok()
     }
 
-    fn destination(&self) -> Result<Destination, String> {
-        let config =
-            json!({"service": self.spec["service"], "caBundle": text(&self.spec, "/caBundle")});
-        Destination::aggregated(&config, !flag(&self.spec, "/insecureSkipTLSVerify"))
+    fn destination(&self) -> Result<Destination, OutgoingError> {
+        let spec = APIServiceSpec::of(&self.spec);
+        let config = json!({"service": spec.service().json(), "caBundle": spec.ca_bundle()});
+        Destination::aggregated(&config, !spec.insecure_skip_tls_verify())
     }
 }
 
@@ -133,10 +133,8 @@ impl Aggregator {
         call: Call,
         body: Body,
     ) -> HandlerResult {
-        let unavailable =
-            |why: String| ApiError::unavailable(format!("error trying to reach service: {why}"), 1);
         if let Some(Err(why)) = &service.checked {
-            return Err(unavailable(why.clone()));
+            return Err(unavailable(why));
         }
 
         let path = call.uri.path_and_query().map_or("/", |path| path.as_str());
@@ -154,6 +152,10 @@ impl Aggregator {
         let response = self.backends.send_out(&destination, request).await;
         Ok(response.map_err(unavailable)?.map(Body::new))
     }
+}
+
+fn unavailable(why: impl std::fmt::Display) -> ApiError {
+    ApiError::unavailable(format!("error trying to reach service: {why}"), 1)
 }
 
 /// Replaces the headers that name the user. A client must not choose them.

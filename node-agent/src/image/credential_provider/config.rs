@@ -55,7 +55,6 @@ impl CredentialProvider {
         for path in files(path).map_err(|error| format!("{}: {error}", path.display()))? {
             let in_file = |invalid: Invalid| format!("{}: {invalid}", path.display());
             let providers = config_file::read(&path)
-                .map_err(Invalid::new)
                 .and_then(File::providers)
                 .map_err(in_file)?;
 

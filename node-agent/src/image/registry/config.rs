@@ -71,7 +71,6 @@ impl Registries {
     pub fn read(path: &Path) -> Result<Self, String> {
         let dir = path.parent().unwrap_or(path);
         config_file::read(path)
-            .map_err(Invalid::new)
             .and_then(|file| Self::new(file, dir))
             .map_err(|what| format!("{}: {what}", path.display()))
     }

@@ -139,7 +139,8 @@ fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
 /// The current period of the node's lease, if the pod is fenced.
 async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
     // Ending a pod that cannot run elsewhere would gain nothing.
-    if fencing::delay(pod).is_none() || super::volumes::has_local(context, pod).await? {
+    let has_local = || super::volumes::has_local(context, pod);
+    if fencing::delay(pod).is_none() || has_local().await.map_err(|error| error.to_string())? {
         return Ok(None);
     }
 

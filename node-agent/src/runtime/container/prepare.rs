@@ -139,7 +139,7 @@ pub(super) fn prepare_process(
         env: strings(env)?,
         groups: groups(plan),
         has_single_id: IdMap::of_this_process() == IdMap::Single,
-        seccomp: seccomp::program(plan).map_err(|why| StartError::new(Stage::Plan, why))?,
+        seccomp: seccomp::program(plan)?,
     })
 }
 

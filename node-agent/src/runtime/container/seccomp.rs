@@ -16,6 +16,7 @@ use std::collections::HashMap;
 use self::abi::{ABIS, Abi};
 use self::syscalls::{ALLOWED, ALLOWED_32_BIT, DENIED, FOR_CAPABILITY};
 use crate::runtime::capability::CapabilitySet;
+use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::{ContainerPlan, Seccomp};
 
 /// What the filter does with a system call.
@@ -52,14 +53,14 @@ const TERMINAL_INPUT: &[u32] = &[libc::TIOCSTI as u32, libc::TIOCLINUX as u32];
 const DANGEROUS_SOCKETS: &[u32] = &[libc::AF_ALG as u32, libc::AF_VSOCK as u32];
 
 /// Compiles the container's filter. `None` if it runs unconfined.
-pub(super) fn program(plan: &ContainerPlan) -> Result<Option<Vec<libc::sock_filter>>, String> {
+pub(super) fn program(plan: &ContainerPlan) -> Result<Option<Vec<libc::sock_filter>>, StartError> {
     match &plan.seccomp {
         _ if plan.privileged => Ok(None),
         Seccomp::Unconfined => Ok(None),
         Seccomp::RuntimeDefault => Ok(Some(default_program(plan.capabilities))),
         Seccomp::Custom(json) => custom::compile(json)
             .map(Some)
-            .map_err(|why| format!("invalid seccomp profile: {why}")),
+            .map_err(|why| StartError::new(Stage::Plan, format!("invalid seccomp profile: {why}"))),
     }
 }
 

@@ -232,7 +232,8 @@ fn mutated(
         let patched =
             kontiki_schema::patch::json_if_tests_pass(object, operations.to_string().as_bytes());
         // As upstream, a failed `test` operation skips the patch and is no error.
-        return review.decoded(patched.map_err(failed)?.unwrap_or_else(|| object.clone()));
+        let patched = patched.map_err(failed)?.unwrap_or_else(|| object.clone());
+        return review.decoded(patched).map_err(failed);
     }
 
     let mut configuration = run(mutation.apply_configuration().expression())?;
@@ -255,7 +256,7 @@ fn mutated(
     let mut merged =
         apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
     merged["metadata"]["managedFields"] = object["metadata"]["managedFields"].clone();
-    review.decoded(merged)
+    review.decoded(merged).map_err(failed)
 }
 
 /// Group and resource of a policy's parameters, and whether they are namespaced.

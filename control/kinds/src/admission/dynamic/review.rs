@@ -108,12 +108,13 @@ impl Review<'_> {
     /// # Errors
     /// Why the patch does not apply, or its result is not of the object's type.
     pub fn patched(&self, operations: &[u8]) -> Result<Value, String> {
-        self.decoded(patch::json(self.object, operations).map_err(|error| error.message)?)
+        let patched = patch::json(self.object, operations).and_then(|new| self.decoded(new));
+        patched.map_err(|error| error.message)
     }
 
     /// Treats a changed object like the body of a request, so that nothing is stored that clients
     /// cannot read.
-    pub(super) fn decoded(&self, mut new: Value) -> Result<Value, String> {
+    pub(super) fn decoded(&self, mut new: Value) -> Result<Value, ApiError> {
         if new == *self.object {
             return Ok(new);
         }
@@ -123,7 +124,7 @@ impl Review<'_> {
             Some(gvk) => strict::prune(&gvk, &mut new).map(drop),
             None => prune(kind, &mut new).map(|_| drop_absent(kind, &mut new)),
         };
-        pruned.map(|()| new).map_err(|error| error.message)
+        pruned.map(|()| new)
     }
 
     /// The kind of a subresource that has its own, such as Scale.

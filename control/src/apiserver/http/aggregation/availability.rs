@@ -183,10 +183,9 @@ impl Aggregator {
         name_user(request.headers_mut(), &own).map_err(|error| error.message)?;
 
         let fetching = async {
-            let response = self
-                .backends
-                .send_out(&service.destination()?, request)
-                .await?;
+            let destination = service.destination().map_err(|error| error.to_string())?;
+            let response = self.backends.send_out(&destination, request).await;
+            let response = response.map_err(|error| error.to_string())?;
             if response.status() != StatusCode::OK {
                 return Err(format!("bad status from {path}: {}", response.status()));
             }

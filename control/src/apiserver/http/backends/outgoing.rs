@@ -17,12 +17,13 @@ use base64::engine::general_purpose::STANDARD;
 use bytes::Bytes;
 use futures::future::BoxFuture;
 use http::header::{ACCEPT, CONTENT_TYPE, HOST, LOCATION, UPGRADE};
-use http::{Method, Request, Response, Uri};
+use http::{Method, Request, Response, StatusCode, Uri};
 use http_body::Body as _;
 use http_body_util::{BodyExt as _, Limited};
 use hyper::body::Incoming;
 use kontiki_http_client::url::{self, Endpoint};
 use kontiki_http_client::{BoxError, Connector, Dial, Io, dial_error};
+use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{admissionregistration_v1, core_v1};
 use kontiki_tls::verifier::of_servers;
 use kontiki_tls::{Roots, unverified};
@@ -39,6 +40,39 @@ use crate::http_client::{PROXIES, to_outside};
 use crate::limits;
 
 const HTTPS_PORT: u16 = 443;
+
+/// Why a request got no usable response.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum OutgoingError {
+    #[error("url: {0}")]
+    Url(#[from] http::uri::InvalidUri),
+    #[error("url: must be https://host/path")]
+    NotHttps,
+    #[error("caBundle: {0}")]
+    Bundle(BoxError),
+    #[error("this machine trusts no authorities")]
+    NoAuthorities,
+    #[error(transparent)]
+    Service(#[from] ApiError),
+    #[error(transparent)]
+    Request(#[from] http::Error),
+    #[error(transparent)]
+    Send(#[from] kontiki_http_client::Error),
+    #[error("redirected to an invalid URL")]
+    InvalidRedirect,
+    #[error("too many redirects")]
+    TooManyRedirects,
+    #[error("{0}")]
+    Body(BoxError),
+    #[error("the server responded with status {0}: {1}")]
+    Status(StatusCode, String),
+    #[error("the response is not JSON: {0}")]
+    NotJson(#[from] serde_json::Error),
+    #[error("Post {0:?}: {1}")]
+    Post(String, Box<Self>),
+    #[error("Post {url:?}: context deadline exceeded{proxy}")]
+    Timeout { url: String, proxy: String },
+}
 
 /// Where a request goes, from a `clientConfig` of a webhook or the `spec` of an APIService.
 #[derive(Debug)]
@@ -63,7 +97,7 @@ impl Destination {
     ///
     /// # Errors
     /// As [`Self::new`].
-    pub(crate) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, String> {
+    pub(crate) fn aggregated(config: &Value, is_verified: bool) -> Result<Self, OutgoingError> {
         let mut destination = Self::new(config)?;
         destination.trust.is_verified = is_verified;
         destination.trust.sends_certificate = true;
@@ -72,15 +106,15 @@ impl Destination {
 
     /// # Errors
     /// Why the configuration names no server.
-    fn new(config: &Value) -> Result<Self, String> {
+    fn new(config: &Value) -> Result<Self, OutgoingError> {
         let config = admissionregistration_v1::WebhookClientConfig::of(config);
         let bundle = STANDARD
             .decode(config.ca_bundle())
-            .map_err(|error| format!("caBundle: {error}"))?;
+            .map_err(|error| OutgoingError::Bundle(error.into()))?;
 
         let service = config.service();
         if !service.is_present() {
-            return Self::of_url(&parse(config.url().unwrap_or_default())?, bundle);
+            return Self::of_url(&config.url().unwrap_or_default().parse()?, bundle);
         }
 
         let namespace = service.namespace();
@@ -99,9 +133,9 @@ impl Destination {
         })
     }
 
-    fn of_url(url: &Uri, bundle: Vec<u8>) -> Result<Self, String> {
+    fn of_url(url: &Uri, bundle: Vec<u8>) -> Result<Self, OutgoingError> {
         let endpoint = Endpoint::of(url).filter(|endpoint| endpoint.is_tls);
-        let endpoint = endpoint.ok_or("url: must be https://host/path")?;
+        let endpoint = endpoint.ok_or(OutgoingError::NotHttps)?;
 
         Ok(Self {
             authority: endpoint.authority(),
@@ -118,10 +152,6 @@ impl Destination {
         let slash = if path.starts_with('/') { "" } else { "/" };
         format!("https://{}{slash}{path}", self.authority)
     }
-}
-
-fn parse(url: &str) -> Result<Uri, String> {
-    url.parse().map_err(|error| format!("url: {error}"))
 }
 
 /// Without empty and dot segments, as client-go sends a path. Go's servers would answer with a
@@ -152,9 +182,9 @@ impl Backends {
         self: &Arc<Self>,
         destination: &Destination,
         mut request: Request<Body>,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, OutgoingError> {
         let path = request.uri().path_and_query().map_or("/", |it| it.as_str());
-        *request.uri_mut() = parse(&destination.url(path))?;
+        *request.uri_mut() = destination.url(path).parse()?;
         request.headers_mut().remove(HOST);
 
         let is_read = request.method() == Method::GET && !request.headers().contains_key(UPGRADE);
@@ -167,7 +197,7 @@ impl Backends {
         // Anything else must not be sent twice, so it gets a connection that cannot have been
         // closed while it was idle.
         let clients = self.clients(&self.remote(destination).await?)?;
-        clients.unpooled.send(request).await.map_err(text_of)
+        Ok(clients.unpooled.send(request).await?)
     }
 
     /// Uses an idle connection if there is one. Its server may be closing it at this moment, and
@@ -177,7 +207,7 @@ impl Backends {
         self: &Arc<Self>,
         destination: &Destination,
         request: Request<Bytes>,
-    ) -> Result<Response<Incoming>, String> {
+    ) -> Result<Response<Incoming>, OutgoingError> {
         let remote = self.remote(destination).await?;
         let send = async |clients: &Clients| {
             let unanswered = Unanswered {
@@ -197,14 +227,14 @@ impl Backends {
         let may_reuse = clients.has_answered.load(Ordering::Relaxed);
         match send(&clients).await {
             Err(error) if may_reuse && !error.is_connect() => {
-                send(&*self.clients(&remote)?).await.map_err(text_of)
+                Ok(send(&*self.clients(&remote)?).await?)
             }
-            sent => sent.map_err(text_of),
+            sent => Ok(sent?),
         }
     }
 
     /// Chooses the server for one request.
-    async fn remote(&self, destination: &Destination) -> Result<Remote, String> {
+    async fn remote(&self, destination: &Destination) -> Result<Remote, OutgoingError> {
         let mut remote = Remote {
             trust: destination.trust.clone(),
             authority: destination.authority.clone(),
@@ -213,8 +243,7 @@ impl Backends {
 
         if let Some(service) = &destination.service {
             let key = ObjectKey::core("services", Some(&service.namespace), &service.name);
-            let chosen = self.server_of_service(key, service.port).await;
-            let (server, port) = chosen.map_err(|error| error.message)?;
+            let (server, port) = self.server_of_service(key, service.port).await?;
             remote.backend = Some(Backend {
                 namespace: service.namespace.clone(),
                 server,
@@ -224,7 +253,7 @@ impl Backends {
         Ok(remote)
     }
 
-    fn clients(self: &Arc<Self>, remote: &Remote) -> Result<Arc<Clients>, String> {
+    fn clients(self: &Arc<Self>, remote: &Remote) -> Result<Arc<Clients>, OutgoingError> {
         let connect = |identity: Option<&ClientConfig>| {
             let mut own = tls(&remote.trust)?;
             if let Some(identity) = identity {
@@ -273,13 +302,13 @@ impl Backends {
         url: &str,
         authority: &str,
         size_max: usize,
-    ) -> Result<Value, String> {
-        let mut url = parse(url)?;
+    ) -> Result<Value, OutgoingError> {
+        let mut url: Uri = url.parse()?;
 
         for _ in 0..=limits::PROVIDER_REDIRECTS_MAX {
             let destination = Destination::of_url(&url, authority.into())?;
             let request = Request::get(&destination.path).header(ACCEPT, "application/json");
-            let request = request.body(Body::empty()).map_err(text_of)?;
+            let request = request.body(Body::empty())?;
             let response = self.send_out(&destination, request).await?;
 
             let location = response.headers().get(LOCATION);
@@ -287,9 +316,9 @@ impl Backends {
                 return json_of(response, size_max).await;
             };
             let next = location.to_str().ok().and_then(|to| url::join(&url, to));
-            url = next.ok_or("redirected to an invalid URL")?;
+            url = next.ok_or(OutgoingError::InvalidRedirect)?;
         }
-        Err("too many redirects".to_owned())
+        Err(OutgoingError::TooManyRedirects)
     }
 
     async fn post_review(
@@ -297,7 +326,7 @@ impl Backends {
         config: &Value,
         body: &Value,
         timeout: Duration,
-    ) -> Result<Value, String> {
+    ) -> Result<Value, OutgoingError> {
         let destination = Destination::new(config)?;
         let url = destination.url(&normalized(&destination.path));
         let url = format!("{url}?timeout={}s", timeout.as_secs());
@@ -308,12 +337,11 @@ impl Backends {
         let request = Request::post(&url)
             .header(CONTENT_TYPE, "application/json")
             .header(ACCEPT, "application/json, */*")
-            .body(Bytes::from(body))
-            .map_err(text_of)?;
+            .body(Bytes::from(body))?;
 
         let exchange = async {
             let sent = self.send_repeatable(&destination, request).await;
-            let response = sent.map_err(|error| format!("Post {url:?}: {error}"))?;
+            let response = sent.map_err(|error| OutgoingError::Post(url.clone(), error.into()))?;
             json_of(response, answer_size_max).await
         };
         if let Ok(answer) = tokio::time::timeout(timeout, exchange).await {
@@ -322,23 +350,23 @@ impl Backends {
 
         let proxy = match destination.service {
             Some(_) => String::new(),
-            None => PROXIES.mention(&parse(&url)?),
+            None => PROXIES.mention(&url.parse()?),
         };
-        Err(format!("Post {url:?}: context deadline exceeded{proxy}"))
+        Err(OutgoingError::Timeout { url, proxy })
     }
 }
 
-fn tls(trust: &Trust) -> Result<ClientConfig, String> {
+fn tls(trust: &Trust) -> Result<ClientConfig, OutgoingError> {
     if !trust.is_verified {
         return Ok(unverified::client_config());
     }
 
     let roots = match &trust.authority[..] {
         [] => Roots::of_system(),
-        bundle => Roots::from_pem(bundle).map_err(|error| format!("caBundle: {error}"))?,
+        bundle => Roots::from_pem(bundle).map_err(|error| OutgoingError::Bundle(error.into()))?,
     };
     if roots.is_empty() {
-        return Err("this machine trusts no authorities".to_owned());
+        return Err(OutgoingError::NoAuthorities);
     }
     Ok(kontiki_tls::client(of_servers(roots), None))
 }
@@ -369,21 +397,16 @@ impl Drop for Unanswered<'_> {
     }
 }
 
-fn text_of(error: impl std::fmt::Display) -> String {
-    error.to_string()
-}
-
-async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value, String> {
+async fn json_of(response: Response<Incoming>, size_max: usize) -> Result<Value, OutgoingError> {
     let status = response.status();
     let limited = Limited::new(response.into_body(), size_max);
-    let bytes = limited.collect().await.map_err(text_of)?.to_bytes();
+    let bytes = limited.collect().await.map_err(OutgoingError::Body)?;
+    let bytes = bytes.to_bytes();
     if !status.is_success() {
-        return Err(format!(
-            "the server responded with status {status}: {}",
-            String::from_utf8_lossy(&bytes)
-        ));
+        let body = String::from_utf8_lossy(&bytes).into_owned();
+        return Err(OutgoingError::Status(status, body));
     }
-    serde_json::from_slice(&bytes).map_err(|error| format!("the response is not JSON: {error}"))
+    Ok(serde_json::from_slice(&bytes)?)
 }
 
 /// Calls webhooks for [`crate::apiserver::api::Api`], which the server owns.
@@ -394,7 +417,8 @@ pub(crate) struct WebhookClient(pub(crate) Weak<Backends>);
 impl Webhooks for WebhookClient {
     async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
         let backends = self.0.upgrade().ok_or("the server is shutting down")?;
-        backends.post_review(config, body, timeout).await
+        let answer = backends.post_review(config, body, timeout).await;
+        answer.map_err(|error| error.to_string())
     }
 }
 

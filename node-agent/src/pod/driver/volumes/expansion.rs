@@ -27,7 +27,7 @@ pub(super) async fn follow(context: &Context, pod: &Pod, volume: &Volume, state:
         Ok(bound) => Box::pin(expand(context, pod, bound, state)).await,
         Err(error) => warn_unless_outage!(
             claim = claim_name,
-            error,
+            error = error.to_string(),
             "cannot read the size of a volume"
         ),
     }

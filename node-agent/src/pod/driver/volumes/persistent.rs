@@ -9,13 +9,13 @@ use kube::ResourceExt as _;
 use super::{CLAIMS, block, fs_group, with_path};
 use crate::io::blocking;
 use crate::pod::driver::context::Context;
-use crate::volume::claim::{self, Source};
+use crate::volume::claim::{self, ClaimError, Source};
 use crate::volume::csi::{CsiVolume, Mounted};
 use crate::volume::nfs::{self, Share};
 use crate::volume::{disk, kubelet_dir};
 
 /// Whether the pod has a local PersistentVolume, which ties it to this node.
-pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, String> {
+pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, ClaimError> {
     for volume in pod
         .spec
         .iter()
@@ -43,21 +43,19 @@ pub(super) async fn bound(
     pod: &Pod,
     volume: &Volume,
     name: &str,
-) -> Result<Bound, String> {
+) -> Result<Bound, ClaimError> {
     let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
     let found = context.api.claim(namespace, name).await;
-    let found = found.map_err(|error| format!("failed to fetch PVC from API server: {error}"))?;
-    let claim = found.ok_or_else(|| format!("persistentvolumeclaim \"{name}\" not found"))?;
+    let found = found.map_err(ClaimError::FetchClaim)?;
+    let claim = found.ok_or_else(|| ClaimError::NoClaim(name.to_owned()))?;
 
-    let name = claim::volume_of(pod, volume, &claim).map_err(|error| error.to_string())?;
+    let name = claim::volume_of(pod, volume, &claim)?;
     let found = context.api.volume(name).await;
-    let found =
-        found.map_err(|error| format!("failed to fetch PV \"{name}\" from API server: {error}"))?;
-    let persistent = found.ok_or_else(|| format!("persistentvolume \"{name}\" not found"))?;
+    let found = found.map_err(|error| ClaimError::FetchVolume(name.to_owned(), error))?;
+    let persistent = found.ok_or_else(|| ClaimError::NoVolume(name.to_owned()))?;
 
-    let source = claim::check_use(pod, &volume.name, claim::is_block(&persistent))
-        .and_then(|()| claim::source(&claim, &persistent))
-        .map_err(|error| error.to_string())?;
+    claim::check_use(pod, &volume.name, claim::is_block(&persistent))?;
+    let source = claim::source(&claim, &persistent)?;
     Ok(Bound {
         claim,
         volume: persistent,
