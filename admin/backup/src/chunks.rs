@@ -265,8 +265,10 @@ mod tests {
         for seal in &seals() {
             let bytes = sealed(seal, &vec![7; 3 * CHUNK]);
             let chunks = Vec::from_iter(bytes.chunks(CHUNK + TAG));
-            assert!(opened(seal, &[chunks[1], chunks[0], chunks[2]].concat(), 3 * CHUNK).is_err());
-            assert!(opened(seal, &chunks[..2].concat(), 2 * CHUNK).is_err());
+            for kept in [&[chunks[1], chunks[0], chunks[2]][..], &chunks[..2]] {
+                let error = opened(seal, &kept.concat(), kept.len() * CHUNK).unwrap_err();
+                assert!(error.to_string().contains("wrong checksum"), "{error}");
+            }
         }
     }
 }

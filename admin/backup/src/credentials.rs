@@ -97,7 +97,9 @@ mod tests {
 
     #[test]
     fn incomplete_credentials_are_refused() {
-        assert!(from_file("aws_access_key_id = id").is_err());
+        let error = from_file("aws_access_key_id = id").unwrap_err().to_string();
+        assert!(error.contains("and aws_secret_access_key"), "{error}");
+
         let only_id = |name: &str| (name == "AWS_ACCESS_KEY_ID").then(|| "id".to_owned());
         assert!(
             find(None, only_id)

@@ -247,7 +247,10 @@ mod tests {
     fn a_backup_leaves_room_for_the_store() {
         const GB: u64 = 1 << 30;
         assert!(has_room(2 * GB, GB, None).is_ok() && has_room(3 * GB, GB, Some(GB)).is_ok());
-        assert!(has_room(2 * GB, GB, Some(GB)).is_err() && has_room(GB - 1, GB, None).is_err());
+        for (free, store_bytes) in [(2 * GB, Some(GB)), (GB - 1, None)] {
+            let error = has_room(free, GB, store_bytes).unwrap_err().to_string();
+            assert!(error.contains("but the backup needs"), "{error}");
+        }
     }
 
     #[test]

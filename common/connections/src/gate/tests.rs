@@ -128,7 +128,7 @@ async fn unread_large_responses_are_limited_and_small_ones_are_not() {
     let gate = Gate::new(LIMITS);
     let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
     let one = response(&slow, 4 << 20).expect("a single response of any size is allowed");
-    assert!(response(&other, PIECE_SIZE + 1).is_err());
+    assert_eq!(response(&other, PIECE_SIZE + 1).err(), Some(NoMemory));
     assert!(response(&other, PIECE_SIZE).is_ok());
     drop(one);
     assert!(response(&other, 1 << 20).is_ok());

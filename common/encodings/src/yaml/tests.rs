@@ -200,6 +200,7 @@ fn expansion_and_depth_are_limited() {
             "{limit}"
         );
     }
-    assert!(read(&nested("x", 100_000)).is_err());
+    let error = read(&nested("x", 100_000)).unwrap_err();
+    assert!(error.contains("recursion limit exceeded"), "{error}");
     assert!(read(&nested("x", DEPTH_MAX)).is_ok());
 }
