@@ -74,13 +74,13 @@ impl Controller for DaemonSets {
         }
     }
 
-    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
+    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         match cluster
             .daemon_sets
             .get(key)
             .filter(|set| !set.is_terminating())
         {
-            Some(set) => sync(cluster, set, attempt, now),
+            Some(set) => sync(cluster, set, now),
             None => Plan::nothing(),
         }
     }
@@ -137,7 +137,7 @@ struct Changes {
     wake_at: Option<Timestamp>,
 }
 
-fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -> Plan {
+fn sync(cluster: &Cluster, set: &DaemonSet, now: Timestamp) -> Plan {
     let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
         return Plan::nothing();
     };
@@ -155,10 +155,10 @@ fn sync(cluster: &Cluster, set: &DaemonSet, attempt: &Attempt, now: Timestamp) -
 
     let history = Revisions::of(cluster, set);
     let update = match history.latest(
+        cluster,
         (&KIND, set),
         &set.spec.template,
         revisions::HASH_LABEL,
-        attempt,
     ) {
         Ok(revision) => revision,
         Err(write) => {

@@ -99,16 +99,13 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     let goal = goal(deployment);
     let mut plan = Plan::nothing();
     if !deployment.is_terminating() {
-        plan.then(roll(cluster, deployment, &sets, &goal, attempt));
+        plan.then(roll(cluster, deployment, &sets, &goal));
         plan.then(prune_history(deployment, &sets, &goal));
     }
 
     let (mut status, deadline) = status::status(deployment, &sets, &goal, attempt, now);
-    if let Some(Failure::AlreadyExists(_)) = &attempt.last
-        && sets.new.is_none()
-    {
-        // A ReplicaSet of another owner has this name.
-        status["collisionCount"] = (status["collisionCount"].as_i64().unwrap_or(0) + 1).into();
+    if sets.new.is_none() {
+        status["collisionCount"] = revisions::new_name(cluster, deployment).collisions.into();
     }
 
     // After a write of the Deployment, that of its status would conflict. The next reconcile
@@ -202,13 +199,7 @@ fn goal(deployment: &Deployment) -> Goal {
 }
 
 /// Creates the new ReplicaSet, or scales the existing ones.
-fn roll(
-    cluster: &Cluster,
-    deployment: &Deployment,
-    sets: &Revisions,
-    goal: &Goal,
-    attempt: &Attempt,
-) -> Vec<Step> {
+fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goal) -> Vec<Step> {
     let old: Vec<Set> = sets.old.iter().map(|set| size(cluster, set)).collect();
     let new = sets
         .new
@@ -247,7 +238,7 @@ fn roll(
         // Recreate makes the new set only once the old pods are gone.
         None if goal.is_paused || (goal.is_recreate && new_size == 0 && goal.replicas > 0) => {}
         None if pods::can_create(cluster, deployment.namespace()) => {
-            steps.push(create(deployment, new_size, &annotations, attempt));
+            steps.push(create(cluster, deployment, new_size, &annotations));
         }
         None => {}
     }
@@ -283,21 +274,13 @@ fn size(cluster: &Cluster, set: &ReplicaSet) -> Set {
 }
 
 fn create(
+    cluster: &Cluster,
     deployment: &Deployment,
     size: i64,
     annotations: &std::collections::BTreeMap<String, String>,
-    attempt: &Attempt,
 ) -> Step {
-    let collisions = deployment
-        .status
-        .as_ref()
-        .and_then(|status| status.collision_count)
-        .unwrap_or(0);
-    // If the name was taken, a higher count gives another hash.
-    let collisions =
-        collisions + i32::from(matches!(attempt.last, Some(Failure::AlreadyExists(_))));
-    let hash = pods::names::template_hash(&deployment.spec.template, collisions);
-    let object = revisions::new_set(deployment, &hash, size, annotations);
+    let name = revisions::new_name(cluster, deployment);
+    let object = revisions::new_set(deployment, &name, size, annotations);
 
     let outcome_events = OutcomeEvents {
         about: object::reference(&KIND, deployment),

@@ -9,21 +9,21 @@ use std::sync::Arc;
 
 use k8s_openapi::api::apps::v1::ControllerRevision;
 use k8s_openapi::api::core::v1::PodTemplateSpec;
-use kontiki_informers::action::{Action, Failure};
+use kontiki_informers::action::Action;
 use kontiki_informers::codec::Codec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
-use kontiki_informers::resource::Resource;
+use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
 use serde_json::{Value, json};
 
 use super::cluster::Cluster;
-use super::plan::{Attempt, Step};
-use super::pods::{is_same_template, names};
+use super::plan::Step;
+use super::pods::is_same_template;
+use super::pods::names::RevisionName;
 
 /// The label of pods with the name or hash of their revision.
 pub(crate) const HASH_LABEL: &str = "controller-revision-hash";
-const NAME_LENGTH_MAX: usize = 253;
 
 /// Revisions of one owner, oldest first.
 #[derive(Debug)]
@@ -48,10 +48,10 @@ impl Revisions {
     /// The write; the caller continues when the cache shows its result.
     pub(crate) fn latest<O: Object>(
         &self,
+        cluster: &Cluster,
         (kind, owner): (&Resource, &O),
         template: &PodTemplateSpec,
         hash_label: &str,
-        attempt: &Attempt,
     ) -> Result<Arc<ControllerRevision>, Box<Step>> {
         let data = restoring(template);
         let next = self
@@ -64,11 +64,12 @@ impl Revisions {
         let is_same = |own: &Value| {
             *own == data || is_same_template(&own["spec"]["template"], &data["spec"]["template"])
         };
-        match self
-            .0
-            .iter()
-            .rposition(|revision| is_same(&revision.data.0))
-        {
+        // Releases that adopted no revisions made a copy of the orphan, and their pods run that
+        // copy. It is the younger one, but may have the lower number.
+        let found = (0..self.0.len())
+            .filter(|at| is_same(&self.0[*at].data.0))
+            .max_by_key(|at| self.0[*at].created_at());
+        match found {
             Some(at) if at + 1 == self.0.len() => return Ok(Arc::clone(&self.0[at])),
             Some(at) => {
                 let old = self.0[at].as_ref();
@@ -80,26 +81,23 @@ impl Revisions {
             None => {}
         }
 
-        // If the name was taken, each retry tries another hash.
-        let collisions = match &attempt.last {
-            Some(Failure::AlreadyExists(_)) => i32::try_from(attempt.failures).unwrap_or(i32::MAX),
-            _ => 0,
-        };
-        let hash = names::template_hash(template, collisions);
+        let RevisionName { name, hash, .. } =
+            RevisionName::free(owner.name(), template, 0, |name| {
+                let key = Key::new(owner.namespace(), name);
+                cluster.revisions.get(&key).is_some()
+            });
         let mut labels = template
             .metadata
             .as_ref()
             .and_then(|meta| meta.labels.clone())
             .unwrap_or_default();
-        labels.insert(hash_label.to_owned(), hash.clone());
-        let name = owner.name();
-        let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
+        labels.insert(hash_label.to_owned(), hash);
 
         let object = json!({
             "apiVersion": "apps/v1",
             "kind": "ControllerRevision",
             "metadata": {
-                "name": format!("{prefix}-{hash}"),
+                "name": name,
                 "namespace": owner.namespace(),
                 "labels": labels,
                 // `kubectl rollout history` reads the change cause from these annotations.

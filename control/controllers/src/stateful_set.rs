@@ -71,9 +71,9 @@ impl Controller for StatefulSets {
         }
     }
 
-    fn reconcile(&self, cluster: &Cluster, key: &Key, attempt: &Attempt, now: Timestamp) -> Plan {
+    fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         match cluster.stateful_sets.get(key) {
-            Some(set) => sync(cluster, set, attempt, now),
+            Some(set) => sync(cluster, set, now),
             None => Plan::nothing(),
         }
     }
@@ -106,7 +106,7 @@ impl View<'_> {
     }
 }
 
-fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp) -> Plan {
+fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
     let Some(selector) = LabelSelector::of_object(&set.spec.selector) else {
         return Plan::nothing();
     };
@@ -127,7 +127,7 @@ fn sync(cluster: &Cluster, set: &StatefulSet, attempt: &Attempt, now: Timestamp)
 
     let history = Revisions::of(cluster, set);
     let label = "controller.kubernetes.io/hash";
-    let update = match history.latest((&KIND, set), &set.spec.template, label, attempt) {
+    let update = match history.latest(cluster, (&KIND, set), &set.spec.template, label) {
         Ok(revision) => revision,
         Err(write) => {
             if !set.is_terminating() {

@@ -7,11 +7,13 @@ use k8s_openapi::api::apps::v1::{Deployment, ReplicaSet};
 use k8s_openapi::api::core::v1::PodTemplateSpec;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
-use kontiki_informers::resource::Resource;
+use kontiki_informers::resource::{Key, Resource};
 use serde_json::{Value, json};
 
 use super::rollout::Goal;
+use crate::cluster::Cluster;
 use crate::pods;
+use crate::pods::names::RevisionName;
 
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -27,7 +29,6 @@ const NOT_COPIED: [&str; 6] = [
     DESIRED,
     MAX,
 ];
-const NAME_LENGTH_MAX: usize = 253;
 
 /// The ReplicaSets of a Deployment.
 #[derive(Debug, Default)]
@@ -124,26 +125,38 @@ pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {
         .into()
 }
 
+/// The name for [`new_set`].
+pub(crate) fn new_name(cluster: &Cluster, deployment: &Deployment) -> RevisionName {
+    let status = deployment.status.as_ref();
+    let collisions = status
+        .and_then(|status| status.collision_count)
+        .unwrap_or(0);
+    let template = &deployment.spec.template;
+
+    RevisionName::free(deployment.name(), template, collisions, |name| {
+        let key = Key::new(deployment.namespace(), name);
+        cluster.replica_sets.get(&key).is_some()
+    })
+}
+
 /// The ReplicaSet for the current template.
 pub(crate) fn new_set(
     deployment: &Deployment,
-    hash: &str,
+    RevisionName { name, hash, .. }: &RevisionName,
     size: i64,
     annotations: &BTreeMap<String, String>,
 ) -> Value {
     let spec = &deployment.spec;
     let mut template = json!(spec.template);
-    template["metadata"]["labels"][HASH_LABEL] = hash.into();
+    template["metadata"]["labels"][HASH_LABEL] = json!(hash);
     let mut selector = json!(spec.selector);
-    selector["matchLabels"][HASH_LABEL] = hash.into();
+    selector["matchLabels"][HASH_LABEL] = json!(hash);
 
-    let name = deployment.name();
-    let prefix = &name[..name.floor_char_boundary(NAME_LENGTH_MAX - 1 - hash.len())];
     json!({
         "apiVersion": "apps/v1",
         "kind": "ReplicaSet",
         "metadata": {
-            "name": format!("{prefix}-{hash}"),
+            "name": name,
             "namespace": deployment.namespace(),
             "labels": template["metadata"]["labels"],
             "annotations": annotations,

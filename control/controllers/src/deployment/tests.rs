@@ -252,3 +252,24 @@ fn a_rejected_replica_set_is_reported_before_the_next_attempt() {
     apply(&mut cluster, &report, 2);
     assert!(matches!(first_action(&cluster), Action::Create { .. }));
 }
+
+#[test]
+fn only_a_set_that_the_cache_shows_is_a_collision() {
+    let key = Key::new("a", "web");
+    let mut cluster = Cluster::default().with([deployment(4, "one")]);
+    let repeated = Attempt {
+        failures: 1,
+        last: Some(Failure::AlreadyExists(String::new())),
+    };
+    assert_eq!(
+        Deployments.reconcile(&cluster, &key, &repeated, now()),
+        Deployments.reconcile(&cluster, &key, &Attempt::default(), now())
+    );
+
+    let (_, mut foreign) = with_set();
+    foreign["metadata"]["ownerReferences"][0]["uid"] = "another".into();
+    cluster.put(foreign, now());
+    assert_eq!(settle(&mut cluster, 101), ["create 4"]);
+    let status = json!(cluster.deployments.get(&key).unwrap().status);
+    assert_eq!(status["collisionCount"], 1);
+}

@@ -21,10 +21,45 @@ const LABEL_LENGTH_MAX: usize = 63;
 
 /// Characters of a template's hash.
 const HASH_LENGTH: usize = 10;
+const NAME_LENGTH_MAX: usize = 253;
+
+/// The name of a new ReplicaSet or ControllerRevision: its owner's, and the hash of its template.
+pub(crate) struct RevisionName {
+    pub name: String,
+    pub hash: String,
+    pub collisions: i32,
+}
+
+impl RevisionName {
+    /// The first name that the cache does not show as taken, from this count of collisions on.
+    ///
+    /// The API's `AlreadyExists` is no sign of a collision. After a lost response it means our own
+    /// object, and a second one for the same template would replace the pods again.
+    pub(crate) fn free(
+        owner: &str,
+        template: &PodTemplateSpec,
+        mut collisions: i32,
+        is_taken: impl Fn(&str) -> bool,
+    ) -> Self {
+        let prefix = &owner[..owner.floor_char_boundary(NAME_LENGTH_MAX - 1 - HASH_LENGTH)];
+        loop {
+            let hash = template_hash(template, collisions);
+            let name = format!("{prefix}-{hash}");
+            if !is_taken(&name) {
+                return Self {
+                    name,
+                    hash,
+                    collisions,
+                };
+            }
+            collisions = collisions.wrapping_add(1);
+        }
+    }
+}
 
 /// A short hash of a pod template. `collisions` yields another one when the name made from it is
 /// taken.
-pub(crate) fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
+fn template_hash(template: &PodTemplateSpec, collisions: i32) -> String {
     let text = serde_json::to_vec(template).expect("a template can be written as JSON");
     let digest = Sha256::new()
         .chain_update(text)

@@ -286,3 +286,19 @@ fn an_orphaned_revision_is_adopted() {
         [format!("patch ControllerRevision {}", revision.name)]
     );
 }
+
+#[test]
+fn adopting_an_older_copy_of_the_revision_replaces_no_pod() {
+    let mut simulation = Simulation::new([set(&json!({}))]);
+    settle(&mut simulation);
+
+    let mut orphan = json!(simulation.cluster.revisions.iter().next().unwrap().as_ref());
+    orphan["revision"] = 7.into();
+    orphan["metadata"] = json!({
+        "name": "db-older", "namespace": "a", "labels": {"app": "db"},
+        "creationTimestamp": "2025-01-01T00:00:00Z",
+    });
+    simulation.cluster.put(orphan, simulation.now);
+
+    assert_eq!(settle(&mut simulation), "");
+}
