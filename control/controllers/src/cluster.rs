@@ -40,7 +40,7 @@ use kontiki_informers::{volumes, with_caches, with_kinds};
 use kontiki_rules::parts::Part;
 
 use self::heartbeats::Heartbeats;
-use super::ControllersConfig;
+use super::{ControllersConfig, limits};
 
 #[cfg(test)]
 pub(crate) mod fixture;
@@ -121,8 +121,9 @@ pub struct Cluster {
     pub gateway_secrets: ObjectCache<Secret>,
     /// The kinds of the Gateway API, once they are installed.
     pub customs: BTreeMap<Resource, ObjectCache<Custom>>,
-    /// Kinds that are only in the graph, and whether they have been listed.
-    others: BTreeMap<Resource, bool>,
+    /// Kinds that are only in the graph, and until when to wait for their first list. `None` once
+    /// they have been listed.
+    others: BTreeMap<Resource, Option<Timestamp>>,
     pub graph: OwnerGraph,
     /// The kinds of which a namespace can have objects; `None` until they are known.
     pub namespaced_kinds: Option<Vec<Resource>>,
@@ -203,7 +204,7 @@ impl Cluster {
 
 impl Cluster {
     /// Starts to cache the metadata of new kinds, and drops the objects of those that are gone.
-    fn set_kinds(&mut self, served: &[Served]) -> Vec<Changed> {
+    fn set_kinds(&mut self, served: &[Served], now: Timestamp) -> Vec<Changed> {
         let deletable = served
             .iter()
             .filter(|kind| kind.deletable && kind.resource.namespaced);
@@ -239,15 +240,17 @@ impl Cluster {
             }
             // The graph has the kinds that are cached in full from the start.
             if self.graph.add_kind(resource) {
-                self.others.entry(resource.clone()).or_default();
+                let deadline = now + limits::FIRST_LIST_WAIT_MAX;
+                self.others.insert(resource.clone(), Some(deadline));
             }
         }
         removed
     }
 
-    /// Whether all kinds have been listed.
-    pub(crate) fn is_listed(&self) -> bool {
-        self.is_ready() && self.others.values().all(|is_listed| *is_listed)
+    /// Whether the first list of a kind is still worth waiting for. It may never come, for example
+    /// while the kind's conversion webhook is down.
+    pub(crate) fn awaits_list(&self, now: Timestamp) -> bool {
+        !self.is_ready() || self.others.values().flatten().any(|until| now < *until)
     }
 
     /// Whether all kinds that are cached in full have been listed, which suffices for most
@@ -267,7 +270,7 @@ impl Cluster {
             ($($variant:ident, $field:ident, $type:ty, $resource:expr;)*) => {
                 match watched {
                     $(Watched::$variant(event) => self.$field.feed(event).into_iter().map(Changed::$variant).collect(),)*
-                    Watched::Kinds(served) => self.set_kinds(&served),
+                    Watched::Kinds(served) => self.set_kinds(&served, now),
                     Watched::Measured(key, Some(measurement)) => {
                         self.measurements.insert(key.clone(), measurement);
                         vec![Changed::Measured(key)]
@@ -281,8 +284,8 @@ impl Cluster {
                         changes.into_iter().flatten().map(Changed::Custom).collect()
                     }
                     Watched::Other(resource, event) => {
-                        if let (WatchEvent::InitDone, Some(is_listed)) = (&event, self.others.get_mut(&resource)) {
-                            *is_listed = true;
+                        if let (WatchEvent::InitDone, Some(deadline)) = (&event, self.others.get_mut(&resource)) {
+                            *deadline = None;
                         }
                         self.graph.feed(&resource, event).into_iter().map(Changed::Vertex).collect()
                     }

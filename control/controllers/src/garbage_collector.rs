@@ -80,7 +80,7 @@ impl Controller for GarbageCollector {
             return Plan::nothing();
         };
 
-        if vertex.terminating && !cluster.is_listed() {
+        if vertex.terminating && cluster.awaits_list(now) {
             // Dependents of a kind that is not listed yet would be missed.
             return Plan {
                 wake_at: Some(now + limits::UNLISTED_RETRY),

@@ -98,6 +98,9 @@ pub(crate) const FAILED_DAEMON_POD_KEPT: Duration = Duration::from_secs(10);
 pub(crate) const LIST_PAGE: u32 = 500;
 /// Retry interval of the garbage collector until all kinds are listed.
 pub(crate) const UNLISTED_RETRY: Duration = Duration::from_secs(1);
+/// How long foreground and orphan deletions wait for the first list of a kind, as in Kubernetes.
+/// Then they go on without its objects.
+pub(crate) const FIRST_LIST_WAIT_MAX: Duration = Duration::from_secs(30);
 /// Time until an expired join token is deleted. Meanwhile, its users learn why it is refused.
 pub(crate) const EXPIRED_TOKEN_KEPT_S: i64 = 3600;
 

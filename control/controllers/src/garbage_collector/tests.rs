@@ -4,7 +4,7 @@ use kontiki_informers::watched::Watched;
 use serde_json::{Value, json};
 
 use super::*;
-use crate::cluster::fixture::{NOW, now};
+use crate::cluster::fixture::{NOW, at, now};
 
 fn owner(kind: &str, name: &str, blocks: bool) -> Value {
     let api_version = if kind == "Job" { "batch/v1" } else { "v1" };
@@ -305,4 +305,25 @@ fn a_foreground_deletion_respects_other_owners_that_are_not_cached() {
         shared_with("Node"),
         ["require no /api/v1/nodes/x uid-x", "delete p Background"]
     );
+}
+
+#[test]
+fn a_kind_that_cannot_be_listed_delays_deletions_only_for_a_while() {
+    let unlisted = Watched::Kinds(vec![Served {
+        resource: Resource::SECRET,
+        watchable: true,
+        deletable: true,
+    }]);
+
+    for finalizer in [FOREGROUND, ORPHAN] {
+        for (since_s, expected) in [(-29, &[][..]), (-30, &["j finalized by []"])] {
+            let job = terminating(object("Job", "j", &[]), finalizer);
+            let mut cluster = Cluster::default().with([job]);
+            cluster.feed(unlisted.clone(), at(since_s));
+            // Each discovery names the kind again.
+            cluster.feed(unlisted.clone(), now());
+
+            assert_eq!(decided(&cluster, "j"), expected);
+        }
+    }
 }
