@@ -112,26 +112,18 @@ fn orphan_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     plan
 }
 
-/// Deletes the dependents that block the deletion of the owner, and removes its finalizer when none
-/// is left.
+/// Deletes the dependents, and removes the owner's finalizer when none is left that blocks it.
 fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
     // In a cycle, each object would wait for the next one forever.
     let waiting = waiting_for(graph, owner);
-    let is_blocking = |dependent: &&Vertex| {
-        let is_unresolvable = owner.resource.namespaced && !dependent.resource.namespaced;
-        blocks(dependent, &owner.uid) && !waiting.contains(&*dependent.uid) && !is_unresolvable
-    };
-    let mut blocking = graph.dependents(&owner.uid).filter(is_blocking).peekable();
-
-    let mut plan = Plan::nothing();
-    if blocking.peek().is_none() {
-        plan.then([drop_finalizer(owner, FOREGROUND)]);
-        return plan;
-    }
+    let is_resolvable =
+        |dependent: &&Vertex| !owner.resource.namespaced || dependent.resource.namespaced;
+    let dependents = || graph.dependents(&owner.uid).filter(is_resolvable);
+    let is_blocked = dependents().any(|d| blocks(d, &owner.uid) && !waiting.contains(&*d.uid));
 
     let mut checks = Vec::new();
     let mut writes = Vec::new();
-    for dependent in blocking.filter(|d| !d.terminating) {
+    for dependent in dependents().filter(|d| !d.terminating) {
         let mut has_other = false;
         for other in dependent.owners.iter().filter(|o| *o.uid != *owner.uid) {
             match owner_state(graph, dependent, other) {
@@ -161,6 +153,10 @@ fn wait_for_dependents(graph: &OwnerGraph, owner: &Vertex) -> Plan {
         writes.push(step);
     }
 
+    // In the same batch, so that a dependent that cannot be deleted does not block after all.
+    writes.extend((!is_blocked).then(|| drop_finalizer(owner, FOREGROUND)));
+
+    let mut plan = Plan::nothing();
     plan.then(checks);
     plan.then(writes);
     plan

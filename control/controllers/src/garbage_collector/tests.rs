@@ -170,7 +170,7 @@ fn an_owner_in_another_namespace_is_invalid() {
 }
 
 #[test]
-fn a_foreground_deletion_waits_for_blocking_dependents() {
+fn a_foreground_deletion_deletes_all_dependents_and_waits_for_the_blocking_ones() {
     let rc = terminating(
         object("ReplicationController", "rc", &[]),
         "foregroundDeletion",
@@ -178,14 +178,17 @@ fn a_foreground_deletion_waits_for_blocking_dependents() {
     let blocking = object("Pod", "p", &[owner("ReplicationController", "rc", true)]);
     let not_blocking = object("Pod", "q", &[owner("ReplicationController", "rc", false)]);
     let cluster = Cluster::default().with([rc.clone(), blocking, not_blocking.clone()]);
-    assert_eq!(decided(&cluster, "rc"), ["delete p Background"]);
+    assert_eq!(
+        decided(&cluster, "rc"),
+        ["delete p Background", "delete q Background"]
+    );
     assert!(
         decided(&cluster, "p").is_empty(),
         "deleted when the owner is reconciled"
     );
     assert_eq!(
         decided(&Cluster::default().with([rc, not_blocking]), "rc"),
-        ["rc finalized by []"]
+        ["delete q Background", "rc finalized by []"]
     );
 }
 
