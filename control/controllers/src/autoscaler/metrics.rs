@@ -211,7 +211,7 @@ impl Workload<'_> {
                 // Multiplied by the number of ready pods, the count could never leave zero.
                 0 => rounded_up(ratio),
                 _ if self.is_tolerated(ratio) => wanted,
-                _ => rounded_up(ratio * self.ready_pods()? as f64),
+                _ => self.scaled(ratio, self.ready_pods()? as f64),
             };
             (
                 replicas,
@@ -224,6 +224,19 @@ impl Workload<'_> {
             name,
             status: json!({"metric": metric, "current": current}),
         })
+    }
+
+    /// The replicas for a ratio of a metric to its target, which was measured with this many pods.
+    pub(super) fn scaled(&self, ratio: f64, pods: f64) -> i32 {
+        let replicas = rounded_up(ratio * pods);
+        // A rollout with surge has more pods than replicas. Upstream then grows below the target.
+        let is_reversed = ratio < 1.0 && replicas > self.scale.wanted;
+
+        if self.is_tolerated(ratio) || is_reversed {
+            self.scale.wanted
+        } else {
+            replicas
+        }
     }
 
     fn ready_pods(&self) -> Result<usize, String> {

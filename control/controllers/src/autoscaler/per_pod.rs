@@ -134,11 +134,7 @@ impl<'a> PerPod<'a> {
         let first = self.ratio(self.ready);
         let counts_unready = self.unready.pods > 0 && first > 1.0;
         if !counts_unready && self.missing.pods == 0 {
-            return if workload.is_tolerated(first) {
-                current
-            } else {
-                rounded_up(first * self.ready.pods as f64)
-            };
+            return workload.scaled(first, self.ready.pods as f64);
         }
 
         // Pods without a sample count as idle when scaling up, and as busy when scaling down.

@@ -430,3 +430,15 @@ fn metrics_are_requested_at_the_paths_of_their_apis() {
         external.metrics.k8s.io namespaces/a/a%7Cb?labelSelector=verb%3DGET"#]]
     .assert_eq(&paths.join("\n"));
 }
+
+#[test]
+fn surge_pods_add_no_replicas_below_the_target() {
+    for (metric, values) in [
+        (cpu(), &["210m"; 5][..]),
+        (custom("External", "Value"), &["8"]),
+    ] {
+        let mut case = Case::new(&[metric], &json!({}), 5);
+        case.scale["spec"]["replicas"] = 3.into();
+        assert_eq!(case.decided(&[values]), "", "{values:?}");
+    }
+}
