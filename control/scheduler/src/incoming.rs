@@ -20,6 +20,8 @@ pub(crate) struct Incoming<'a> {
     pub view: &'a ClusterView,
     pub info: PodInfo<'a>,
     volumes: PodVolumes<'a>,
+    /// How many volumes of other pods name this pod's `ReadWriteOncePod` claims.
+    claim_conflicts: i64,
     spread: Spread<'a>,
     pub pod_affinity: InterPodAffinity<'a>,
 }
@@ -31,6 +33,9 @@ impl<'a> Incoming<'a> {
         let volumes = view
             .storage
             .of_pod(pod, |claim| view.is_claim_in_use(claim))?;
+        let uses = volumes.exclusive.iter().map(|key| view.uses_of_claim(key));
+        let claim_conflicts = uses.sum::<usize>() as i64;
+
         let info = PodInfo::of(pod, view);
         let spread = Spread::of(&info, view);
         let pod_affinity = InterPodAffinity::of(pod, view);
@@ -38,6 +43,7 @@ impl<'a> Incoming<'a> {
             view,
             info,
             volumes,
+            claim_conflicts,
             spread,
             pod_affinity,
         })
@@ -104,5 +110,12 @@ impl<'a> Incoming<'a> {
     pub(crate) fn shift(&mut self, placed: &'a PlacedPod, node: NodeId, by: i64) {
         self.spread.shift(placed, node, by);
         self.pod_affinity.shift(placed, node, by);
+
+        for claim in &placed.claims {
+            if self.volumes.exclusive.contains(claim) {
+                self.claim_conflicts += by;
+            }
+        }
+        self.volumes.is_taken = self.claim_conflicts > 0;
     }
 }

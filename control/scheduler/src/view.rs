@@ -152,6 +152,11 @@ impl ClusterView {
         self.claims_in_use.contains_key(claim)
     }
 
+    /// How many volumes of pods on nodes name the claim.
+    pub(crate) fn uses_of_claim(&self, claim: &Key) -> usize {
+        self.claims_in_use.get(claim).copied().unwrap_or(0)
+    }
+
     /// Pods on nodes that the term is about, grouped by their labels.
     pub fn pods_of(&self, term: &Term) -> impl Iterator<Item = &Shared<PodLabels>> {
         let handles = term.look_handles(&self.namespaces);

@@ -64,8 +64,10 @@ pub struct PodVolumes<'a> {
     bound: Vec<Option<&'a Arc<PersistentVolume>>>,
     /// Claims that get a volume on the pod's node, the smallest first.
     waiting: Vec<&'a Arc<PersistentVolumeClaim>>,
-    /// Whether another pod uses a claim that only one may use.
-    is_taken: bool,
+    /// The claims that only one pod may use.
+    pub(crate) exclusive: BTreeSet<Key>,
+    /// Whether another pod uses one of them.
+    pub(crate) is_taken: bool,
 }
 
 /// How a waiting claim gets its volume.
@@ -144,7 +146,10 @@ impl Storage {
             let is_exclusive = volumes::access_modes(claim)
                 .iter()
                 .any(|mode| mode == "ReadWriteOncePod");
-            found.is_taken |= is_exclusive && is_in_use(&key);
+            if is_exclusive {
+                found.is_taken |= is_in_use(&key);
+                found.exclusive.insert(key);
+            }
 
             let class = volumes::class_of(claim, &self.classes);
             match volumes::volume_name(claim) {
@@ -174,7 +179,7 @@ impl Storage {
     /// Why the pod's volumes cannot be used on the node.
     pub fn refusal(&self, found: &PodVolumes<'_>, node: &Node) -> Option<Refusal> {
         if found.is_taken {
-            return Some(Refusal::always(TAKEN));
+            return Some(Refusal::for_now(TAKEN));
         }
         if found.bound.is_empty() && found.waiting.is_empty() {
             return None;

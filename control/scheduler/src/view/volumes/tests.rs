@@ -3,6 +3,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::decide::{Decision, schedule};
+use crate::preempt::{Preemption, preempt};
 use crate::view::ClusterView;
 
 fn node(name: &str) -> Arc<Node> {
@@ -327,4 +328,31 @@ fn a_claim_that_a_pod_names_twice_needs_one_volume() {
 
     let decision = schedule(&view, &pod, &mut |_| 0);
     assert!(matches!(decision, Decision::Bind { node } if node == "b"));
+}
+
+#[test]
+fn a_pod_of_a_higher_priority_takes_over_an_exclusive_claim() {
+    let mut exclusive = claim("now", "disk");
+    exclusive["spec"]["accessModes"] = json!(["ReadWriteOncePod"]);
+    let mut view = view([exclusive, volume("disk", "b", "now")]);
+    let holder = pod("holder");
+    view.place(&holder, "b");
+    let mut bystander = Pod::clone(&pod("bystander"));
+    bystander.spec = None;
+    view.place(&Arc::new(bystander), "b");
+
+    let mut urgent = Pod::clone(&pod("urgent"));
+    urgent.spec.as_mut().unwrap().priority = Some(9);
+    let Preemption::Victims { node, victims } = preempt(&view, &urgent, &mut |_| 0) else {
+        panic!("nobody is preempted")
+    };
+    assert_eq!(victims, std::slice::from_ref(&holder));
+
+    view.nominate(&Arc::new(urgent.clone()), &node);
+    view.displace(&holder.key());
+    assert!(decided(&view).contains(TAKEN), "kept for the nominated pod");
+    assert_eq!(
+        schedule(&view, &urgent, &mut |_| 0),
+        Decision::Bind { node }
+    );
 }
