@@ -45,14 +45,12 @@ impl Controller for StatefulSets {
             }
             Changed::Pod(change) => {
                 let pod = change.object();
-                match pod.controller() {
-                    Some(_) => keys.extend(pod.controlled_by(&KIND)),
-                    None => {
-                        let set = identity::split(pod.name())
-                            .map(|(set, _)| Key::new(pod.namespace(), set));
-                        keys.extend(set.filter(|key| cluster.stateful_sets.get(key).is_some()));
-                    }
-                }
+                keys.extend(pod.controlled_by(&KIND));
+
+                // Whoever owns the pod, a set may be waiting for its name.
+                let named =
+                    identity::split(pod.name()).map(|(set, _)| Key::new(pod.namespace(), set));
+                keys.extend(named.filter(|key| cluster.stateful_sets.get(key).is_some()));
             }
             Changed::PersistentVolumeClaim(change) => {
                 let claim = change.object();

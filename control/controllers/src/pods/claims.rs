@@ -40,7 +40,8 @@ pub(crate) fn claim(
             Some(current) if current.uid == owner.uid() && !owner.is_terminating() => {
                 claims.writes.push(pods::release(pod, owner.uid()).into());
             }
-            None if is_selected && pods::is_active(pod) && !owner.is_terminating() => {
+            // Finished ones too: in a StatefulSet, they hold the name of their replacement.
+            None if is_selected && !pod.is_terminating() && !owner.is_terminating() => {
                 claims.writes.push(pods::adopt(pod, &us).into());
                 claims.owned.push(Arc::clone(pod));
             }

@@ -6,9 +6,14 @@ use k8s_openapi::api::apps::v1::{ControllerRevision, StatefulSet};
 use k8s_openapi::api::core::v1::{PersistentVolumeClaimVolumeSource, Pod, Volume};
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
+use serde_json::json;
 
 use super::{KIND, View, claims};
+use crate::plan::Step;
 use crate::{node, pods, revisions};
+
+const NAME_LABEL: &str = "statefulset.kubernetes.io/pod-name";
+const INDEX_LABEL: &str = "apps.kubernetes.io/pod-index";
 
 /// Splits a pod's name into that of its set and its ordinal.
 pub(crate) fn split(pod: &str) -> Option<(&str, i64)> {
@@ -50,8 +55,8 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
     let owner = object::controller_reference(&KIND, set);
     let mut pod = pods::from_template(&template, set.namespace(), &name, owner);
     let labels = pod.metadata.labels.get_or_insert_default();
-    labels.insert("statefulset.kubernetes.io/pod-name".into(), name.clone());
-    labels.insert("apps.kubernetes.io/pod-index".into(), ordinal.to_string());
+    labels.insert(NAME_LABEL.into(), name.clone());
+    labels.insert(INDEX_LABEL.into(), ordinal.to_string());
     labels.insert(revisions::HASH_LABEL.into(), revision.name().to_owned());
 
     let spec = pod.spec.get_or_insert_default();
@@ -82,4 +87,12 @@ pub(crate) fn pod(view: &View<'_>, ordinal: i64) -> Option<Pod> {
         });
     }
     Some(pod)
+}
+
+/// Restores the labels by which a Service selects this one pod.
+pub(crate) fn relabel(pod: &Pod, ordinal: i64) -> Option<Step> {
+    (pod.label(NAME_LABEL) != Some(pod.name())).then(|| {
+        let labels = json!({NAME_LABEL: pod.name(), INDEX_LABEL: ordinal.to_string()});
+        pods::patch(pod, None, json!({"metadata": {"labels": labels}})).into()
+    })
 }

@@ -163,6 +163,7 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
         return (vec![steps], false);
     }
     steps.extend(claims::retain(view, pod, ordinal, true));
+    steps.extend(identity::relabel(pod, ordinal));
     (vec![steps], true)
 }
 

@@ -302,3 +302,42 @@ fn adopting_an_older_copy_of_the_revision_replaces_no_pod() {
 
     assert_eq!(settle(&mut simulation), "");
 }
+
+#[test]
+fn a_finished_orphan_is_adopted_and_replaced() {
+    let mut simulation = Simulation::new([set(&json!({"replicas": 1}))]);
+    settle(&mut simulation);
+
+    let failed = json!({"metadata": {"ownerReferences": null}, "status": {"phase": "Failed"}});
+    simulation.edit(&Resource::POD, &Key::new("a", "db-0"), &failed);
+    assert_eq!(
+        settle(&mut simulation),
+        "patch Pod db-0\ndelete Pod db-0\ncreate Pod db-0"
+    );
+}
+
+#[test]
+fn a_set_notices_when_a_foreign_pod_frees_its_name() {
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "j", "uid": "j", "controller": true});
+    let metadata = json!({"name": "db-0", "namespace": "a", "ownerReferences": [owner]});
+    let pod = json!({"kind": "Pod", "metadata": metadata});
+    let Simulation {
+        mut cluster, now, ..
+    } = Simulation::new([set(&json!({})), pod]);
+
+    let mut keys = Vec::new();
+    for changed in cluster.record_removal(&Resource::POD, &Key::new("a", "db-0"), "uid-db-0", now) {
+        StatefulSets.affected(&cluster, &changed, &mut keys);
+    }
+    assert_eq!(keys, [key()]);
+}
+
+#[test]
+fn a_pod_gets_the_label_with_its_name_back() {
+    let mut simulation = Simulation::new([set(&json!({}))]);
+    settle(&mut simulation);
+
+    let removal = json!({"metadata": {"labels": {"statefulset.kubernetes.io/pod-name": null}}});
+    simulation.edit(&Resource::POD, &Key::new("a", "db-1"), &removal);
+    assert_eq!(settle(&mut simulation), "patch Pod db-1");
+}
