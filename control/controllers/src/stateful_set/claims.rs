@@ -71,7 +71,11 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
 
     let mut labels = template.metadata.labels.clone().unwrap_or_default();
     labels.extend(set.spec.selector.match_labels.clone().unwrap_or_default());
-    let owners = is_owned_by_set(set, true).then(|| object::controller_reference(&KIND, set));
+    let mut owners = template.owners().to_vec();
+    if is_owned_by_set(set, true) && template.controller().is_none() {
+        owners.push(object::controller_reference(&KIND, set));
+    }
+
     let object = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolumeClaim",
@@ -80,7 +84,8 @@ fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ord
             "namespace": set.namespace(),
             "labels": labels,
             "annotations": template.metadata.annotations,
-            "ownerReferences": owners.into_iter().collect::<Vec<_>>(),
+            "finalizers": template.metadata.finalizers,
+            "ownerReferences": owners,
         },
         "spec": template.spec,
     });

@@ -56,7 +56,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     let mut batches = Vec::new();
     let mut size = 0;
     for slot in &slots {
-        let (steps, is_settled) = fill(view, *slot);
+        let (steps, is_settled) = fill(view, *slot, is_ordered);
         size += steps.iter().flatten().map(created_size).sum::<usize>();
         batches.extend(steps);
         if (is_ordered && !is_settled) || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
@@ -129,7 +129,7 @@ fn is_up(view: &View<'_>, pod: &Pod) -> bool {
 }
 
 /// Creates or replaces the pod of one ordinal. Returns whether its successors may follow.
-fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
+fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>, is_ordered: bool) -> (Vec<Vec<Step>>, bool) {
     let Some(pod) = pod else {
         if claims::are_stale(view, ordinal) {
             return (Vec::new(), false);
@@ -154,17 +154,19 @@ fn fill(view: &View<'_>, (ordinal, pod): Slot<'_>) -> (Vec<Vec<Step>>, bool) {
     }
 
     // A pending pod may be waiting for a claim that has been deleted.
-    let mut steps = if pods::phase(pod) == "Pending" {
+    let is_pending = pods::phase(pod) == "Pending";
+    let mut steps = if is_pending {
         claims::missing(view, ordinal)
     } else {
         Vec::new()
     };
-    if !is_up(view, pod) {
-        return (vec![steps], false);
+
+    let is_settled = is_up(view, pod);
+    if is_settled || is_pending || !is_ordered {
+        steps.extend(claims::retain(view, pod, ordinal, true));
+        steps.extend(identity::relabel(pod, ordinal));
     }
-    steps.extend(claims::retain(view, pod, ordinal, true));
-    steps.extend(identity::relabel(pod, ordinal));
-    (vec![steps], true)
+    (vec![steps], is_settled)
 }
 
 fn strategy_type<'a>(view: &'a View<'_>) -> Option<&'a str> {

@@ -341,3 +341,38 @@ fn a_pod_gets_the_label_with_its_name_back() {
     simulation.edit(&Resource::POD, &Key::new("a", "db-1"), &removal);
     assert_eq!(settle(&mut simulation), "patch Pod db-1");
 }
+
+#[test]
+fn a_new_retention_policy_reaches_the_claims_of_unready_pods() {
+    for (management, phase) in [("Parallel", "Running"), ("OrderedReady", "Pending")] {
+        let mut simulation = Simulation::new([set(&json!({
+            "replicas": 1,
+            "podManagementPolicy": management,
+            "volumeClaimTemplates": [{"metadata": {"name": "data"}}],
+            "persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Delete"},
+        }))]);
+        settle(&mut simulation);
+        let unready = json!({"status": {"phase": phase, "conditions": null}});
+        simulation.edit(&Resource::POD, &Key::new("a", "db-0"), &unready);
+
+        let retain = json!({"persistentVolumeClaimRetentionPolicy": {"whenDeleted": "Retain"}});
+        simulation.edit(&KIND, &key(), &json!({"spec": retain}));
+        settle(&mut simulation);
+
+        let claim = simulation.cluster.claims.iter().next().unwrap();
+        assert_eq!(claim.owners(), [], "{management}");
+    }
+}
+
+#[test]
+fn a_claim_gets_the_finalizers_and_owners_of_its_template() {
+    let owners = json!([{"apiVersion": "v1", "kind": "Secret", "name": "s", "uid": "s"}]);
+    let metadata = json!({"name": "data", "finalizers": ["a.org/b"], "ownerReferences": owners});
+    let spec = json!({"volumeClaimTemplates": [{"metadata": metadata}]});
+    let mut simulation = Simulation::new([set(&spec)]);
+    settle(&mut simulation);
+
+    let claim = simulation.cluster.claims.iter().next().unwrap();
+    assert!(claim.has_finalizer("a.org/b"));
+    assert_eq!(json!(claim.owners()), owners);
+}
