@@ -89,14 +89,18 @@ fn create_first(view: &View<'_>, limit: usize) -> Changes {
     let mut surging = 0;
     let mut down = Vec::new();
     let mut candidates = Vec::new();
+    let mut available = 0;
+    let mut without_successor = Vec::new();
     let mut changes = Changes::default();
     for (node, fit) in &view.nodes {
-        match pair(view, view.pods_on(node.name())) {
-            (Some(old), None) if !fit.starts => {
-                changes
-                    .delete
-                    .extend((!view.is_available(old)).then(|| Arc::clone(old)));
+        let (old, new) = pair(view, view.pods_on(node.name()));
+        available += i64::from(old.or(new).is_some_and(|pod| view.is_available(pod)));
+
+        match (old, new) {
+            (Some(old), None) if !fit.starts && view.is_available(old) => {
+                without_successor.push(Arc::clone(old))
             }
+            (Some(old), None) if !fit.starts => changes.delete.push(Arc::clone(old)),
             (Some(old), None) if view.is_available(old) => candidates.push(node.name().to_owned()),
             (Some(_), None) => down.push(node.name().to_owned()),
             (Some(old), Some(new)) if view.is_available(new) => {
@@ -106,6 +110,10 @@ fn create_first(view: &View<'_>, limit: usize) -> Changes {
             (None, _) => {}
         }
     }
+
+    // Where no new pod may start, the old one goes once enough are available without it.
+    without_successor.truncate(usize::try_from(available - desired(view)).unwrap_or(0));
+    changes.delete.extend(without_successor);
 
     // Nodes whose old pod is unavailable get a new one regardless of the limit.
     candidates.truncate(limit.saturating_sub(surging));

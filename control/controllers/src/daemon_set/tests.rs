@@ -210,3 +210,32 @@ fn an_orphaned_revision_is_adopted() {
         [format!("patch ControllerRevision {}", revision.name)]
     );
 }
+
+#[test]
+fn a_rollout_with_surge_leaves_the_nodes_that_it_no_longer_tolerates() {
+    let tolerating = |key: &str| {
+        let tolerations = json!([{"key": key, "operator": "Exists"}]);
+        json!({"spec": {"template": {"spec": {"tolerations": tolerations}}}})
+    };
+    let tainted = |name| node(name, &json!([{"key": name, "effect": "NoSchedule"}]));
+    let surging = set(&json!({"updateStrategy": {"rollingUpdate": {"maxSurge": 1}}}));
+    let mut simulation = Simulation::new([tainted("n1"), tainted("n2"), surging]);
+    simulation.edit(&KIND, &key(), &tolerating("n1"));
+    settle(&mut simulation);
+
+    simulation.start = |_| {};
+    simulation.edit(&KIND, &key(), &tolerating("n2"));
+    assert_eq!(settle(&mut simulation), ["create n2"]);
+
+    let starting = simulation
+        .cluster
+        .pods
+        .iter()
+        .find(|p| !pods::is_ready(p))
+        .unwrap()
+        .key();
+    let mut status = json!({});
+    crate::simulation::ready(&mut status);
+    simulation.edit(&Resource::POD, &starting, &status);
+    assert_eq!(settle(&mut simulation), ["delete n1"]);
+}
