@@ -13,6 +13,7 @@ use std::time::Duration;
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Failure;
+use kontiki_informers::cache::Index;
 use kontiki_informers::object;
 use kontiki_informers::object::{Object, selects};
 use kontiki_informers::resource::Key;
@@ -136,7 +137,7 @@ fn sync<K: Owner>(cluster: &Cluster, owner: &K, attempt: &Attempt, now: Timestam
             pods::per_sync(missing),
         )));
     } else if missing < 0 {
-        plan.then(deletions(owner, active, pods::per_sync(-missing)));
+        plan.then(deletions(cluster, owner, active, pods::per_sync(-missing)));
     }
     plan
 }
@@ -202,8 +203,24 @@ fn creations<K: Owner>(cluster: &Cluster, owner: &K, count: usize) -> Vec<Step> 
         .collect()
 }
 
-fn deletions<K: Owner>(owner: &K, mut active: Vec<Arc<Pod>>, count: usize) -> Vec<Step> {
-    let pods_per_node = pods::per_node(&active);
+fn deletions<K: Owner>(
+    cluster: &Cluster,
+    owner: &K,
+    mut active: Vec<Arc<Pod>>,
+    count: usize,
+) -> Vec<Step> {
+    // The other sets of a Deployment count too, so that a rollout keeps a pod on as many nodes as
+    // it can.
+    let mut related = active.clone();
+    if let Some(parent) = owner.controller() {
+        let sets = K::all(cluster).by(&Index::Controller(parent.uid.clone()));
+        for sibling in sets.filter(|set| set.uid() != owner.uid()) {
+            let owned = cluster.pods.owned_by(sibling.as_ref());
+            related.extend(owned.filter(|pod| pods::is_active(pod)).cloned());
+        }
+    }
+
+    let pods_per_node = pods::per_node(&related);
     pods::sort_for_deletion(&mut active, &pods_per_node);
     active
         .iter()

@@ -1,3 +1,4 @@
+use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
 use kontiki_informers::action::Action;
 use serde_json::{Value, json};
@@ -276,4 +277,25 @@ fn a_pod_that_is_ready_at_the_end_of_time_is_not_available() {
     let cluster = Cluster::default().with([delayed, pod("p", Some("uid-web"), ready)]);
     let plan = planned(&cluster, &Attempt::default());
     assert_eq!(summary(&plan), ["status 1/1/0"]);
+}
+
+#[test]
+fn an_old_pod_beside_one_of_the_new_set_is_deleted_first() {
+    let parent = json!({"apiVersion": "apps/v1", "kind": "Deployment", "name": "d", "uid": "d", "controller": true});
+    let set = |name: &str| {
+        json!({
+            "kind": "ReplicaSet",
+            "metadata": {"name": name, "namespace": "a", "ownerReferences": [parent]},
+            "spec": {"replicas": 1, "selector": {"matchLabels": {"app": "web"}}},
+        })
+    };
+    let mut alone = pod("alone", Some("uid-web"), ready_since(-10));
+    alone["spec"]["nodeName"] = "elsewhere".into();
+    let beside = pod("beside", Some("uid-web"), ready_since(-600));
+    let successor = pod("successor", Some("uid-new"), ready_since(-1));
+    let cluster = Cluster::default().with([set("web"), set("new"), alone, beside, successor]);
+
+    let sets = Replication::<ReplicaSet>::default();
+    let plan = sets.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
+    assert_eq!(summary(&plan)[1..], ["delete beside uid-beside"]);
 }
