@@ -126,7 +126,8 @@ pub(crate) fn from_template(
     let mut metadata = template.metadata.clone().unwrap_or_default();
     // Templates only define labels, annotations and finalizers.
     metadata.name = Some(name.to_owned());
-    metadata.generate_name = None;
+    // It has no effect beside a name, but webhooks and policies tell a pod's workload by it.
+    metadata.generate_name = name.rfind('-').map(|dash| name[..=dash].to_owned());
     metadata.namespace = Some(namespace.to_owned());
     metadata.uid = None;
     metadata.resource_version = None;

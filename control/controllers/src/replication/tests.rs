@@ -61,6 +61,7 @@ fn summary(plan: &Plan) -> Vec<String> {
                         .unwrap()
                         .starts_with("web-")
                 );
+                assert_eq!(object["metadata"]["generateName"], "web-");
                 "create".to_owned()
             }
             Action::Delete { target, uid, .. } => format!("delete {} {uid}", target.key.name),
