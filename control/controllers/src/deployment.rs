@@ -103,7 +103,11 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         plan.then(prune_history(deployment, &sets, &goal));
     }
 
-    let (mut status, deadline) = status::status(deployment, &sets, &goal, attempt, now);
+    let creates_set = plan
+        .actions()
+        .any(|action| matches!(action, Action::Create { .. }));
+    let (mut status, deadline) =
+        status::status(deployment, &sets, &goal, attempt, creates_set, now);
     if sets.new.is_none() {
         status["collisionCount"] = revisions::new_name(cluster, deployment).collisions.into();
     }

@@ -19,6 +19,7 @@ pub(crate) fn status(
     sets: &Revisions,
     goal: &Goal,
     attempt: &Attempt,
+    creates_set: bool,
     now: Timestamp,
 ) -> (Value, Option<Timestamp>) {
     let sum = |of: &dyn Fn(&ReplicaSetStatus) -> i32| -> i64 {
@@ -62,7 +63,15 @@ pub(crate) fn status(
         conditions.set("Available", "False", "MinimumReplicasUnavailable", why);
     }
 
-    let deadline = progress(deployment, sets, goal, &status, attempt, &mut conditions);
+    let deadline = progress(
+        deployment,
+        sets,
+        goal,
+        &status,
+        attempt,
+        creates_set,
+        &mut conditions,
+    );
     match replica_failure(sets) {
         Some((reason, message)) => conditions.set("ReplicaFailure", "True", &reason, &message),
         None => conditions.remove("ReplicaFailure"),
@@ -78,6 +87,7 @@ fn progress(
     goal: &Goal,
     status: &Value,
     attempt: &Attempt,
+    creates_set: bool,
     conditions: &mut Conditions,
 ) -> Option<Timestamp> {
     // `i32::MAX` is upstream's value for no deadline.
@@ -151,7 +161,11 @@ fn progress(
             || count("replicas") - count("updatedReplicas")
                 < old(before.replicas) - old(before.updated_replicas)
     });
-    if has_progressed
+    if creates_set {
+        // The time-out of the previous rollout must not be reported for this generation.
+        let message = "Created new replica set";
+        conditions.refresh("Progressing", "True", "NewReplicaSetCreated", message);
+    } else if has_progressed
         || matches!(
             reason.as_str(),
             "" | "NewReplicaSetAvailable" | "ReplicaSetCreateError"

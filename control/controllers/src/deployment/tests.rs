@@ -127,23 +127,32 @@ fn a_new_template_is_rolled_out() {
     assert_eq!(conditions[1]["reason"], "NewReplicaSetAvailable");
 }
 
-#[test]
-fn a_rollout_without_progress_times_out() {
-    let mut stuck = deployment(1, "one");
+/// The reason of `Progressing`, if the rollout of the image `one` is past its deadline.
+fn progress_after_deadline(image: &str) -> Value {
+    let (_, mut set) = with_set();
+    set["status"] = Value::Null;
+    let mut stuck = deployment(4, image);
+    stuck["metadata"]["annotations"][revisions::REVISION] = "1".into();
     stuck["status"] = json!({"conditions": [
         {"type": "Progressing", "status": "True", "reason": "ReplicaSetUpdated", "lastUpdateTime": stamp(-601)},
     ]});
-    let stuck = Cluster::default().with([stuck]);
+
+    let stuck = Cluster::default().with([stuck, set]);
     let plan = Deployments.reconcile(&stuck, &Key::new("a", "web"), &Attempt::default(), now());
-    let status = plan.actions().find_map(|action| match action {
-        Action::Patch {
-            subresource: Some("status"),
-            patch,
-            ..
-        } => Some(patch["status"]["conditions"].clone()),
-        _ => None,
-    });
-    assert_eq!(status.unwrap()[0]["reason"], "ProgressDeadlineExceeded");
+    let Some(Action::Patch { patch, .. }) = plan.actions().last() else {
+        panic!("the status comes last")
+    };
+    patch["status"]["conditions"][0]["reason"].clone()
+}
+
+#[test]
+fn a_rollout_without_progress_times_out() {
+    assert_eq!(progress_after_deadline("one"), "ProgressDeadlineExceeded");
+}
+
+#[test]
+fn a_new_template_gets_a_new_deadline() {
+    assert_eq!(progress_after_deadline("two"), "NewReplicaSetCreated");
 }
 
 #[test]
