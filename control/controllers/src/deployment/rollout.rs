@@ -51,18 +51,18 @@ pub(crate) fn next(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes 
         return scaled(goal, old, new, has_new);
     }
     if goal.is_recreate {
-        recreated(goal, old)
+        recreated(goal, old, new)
     } else {
         rolled(goal, old, new)
     }
 }
 
 /// Removes all old pods before it creates new ones.
-fn recreated(goal: &Goal, old: &[Set]) -> Sizes {
+fn recreated(goal: &Goal, old: &[Set], new: &Set) -> Sizes {
     let is_clear = old.iter().all(|set| set.size == 0 && set.pods == 0);
     Sizes {
         old: vec![0; old.len()],
-        new: if is_clear { goal.replicas } else { 0 },
+        new: if is_clear { goal.replicas } else { new.size },
     }
 }
 
@@ -127,6 +127,11 @@ fn scaled(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
         new: new.size,
     };
     let active: Vec<usize> = (0..old.len()).filter(|at| old[*at].size > 0).collect();
+    // Not if the new set has the right size only because the Deployment has just shrunk.
+    let is_saturated = new.desired == Some(goal.replicas)
+        && new.size == goal.replicas
+        && new.available == goal.replicas;
+
     match (active.as_slice(), has_new && new.size > 0) {
         ([], false) if has_new => sizes.new = goal.replicas,
         ([], false) => {
@@ -136,7 +141,7 @@ fn scaled(goal: &Goal, old: &[Set], new: &Set, has_new: bool) -> Sizes {
         }
         ([], true) => sizes.new = goal.replicas,
         ([only], false) => sizes.old[*only] = goal.replicas,
-        _ if new.size == goal.replicas && new.available == goal.replicas => sizes.old.fill(0),
+        _ if is_saturated => sizes.old.fill(0),
         _ if goal.is_recreate => {}
         _ => distribute(goal, old, new, &mut sizes),
     }
@@ -274,6 +279,25 @@ mod tests {
         };
         assert_eq!(next(&goal, &[terminating], &set(0, 0), false).new, 0);
         assert_eq!(next(&goal, &[set(0, 0)], &set(0, 0), false).new, 4);
+    }
+
+    #[test]
+    fn a_switch_to_recreate_keeps_the_new_pods() {
+        let goal = Goal {
+            is_recreate: true,
+            ..GOAL
+        };
+        assert_eq!(next(&goal, &[set(1, 1)], &set(3, 3), true).new, 3);
+    }
+
+    #[test]
+    fn shrinking_to_the_size_of_the_new_set_does_not_finish_a_paused_rollout() {
+        let goal = Goal {
+            replicas: 2,
+            is_paused: true,
+            ..GOAL
+        };
+        assert_eq!(next(&goal, &[set(3, 3)], &set(2, 2), true).old, [2]);
     }
 
     #[test]
