@@ -211,9 +211,16 @@ impl Jobs {
         let mut plan = Plan::nothing();
         let mut status = old.clone();
         let mut events = Vec::new();
-        start_or_suspend(&view, &mut status, &mut events);
+        if !view.is_suspended() {
+            start(&view, &mut status, &mut events);
+        }
         let tally = tracking::count(&view, &mut status);
         let verdict = verdict::decide(&view, &mut status, &tally);
+        // A Job that is over keeps its start time.
+        if view.is_suspended() && verdict.is_none() {
+            suspend(&view, &mut status, &mut events);
+        }
+
         let work = self.work(&view, &status, &tally, verdict);
         set_counts(&view, &mut status);
         verdict::finish(&view, &mut status, &mut events);
@@ -254,27 +261,25 @@ impl Jobs {
     }
 }
 
-/// Sets the start time and the condition Suspended.
-fn start_or_suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
-    let was_suspended = condition(status, "Suspended").is_some();
-    if view.is_suspended() {
-        if !was_suspended {
-            set_condition(
-                status,
-                "Suspended",
-                "True",
-                "JobSuspended",
-                "Job suspended",
-                view.now,
-            );
-            events.push(event(view.job, false, "Suspended", "Job suspended"));
-        }
-        // `activeDeadlineSeconds` starts over when the Job is resumed.
-        status.start_time = None;
-        return;
+fn suspend(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
+    if condition(status, "Suspended").is_none() {
+        set_condition(
+            status,
+            "Suspended",
+            "True",
+            "JobSuspended",
+            "Job suspended",
+            view.now,
+        );
+        events.push(event(view.job, false, "Suspended", "Job suspended"));
     }
+    // `activeDeadlineSeconds` starts over when the Job is resumed.
+    status.start_time = None;
+}
 
-    if was_suspended {
+/// Sets the start time, and ends a suspension.
+fn start(view: &View<'_>, status: &mut JobStatus, events: &mut Vec<Step>) {
+    if condition(status, "Suspended").is_some() {
         set_condition(
             status,
             "Suspended",

@@ -668,3 +668,23 @@ fn the_backoff_of_a_terminating_pod_starts_with_its_deletion() {
 
     assert_eq!(planned([job(json!({})), deleted]).wake_at, Some(at(7)));
 }
+
+#[test]
+fn a_job_that_is_suspended_as_it_succeeds_completes() {
+    let plan = planned([job(json!({"suspend": true})), pod("p", "Succeeded")]);
+    let status = "status active 0 succeeded 0+1 failed 0+0 SuccessCriteriaMet=CompletionsReached";
+    assert_eq!(summary(&plan), [status, "free p"]);
+}
+
+#[test]
+fn pods_that_the_job_has_stopped_itself_cause_no_backoff() {
+    let mut stopped = counted(pod("p", "Running"));
+    stopped["metadata"]["deletionTimestamp"] = stamp(-2).into();
+
+    for (failed, started_s, creates) in [(0, -100, true), (1, -1, true), (1, -100, false)] {
+        let mut job = job(json!({}));
+        job["status"] = json!({"failed": failed, "startTime": stamp(started_s)});
+        let lines = summary(&planned([job, stopped.clone()]));
+        assert_eq!(lines.contains(&"create a pod".into()), creates, "{lines:?}");
+    }
+}

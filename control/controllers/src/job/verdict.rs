@@ -32,7 +32,7 @@ pub(super) fn decide(
     if recorded(status).is_none() {
         if let Some((reason, message)) = failure(view, status, tally) {
             set_condition(status, "FailureTarget", "True", reason, &message, view.now);
-        } else if !view.is_suspended()
+        } else if status.start_time.is_some()
             && let Some((reason, message)) = success(view, tally)
         {
             set_condition(

@@ -83,7 +83,7 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
     let mut plan = Plan::nothing();
     // With a limit per index, each index has a backoff of its own.
     if view.spec.backoff_limit_per_index.is_none()
-        && let Some(at) = retry_at(view, backoff).filter(|at| *at > view.now)
+        && let Some(at) = retry_at(view, tally, backoff).filter(|at| *at > view.now)
     {
         plan.wake(at);
         return plan;
@@ -130,7 +130,7 @@ fn split_duplicates(
 }
 
 /// The backoff doubles with each failure since the last success.
-fn retry_at(view: &View<'_>, backoff: &Backoff) -> Option<Timestamp> {
+fn retry_at(view: &View<'_>, tally: &Tally, backoff: &Backoff) -> Option<Timestamp> {
     let last_success = view
         .pods
         .iter()
@@ -138,10 +138,19 @@ fn retry_at(view: &View<'_>, backoff: &Backoff) -> Option<Timestamp> {
         .map(|p| finished_at(p, view.now))
         .max();
 
+    // Pods that the Job has stopped itself look like deleted ones that it has counted. They can be
+    // told apart if it has counted none, or has been resumed since.
+    let status = view.job.status.as_ref();
+    let started = status.and_then(|status| status.start_time.as_ref());
+    let is_surplus = |pod: &Pod| {
+        let is_earlier = || started.is_none_or(|at| finished_at(pod, view.now) < at.0);
+        pod.is_terminating() && !pod.has_finalizer(FINALIZER) && (tally.failed == 0 || is_earlier())
+    };
+
     let failures: Vec<Timestamp> = view
         .pods
         .iter()
-        .filter(|p| view.failure(p).is_some())
+        .filter(|p| view.failure(p).is_some() && !is_surplus(p))
         .map(|p| finished_at(p, view.now))
         .filter(|at| last_success.is_none_or(|success| *at > success))
         .collect();
