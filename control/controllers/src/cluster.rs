@@ -40,6 +40,7 @@ use kontiki_informers::{volumes, with_caches, with_kinds};
 use kontiki_rules::parts::Part;
 
 use self::heartbeats::Heartbeats;
+use self::scales::OwnerScale;
 use super::{ControllersConfig, limits};
 
 #[cfg(test)]
@@ -50,6 +51,7 @@ pub(crate) mod indexes;
 pub(crate) mod jobs;
 mod lag;
 pub(crate) mod nodes;
+mod scales;
 pub(crate) mod services;
 
 macro_rules! define_changed {
@@ -128,6 +130,8 @@ pub struct Cluster {
     /// The kinds of which a namespace can have objects; `None` until they are known.
     pub namespaced_kinds: Option<Vec<Resource>>,
     pub measurements: BTreeMap<Key, Arc<Measurement>>,
+    /// By uid.
+    pub(crate) scales: BTreeMap<Arc<str>, OwnerScale>,
     pub(crate) heartbeats: Heartbeats,
     /// As in [`ControllersConfig`].
     pub unreachable_toleration_s: Option<i64>,
@@ -195,6 +199,7 @@ impl Cluster {
             graph,
             namespaced_kinds: None,
             measurements: BTreeMap::new(),
+            scales: BTreeMap::new(),
             heartbeats: Heartbeats::new(config.node_grace, config.steady_revision),
             unreachable_toleration_s: config.unreachable_toleration_s,
             has_local_storage: !config.disabled.contains(Part::LocalStorage),
@@ -419,6 +424,9 @@ impl Cluster {
                     new: Some(node), ..
                 }) => self.heartbeats.record_node(node, now),
                 Changed::Node(change) => self.heartbeats.forget(change.object().name()),
+                Changed::Vertex(change) if change.new.is_none() => {
+                    self.scales.remove(&change.object().uid);
+                }
                 _ => {}
             }
         }

@@ -12,6 +12,7 @@ use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::apimachinery::pkg::util::intstr::IntOrString;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::cache::Index;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
@@ -64,6 +65,12 @@ impl Controller for Budgets {
             {
                 budgets_below(cluster, change.object().as_ref(), keys);
             }
+            Changed::Vertex(change) if cluster.has_only_metadata(change.object()) => {
+                let owner = Index::Controller(change.object().uid.to_string());
+                for pod in cluster.pods.by(&owner) {
+                    budgets_of(cluster, pod, keys);
+                }
+            }
             _ => {}
         }
     }
@@ -112,9 +119,14 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
         plan.wake(first.min(now) + DELETION_TIMEOUT);
     }
 
+    if depends_on_scale(budget) {
+        read_scales(cluster, &pods, now, &mut plan);
+    }
+
     let (status, events) = match expected(cluster, budget, &pods) {
         Ok(expected) => (status(budget, &pods, expected, &disrupted, now), Vec::new()),
-        Err(why) => {
+        Err(ScaleError::NotRead) => return plan,
+        Err(ScaleError::Unknown(why)) => {
             let message = format!("Failed to calculate the number of expected pods: {why}");
             let mut status = json!(budget.status.clone().unwrap_or_default());
             // Fail safe: without the expected count, no eviction is known to be harmless.
@@ -133,6 +145,29 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
         plan.patch_status(&KIND, budget, patch);
     }
     plan
+}
+
+fn depends_on_scale(budget: &PodDisruptionBudget) -> bool {
+    budget.spec.as_ref().is_some_and(|spec| {
+        spec.max_unavailable.is_some() || matches!(spec.min_available, Some(IntOrString::String(_)))
+    })
+}
+
+/// Plans to read the scales of the pods' custom controllers, unless the cached ones are current.
+fn read_scales(cluster: &Cluster, pods: &[&Arc<Pod>], now: Timestamp, plan: &mut Plan) {
+    let owners = pods.iter().filter_map(|pod| cluster.custom_controller(pod));
+    let owners: BTreeMap<_, _> = owners.map(|owner| (&owner.uid, owner)).collect();
+
+    for (uid, owner) in owners {
+        match cluster.scales.get(uid) {
+            Some(scale) if scale.is_current(owner, now) => {
+                if let Some(at) = scale.retry_at {
+                    plan.wake(at);
+                }
+            }
+            _ => plan.scale_reads.push(owner.clone()),
+        }
+    }
 }
 
 fn event(budget: &PodDisruptionBudget, reason: &'static str, message: String) -> Step {
@@ -166,6 +201,12 @@ fn disrupted(
         .collect()
 }
 
+enum ScaleError {
+    /// The first read of a `scale` is planned, and leads to another reconcile.
+    NotRead,
+    Unknown(String),
+}
+
 struct Expected {
     pods: i64,
     healthy: i64,
@@ -175,7 +216,7 @@ fn expected(
     cluster: &Cluster,
     budget: &PodDisruptionBudget,
     pods: &[&Arc<Pod>],
-) -> Result<Expected, String> {
+) -> Result<Expected, ScaleError> {
     let spec = budget.spec.clone().unwrap_or_default();
     if let Some(limit) = &spec.max_unavailable {
         let scale = scale(cluster, pods)?;
@@ -206,7 +247,7 @@ fn expected(
 }
 
 /// The replicas that the pods' owners want in total.
-fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
+fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, ScaleError> {
     let mut scales = BTreeMap::new();
     for pod in pods {
         let Some(owner) = pod.controller() else {
@@ -214,6 +255,13 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
         };
         let key = Key::new(pod.namespace(), &owner.name);
         let found = match owner.kind.as_str() {
+            // First, because a custom kind may have the name of a built-in one.
+            _ if cluster.custom_controller(pod).is_some() => {
+                let uid = owner.uid.as_str();
+                let scale = cluster.scales.get(uid).ok_or(ScaleError::NotRead)?;
+                let replicas = scale.replicas.clone().map_err(ScaleError::Unknown)?;
+                Some((uid, Some(replicas)))
+            }
             "ReplicationController" => own(cluster.replication_controllers.get(&key), &owner.uid)
                 .map(|it| (it.uid(), it.spec.as_ref().and_then(|spec| spec.replicas))),
             "StatefulSet" => own(cluster.stateful_sets.get(&key), &owner.uid)
@@ -229,8 +277,9 @@ fn scale(cluster: &Cluster, pods: &[&Arc<Pod>]) -> Result<i64, String> {
             _ => None,
         };
 
-        let (uid, replicas) =
-            found.ok_or_else(|| format!("found no controllers for pod {:?}", pod.name()))?;
+        let (uid, replicas) = found.ok_or_else(|| {
+            ScaleError::Unknown(format!("found no controllers for pod {:?}", pod.name()))
+        })?;
         // By uid, so that an owner counts once for all of its pods.
         scales.insert(uid, i64::from(replicas.unwrap_or(1)));
     }

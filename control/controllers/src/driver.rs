@@ -247,7 +247,7 @@ impl Driver {
         if let Some(at) = plan.wake_at {
             self.queue.add_at(work.clone(), at);
         }
-        if plan.batches.is_empty() {
+        if plan.batches.is_empty() && plan.scale_reads.is_empty() {
             self.queue.done(work, None, now);
             return;
         }
@@ -274,7 +274,11 @@ impl Driver {
 
     fn finish(&mut self, work: WorkKey, outcome: Outcome) {
         let now = self.clock.now();
-        let Outcome { written, failure } = outcome;
+        let Outcome {
+            written,
+            scales,
+            failure,
+        } = outcome;
         for written in written {
             let changed = match written {
                 Written::Object(resource, object) => {
@@ -284,6 +288,11 @@ impl Driver {
                     self.cluster.record_removal(&resource, &key, &uid, now)
                 }
             };
+            self.enqueue(&changed);
+        }
+
+        for (owner, replicas) in scales {
+            let changed = self.cluster.record_scale(owner, replicas, now);
             self.enqueue(&changed);
         }
 

@@ -96,7 +96,7 @@ impl Controller for Slices {
         ));
         Plan {
             batches,
-            wake_at: None,
+            ..Plan::nothing()
         }
     }
 }

@@ -42,6 +42,9 @@ pub(crate) const MEASUREMENTS_PER_GROUP_MAX: usize = 64;
 pub(crate) const MEASUREMENTS_PER_NAMESPACE_MAX: usize = 16;
 /// Further metrics of an autoscaler count as failed.
 pub(crate) const METRICS_PER_AUTOSCALER_MAX: usize = 128;
+/// Interval at which a budget asks again for a `scale` that it could not read. Meanwhile, it allows
+/// no eviction.
+pub(crate) const SCALE_RETRY: Duration = Duration::from_secs(15);
 /// Shortest interval between measurements of a quota's use.
 pub(crate) const QUOTA_INTERVAL: Duration = Duration::from_secs(1);
 /// In a large namespace, the interval is this time for each of its objects, up to the maximum.

@@ -12,6 +12,7 @@ use k8s_openapi::api::core::v1::ObjectReference;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::{Action, Failure};
 use kontiki_informers::object::{self, Object};
+use kontiki_informers::ownership::Vertex;
 use kontiki_informers::resource::Resource;
 use kontiki_rules::events::EventRecord;
 use serde_json::{Value, json};
@@ -52,6 +53,8 @@ impl From<EventRecord> for Step {
 #[derive(Clone, Debug, Default, PartialEq)]
 pub struct Plan {
     pub(crate) batches: Vec<Vec<Step>>,
+    /// The objects whose `scale` is read into the cache afterwards, even after a failure.
+    pub(crate) scale_reads: Vec<Vertex>,
     /// When to reconcile again, even without a change.
     pub wake_at: Option<Timestamp>,
 }

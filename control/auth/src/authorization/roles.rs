@@ -138,6 +138,7 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
                 "deployments replicasets statefulsets",
             ),
             ("get list watch", CORE, "pods replicationcontrollers"),
+            ("get", ANY, "*/scale"),
             EVENTS,
         ],
     ),

@@ -61,8 +61,8 @@ fn a_due_job_is_started_once() {
     assert_eq!(
         plan,
         Plan {
-            batches: Vec::new(),
-            wake_at: Some(at(60))
+            wake_at: Some(at(60)),
+            ..Plan::nothing()
         }
     );
 }

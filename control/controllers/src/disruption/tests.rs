@@ -1,3 +1,6 @@
+use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::resource::Served;
+use kontiki_informers::watched::Watched;
 use serde_json::{Value, json};
 
 use super::*;
@@ -74,4 +77,64 @@ fn nothing_is_allowed_if_the_owner_is_unknown() {
     assert_eq!(status(&mut simulation), "0/0/0 0");
     let budget = simulation.get(&KIND, &Key::new("a", "db")).unwrap();
     assert_eq!(budget["status"]["conditions"][0]["reason"], "SyncFailed");
+}
+
+/// Shows this version of a custom resource with the uid `custom`.
+fn put_custom_owner(simulation: &mut Simulation, version: &str) {
+    let Simulation { cluster, now, .. } = simulation;
+    let resource = Resource {
+        group: "example.org".into(),
+        ..Resource::STATEFUL_SET
+    };
+    let served = Served {
+        resource: resource.clone(),
+        watchable: true,
+        deletable: true,
+    };
+    cluster.feed(Watched::Kinds(vec![served]), *now);
+
+    let metadata =
+        json!({"name": "db", "namespace": "a", "uid": "custom", "resourceVersion": version});
+    let event = WatchEvent::Apply(serde_json::from_value(metadata).unwrap());
+    cluster.feed(Watched::Other(resource, event), *now);
+}
+
+/// The status after any planned read of a `scale` has got this answer.
+fn status_with_scale(simulation: &mut Simulation, answer: Result<i32, &str>) -> String {
+    let Simulation { cluster, now, .. } = simulation;
+    let key = Key::new("a", "db");
+    let plan = Budgets.reconcile(cluster, &key, &Attempt::default(), *now);
+
+    for owner in plan.scale_reads {
+        let changed = cluster.record_scale(owner, answer.map_err(str::to_owned), *now);
+        let mut keys = Vec::new();
+        Budgets.affected(cluster, &changed[0], &mut keys);
+        assert!(keys.contains(&key));
+    }
+    status(simulation)
+}
+
+#[test]
+fn a_budget_follows_the_scale_of_a_custom_resource() {
+    let mut all = objects(&json!({"maxUnavailable": 1}));
+    for pod in &mut all[2..] {
+        pod["metadata"]["ownerReferences"][0]["uid"] = "custom".into();
+    }
+    let mut simulation = Simulation::new(all);
+
+    for (second, version, answer, expected) in [
+        (0, "1", Ok(4), "4/3/4 1"),
+        (0, "1", Err("not asked"), "4/3/4 1"),
+        (0, "2", Err("unavailable"), "4/3/4 0"),
+        (14, "2", Ok(3), "4/3/4 0"),
+        (15, "2", Ok(3), "4/2/3 2"),
+    ] {
+        simulation.now = at(second);
+        put_custom_owner(&mut simulation, version);
+        assert_eq!(status_with_scale(&mut simulation, answer), expected);
+    }
+
+    let Simulation { cluster, now, .. } = &mut simulation;
+    cluster.feed(Watched::Kinds(Vec::new()), *now);
+    assert!(cluster.scales.is_empty());
 }

@@ -14,12 +14,13 @@ use kontiki_informers::action::{Action, Failure, Propagation};
 use kontiki_informers::codec::Codec;
 use kontiki_informers::events::EventRecorder;
 use kontiki_informers::object::Object;
+use kontiki_informers::ownership::Vertex;
 use kontiki_informers::request::{JSON, MERGE_PATCH, parse, request, send};
 use kontiki_informers::resource::{Key, Resource, Target};
 use kontiki_informers::untyped::Untyped;
 use kontiki_informers::volumes;
 use kontiki_rules::events::EventRecord;
-use kontiki_schema::typed::{self, authentication_v1};
+use kontiki_schema::typed::{self, authentication_v1, autoscaling_v1};
 use kube::Client;
 use serde_json::{Value, json};
 
@@ -41,6 +42,7 @@ pub(crate) enum Written {
 #[derive(Clone, Debug, Default)]
 pub(crate) struct Outcome {
     pub written: Vec<Written>,
+    pub scales: Vec<(Vertex, Result<i32, String>)>,
     pub failure: Option<Failure>,
 }
 
@@ -92,7 +94,21 @@ impl Executor {
                 break;
             }
         }
+
+        for owner in plan.scale_reads {
+            let replicas = self.replicas(&owner).await;
+            outcome.scales.push((owner, replicas));
+        }
         outcome
+    }
+
+    async fn replicas(&self, owner: &Vertex) -> Result<i32, String> {
+        let path = format!("{}/scale", owner.target().path());
+        let scale = self.request(Method::GET, &path, None, JSON).await;
+        let scale = scale.map_err(|failure| format!("cannot read {path}: {failure}"))?;
+
+        let replicas = autoscaling_v1::Scale::of(&scale).spec().replicas();
+        Ok(i32::try_from(replicas).unwrap_or(i32::MAX))
     }
 
     async fn step(&self, step: Step) -> Result<Option<Written>, Failure> {
@@ -558,6 +574,28 @@ mod tests {
     use tokio::sync::Notify;
 
     use super::*;
+
+    #[tokio::test]
+    async fn replicas_are_read_from_the_scale_subresource() {
+        let api = tower::service_fn(|request: Request<Body>| {
+            let path = "/apis/apps/v1/namespaces/a/statefulsets/db/scale";
+            assert_eq!(request.uri().path(), path);
+            let scale = Body::from(br#"{"spec": {"replicas": 4}}"#.to_vec());
+            std::future::ready(Ok::<_, Infallible>(http::Response::new(scale)))
+        });
+        let client = Client::new(api, "default");
+        let events = EventRecorder::new(client.clone(), &events::queue().0);
+
+        let metadata = serde_json::from_value(json!({"name": "db", "namespace": "a"})).unwrap();
+        let owner = Vertex::of(Arc::new(Resource::STATEFUL_SET), &metadata);
+        let plan = Plan {
+            scale_reads: vec![owner.clone()],
+            ..Plan::nothing()
+        };
+
+        let outcome = Executor::new(client, events, None).run(plan).await;
+        assert_eq!(outcome.scales, [(owner, Ok(4))]);
+    }
 
     #[tokio::test]
     async fn many_plans_in_one_namespace_fit_into_the_queue_of_the_api_server() {
