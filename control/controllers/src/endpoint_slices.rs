@@ -9,7 +9,9 @@ use std::collections::{BTreeMap, HashSet};
 use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, Service};
-use k8s_openapi::api::discovery::v1::{Endpoint, EndpointConditions, EndpointPort, EndpointSlice};
+use k8s_openapi::api::discovery::v1::{
+    Endpoint, EndpointConditions, EndpointHints, EndpointPort, EndpointSlice, ForNode, ForZone,
+};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::{Change, Index};
@@ -261,7 +263,8 @@ fn endpoints(cluster: &Cluster, service: &Service) -> BTreeMap<Group, Pending> {
             .into_iter()
             .filter(|(family, _)| families.contains(family))
         {
-            let endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
+            let mut endpoint = endpoint(cluster, pod, address, service.name(), publishes_all);
+            endpoint.hints = hints(&endpoint, spec.traffic_distribution.as_deref());
             groups
                 .entry((family, ports.clone()))
                 .or_default()
@@ -316,6 +319,22 @@ fn endpoint(
         zone,
         ..Endpoint::default()
     }
+}
+
+/// How kube-proxy and other proxies learn of `trafficDistribution`.
+fn hints(endpoint: &Endpoint, distribution: Option<&str>) -> Option<EndpointHints> {
+    let node = match distribution? {
+        "PreferSameNode" => endpoint.node_name.clone(),
+        "PreferSameZone" | "PreferClose" => None,
+        _ => return None,
+    };
+    let zone = endpoint.zone.clone().filter(|zone| !zone.is_empty());
+    let is_ready = endpoint.conditions.as_ref()?.ready?;
+
+    (is_ready && (node.is_some() || zone.is_some())).then(|| EndpointHints {
+        for_nodes: node.map(|name| vec![ForNode { name }]),
+        for_zones: zone.map(|name| vec![ForZone { name }]),
+    })
 }
 
 fn group_of(slice: &EndpointSlice) -> Group {

@@ -249,3 +249,25 @@ fn a_slice_follows_the_app_protocol_of_its_service() {
     let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
     assert_eq!(json!(slice.ports)[0]["appProtocol"], "https");
 }
+
+#[test]
+fn ready_endpoints_have_the_hints_of_the_traffic_distribution() {
+    let mut node = node();
+    node["metadata"]["labels"] = json!({ZONE: "z"});
+    let zone = json!({"forZones": [{"name": "z"}]});
+    let both = json!({"forNodes": [{"name": "n"}], "forZones": [{"name": "z"}]});
+
+    for (distribution, is_ready, expected) in [
+        (Some("PreferSameZone"), true, zone),
+        (Some("PreferSameNode"), true, both),
+        (Some("PreferSameNode"), false, Value::Null),
+        (None, true, Value::Null),
+    ] {
+        let service = service(&json!({"trafficDistribution": distribution}));
+        let mut simulation = Simulation::new([service, node.clone(), pod(0, is_ready)]);
+        simulation.settle(&Slices, &Key::new("a", "web"));
+
+        let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+        assert_eq!(json!(slice.endpoints)[0]["hints"], expected);
+    }
+}
