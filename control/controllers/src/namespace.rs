@@ -75,7 +75,14 @@ fn is_held(namespace: &Namespace) -> bool {
 fn empty(cluster: &Cluster, namespace: &Namespace, attempt: &Attempt, now: Timestamp) -> Plan {
     let name = namespace.name();
     let mut plan = Plan::nothing();
-    let remaining: Vec<&Vertex> = cluster.graph.in_namespace(name).collect();
+
+    // An aggregated API may serve kinds that can only be read.
+    let is_deletable = |vertex: &&Vertex| {
+        let mut kinds = cluster.namespaced_kinds.iter().flatten();
+        !cluster.has_only_metadata(vertex) || kinds.any(|kind| *kind == *vertex.resource)
+    };
+    let content = cluster.graph.in_namespace(name);
+    let remaining: Vec<&Vertex> = content.filter(is_deletable).collect();
 
     let conditions = conditions(namespace, &remaining, attempt, now);
     if namespace

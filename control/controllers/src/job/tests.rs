@@ -688,3 +688,17 @@ fn pods_that_the_job_has_stopped_itself_cause_no_backoff() {
         assert_eq!(lines.contains(&"create a pod".into()), creates, "{lines:?}");
     }
 }
+
+#[test]
+fn no_pod_waits_for_its_successor_in_a_terminating_namespace() {
+    let indexed = job(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 2}));
+    let mut failed = pod("p", "Failed");
+    failed["metadata"]["annotations"] = json!({indexes::ANNOTATION: "0"});
+    let namespace =
+        json!({"kind": "Namespace", "metadata": {"name": "a", "deletionTimestamp": stamp(0)}});
+
+    assert_eq!(
+        summary(&planned([indexed, failed, namespace]))[1..],
+        ["free p"]
+    );
+}

@@ -87,7 +87,10 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
         }
     }
 
-    if verdict::recorded(status).is_none() && !view.job.is_terminating() {
+    // A terminating namespace gets no successors, and deletes the Job only after its pods.
+    let may_retry =
+        !view.job.is_terminating() && pods::can_create(view.cluster, view.job.namespace());
+    if verdict::recorded(status).is_none() && may_retry {
         let open = retries::latest(view)
             .into_iter()
             .filter(|(index, _)| tally.is_open(view, *index));

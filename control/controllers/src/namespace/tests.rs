@@ -1,4 +1,7 @@
 use kontiki_informers::cache::Change;
+use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::resource::Served;
+use kontiki_informers::watched::Watched;
 use serde_json::json;
 
 use super::*;
@@ -124,4 +127,28 @@ fn an_object_that_begins_to_terminate_updates_the_conditions() {
         );
         assert_eq!(keys.len(), usize::from(is_terminating));
     }
+}
+
+#[test]
+fn objects_of_a_read_only_kind_do_not_hold_a_namespace() {
+    let metadata = json!({"name": "a", "deletionTimestamp": now().to_string()});
+    let namespace =
+        json!({"kind": "Namespace", "metadata": metadata, "spec": {"finalizers": ["kubernetes"]}});
+    let mut cluster = Cluster::default().with([namespace]);
+
+    let read_only = Served {
+        resource: Resource::SECRET,
+        watchable: true,
+        deletable: false,
+    };
+    cluster.feed(Watched::Kinds(vec![read_only]), now());
+    let object = json!({"name": "s", "namespace": "a", "uid": "s"});
+    let event = WatchEvent::Apply(serde_json::from_value(object).unwrap());
+    cluster.feed(Watched::Other(Resource::SECRET, event), now());
+
+    let plan = Namespaces.reconcile(&cluster, &Key::cluster("a"), &Attempt::default(), now());
+    assert!(matches!(
+        plan.actions().next(),
+        Some(Action::Finalize { .. })
+    ));
 }
