@@ -3,7 +3,7 @@
 
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Pod, PodCondition};
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
@@ -31,6 +31,7 @@ impl Default for PodGarbageCollector {
 
 /// Key for all terminated pods. It cannot clash with a pod, which has a namespace.
 const FINISHED: &str = "finished";
+const REASON: &str = "DeletionByPodGC";
 
 impl Controller for PodGarbageCollector {
     fn name(&self) -> &'static str {
@@ -44,8 +45,11 @@ impl Controller for PodGarbageCollector {
                     pods::node_name(pod)
                         .map(|node| cluster.nodes.get(&Key::cluster(node)).is_some())
                 };
-                let is_stray =
-                    |pod: &&Arc<Pod>| has_node(pod).map_or(pod.is_terminating(), |exists| !exists);
+                let is_stray = |pod: &&Arc<Pod>| {
+                    has_node(pod).map_or(pod.is_terminating(), |exists| {
+                        !exists || mark(pod).is_some()
+                    })
+                };
                 keys.extend(change.new.iter().filter(is_stray).map(|pod| pod.key()));
 
                 let finishes = change.new.as_ref().is_some_and(|p| pods::is_finished(p));
@@ -53,11 +57,12 @@ impl Controller for PodGarbageCollector {
                     keys.push(Key::cluster(FINISHED));
                 }
             }
-            Changed::Node(change) if change.new.is_none() => {
+            Changed::Node(change) if change.old.is_none() || change.new.is_none() => {
                 let here = cluster
                     .pods
                     .by(&Index::Node(change.object().name().to_owned()));
-                keys.extend(here.map(|p| p.key()));
+                let concerned = here.filter(|pod| change.new.is_none() || mark(pod).is_some());
+                keys.extend(concerned.map(|pod| pod.key()));
             }
             _ => {}
         }
@@ -80,7 +85,7 @@ impl Controller for PodGarbageCollector {
             // No node will end the pod, and a Job may keep its finalizer until it has ended.
             None if pod.is_terminating() && !pods::is_finished(pod) => Plan::one(fail(pod)),
             None => Plan::nothing(),
-            Some(node) if cluster.nodes.get(&Key::cluster(node)).is_some() => Plan::nothing(),
+            Some(node) if cluster.nodes.get(&Key::cluster(node)).is_some() => unmark(pod, now),
             Some(node) => delete_orphan(pod, node, now),
         }
     }
@@ -103,21 +108,38 @@ impl PodGarbageCollector {
     }
 }
 
+/// The condition that tells since when the pod's node has been missing.
+fn mark(pod: &Pod) -> Option<&PodCondition> {
+    pods::condition(pod, "DisruptionTarget").filter(|c| c.reason.as_deref() == Some(REASON))
+}
+
+/// Withdraws the [`mark`] of a pod whose node has returned.
+fn unmark(pod: &Pod, now: Timestamp) -> Plan {
+    if mark(pod).is_none() || !pods::is_active(pod) {
+        return Plan::nothing();
+    }
+    Plan::one(pods::set_condition(
+        pod,
+        "DisruptionTarget",
+        "False",
+        "",
+        "",
+        now,
+    ))
+}
+
 /// Deletes a pod whose node does not exist, after a grace period in which the node may register
 /// again.
 fn delete_orphan(pod: &Pod, node: &str, now: Timestamp) -> Plan {
-    let seen = pods::condition(pod, "DisruptionTarget")
-        .filter(|c| c.reason.as_deref() == Some("DeletionByPodGC"));
     let mut plan = Plan::one(Action::RequireAbsent {
         target: Target::new(Resource::NODE, "", node),
         uid: String::new(),
     });
-    let Some(seen) = seen else {
+    let Some(seen) = mark(pod) else {
         // The grace period starts with this condition, so a new leader continues it.
-        let reason = "DeletionByPodGC";
         let message = "PodGC: node no longer exists";
         plan.then([
-            pods::set_condition(pod, "DisruptionTarget", "True", reason, message, now).into(),
+            pods::set_condition(pod, "DisruptionTarget", "True", REASON, message, now).into(),
         ]);
         return plan;
     };

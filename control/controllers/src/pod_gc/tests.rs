@@ -2,6 +2,7 @@ use serde_json::{Value, json};
 
 use super::*;
 use crate::cluster::fixture::{at, now, stamp};
+use crate::simulation::Simulation;
 
 fn pod(name: &str, node: Option<&str>, status: Value) -> Value {
     json!({
@@ -99,4 +100,22 @@ fn an_unscheduled_pod_that_a_finalizer_holds_is_failed() {
         let cluster = Cluster::default().with([held]);
         assert_eq!(summary(&planned(&cluster, 0)), expected);
     }
+}
+
+#[test]
+fn a_pod_whose_node_returns_is_no_longer_a_disruption_target() {
+    let metadata = json!({"name": "p", "namespace": "a"});
+    let spec = json!({"nodeName": "n", "containers": []});
+    let mut simulation =
+        Simulation::new([json!({"kind": "Pod", "metadata": metadata, "spec": spec})]);
+    let settled = |simulation: &mut Simulation| {
+        let key = Key::new("a", "p");
+        simulation.settle(&PodGarbageCollector::default(), &key);
+        simulation.get(&Resource::POD, &key).unwrap()["status"]["conditions"][0]["status"].take()
+    };
+    assert_eq!(settled(&mut simulation), "True");
+
+    let node = json!({"kind": "Node", "metadata": {"name": "n"}});
+    simulation.cluster.put(node, simulation.now);
+    assert_eq!(settled(&mut simulation), "False");
 }
