@@ -32,11 +32,36 @@ use tokio::task::AbortHandle;
 pub(crate) use self::access::Additions;
 pub(crate) use self::inventory::Count;
 use self::inventory::{Assignment, Chooser, Inventory, Plugin};
-use crate::io::blocking;
+use self::plugins::VERSION;
 use crate::io::files::Files;
+use crate::io::grpc::CallError;
+use crate::io::{spawn_blocking, with_path};
 use crate::keyed_lock::KeyedLock;
 use crate::limits::DEVICE_WAIT_TIMEOUT;
 use crate::spec::StartFailure;
+
+/// Why a plugin is refused, or a container cannot have its devices.
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum DeviceError {
+    #[error(transparent)]
+    Call(#[from] CallError),
+    #[error(transparent)]
+    Cdi(#[from] cdi::CdiError),
+    #[error(transparent)]
+    Io(#[from] io::Error),
+    #[error("the API versions {0:?} are not supported: only {VERSION} is")]
+    Versions(Vec<String>),
+    #[error("the ResourceName {0:?} is invalid: it must look like example.com/gpu")]
+    ResourceName(String),
+    #[error("no containers in the plugin's response")]
+    EmptyResponse,
+    #[error("the permissions {permissions:?} of {path:?}")]
+    Permissions { permissions: String, path: String },
+    #[error("device {0:?}: {1}")]
+    Lookup(String, io::Error),
+    #[error("device {0:?}: not a device node")]
+    NoDeviceNode(String),
+}
 
 pub struct Devices {
     /// Has the sockets of agent and plugins.
@@ -111,16 +136,17 @@ impl Devices {
             };
             Box::pin(plugin.pre_start(ids))
                 .await
-                .map_err(StartFailure::Config)?;
+                .map_err(|error| StartFailure::Config(error.message))?;
             accesses.push(access);
         }
 
         if accesses.is_empty() {
             return Ok(Additions::default());
         }
-        blocking(move || Additions::resolve(&accesses, &cdi::DIRECTORIES.map(PathBuf::from)))
+        spawn_blocking(move || Additions::resolve(&accesses, &cdi::DIRECTORIES.map(PathBuf::from)))
             .await
-            .map_err(StartFailure::Create)
+            .unwrap_or_else(|error| Err(io::Error::other(error).into()))
+            .map_err(|error| StartFailure::Create(error.to_string()))
     }
 
     /// Frees the devices of a pod whose containers are gone.
@@ -136,7 +162,11 @@ impl Devices {
 
         // The next agent would release them again.
         if has_held && let Err(error) = self.save().await {
-            tracing::warn!(pod = pod_uid, error, "cannot record that devices are free");
+            tracing::warn!(
+                pod = pod_uid,
+                error = error.to_string(),
+                "cannot record that devices are free"
+            );
         }
     }
 
@@ -181,8 +211,8 @@ impl Devices {
 
         let mut chooser = Chooser::new(resource.free());
         let mut held = BTreeMap::new();
-        let rejected = |why: String| {
-            let (reason, message) = rejection(&why);
+        let rejected = |error: DeviceError| {
+            let (reason, message) = rejection(&error.to_string());
             StartFailure::Rejected { reason, message }
         };
 
@@ -219,16 +249,14 @@ impl Devices {
         });
     }
 
-    async fn save(&self) -> Result<(), String> {
+    async fn save(&self) -> io::Result<()> {
         let _saving = self.saving.lock().await;
-        let bytes =
-            serde_json::to_vec(&*self.inventory.borrow()).map_err(|error| error.to_string())?;
+        let bytes = serde_json::to_vec(&*self.inventory.borrow())?;
         let path = self.record.clone();
         let write = move || {
-            kontiki_data_dir::durable::write(&path, &bytes)
-                .map_err(|error| format!("{}: {error}", path.display()))
+            kontiki_data_dir::durable::write(&path, &bytes).map_err(|error| with_path(&path, error))
         };
-        blocking(write).await
+        spawn_blocking(write).await.map_err(io::Error::other)?
     }
 }
 

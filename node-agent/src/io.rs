@@ -14,6 +14,8 @@ pub mod removal;
 pub(crate) mod start_records;
 
 use std::any::Any;
+use std::io;
+use std::path::Path;
 
 use futures::TryFutureExt as _;
 use tokio::task::JoinError;
@@ -40,4 +42,9 @@ pub(crate) async fn blocking<T: Send + 'static>(
     spawn_blocking(work)
         .await
         .unwrap_or_else(|error| Err(error.to_string()))
+}
+
+/// Puts the path before the message, and keeps the kind.
+pub(crate) fn with_path(path: &Path, error: io::Error) -> io::Error {
+    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

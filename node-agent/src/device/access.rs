@@ -3,6 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
+use super::DeviceError;
 use super::cdi::{CdiError, Registry};
 use super::messages::{Access, CdiDevice};
 use crate::runtime::plan::{ContainerPlan, Device, Hook, Mount, MountSource, Propagation};
@@ -25,17 +26,17 @@ pub(crate) struct Additions {
 
 impl Access {
     /// Checks a plugin's response, and collects the CDI devices that older ones put in annotations.
-    pub(super) fn checked(mut self) -> Result<Self, String> {
+    pub(super) fn checked(mut self) -> Result<Self, DeviceError> {
         let is_letter = |letter: char| "rwm".contains(letter);
         if let Some(device) = self
             .devices
             .iter()
             .find(|device| !device.permissions.chars().all(is_letter))
         {
-            return Err(format!(
-                "the permissions {:?} of {:?}",
-                device.permissions, device.host_path
-            ));
+            return Err(DeviceError::Permissions {
+                permissions: device.permissions.clone(),
+                path: device.host_path.clone(),
+            });
         }
 
         let annotated = self
@@ -56,7 +57,7 @@ impl Additions {
     pub(super) fn resolve(
         accesses: &[Access],
         cdi_directories: &[PathBuf],
-    ) -> Result<Self, String> {
+    ) -> Result<Self, DeviceError> {
         let mut all = Self::default();
         for Access {
             envs,
@@ -98,9 +99,9 @@ impl Additions {
                 };
                 let found = Device::all_at(Path::new(&device.host_path), container_path(path));
                 let mut found =
-                    found.map_err(|error| format!("device {:?}: {error}", device.host_path))?;
+                    found.map_err(|error| DeviceError::Lookup(device.host_path.clone(), error))?;
                 if found.is_empty() {
-                    return Err(format!("device {:?}: not a device node", device.host_path));
+                    return Err(DeviceError::NoDeviceNode(device.host_path.clone()));
                 }
                 found.retain(|node| all.nodes.iter().all(|other| other.path != node.path));
                 all.nodes
@@ -109,8 +110,7 @@ impl Additions {
         }
 
         if accesses.iter().any(|access| !access.cdi_devices.is_empty()) {
-            all.add_cdi_devices(accesses, cdi_directories)
-                .map_err(|error| error.to_string())?;
+            all.add_cdi_devices(accesses, cdi_directories)?;
         }
         Ok(all)
     }
@@ -212,12 +212,10 @@ mod tests {
             );
             assert!(node.is_block && node.may_read && !node.may_write);
         }
-        assert!(resolve("file").unwrap_err().ends_with("not a device node"));
-        assert!(
-            resolve("absent")
-                .unwrap_err()
-                .contains("absent\": No such file")
-        );
+        let error = resolve("file").unwrap_err().to_string();
+        assert!(error.ends_with("not a device node"));
+        let error = resolve("absent").unwrap_err().to_string();
+        assert!(error.contains("absent\": No such file"));
     }
 
     #[test]
@@ -235,7 +233,7 @@ mod tests {
             )
         };
 
-        let error = resolve(Access::default()).unwrap_err();
+        let error = resolve(Access::default()).unwrap_err().to_string();
         assert!(
             error.starts_with("unresolvable CDI device \"example.com/gpu=0\""),
             "{error}"
@@ -250,6 +248,7 @@ mod tests {
         assert!(
             resolve(access(Path::new("/dev/null"), "rx"))
                 .unwrap_err()
+                .to_string()
                 .contains("permissions")
         );
     }

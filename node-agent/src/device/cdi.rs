@@ -18,7 +18,7 @@ use crate::spec::container_path;
 pub(super) const DIRECTORIES: [&str; 2] = ["/etc/cdi", "/var/run/cdi"];
 
 #[derive(Debug, thiserror::Error)]
-pub(super) enum CdiError {
+pub(crate) enum CdiError {
     #[error("unresolvable CDI device {name:?}: {why}")]
     Unknown { name: String, why: String },
     #[error("the CDI device {name:?} is in both {first:?} and {second:?}")]

@@ -12,19 +12,19 @@ use tokio::net::UnixStream;
 use tokio::time::{sleep, timeout};
 use tonic::Status;
 
-use super::Devices;
 use super::inventory::Plugin;
 use super::messages::{
     Access, AllocateResponse, Candidates, DeviceList, Ids, IdsOfContainers, Options,
     PreferenceRequest, RegisterRequest,
 };
-use crate::io::grpc;
+use super::{DeviceError, Devices};
+use crate::io::grpc::{self, CallError};
 use crate::io::grpc_server::{self, Call, Reply};
 use crate::limits::{
     DEVICE_CALL_TIMEOUT, DEVICE_PLUGIN_GRACE, DEVICE_RETRY_DELAY, DEVICE_WAIT_TIMEOUT,
 };
 
-const VERSION: &str = "v1beta1";
+pub(super) const VERSION: &str = "v1beta1";
 const SERVICE: &str = "/v1beta1.DevicePlugin";
 
 impl Devices {
@@ -54,7 +54,7 @@ impl Devices {
         } = request;
         let socket = self.sockets_dir.join(endpoint.trim_start_matches('/'));
         let added = self.add_plugin(&resource_name, socket, &[version]).await;
-        added.inspect_err(
+        added.map_err(|error| error.to_string()).inspect_err(
             |error| tracing::warn!(resource = ?resource_name, ?error, "refused a device plugin"),
         )
     }
@@ -65,7 +65,7 @@ impl Devices {
         name: &str,
         socket: PathBuf,
         versions: &[String],
-    ) -> Result<(), String> {
+    ) -> Result<(), DeviceError> {
         check(name, versions)?;
         let options = await_options(&socket).await?;
 
@@ -94,7 +94,7 @@ impl Devices {
         let error = self.copy_lists(&name, &mut plugin).await.err();
         tracing::warn!(
             resource = name,
-            ?error,
+            error = ?error.map(|error| error.message),
             "a device plugin has stopped listing its devices"
         );
 
@@ -110,7 +110,7 @@ impl Devices {
         self.publish(&name, &plugin);
     }
 
-    async fn copy_lists(&self, name: &str, plugin: &mut Plugin) -> Result<(), String> {
+    async fn copy_lists(&self, name: &str, plugin: &mut Plugin) -> Result<(), CallError> {
         const METHOD: &str = "ListAndWatch";
         let mut lists = grpc::stream::<DeviceList>(&plugin.socket, SERVICE, METHOD).await?;
         while let Some(list) = lists
@@ -144,7 +144,7 @@ impl Plugin {
     pub(super) async fn preferred(
         &self,
         candidates: Option<Candidates>,
-    ) -> Result<Vec<String>, String> {
+    ) -> Result<Vec<String>, DeviceError> {
         if !self.options.has_preferences {
             return Ok(Vec::new());
         }
@@ -165,7 +165,7 @@ impl Plugin {
             .ids)
     }
 
-    pub(super) async fn allocate(&self, ids: Vec<String>) -> Result<Access, String> {
+    pub(super) async fn allocate(&self, ids: Vec<String>) -> Result<Access, DeviceError> {
         let request = IdsOfContainers {
             containers: vec![Ids { ids }],
         };
@@ -174,11 +174,11 @@ impl Plugin {
             .containers
             .into_iter()
             .next()
-            .ok_or("no containers in the plugin's response")?;
+            .ok_or(DeviceError::EmptyResponse)?;
         access.checked()
     }
 
-    pub(super) async fn pre_start(&self, ids: Vec<String>) -> Result<(), String> {
+    pub(super) async fn pre_start(&self, ids: Vec<String>) -> Result<(), CallError> {
         if !self.options.pre_start_required {
             return Ok(());
         }
@@ -186,26 +186,22 @@ impl Plugin {
     }
 }
 
-fn check(name: &str, versions: &[String]) -> Result<(), String> {
+fn check(name: &str, versions: &[String]) -> Result<(), DeviceError> {
     if !versions.iter().any(|version| version == VERSION) {
-        return Err(format!(
-            "the API versions {versions:?} are not supported: only {VERSION} is"
-        ));
+        return Err(DeviceError::Versions(versions.to_vec()));
     }
 
     let is_extended =
         name.contains('/') && !name.contains("kubernetes.io/") && !name.starts_with("requests.");
     // The name must also be valid as a key of a ResourceQuota.
     if !is_extended || qualified_name(&format!("requests.{name}")).is_some() {
-        return Err(format!(
-            "the ResourceName {name:?} is invalid: it must look like example.com/gpu"
-        ));
+        return Err(DeviceError::ResourceName(name.to_owned()));
     }
     Ok(())
 }
 
 /// A plugin may register before it serves.
-async fn await_options(socket: &Path) -> Result<Options, String> {
+async fn await_options(socket: &Path) -> Result<Options, CallError> {
     let serving = async {
         while UnixStream::connect(socket).await.is_err() {
             sleep(DEVICE_RETRY_DELAY).await;
@@ -220,8 +216,8 @@ async fn call<T: Message + Default + 'static>(
     socket: &Path,
     method: &str,
     request: impl Message + 'static,
-) -> Result<T, String> {
-    Ok(grpc::call(socket, SERVICE, method, request, DEVICE_CALL_TIMEOUT).await?)
+) -> Result<T, CallError> {
+    grpc::call(socket, SERVICE, method, request, DEVICE_CALL_TIMEOUT).await
 }
 
 #[cfg(test)]
@@ -231,10 +227,11 @@ mod tests {
     #[test]
     fn a_plugin_needs_our_version_and_an_extended_resource() {
         let versions = [VERSION.to_owned()];
-        assert_eq!(check("example.com/gpu", &versions), Ok(()));
+        check("example.com/gpu", &versions).unwrap();
         assert!(
             check("example.com/gpu", &["v1alpha2".to_owned()])
                 .unwrap_err()
+                .to_string()
                 .contains("v1alpha2")
         );
         for name in [
@@ -246,7 +243,7 @@ mod tests {
             "a.com/b c",
             "a/b/c",
         ] {
-            let error = check(name, &versions).unwrap_err();
+            let error = check(name, &versions).unwrap_err().to_string();
             assert!(error.starts_with("the ResourceName"), "{error}");
         }
     }

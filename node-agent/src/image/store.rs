@@ -29,6 +29,7 @@ use super::reference::Reference;
 use super::{Access, Image, ImageConfig, Origin, layer};
 use crate::io::directory::make_private;
 use crate::io::removal::remove_tree;
+use crate::io::with_path;
 
 #[derive(Debug)]
 pub struct ImageStore {
@@ -488,8 +489,4 @@ fn stacked(diff_ids: &[String]) -> impl Iterator<Item = &String> {
     (0..diff_ids.len())
         .filter(move |at| !repeated_above(*at))
         .map(|at| &diff_ids[at])
-}
-
-fn with_path(path: &Path, error: io::Error) -> io::Error {
-    io::Error::new(error.kind(), format!("{}: {error}", path.display()))
 }

@@ -20,13 +20,6 @@ pub(crate) struct CallError {
     pub message: String,
 }
 
-/// For callers that only pass the message on to an Event.
-impl From<CallError> for String {
-    fn from(error: CallError) -> Self {
-        error.message
-    }
-}
-
 pub(crate) async fn call<T: Message + Default + 'static>(
     socket: &Path,
     service: &str,

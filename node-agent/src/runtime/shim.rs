@@ -233,13 +233,13 @@ impl Shim {
                 self.kill_all();
                 return;
             }
-            Call::CreateSandbox(request) => {
-                self.create_sandbox(&request).unwrap_or_else(Answer::Failed)
-            }
+            Call::CreateSandbox(request) => self
+                .create_sandbox(&request)
+                .unwrap_or_else(|error| Answer::Failed(error.to_string())),
             Call::ConfigureNetwork(addresses) => done(super::network::configure_pod(&addresses)),
             Call::CompleteSandbox { request, sandbox } => self
                 .complete_sandbox(*request, sandbox)
-                .unwrap_or_else(Answer::Failed),
+                .unwrap_or_else(|error| Answer::Failed(error.to_string())),
             Call::StartContainer(plan) => match self.start(*plan) {
                 Ok(started) => Answer::Started(started),
                 Err(error) => Answer::NotStarted(error),

@@ -5,6 +5,7 @@
 
 use std::path::Path;
 
+use super::RuntimeError;
 use super::plan::{NetworkMode, SandboxPlan};
 
 /// The linux namespace that isolates a sysctl.
@@ -43,11 +44,12 @@ pub(super) fn check(plan: &SandboxPlan) -> Result<(), String> {
 }
 
 /// Writes to the linux namespaces of the calling thread, as `/proc/sys` always does.
-pub(super) fn set(name: &str, value: &str) -> Result<(), String> {
+pub(super) fn set(name: &str, value: &str) -> Result<(), RuntimeError> {
     let path = path_of(name).filter(|path| namespace_of(path).is_some());
-    let path = path.ok_or_else(|| format!("{name:?} is not a namespaced sysctl"))?;
+    let path =
+        path.ok_or_else(|| RuntimeError::Refused(format!("{name:?} is not a namespaced sysctl")))?;
     std::fs::write(Path::new("/proc/sys").join(path), value)
-        .map_err(|error| format!("sysctl {name}: {error}"))
+        .map_err(RuntimeError::io(format!("sysctl {name}")))
 }
 
 fn namespace_of(path: &str) -> Option<Namespace> {

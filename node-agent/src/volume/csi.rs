@@ -13,7 +13,8 @@
 )]
 
 mod drivers;
-pub(crate) mod expansion;
+mod error;
+mod expansion;
 mod messages;
 mod records;
 mod volume;
@@ -33,6 +34,7 @@ use parking_lot::Mutex;
 use serde_json::json;
 
 use self::drivers::{Driver, Registrar};
+pub(crate) use self::error::CsiError;
 use self::messages::{Feature, PublishRequest, StageRequest, Texts, UnmountRequest};
 use self::records::{Record, Records};
 pub(crate) use self::volume::Access;
@@ -40,6 +42,7 @@ pub use self::volume::CsiVolume;
 use crate::client::outage::warn_unless_outage;
 use crate::client::pod_api::PodApi;
 use crate::io::files::Files;
+use crate::io::with_path;
 use crate::keyed_lock::KeyedLock;
 use crate::limits::{CSI_ATTACH_TIMEOUT, CSI_POLL_INTERVAL, TOKEN_LIFETIME_S};
 
@@ -92,7 +95,8 @@ impl Csi {
         volume: &CsiVolume,
         group: Option<u32>,
     ) -> Result<Mounted, String> {
-        self.publish(pod, volume, Access::Mount { group }).await
+        let published = self.publish(pod, volume, Access::Mount { group }).await;
+        published.map_err(|error| error.to_string())
     }
 
     /// The path of a block volume is that of its device.
@@ -101,13 +105,12 @@ impl Csi {
         pod: &Pod,
         volume: &CsiVolume,
         access: Access,
-    ) -> Result<Mounted, String> {
+    ) -> Result<Mounted, CsiError> {
         let source = &volume.source;
         let driver = self.driver(&source.driver)?;
         let found = Api::<CSIDriver>::all(self.client.clone())
             .get_opt(&source.driver)
-            .await
-            .map_err(message)?;
+            .await?;
         // A driver need not have a CSIDriver object.
         let spec = found.unwrap_or_default().spec;
         volume.check_mode(&spec)?;
@@ -178,6 +181,11 @@ impl Csi {
 
     /// Unmounts all volumes of a pod whose containers are gone.
     pub async fn unmount(&self, pod_uid: &str) -> Result<(), String> {
+        let unpublished = self.unpublish(pod_uid).await;
+        unpublished.map_err(|error| error.to_string())
+    }
+
+    async fn unpublish(&self, pod_uid: &str) -> Result<(), CsiError> {
         for record in self.records.find(|record| record.pod_uid == pod_uid) {
             let _volume = self
                 .volumes
@@ -201,7 +209,10 @@ impl Csi {
             if record.needs_attachment
                 && let Err(error) = self.report_in_use().await
             {
-                warn_unless_outage!(error, "cannot report that a volume is unmounted");
+                warn_unless_outage!(
+                    error = error.to_string(),
+                    "cannot report that a volume is unmounted"
+                );
             }
         }
         Ok(())
@@ -264,7 +275,7 @@ impl Csi {
         }
     }
 
-    async fn save(&self, record: &Record, is_present: bool) -> Result<(), String> {
+    async fn save(&self, record: &Record, is_present: bool) -> Result<(), CsiError> {
         let records = self.records.clone();
         let record = record.clone();
         if is_present
@@ -272,20 +283,17 @@ impl Csi {
                 .find(|other| other.target == record.target && other.handle != record.handle)
                 .is_empty()
         {
-            return Err(
-                "an inline volume of the pod has the name of one of its PersistentVolumes"
-                    .to_owned(),
-            );
+            return Err(CsiError::NameTaken);
         }
 
         let saved = crate::io::spawn_blocking(move || records.set(record, is_present)).await;
         saved
             .map_err(io::Error::other)
             .flatten()
-            .map_err(|error| format!("cannot record the volume: {error}"))
+            .map_err(CsiError::Record)
     }
 
-    async fn unmount_at(&self, record: &Record, method: &str, path: &Path) -> Result<(), String> {
+    async fn unmount_at(&self, record: &Record, method: &str, path: &Path) -> Result<(), CsiError> {
         // Without it the driver was never called, and may reject a volume that it does not know.
         if !path.with_file_name("").exists() {
             return Ok(());
@@ -307,14 +315,14 @@ impl Csi {
             if remove_mount_point(dir)
                 .is_err_and(|error| error.kind() == io::ErrorKind::ResourceBusy)
             {
-                return Err(format!("{} is still mounted after {method}", dir.display()));
+                return Err(CsiError::StillMounted(dir.to_owned(), method.to_owned()));
             }
         }
         Ok(())
     }
 
     /// Tells the control plane which volumes it must not detach.
-    async fn report_in_use(&self) -> Result<(), String> {
+    async fn report_in_use(&self) -> Result<(), CsiError> {
         let _reporting = self.reporting.lock().await;
         let records = self.records.find(|record| record.needs_attachment);
         let names: BTreeSet<_> = records
@@ -327,14 +335,13 @@ impl Csi {
         let nodes = Api::<Node>::all(self.client.clone());
         nodes
             .patch_status(&self.node_name, &PatchParams::default(), &patch)
-            .await
-            .map(drop)
-            .map_err(message)
+            .await?;
+        Ok(())
     }
 
     /// Returns what the attacher has to tell the node, such as a device path. Polls, because nodes
     /// may not watch them.
-    async fn await_attachment(&self, record: &Record) -> Result<Texts, String> {
+    async fn await_attachment(&self, record: &Record) -> Result<Texts, CsiError> {
         let name = attachment_name(&record.driver, &record.handle, &self.node_name);
         let deadline = tokio::time::Instant::now() + CSI_ATTACH_TIMEOUT;
         while tokio::time::Instant::now() < deadline {
@@ -352,17 +359,15 @@ impl Csi {
                 return Ok(status.attachment_metadata.unwrap_or_default());
             }
             if let Some(error) = status.attach_error {
-                return Err(format!(
-                    "VolumeAttachment {name}: {}",
-                    error.message.unwrap_or_default()
-                ));
+                let message = error.message.unwrap_or_default();
+                return Err(CsiError::Attach { name, message });
             }
             tokio::time::sleep(CSI_POLL_INTERVAL).await;
         }
-        Err(format!("timed out waiting for VolumeAttachment {name}"))
+        Err(CsiError::AttachTimeout(name))
     }
 
-    async fn secret(&self, reference: Option<&SecretReference>) -> Result<Texts, String> {
+    async fn secret(&self, reference: Option<&SecretReference>) -> Result<Texts, CsiError> {
         let Some(SecretReference {
             namespace: Some(namespace),
             name: Some(name),
@@ -371,13 +376,9 @@ impl Csi {
             return Ok(Texts::new());
         };
 
-        let found = self
-            .api
-            .secret(namespace, name)
-            .await
-            .map_err(|error| error.to_string())?;
+        let found = self.api.secret(namespace, name).await?;
         let data = found
-            .ok_or_else(|| format!("secret {namespace}/{name} not found"))?
+            .ok_or_else(|| CsiError::NoSecret(namespace.clone(), name.clone()))?
             .data
             .into_iter()
             .flatten();
@@ -391,7 +392,7 @@ impl Csi {
         pod: &Pod,
         spec: &CSIDriverSpec,
         request: &mut PublishRequest,
-    ) -> Result<(), String> {
+    ) -> Result<(), CsiError> {
         let mut tokens = BTreeMap::new();
         for wanted in spec.token_requests.iter().flatten() {
             let audience = Some(wanted.audience.as_str()).filter(|audience| !audience.is_empty());
@@ -403,8 +404,7 @@ impl Csi {
                     wanted.expiration_seconds.unwrap_or(TOKEN_LIFETIME_S),
                 )
                 .await;
-            let (token, expires) =
-                issued.map_err(|error| format!("failed to fetch token: {error}"))?;
+            let (token, expires) = issued.map_err(CsiError::Token)?;
             tokens.insert(
                 &wanted.audience,
                 json!({"token": token, "expirationTimestamp": expires.map(|at| at.to_string())}),
@@ -437,20 +437,14 @@ fn remove_mount_point(path: &Path) -> io::Result<()> {
     }
 }
 
-fn create_private(dir: &Path) -> Result<(), String> {
+fn create_private(dir: &Path) -> io::Result<()> {
     match std::fs::DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(dir)
     {
         // A broken mount exists without being a directory. Its driver can repair it.
-        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => {
-            Err(format!("{}: {error}", dir.display()))
-        }
+        Err(error) if error.kind() != io::ErrorKind::AlreadyExists => Err(with_path(dir, error)),
         _ => Ok(()),
     }
-}
-
-fn message(error: kube::Error) -> String {
-    crate::client::pod_api::failure(error).to_string()
 }

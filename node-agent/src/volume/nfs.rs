@@ -28,10 +28,25 @@ use self::share::INSTALL;
 pub(crate) use self::share::Share;
 use crate::io::directory::{component, is_mounted};
 use crate::io::files::Files;
+use crate::io::with_path;
 use crate::limits::{NFS_CALL_TIMEOUT, NFS_MOUNT_TIMEOUT};
 
 /// Where `mount` looks for the helper.
 const HELPERS: [&str; 2] = ["/sbin/mount.nfs", "/usr/sbin/mount.nfs"];
+
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum NfsError {
+    #[error(transparent)]
+    MountPoint(io::Error),
+    #[error("the NFS server {0:?} is neither a host name nor an IP address")]
+    Server(String),
+    #[error("the node cannot resolve the NFS server {0}: {1}")]
+    Resolve(String, io::Error),
+    #[error("for NFS version {0}, {INSTALL}")]
+    Version(String),
+    #[error("cannot mount {0}: {1}")]
+    Mount(String, String),
+}
 
 /// Mounts the share unless it is mounted, and returns the mount point.
 pub(crate) async fn mount(
@@ -39,7 +54,7 @@ pub(crate) async fn mount(
     pod_uid: &str,
     volume: &str,
     share: &Share,
-) -> Result<PathBuf, String> {
+) -> Result<PathBuf, NfsError> {
     let source = share.source()?;
     let target = files.shares_dir().join(pod_uid).join(volume);
     if is_mounted(&target) {
@@ -50,7 +65,7 @@ pub(crate) async fn mount(
         .recursive(true)
         .mode(0o700)
         .create(&target);
-    created.map_err(|error| format!("{}: {error}", target.display()))?;
+    created.map_err(|error| NfsError::MountPoint(with_path(&target, error)))?;
 
     let has_helper = HELPERS.iter().any(|helper| Path::new(helper).exists());
     let attempts = if has_helper {
@@ -87,20 +102,12 @@ pub(crate) async fn mount(
     } else {
         format!(". Unless the server offers NFSv4, {INSTALL}")
     };
-    Err(format!(
-        "cannot mount {source}: {}{hint}",
-        errors.join("; ")
-    ))
+    Err(NfsError::Mount(source, errors.join("; ") + &hint))
 }
 
-async fn kernel_options(share: &Share) -> Result<Vec<String>, String> {
+async fn kernel_options(share: &Share) -> Result<Vec<String>, NfsError> {
     let found = tokio::net::lookup_host((share.server.as_str(), 0)).await;
-    let found = found.map_err(|error| {
-        format!(
-            "the node cannot resolve the NFS server {}: {error}",
-            share.server
-        )
-    })?;
+    let found = found.map_err(|error| NfsError::Resolve(share.server.clone(), error))?;
     share.kernel_options(&found.map(|address| address.ip()).collect::<Vec<_>>())
 }
 

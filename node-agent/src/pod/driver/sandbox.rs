@@ -11,20 +11,43 @@ use kube::ResourceExt as _;
 
 use super::context::Context;
 use crate::client::api_backoff::retry;
+use crate::client::pod_api::ApiFailure;
 use crate::io::{id_map, machine};
 use crate::pod::admission::host_ports;
+use crate::runtime::RuntimeError;
 use crate::runtime::plan::{
     BANDWIDTH_ANNOTATIONS, CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
 };
 use crate::spec::{name_resolution, resources, spec_of};
+use crate::volume::claim::ClaimError;
 use crate::volume::disk::empty_dir_mode;
 
 const STICKY: u32 = 0o1000;
 const BUILT_IN: &str = "kontiki";
 const OCI_RUNTIMES: [&str; 3] = ["runc", "crun", "youki"];
 
+#[derive(Debug, thiserror::Error)]
+pub(crate) enum SandboxError {
+    #[error(transparent)]
+    Runtime(#[from] RuntimeError),
+    #[error(transparent)]
+    Claim(#[from] ClaimError),
+    #[error("{0}")]
+    Rules(String),
+    #[error("the pod is being replaced")]
+    Replaced,
+    #[error("cannot confirm the pod: {0}")]
+    Confirm(ApiFailure),
+    #[error("RuntimeClass {0:?}: {1}")]
+    Class(String, ApiFailure),
+    #[error("RuntimeClass {0:?}: {1} is not installed on this node")]
+    NotInstalled(String, String),
+    #[error("RuntimeClass {0:?}: the handler must be kontiki, runc, crun or youki, not {1}")]
+    Handler(String, String),
+}
+
 /// Returns the pod's addresses.
-pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, String> {
+pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<String>, SandboxError> {
     let oci_runtime = oci_runtime(context, pod).await?;
     let lease_period = lease_period(context, pod).await?;
     let mut plan = SandboxPlan {
@@ -34,25 +57,17 @@ pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<Stri
     };
     plan.set_port_mappings(&port_mappings(pod));
 
-    let addresses = context
-        .containers
-        .create_sandbox(plan)
-        .await
-        .map_err(|error| error.to_string())?
-        .ips();
+    let addresses = context.containers.create_sandbox(plan).await?.ips();
     // A pod on the host network has the node's addresses, and no rules of its own.
     if addresses.is_empty() {
         return Ok(context.host_ips.clone());
     }
 
     // Before any container can send or receive a packet.
-    if let Err(message) = context
-        .pod_rules
-        .connect(pod.clone(), addresses.clone())
-        .await
-    {
+    let connecting = context.pod_rules.connect(pod.clone(), addresses.clone());
+    if let Err(message) = connecting.await {
         remove(context, &pod.uid().unwrap_or_default()).await;
-        return Err(message);
+        return Err(SandboxError::Rules(message));
     }
     Ok(addresses.iter().map(ToString::to_string).collect())
 }
@@ -137,10 +152,9 @@ fn port_mappings(pod: &Pod) -> Vec<PortMapping> {
 }
 
 /// The current period of the node's lease, if the pod is fenced.
-async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, String> {
+async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, SandboxError> {
     // Ending a pod that cannot run elsewhere would gain nothing.
-    let has_local = || super::volumes::has_local(context, pod);
-    if fencing::delay(pod).is_none() || has_local().await.map_err(|error| error.to_string())? {
+    if fencing::delay(pod).is_none() || super::volumes::has_local(context, pod).await? {
         return Ok(None);
     }
 
@@ -148,13 +162,13 @@ async fn lease_period(context: &Context, pod: &Pod) -> Result<Option<u64>, Strin
     let period = context.containers.lease_period();
     match context.api.is_wanted(pod).await {
         Ok(true) => Ok(Some(period)),
-        Ok(false) => Err("the pod is being replaced".to_owned()),
-        Err(error) => Err(format!("cannot confirm the pod: {error}")),
+        Ok(false) => Err(SandboxError::Replaced),
+        Err(error) => Err(SandboxError::Confirm(error)),
     }
 }
 
 /// The program that the pod's RuntimeClass names; `None` for the built-in runtime.
-async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, String> {
+async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, SandboxError> {
     let Some(class) = spec_of(pod)
         .runtime_class_name
         .as_deref()
@@ -167,17 +181,15 @@ async fn oci_runtime(context: &Context, pod: &Pod) -> Result<Option<PathBuf>, St
         .api
         .runtime_handler(class)
         .await
-        .map_err(|error| format!("RuntimeClass {class:?}: {error}"))?;
+        .map_err(|error| SandboxError::Class(class.to_owned(), error))?;
 
     match handler.as_str() {
         BUILT_IN => Ok(None),
         name if OCI_RUNTIMES.contains(&name) => find_program(name)
             .map(Some)
-            .ok_or_else(|| format!("RuntimeClass {class:?}: {name} is not installed on this node")),
+            .ok_or_else(|| SandboxError::NotInstalled(class.to_owned(), name.to_owned())),
         // The pod may count on stronger isolation than it would get.
-        _ => Err(format!(
-            "RuntimeClass {class:?}: the handler must be kontiki, runc, crun or youki, not {handler}"
-        )),
+        _ => Err(SandboxError::Handler(class.to_owned(), handler)),
     }
 }
 

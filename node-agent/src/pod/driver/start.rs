@@ -207,13 +207,14 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let locate = |name: &str| locate(&context.files, pod, name);
     mounts
         .extend(plan::mounts(container, locate, &env).map_err(|error| config(error.to_string()))?);
-    let block_devices = block::devices(&context.files, pod, container).map_err(config)?;
+    let block_devices = block::devices(&context.files, pod, container)
+        .map_err(|error| config(error.to_string()))?;
     probe_shares(&context.files, pod, container)
         .await
         .map_err(config)?;
     make_missing_host_paths(pod, container)
         .await
-        .map_err(StartFailure::Create)?;
+        .map_err(|error| StartFailure::Create(error.to_string()))?;
 
     let hosts = name_resolution::hosts(spec, &start.ips, &short, full.as_deref(), &context.names);
     let (resolv_conf, warning) =

@@ -6,6 +6,7 @@
 )]
 
 pub(crate) mod block;
+mod error;
 mod expansion;
 mod image;
 pub(crate) mod metrics;
@@ -14,7 +15,7 @@ mod pod_certificate;
 mod projected;
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::path::{Path, PathBuf};
+use std::path::PathBuf;
 use std::sync::Arc;
 
 use futures::future::join_all;
@@ -22,12 +23,13 @@ use k8s_openapi::api::core::v1::{Container, Pod, Volume};
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 
+use self::error::SetUpError;
 pub(crate) use self::persistent::has_local;
 use self::persistent::linked;
 use crate::client::api_backoff::retry;
 use crate::client::outage::warn_unless_outage;
-use crate::io::blocking;
 use crate::io::files::Files;
+use crate::io::{blocking, spawn_blocking, with_path};
 use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::driver::context::Context;
 use crate::volume::plan::VolumeLocation;
@@ -148,7 +150,7 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
             warn_unless_outage!(
                 pod = pod.metadata.name,
                 volume = volume.name,
-                error,
+                error = error.to_string(),
                 "cannot refresh the volume"
             );
         }
@@ -165,7 +167,7 @@ pub(crate) async fn refresh(context: Arc<Context>, pod: Arc<Pod>, states: States
 pub(crate) async fn make_missing_host_paths(
     pod: &Pod,
     container: &Container,
-) -> Result<(), String> {
+) -> Result<(), SetUpError> {
     let is_mounted = |volume: &&Volume| {
         container
             .volume_mounts
@@ -180,8 +182,7 @@ pub(crate) async fn make_missing_host_paths(
 
     for source in sources.filter(|source| source.type_.as_deref().is_none_or(str::is_empty)) {
         let path = PathBuf::from(&source.path);
-        blocking(move || disk::make_missing_host_path(&path).map_err(|error| error.to_string()))
-            .await?;
+        spawn_blocking(move || disk::make_missing_host_path(&path)).await??;
     }
     Ok(())
 }
@@ -280,7 +281,7 @@ async fn prepare_volume(
     pod: &Arc<Pod>,
     volume: &Volume,
     state: &Mutex<State>,
-) -> Result<(), String> {
+) -> Result<(), SetUpError> {
     // Boxed, so that the common volumes do not pay for these large futures.
     if let Some(is_read_only) = linked(pod, volume) {
         return Box::pin(persistent::prepare(context, pod, volume, is_read_only)).await;
@@ -291,7 +292,7 @@ async fn prepare_volume(
 
     let group = fs_group(pod);
     let location = locate(&context.files, pod, &volume.name)
-        .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+        .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()))?;
     // A tmpfs is mounted with the sandbox.
     let (VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) = location else {
         return Ok(());
@@ -301,21 +302,18 @@ async fn prepare_volume(
         let files = context.files.clone();
         let pod = pod.clone();
         let name = volume.name.clone();
-        return blocking(move || {
-            disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, &error))?;
+        return spawn_blocking(move || {
+            disk::make_empty_dir(&path, group).map_err(|error| with_path(&path, error))?;
 
             let uid = pod.metadata.uid.as_deref().unwrap_or_default();
             kubelet_dir::publish(&files, uid, kubelet_dir::EMPTY_DIR, &name, &path);
             Ok(())
         })
-        .await;
+        .await?;
     }
     if let Some(source) = &volume.host_path {
         let type_ = source.type_.clone().unwrap_or_default();
-        return blocking(move || {
-            disk::prepare_host_path(&path, &type_).map_err(|error| error.to_string())
-        })
-        .await;
+        return spawn_blocking(move || Ok(disk::prepare_host_path(&path, &type_)?)).await?;
     }
     projected::prepare(context, pod, volume, path, state).await
 }
@@ -326,8 +324,4 @@ pub(crate) fn fs_group(pod: &Pod) -> Option<u32> {
         .as_ref()
         .and_then(|spec| spec.security_context.as_ref()?.fs_group);
     group.and_then(|group| u32::try_from(group).ok())
-}
-
-fn with_path(path: &Path, error: &std::io::Error) -> String {
-    format!("{}: {error}", path.display())
 }

@@ -391,7 +391,9 @@ impl Worker {
             Step::CreateSandbox => input(async move {
                 match sandbox::create(&context, &pod).await {
                     Ok(ips) => Input::SandboxReady { ips },
-                    Err(message) => Input::SandboxFailed { message },
+                    Err(error) => Input::SandboxFailed {
+                        message: error.to_string(),
+                    },
                 }
             }),
             Step::EnsureImage { container } => self.ensure_image(container),

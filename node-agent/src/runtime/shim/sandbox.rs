@@ -1,6 +1,5 @@
 //! Creates a sandbox in the shim: linux namespaces, shared mounts, sysctls, cgroup and journal.
 
-use std::io;
 use std::path::PathBuf;
 
 use rustix::thread::UnshareFlags;
@@ -14,7 +13,7 @@ use crate::runtime::limits::POD_PIDS_MAX;
 use crate::runtime::plan::{CgroupLimits, NetworkMode, Sandbox, SandboxPlan};
 use crate::runtime::protocol::{Answer, CreateSandbox};
 use crate::runtime::sys::{self, Child, SingleThreaded};
-use crate::runtime::sysctl;
+use crate::runtime::{RuntimeError, sysctl};
 
 /// The sandbox of this shim.
 #[derive(Debug)]
@@ -61,7 +60,7 @@ impl EmptySandbox {
         proof: &SingleThreaded,
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
-    ) -> Result<(Self, Vec<String>), String> {
+    ) -> Result<(Self, Vec<String>), RuntimeError> {
         let CreateSandbox {
             plan,
             state_dir,
@@ -74,37 +73,40 @@ impl EmptySandbox {
         let shims = cgroup::shim_path(cgroup_parent);
         let mut warnings = driver
             .create(&shims, &Default::default())
-            .map_err(context("cannot enter the shims' cgroup"))?;
+            .map_err(RuntimeError::io("cannot enter the shims' cgroup"))?;
         driver
             .attach(&shims, pid, false)
-            .map_err(context("cannot enter the shims' cgroup"))?;
+            .map_err(RuntimeError::io("cannot enter the shims' cgroup"))?;
 
         let users = match plan.user_namespace {
             true => Some(
-                UserNamespace::create(proof, pid, namespaces(plan)).map_err(context(NO_USERS))?,
+                UserNamespace::create(proof, pid, namespaces(plan))
+                    .map_err(RuntimeError::io(NO_USERS))?,
             ),
             false => {
                 sys::unshare(proof, namespaces(plan))
-                    .map_err(context("cannot create namespaces"))?;
+                    .map_err(RuntimeError::io("cannot create namespaces"))?;
                 None
             }
         };
 
         let mounts = PodMounts::create(plan, state_dir, users)
-            .map_err(context("cannot mount the pod's file systems"))?;
-        mounts.check_users().map_err(context(NO_USERS))?;
+            .map_err(RuntimeError::io("cannot mount the pod's file systems"))?;
+        mounts.check_users().map_err(RuntimeError::io(NO_USERS))?;
 
         if plan.network == NetworkMode::Pod {
-            network_sysctls()
-                .iter()
-                .for_each(|(name, value)| warnings.extend(sysctl::set(name, value).err()));
+            for (name, value) in network_sysctls() {
+                if let Err(error) = sysctl::set(name, value) {
+                    warnings.push(error.to_string());
+                }
+            }
             // Router advertisements would let a neighbour become this pod's gateway
             // (CVE-2020-10749). Fails without IPv6.
             let _ = sysctl::set("net.ipv6.conf.default.accept_ra", "0");
         }
 
         // The pod's own come after the defaults, which they override.
-        sysctl::check(plan)?;
+        sysctl::check(plan).map_err(RuntimeError::Refused)?;
         for (name, value) in &plan.sysctls {
             sysctl::set(name, value)?;
         }
@@ -113,9 +115,9 @@ impl EmptySandbox {
             .share_pids
             .then(|| container::start_init(proof, &mounts))
             .transpose();
-        let init = init.map_err(context("cannot create the shared PID namespace"))?;
+        let init = init.map_err(RuntimeError::io("cannot create the shared PID namespace"))?;
         let journal = Journal::create(&state_dir.join(FILE_NAME))
-            .map_err(context("cannot create the journal"))?;
+            .map_err(RuntimeError::io("cannot create the journal"))?;
 
         Ok((
             Self {
@@ -133,7 +135,7 @@ impl EmptySandbox {
         self,
         driver: &dyn CgroupDriver,
         request: &CreateSandbox,
-    ) -> Result<(ShimSandbox, Vec<String>), String> {
+    ) -> Result<(ShimSandbox, Vec<String>), RuntimeError> {
         let Self {
             mounts,
             init,
@@ -148,7 +150,7 @@ impl EmptySandbox {
         // A pod on the host network keeps the node's hostname.
         if plan.network == NetworkMode::Pod {
             rustix::system::sethostname(plan.hostname.as_bytes())
-                .map_err(|error| context("cannot set the hostname")(error.into()))?;
+                .map_err(|error| RuntimeError::io("cannot set the hostname")(error.into()))?;
         }
 
         let pod_cgroup = cgroup::pod_path(cgroup_parent, plan.qos, &plan.pod_uid);
@@ -158,7 +160,7 @@ impl EmptySandbox {
         };
         let warnings = driver
             .create(&pod_cgroup, &limits)
-            .map_err(context("cannot create the pod's cgroup"))?;
+            .map_err(RuntimeError::io("cannot create the pod's cgroup"))?;
 
         let pod_uid = plan.pod_uid.clone();
         let oci_runtime = plan.oci_runtime.clone();
@@ -177,14 +179,15 @@ impl EmptySandbox {
     }
 }
 
-fn context(text: &'static str) -> impl Fn(io::Error) -> String {
-    move |error| format!("{text}: {error}")
-}
-
 impl Shim {
-    pub(super) fn create_sandbox(&mut self, request: &CreateSandbox) -> Result<Answer, String> {
+    pub(super) fn create_sandbox(
+        &mut self,
+        request: &CreateSandbox,
+    ) -> Result<Answer, RuntimeError> {
         if self.empty.is_some() || self.sandbox.is_some() {
-            return Err("this shim already has a sandbox".to_owned());
+            return Err(RuntimeError::Refused(
+                "this shim already has a sandbox".to_owned(),
+            ));
         }
         let (empty, warnings) = EmptySandbox::create(&self.proof, self.driver.as_ref(), request)?;
         self.empty = Some(empty);
@@ -195,11 +198,12 @@ impl Shim {
         &mut self,
         request: CreateSandbox,
         sandbox: Sandbox,
-    ) -> Result<Answer, String> {
-        let empty = self.empty.take().ok_or("this shim has no empty sandbox")?;
+    ) -> Result<Answer, RuntimeError> {
+        let missing = || RuntimeError::Refused("this shim has no empty sandbox".to_owned());
+        let empty = self.empty.take().ok_or_else(missing)?;
         let (complete, warnings) = empty.complete(self.driver.as_ref(), &request)?;
         self.watch_lease(&request)
-            .map_err(context("cannot watch the node's lease"))?;
+            .map_err(RuntimeError::io("cannot watch the node's lease"))?;
 
         self.sandbox = Some(complete);
         self.record(Record::Sandbox {

@@ -20,8 +20,8 @@ use prost::Message;
 use serde_json::json;
 use tokio::time::{Instant, timeout};
 
-use super::Csi;
 use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
+use super::{Csi, CsiError};
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::{Note, Recorder};
 use crate::device::Devices;
@@ -46,15 +46,15 @@ pub(super) struct Driver {
 }
 
 impl Driver {
-    async fn connect(socket: PathBuf, plugin: PluginInfo) -> Result<Self, String> {
+    async fn connect(socket: PathBuf, plugin: PluginInfo) -> Result<Self, CsiError> {
         let is_version_1 = plugin
             .supported_versions
             .iter()
             .any(|version| version.trim_start_matches('v').starts_with("1."));
         if plugin.kind != "CSIPlugin" || !is_version_1 {
-            return Err(format!(
-                "{} {:?} is not supported",
-                plugin.kind, plugin.supported_versions
+            return Err(CsiError::UnsupportedPlugin(
+                plugin.kind,
+                plugin.supported_versions,
             ));
         }
 
@@ -93,16 +93,14 @@ impl Driver {
 }
 
 impl Csi {
-    pub(super) fn driver(&self, name: &str) -> Result<Arc<Driver>, String> {
+    pub(super) fn driver(&self, name: &str) -> Result<Arc<Driver>, CsiError> {
         let found = self
             .drivers
             .lock()
             .values()
             .find(|driver| driver.name == name)
             .cloned();
-        found.ok_or_else(|| {
-            format!("driver name {name} not found in the list of registered CSI drivers")
-        })
+        found.ok_or_else(|| CsiError::NoDriver(name.to_owned()))
     }
 
     /// Follows the drivers that come and go. Never returns.
@@ -110,7 +108,10 @@ impl Csi {
         // The manifests of drivers mount these.
         for dir in ["plugins_registry", "plugins", "pods"].map(|name| self.kubelet_dir.join(name)) {
             if let Err(error) = super::create_private(&dir) {
-                tracing::warn!(error, "cannot create a directory for CSI drivers");
+                tracing::warn!(
+                    error = error.to_string(),
+                    "cannot create a directory for CSI drivers"
+                );
             }
         }
 
@@ -135,7 +136,8 @@ impl Csi {
 
                 let registering = self.contained(recorder, self.register(registrar, devices));
                 let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
-                match result.unwrap_or_else(|_| Err("timed out".to_owned())) {
+                let result = result.unwrap_or(Err(CsiError::RegistrationTimeout));
+                match result.map_err(|error| error.to_string()) {
                     Ok(()) => is_changed |= registered.insert(registrar.clone()),
                     // An error that lasts is logged once.
                     Err(error) if errors.get(registrar) == Some(&error) => {}
@@ -154,7 +156,10 @@ impl Csi {
                 {
                     Ok(()) => (!present.is_empty()).then(|| Instant::now() + CSI_ANNOUNCE_INTERVAL),
                     Err(error) => {
-                        warn_unless_outage!(error, "cannot announce the CSI drivers, retrying");
+                        warn_unless_outage!(
+                            error = error.to_string(),
+                            "cannot announce the CSI drivers, retrying"
+                        );
                         Some(Instant::now() + API_RETRY_MAX)
                     }
                 };
@@ -169,8 +174,8 @@ impl Csi {
     async fn contained(
         &self,
         recorder: &Recorder,
-        work: impl Future<Output = Result<(), String>>,
-    ) -> Result<(), String> {
+        work: impl Future<Output = Result<(), CsiError>>,
+    ) -> Result<(), CsiError> {
         contain_async(work).await.unwrap_or_else(|panic| {
             let message = format!("CSI drivers: {panic}");
             let note = Note {
@@ -180,11 +185,15 @@ impl Csi {
                 field_path: None,
             };
             recorder.record_node(&self.node_name, note);
-            Err(panic.to_string())
+            Err(panic.into())
         })
     }
 
-    async fn register(&self, registrar: &Registrar, devices: &Arc<Devices>) -> Result<(), String> {
+    async fn register(
+        &self,
+        registrar: &Registrar,
+        devices: &Arc<Devices>,
+    ) -> Result<(), CsiError> {
         let socket = &registrar.0;
         let plugin: PluginInfo = call(socket, REGISTRATION, "GetInfo", ()).await?;
         let endpoint = if plugin.endpoint.is_empty() {
@@ -198,19 +207,22 @@ impl Csi {
                 .add_plugin(&plugin.name, endpoint, &plugin.supported_versions)
                 .await
                 .map(|()| None)
+                .map_err(CsiError::from)
         } else {
             Driver::connect(endpoint, plugin).await.map(Some)
         };
 
         // The registrar is told of a failure too.
-        let error = driver.as_ref().err().cloned().unwrap_or_default();
+        let error = driver.as_ref().err().map(ToString::to_string);
         let status = RegistrationStatus {
             plugin_registered: driver.is_ok(),
-            error,
+            error: error.unwrap_or_default(),
         };
         let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
 
-        if let Some(driver) = driver.and_then(|driver| notified.map(|()| driver))? {
+        let driver = driver?;
+        let () = notified?;
+        if let Some(driver) = driver {
             tracing::info!(driver = driver.name, "registered a CSI driver");
             self.drivers
                 .lock()
@@ -220,7 +232,7 @@ impl Csi {
     }
 
     /// Writes the CSINode, after the labels that it refers to.
-    async fn announce(&self) -> Result<(), String> {
+    async fn announce(&self) -> Result<(), CsiError> {
         let drivers: BTreeMap<_, _> = self
             .drivers
             .lock()
@@ -235,8 +247,9 @@ impl Csi {
         let labels = Patch::Merge(json!({"metadata": {"labels": labels}}));
         let node = Api::<Node>::all(self.client.clone())
             .patch(&self.node_name, &PatchParams::default(), &labels)
-            .await;
-        let owner = json!({"apiVersion": "v1", "kind": "Node", "name": self.node_name, "uid": node.map_err(super::message)?.uid()});
+            .await?;
+        let owner =
+            json!({"apiVersion": "v1", "kind": "Node", "name": self.node_name, "uid": node.uid()});
 
         let entries = drivers.values().map(|driver| {
             let keys: Vec<_> = driver.topology().map(|(key, _)| key).collect();
@@ -276,7 +289,7 @@ impl Csi {
             }
             other => other,
         };
-        applied.map(drop).map_err(super::message)
+        applied.map(drop).map_err(CsiError::from)
     }
 }
 
@@ -297,6 +310,6 @@ async fn call<T: Message + Default + 'static>(
     service: &str,
     method: &str,
     request: impl Message + 'static,
-) -> Result<T, String> {
-    Ok(grpc::call(socket, service, method, request, CSI_CALL_TIMEOUT).await?)
+) -> Result<T, CallError> {
+    grpc::call(socket, service, method, request, CSI_CALL_TIMEOUT).await
 }

@@ -13,26 +13,10 @@ use tonic::Code;
 use super::drivers::Driver;
 use super::messages::{CapacityRange, ExpandRequest, Feature};
 use super::records::Record;
-use super::{Access, Csi, CsiVolume, message};
-use crate::io::grpc::CallError;
+use super::{Access, Csi, CsiError, CsiVolume};
 use crate::volume::expansion::{self, Expansion};
 
 const METHOD: &str = "NodeExpandVolume";
-
-#[derive(Debug, thiserror::Error)]
-pub(crate) enum ExpansionError {
-    /// Such as by the expansion for another pod.
-    #[error("the claim has changed")]
-    Conflict,
-    #[error("{0}")]
-    Failed(String),
-}
-
-impl From<String> for ExpansionError {
-    fn from(message: String) -> Self {
-        Self::Failed(message)
-    }
-}
 
 impl Csi {
     /// Whether the pod has a volume whose driver expands volumes on the node.
@@ -50,7 +34,7 @@ impl Csi {
         (volume, access): (&CsiVolume, Access),
         mut claim: PersistentVolumeClaim,
         expansion: Expansion,
-    ) -> Result<bool, ExpansionError> {
+    ) -> Result<bool, CsiError> {
         let source = &volume.source;
         let driver = self.driver(&source.driver)?;
         if !driver.has(Feature::Expansion) {
@@ -65,21 +49,21 @@ impl Csi {
             .lock(unique_name(&source.driver, &source.volume_handle))
             .await;
         if expansion.is_reported {
-            driver.call(METHOD, request).await.map_err(String::from)?;
+            driver.call(METHOD, request).await?;
             return Ok(true);
         }
 
         self.report(&mut claim, expansion::begin).await?;
-        if let Err(CallError { code, message }) = driver.call(METHOD, request).await {
+        if let Err(error) = driver.call(METHOD, request).await {
             let is_infeasible = matches!(
-                code,
+                error.code,
                 Code::InvalidArgument | Code::OutOfRange | Code::NotFound
             );
             self.report(&mut claim, |status| {
-                expansion::fail(status, &message, is_infeasible, Timestamp::now())
+                expansion::fail(status, &error.message, is_infeasible, Timestamp::now())
             })
             .await?;
-            return Err(message.into());
+            return Err(error.into());
         }
 
         self.report(&mut claim, |status| {
@@ -96,12 +80,12 @@ impl Csi {
         access: Access,
         driver: &Driver,
         expansion: &Expansion,
-    ) -> Result<ExpandRequest, String> {
+    ) -> Result<ExpandRequest, CsiError> {
         let source = &volume.source;
         let record = self
             .records_of(pod)
             .find(|record| record.driver == source.driver && record.handle == source.volume_handle)
-            .ok_or("the volume is not mounted")?;
+            .ok_or(CsiError::NotMounted)?;
 
         Ok(ExpandRequest {
             volume_id: record.handle,
@@ -125,7 +109,7 @@ impl Csi {
         &self,
         claim: &mut PersistentVolumeClaim,
         change: impl FnOnce(&mut PersistentVolumeClaimStatus),
-    ) -> Result<(), ExpansionError> {
+    ) -> Result<(), CsiError> {
         change(claim.status.get_or_insert_default());
 
         let claims = Api::namespaced(self.client.clone(), &claim.namespace().unwrap_or_default());
@@ -133,8 +117,8 @@ impl Csi {
             .replace_status(&claim.name_any(), &PostParams::default(), claim)
             .await;
         *claim = updated.map_err(|error| match error {
-            kube::Error::Api(status) if status.code == 409 => ExpansionError::Conflict,
-            error => ExpansionError::Failed(message(error)),
+            kube::Error::Api(status) if status.code == 409 => CsiError::ClaimChanged,
+            error => error.into(),
         })?;
         Ok(())
     }

@@ -7,6 +7,7 @@ use k8s_openapi::api::storage::v1::CSIDriverSpec;
 use kontiki_rules::csi::hash;
 use kube::ResourceExt as _;
 
+use super::CsiError;
 use super::drivers::Driver;
 use super::messages::{AccessMode, Choice, Feature, MountVolume, Texts, VolumeCapability};
 use crate::spec::spec_of;
@@ -56,7 +57,7 @@ impl CsiVolume {
     }
 
     /// Any user can write the attributes of an inline volume, so a driver must opt in to them.
-    pub(super) fn check_mode(&self, driver: &CSIDriverSpec) -> Result<(), String> {
+    pub(super) fn check_mode(&self, driver: &CSIDriverSpec) -> Result<(), CsiError> {
         let mode = if self.is_inline {
             "Ephemeral"
         } else {
@@ -71,10 +72,7 @@ impl CsiVolume {
         {
             return Ok(());
         }
-        Err(format!(
-            "volume mode {mode:?} not supported by driver {}",
-            self.source.driver
-        ))
+        Err(CsiError::UnsupportedMode(mode, self.source.driver.clone()))
     }
 
     pub(super) fn capability(&self, driver: &Driver, access: Access) -> VolumeCapability {

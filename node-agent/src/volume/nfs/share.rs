@@ -4,6 +4,8 @@ use std::net::{IpAddr, Ipv6Addr};
 
 use k8s_openapi::api::core::v1::NFSVolumeSource;
 
+use super::NfsError;
+
 pub(super) const INSTALL: &str = "install mount.nfs on the node (package nfs-common or nfs-utils)";
 
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -43,7 +45,7 @@ impl Share {
 
     /// `server:/path`. The API accepts any text as server, which `mount` must not take for anything
     /// else.
-    pub(super) fn source(&self) -> Result<String, String> {
+    pub(super) fn source(&self) -> Result<String, NfsError> {
         let Self { server, path, .. } = self;
         let is_plain = |letter: char| letter.is_ascii_alphanumeric() || "-._".contains(letter);
         if server.parse::<Ipv6Addr>().is_ok() {
@@ -53,9 +55,7 @@ impl Share {
         {
             Ok(format!("{server}:{path}"))
         } else {
-            Err(format!(
-                "the NFS server {server:?} is neither a host name nor an IP address"
-            ))
+            Err(NfsError::Server(server.clone()))
         }
     }
 
@@ -67,14 +67,14 @@ impl Share {
 
     /// The options to try in turn on a node without `mount.nfs`. The kernel neither resolves names
     /// nor negotiates.
-    pub(super) fn kernel_options(&self, addresses: &[IpAddr]) -> Result<Vec<String>, String> {
+    pub(super) fn kernel_options(&self, addresses: &[IpAddr]) -> Result<Vec<String>, NfsError> {
         let versions: &[&str] = match self.value("vers").or(self.value("nfsvers")) {
             None => &[",vers=4.2", ",vers=4.1", ",vers=4.0"],
             Some("4") if self.value("minorversion").is_none() => {
                 &[",vers=4.2", ",vers=4.1", ",vers=4.0"]
             }
             Some(version) if version.starts_with('4') => &[""],
-            Some(version) => return Err(format!("for NFS version {version}, {INSTALL}")),
+            Some(version) => return Err(NfsError::Version(version.to_owned())),
         };
 
         let own = addresses.iter().flat_map(|ip| {
@@ -134,7 +134,7 @@ mod tests {
             ]
         );
         for server in ["", "--bind", "/etc", "nas:2049", "a,b", "LABEL=x", "a b"] {
-            let error = share(server, &[]).source().unwrap_err();
+            let error = share(server, &[]).source().unwrap_err().to_string();
             assert!(error.contains("is neither a host name"), "{error}");
         }
     }
@@ -158,6 +158,11 @@ mod tests {
             ]
         );
         assert_eq!(direct(&["nfsvers=4.1"]).unwrap(), ["nfsvers=4.1,addr=::1"]);
-        assert!(direct(&["vers=3"]).unwrap_err().contains("nfs-common"));
+        assert!(
+            direct(&["vers=3"])
+                .unwrap_err()
+                .to_string()
+                .contains("nfs-common")
+        );
     }
 }

@@ -9,9 +9,9 @@ use std::path::Path;
 use k8s_openapi::api::core::v1::{Container, Pod, VolumeDevice};
 
 use super::persistent::linked;
-use super::{volumes_of, with_path};
-use crate::io::blocking;
+use super::{SetUpError, volumes_of};
 use crate::io::files::Files;
+use crate::io::{spawn_blocking, with_path};
 use crate::pod::driver::context::Context;
 use crate::runtime::plan::Device;
 use crate::spec::container_path;
@@ -29,7 +29,7 @@ pub(super) async fn prepare(
     pod: &Pod,
     name: &str,
     source: Source,
-) -> Result<(), String> {
+) -> Result<(), SetUpError> {
     let path = match source {
         Source::Local { path, .. } => path,
         Source::Csi(csi) => context.csi.publish(pod, &csi, Access::Block).await?.path,
@@ -40,11 +40,12 @@ pub(super) async fn prepare(
 
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let link = context.files.volume_dir(uid, DEVICES, name);
-    blocking(move || {
-        check(&path).map_err(|error| with_path(&path, &error))?;
-        disk::link(&link, &path).map_err(|error| with_path(&link, &error))
+    spawn_blocking(move || {
+        check(&path).map_err(|error| with_path(&path, error))?;
+        disk::link(&link, &path).map_err(|error| with_path(&link, error))
     })
-    .await
+    .await??;
+    Ok(())
 }
 
 /// The container's `volumeDevices`. Their numbers are looked up at each start.
@@ -52,7 +53,7 @@ pub(crate) fn devices(
     files: &Files,
     pod: &Pod,
     container: &Container,
-) -> Result<Vec<Device>, String> {
+) -> Result<Vec<Device>, SetUpError> {
     let mut all = Vec::new();
     for VolumeDevice { name, device_path } in container.volume_devices.iter().flatten() {
         let volume = volumes_of(pod).iter().find(|volume| volume.name == *name);
@@ -65,7 +66,7 @@ pub(crate) fn devices(
         );
         let found = check(&link)
             .and_then(|()| Device::all_at(&link, container_path(device_path)))
-            .map_err(|error| format!("cannot find the device of volume {name:?}: {error}"))?;
+            .map_err(|error| SetUpError::NoDevice(name.clone(), error))?;
 
         let permissions = if is_read_only { "r" } else { "rw" };
         all.extend(

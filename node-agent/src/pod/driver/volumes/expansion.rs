@@ -9,8 +9,7 @@ use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::Note;
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, Source};
-use crate::volume::csi::Access;
-use crate::volume::csi::expansion::ExpansionError;
+use crate::volume::csi::{Access, CsiError};
 use crate::volume::expansion;
 
 /// A failure is an Event, and no reason to keep the pod from the data that it has.
@@ -67,8 +66,8 @@ async fn expand(context: &Context, pod: &Pod, bound: Bound, state: &Mutex<State>
                 let message = format!("MountVolume.NodeExpandVolume succeeded for volume {name:?}");
                 (false, "FileSystemResizeSuccessful", message)
             }
-            Ok(false) | Err(ExpansionError::Conflict) => return,
-            Err(ExpansionError::Failed(error)) => {
+            Ok(false) | Err(CsiError::ClaimChanged) => return,
+            Err(error) => {
                 let message = format!("NodeExpandVolume failed for volume {name:?} : {error}");
                 (true, "VolumeResizeFailed", message)
             }

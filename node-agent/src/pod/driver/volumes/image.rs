@@ -4,9 +4,9 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Container, ImageVolumeSource, Pod};
 
-use super::{IMAGES, locate, with_path};
-use crate::io::blocking;
+use super::{IMAGES, SetUpError, locate};
 use crate::io::files::write_text;
+use crate::io::{spawn_blocking, with_path};
 use crate::pod::driver::context::Context;
 use crate::pod::driver::image_pull::ensure_image;
 
@@ -17,7 +17,7 @@ pub(super) async fn prepare(
     pod: &Pod,
     name: &str,
     source: &ImageVolumeSource,
-) -> Result<(), String> {
+) -> Result<(), SetUpError> {
     if locate(&context.files, pod, name).is_some() {
         return Ok(());
     }
@@ -29,13 +29,14 @@ pub(super) async fn prepare(
     };
     let image = ensure_image(context, pod, &wanted, None)
         .await
-        .map_err(|none| none.message)?;
+        .map_err(|none| SetUpError::Unavailable(none.message))?;
 
-    let layers = serde_json::to_string(&image.layers).map_err(|error| error.to_string())?;
+    let layers = serde_json::to_string(&image.layers).map_err(std::io::Error::from)?;
     let path = context.files.volume_dir(
         pod.metadata.uid.as_deref().unwrap_or_default(),
         IMAGES,
         name,
     );
-    blocking(move || write_text(&path, &layers).map_err(|error| with_path(&path, &error))).await
+    let write = move || write_text(&path, &layers).map_err(|error| with_path(&path, error));
+    Ok(spawn_blocking(write).await??)
 }

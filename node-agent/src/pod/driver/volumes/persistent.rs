@@ -6,11 +6,11 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, V
 use kontiki_rules::volumes::has_run;
 use kube::ResourceExt as _;
 
-use super::{CLAIMS, block, fs_group, with_path};
-use crate::io::blocking;
+use super::{CLAIMS, SetUpError, block, fs_group};
+use crate::io::{spawn_blocking, with_path};
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, ClaimError, Source};
-use crate::volume::csi::{CsiVolume, Mounted};
+use crate::volume::csi::{Access, CsiVolume, Mounted};
 use crate::volume::nfs::{self, Share};
 use crate::volume::{disk, kubelet_dir};
 
@@ -81,14 +81,14 @@ pub(super) async fn prepare(
     pod: &Pod,
     volume: &Volume,
     is_read_only: bool,
-) -> Result<(), String> {
+) -> Result<(), SetUpError> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let (mut source, name, is_block) = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
         (Some((name, _)), _) => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let Bound { volume, source, .. } = bound(context, pod, volume, &name)
                 .await
-                .map_err(|error| format!("error processing PVC {namespace}/{name}: {error}"))?;
+                .map_err(|error| SetUpError::Claim(namespace.to_owned(), name, error))?;
             (source, volume.name_any(), claim::is_block(&volume))
         }
         (None, Some(source)) => (
@@ -117,7 +117,7 @@ pub(super) async fn prepare(
                 disk::prepare_host_path(&path, &type_)?;
                 disk::make_missing_host_path(&path).map(|()| (path, None))
             };
-            blocking(move || prepare().map_err(|error| error.to_string())).await?
+            spawn_blocking(prepare).await??
         }
         Source::Local { path, is_new } => {
             // The pod's own status counts too, because the volume is marked a moment later.
@@ -125,25 +125,24 @@ pub(super) async fn prepare(
             let is_new = is_new && !has_run(pod);
             let make = move || match disk::make_persistent(&path, &own, is_new) {
                 Ok(()) => Ok(path),
-                Err(error) if error.kind() == ErrorKind::NotFound => Err(format!(
-                    "the volume's directory {} does not exist. Restore it, or create it to start without data",
-                    path.display()
-                )),
-                Err(error) => Err(with_path(&path, &error)),
+                Err(error) if error.kind() == ErrorKind::NotFound => {
+                    Err(SetUpError::NoDirectory(path))
+                }
+                Err(error) => Err(with_path(&path, error).into()),
             };
             let group = if is_read_only { None } else { fs_group(pod) };
-            (blocking(make).await?, group)
+            (spawn_blocking(make).await??, group)
         }
         Source::Nfs(mut share) => {
             share.is_read_only |= is_read_only;
             // As with a kubelet, `fsGroup` changes nothing on a share.
-            (
-                nfs::mount(&context.files, uid, &volume.name, &share).await?,
-                None,
-            )
+            let path = nfs::mount(&context.files, uid, &volume.name, &share).await?;
+            (path, None)
         }
         Source::Csi(csi) => {
-            let Mounted { path, group } = context.csi.mount(pod, &csi, fs_group(pod)).await?;
+            let group = fs_group(pod);
+            let access = Access::Mount { group };
+            let Mounted { path, group } = context.csi.publish(pod, &csi, access).await?;
             (path, group)
         }
     };
@@ -158,7 +157,7 @@ pub(super) async fn prepare(
     let files = context.files.clone();
     let uid = uid.to_owned();
 
-    blocking(move || {
+    spawn_blocking(move || {
         // Only once: the pod may have chosen stricter modes since.
         if let Some(group) = group
             && !link.is_symlink()
@@ -167,7 +166,7 @@ pub(super) async fn prepare(
             // As with a kubelet, the pod starts. It may not need the file that is immutable.
             tracing::warn!(
                 pod = uid,
-                error = with_path(&path, &error),
+                error = with_path(&path, error).to_string(),
                 "cannot apply fsGroup to all files"
             );
         }
@@ -175,7 +174,8 @@ pub(super) async fn prepare(
         if is_local {
             kubelet_dir::publish(&files, &uid, kubelet_dir::LOCAL, &name, &path);
         }
-        disk::link(&link, &path).map_err(|error| with_path(&link, &error))
+        disk::link(&link, &path).map_err(|error| with_path(&link, error))
     })
-    .await
+    .await??;
+    Ok(())
 }

@@ -9,6 +9,7 @@ use k8s_openapi::api::core::v1::{Pod, PodCertificateProjection};
 use k8s_openapi::jiff::Timestamp;
 use rcgen::{CertificateParams, DistinguishedName, KeyPair};
 
+use super::SetUpError;
 use crate::client::outage::warn_unless_outage;
 use crate::client::pod_api::{ApiFailure, PodApi};
 use crate::volume::certificates::{self, Verdict};
@@ -38,7 +39,7 @@ impl Credential {
         api: &dyn PodApi,
         pod: &Pod,
         source: &PodCertificateProjection,
-    ) -> Result<Vec<(String, String)>, String> {
+    ) -> Result<Vec<(String, String)>, SetUpError> {
         let is_due = self
             .current
             .as_ref()
@@ -49,7 +50,7 @@ impl Credential {
             }
             warn_unless_outage!(
                 pod = pod.metadata.name,
-                error,
+                error = error.to_string(),
                 "cannot renew the pod's certificate"
             );
         }
@@ -62,9 +63,9 @@ impl Credential {
         api: &dyn PodApi,
         pod: &Pod,
         source: &PodCertificateProjection,
-    ) -> Result<(), String> {
+    ) -> Result<(), SetUpError> {
         if let Some(refusal) = &self.refusal {
-            return Err(refusal.clone());
+            return Err(SetUpError::Unavailable(refusal.clone()));
         }
 
         let (name, key) = match self.pending.clone() {
@@ -72,8 +73,7 @@ impl Credential {
             None => {
                 let (key, proof) = generate(&source.key_type)?;
                 let name = api.request_certificate(pod, source, proof).await;
-                let name = name
-                    .map_err(|error| format!("cannot create a PodCertificateRequest: {error}"))?;
+                let name = name.map_err(SetUpError::RequestCertificate)?;
                 self.pending.insert((name, key)).clone()
             }
         };
@@ -83,7 +83,7 @@ impl Credential {
         if matches!(status, Err(ApiFailure::Gone(_))) {
             self.pending = None;
         }
-        let status = status.map_err(|error| format!("PodCertificateRequest {name}: {error}"))?;
+        let status = status.map_err(|error| SetUpError::AwaitCertificate(name.clone(), error))?;
 
         match certificates::verdict(&status) {
             Some(Verdict::Issued { chain, renew_at }) => {
@@ -93,42 +93,31 @@ impl Credential {
                 };
                 Ok(())
             }
-            Some(Verdict::Refused(why)) => Err(self
-                .refusal
-                .insert(format!("PodCertificateRequest {name}: {why}"))
-                .clone()),
-            None => Err(format!(
-                "the signer {} has not answered PodCertificateRequest {name}",
-                source.signer_name
-            )),
+            Some(Verdict::Refused(why)) => {
+                let refusal = format!("PodCertificateRequest {name}: {why}");
+                self.refusal = Some(refusal.clone());
+                Err(SetUpError::Unavailable(refusal))
+            }
+            None => Err(SetUpError::Unanswered(source.signer_name.clone(), name)),
         }
     }
 }
 
 /// A key as PEM, and an empty signing request as DER, which proves its possession.
-fn generate(key_type: &str) -> Result<(String, Vec<u8>), String> {
+fn generate(key_type: &str) -> Result<(String, Vec<u8>), SetUpError> {
     let algorithm = match key_type {
         "ECDSAP256" => &rcgen::PKCS_ECDSA_P256_SHA256,
         "ECDSAP384" => &rcgen::PKCS_ECDSA_P384_SHA384,
         "ED25519" => &rcgen::PKCS_ED25519,
-        other => {
-            return Err(format!(
-                "keyType {other:?} is not supported: use ECDSAP256, ECDSAP384 or ED25519"
-            ));
-        }
+        other => return Err(SetUpError::KeyType(other.to_owned())),
     };
 
-    let failed = |error: rcgen::Error| format!("cannot generate a key: {error}");
-    let key = KeyPair::generate_for(algorithm).map_err(failed)?;
+    let key = KeyPair::generate_for(algorithm)?;
     let mut params = CertificateParams::default();
     // rcgen's default subject is not empty.
     params.distinguished_name = DistinguishedName::new();
     Ok((
         key.serialize_pem(),
-        params
-            .serialize_request(&key)
-            .map_err(failed)?
-            .der()
-            .to_vec(),
+        params.serialize_request(&key)?.der().to_vec(),
     ))
 }

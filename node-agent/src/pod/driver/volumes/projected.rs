@@ -8,12 +8,13 @@ use std::ops::Range;
 use std::path::PathBuf;
 use std::sync::Arc;
 
+use futures::TryFutureExt as _;
 use k8s_openapi::api::core::v1::{Pod, Volume};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use parking_lot::Mutex;
 
-use super::{State, fs_group, with_path};
-use crate::io::blocking;
+use super::{SetUpError, State, fs_group};
+use crate::io::{spawn_blocking, with_path};
 use crate::limits::{TOKEN_AGE_MAX_S, TOKEN_CLOCK_SKEW_S, TOKEN_LIFETIME_S};
 use crate::pod::backoff::after;
 use crate::pod::driver::context::Context;
@@ -27,11 +28,13 @@ pub(super) async fn prepare(
     volume: &Volume,
     path: PathBuf,
     state: &Mutex<State>,
-) -> Result<(), String> {
+) -> Result<(), SetUpError> {
     let group = fs_group(pod);
     let references = plan::references(volume);
     let (objects, mut tokens) = tokio::try_join!(
-        context.fetch(pod, &references),
+        context
+            .fetch(pod, &references)
+            .map_err(SetUpError::Unavailable),
         current_tokens(context, pod, volume, state)
     )?;
     tokens.extend(Box::pin(pem_files(context, pod, volume, state)).await?);
@@ -43,16 +46,16 @@ pub(super) async fn prepare(
         objects: &objects,
         tokens: &tokens,
     };
-    let contents = plan::contents(volume, &inputs).map_err(|error| error.to_string())?;
-    let contents =
-        contents.ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()).to_string())?;
+    let contents = plan::contents(volume, &inputs)?
+        .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()))?;
 
     let points = MountPoints::of(spec_of(pod), &volume.name);
     let write = move || {
         disk::write_around(&path, &contents, group, &points)
-            .map_err(|error| with_path(&path, &error))
+            .map_err(|error| with_path(&path, error))
     };
-    blocking(write).await.map(drop)
+    spawn_blocking(write).await??;
+    Ok(())
 }
 
 /// The service account tokens of a projected volume by path, renewed after four fifths of their
@@ -62,7 +65,7 @@ async fn current_tokens(
     pod: &Pod,
     volume: &Volume,
     state: &Mutex<State>,
-) -> Result<BTreeMap<String, String>, String> {
+) -> Result<BTreeMap<String, String>, SetUpError> {
     let mut out = BTreeMap::new();
     let projections = volume
         .projected
@@ -86,8 +89,7 @@ async fn current_tokens(
                     .as_deref()
                     .filter(|audience| !audience.is_empty());
                 let response = context.api.token(pod, audience, lifetime_s).await;
-                let (token, expires) =
-                    response.map_err(|error| format!("failed to fetch token: {error}"))?;
+                let (token, expires) = response.map_err(SetUpError::Token)?;
                 let fresh = fresh_period(now, lifetime_s, expires);
                 state
                     .lock()
@@ -117,7 +119,7 @@ async fn pem_files(
     pod: &Pod,
     volume: &Volume,
     state: &Mutex<State>,
-) -> Result<Vec<(String, String)>, String> {
+) -> Result<Vec<(String, String)>, SetUpError> {
     let mut files = Vec::new();
     let sources = volume
         .projected
@@ -129,11 +131,10 @@ async fn pem_files(
                 .api
                 .trust_bundles(&certificates::candidates(source))
                 .await;
-            let bundles =
-                bundles.map_err(|error| format!("cannot list ClusterTrustBundles: {error}"))?;
+            let bundles = bundles.map_err(SetUpError::TrustBundles)?;
             files.push((
                 source.path.clone(),
-                certificates::trust_anchors(source, &bundles)?,
+                certificates::trust_anchors(source, &bundles).map_err(SetUpError::Unavailable)?,
             ));
         }
 
