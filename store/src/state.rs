@@ -307,14 +307,17 @@ impl State {
         // preceded it.
         self.core.publish_auth(auth, &token_changes);
         // `_published` is freed at the end, when readers no longer wait for the lock.
-        let mut index = self.core.index.write();
-        let compacted = floor > index.floor();
-        let _published = index.publish(revision, floor);
-        drop(index);
+        let (compacted, _published) = self.hub.publish(blocks, || {
+            let mut index = self.core.index.write();
+            let compacted = floor > index.floor();
+            let published = index.publish(revision, floor);
+            drop(index);
+
+            self.core.set_applied(watermark.applied.clone());
+            (compacted, published)
+        });
 
         self.applied = watermark.applied;
-        self.core.set_applied(self.applied.clone());
-        self.hub.publish(blocks);
         self.publish_leases(&lease_changes);
 
         if members_changed {

@@ -162,13 +162,16 @@ impl Hub {
         self.newest.load(Ordering::SeqCst)
     }
 
-    pub(crate) fn publish(&self, blocks: Vec<Block>) {
+    /// `expose` makes the same revisions readable. It runs under the hub's lock, so that no thread
+    /// sees a revision in a read and then an older one in a watch, or the reverse.
+    pub(crate) fn publish<T>(&self, blocks: Vec<Block>, expose: impl FnOnce() -> T) -> T {
         if blocks.is_empty() {
-            return;
+            return expose();
         }
 
         let mut wakes = Vec::new();
         let mut inner = self.inner.lock();
+        let exposed = expose();
         self.newest
             .store(blocks.last().expect("not empty").revision, Ordering::SeqCst);
         for block in blocks {
@@ -182,6 +185,7 @@ impl Hub {
         // The streams need this lock as soon as they wake.
         drop(inner);
         wakes.iter().for_each(|signal| signal.notify.notify_one());
+        exposed
     }
 
     /// Continues from `revision` after the contents were replaced.

@@ -136,3 +136,27 @@ proptest! {
         }
     }
 }
+
+#[test]
+fn reads_and_watches_on_another_thread_never_see_the_revision_go_back() {
+    let mut harness = Harness::new();
+    let reader = harness.reader();
+    let watches = reader.watch();
+
+    std::thread::scope(|scope| {
+        let writer = scope.spawn(|| {
+            for _ in 0..2000 {
+                harness.put("k", "v");
+            }
+        });
+
+        while !writer.is_finished() {
+            let seen = [
+                reader.revision().0,
+                watches.hub().revision(),
+                reader.revision().0,
+            ];
+            assert!(seen.is_sorted(), "{seen:?}");
+        }
+    });
+}
