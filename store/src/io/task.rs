@@ -3,6 +3,7 @@
 use futures::FutureExt as _;
 #[cfg(not(test))]
 pub(crate) use futures::stream::FuturesUnordered;
+use tokio::runtime::Handle;
 #[cfg(not(test))]
 use tokio::task as runtime;
 use tokio_util::task::TaskTracker;
@@ -18,21 +19,67 @@ pub(crate) fn spawn<F: Future<Output: Send> + Send + 'static>(task: F) -> JoinHa
     runtime::spawn(task.boxed())
 }
 
-/// Tasks that a shutdown waits for.
-#[derive(Clone, Default)]
-pub(crate) struct Tasks(TaskTracker);
+/// Spawns on the runtime where it was made, whichever thread calls. Otherwise a request could leave
+/// a peer's connection, and with it the heartbeats, on a thread that clients keep busy.
+#[derive(Clone)]
+pub(crate) struct Spawner(Option<Handle>);
+
+impl Spawner {
+    pub(crate) fn current() -> Self {
+        // A simulation needs no runtime.
+        Self(Handle::try_current().ok())
+    }
+
+    pub(crate) fn spawn<F>(&self, task: F) -> JoinHandle<F::Output>
+    where
+        F: Future<Output: Send> + Send + 'static,
+    {
+        let _context = self.0.as_ref().map(Handle::enter);
+        spawn(task)
+    }
+}
+
+/// Tasks on the store's thread that a shutdown waits for.
+#[derive(Clone)]
+pub(crate) struct Tasks {
+    tracker: TaskTracker,
+    spawner: Spawner,
+}
 
 impl Tasks {
+    pub(crate) fn on_this_thread() -> Self {
+        Self {
+            tracker: TaskTracker::new(),
+            spawner: Spawner::current(),
+        }
+    }
+
     pub(crate) fn spawn(&self, task: impl Future<Output = ()> + Send + 'static) {
-        spawn(self.0.track_future(task));
+        self.spawner.spawn(self.tracker.track_future(task));
     }
 
     pub(crate) fn close(&self) {
-        self.0.close();
+        self.tracker.close();
     }
 
     /// Waits until it is closed and all tasks have ended.
     pub(crate) async fn wait(&self) {
-        self.0.wait().await;
+        self.tracker.wait().await;
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::thread;
+
+    use super::*;
+
+    #[tokio::test]
+    async fn a_task_from_another_thread_runs_on_the_stores() {
+        let tasks = Tasks::on_this_thread();
+        let (sender, ran_on) = tokio::sync::oneshot::channel();
+
+        thread::spawn(move || tasks.spawn(async { sender.send(thread::current().id()).unwrap() }));
+        assert_eq!(ran_on.await, Ok(thread::current().id()));
     }
 }

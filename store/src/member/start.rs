@@ -67,7 +67,7 @@ pub(super) async fn start_on(
     let dialer = Dialer::new(network, keyring(&config).await?).with_versions(versions);
     let admission = Admission::new(dialer.clone());
     let stop = CancellationToken::new();
-    let tasks = Tasks::default();
+    let tasks = Tasks::on_this_thread();
     // From here on, an early return must close the ports again.
     let stop_on_failure = stop.clone().drop_guard();
     for listener in listeners {

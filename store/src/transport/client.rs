@@ -23,7 +23,7 @@ use super::{ANY_MEMBER, Identity, Kind, Lane, PeerError};
 use crate::cluster::Address;
 use crate::cluster::versions::Versions;
 use crate::ids::MemberId;
-use crate::io::task::spawn;
+use crate::io::task::Spawner;
 use crate::io::time::{self, Instant, timeout_at};
 use crate::limits::{
     PEER_CONNECT_STAGGER, PEER_CONNECT_TIMEOUT, PEER_RECONNECT_PAUSE, SNAPSHOT_CALL_TIMEOUT,
@@ -40,6 +40,7 @@ struct Rejection {
 /// The clients for all other members.
 pub struct Clients {
     dialer: Dialer,
+    spawner: Spawner,
     me: Identity,
     metrics: PeerMetrics,
     peers: Mutex<HashMap<(MemberId, Lane), Arc<Client>>>,
@@ -57,6 +58,7 @@ impl Clients {
     pub fn measured(dialer: Dialer, me: Identity, metrics: PeerMetrics) -> Arc<Self> {
         Arc::new(Self {
             dialer,
+            spawner: Spawner::current(),
             me,
             metrics,
             peers: Mutex::default(),
@@ -111,6 +113,7 @@ impl Clients {
         let client = peers.entry((member, lane)).or_insert_with(|| {
             Arc::new(Client {
                 dialer: self.dialer.clone(),
+                spawner: self.spawner.clone(),
                 me: self.me,
                 member,
                 lane,
@@ -204,6 +207,7 @@ type Failure = (Instant, String);
 /// One lane to one member.
 pub struct Client {
     dialer: Dialer,
+    spawner: Spawner,
     me: Identity,
     member: MemberId,
     lane: Lane,
@@ -369,7 +373,7 @@ impl Client {
         // In its own task: a heartbeat times out after some milliseconds, which must not abort the
         // attempt.
         let this = self.clone();
-        let connecting = spawn(async move { this.reconnect().await });
+        let connecting = self.spawner.spawn(async move { this.reconnect().await });
         connecting
             .await
             .unwrap_or_else(|error| Err(PeerError::NotSent(error.to_string())))
