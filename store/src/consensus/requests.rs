@@ -176,7 +176,10 @@ mod tests {
         assert!(requests.is_mine(origin));
         requests.complete(origin, Ok(Response::PublishMember));
         assert_eq!(second.reply.try_recv(), Ok(Ok(Response::PublishMember)));
-        assert!(first.reply.try_recv().is_err());
+        assert_eq!(
+            first.reply.try_recv(),
+            Err(oneshot::error::TryRecvError::Empty)
+        );
         requests.fail_all();
         assert_eq!(
             first.reply.try_recv(),

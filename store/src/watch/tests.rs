@@ -493,7 +493,10 @@ async fn a_large_revision_wakes_only_its_watchers_and_is_too_heavy_for_a_budget(
     store.txn(txn(keys.collect())).unwrap();
     let budget = Some(crate::mvcc::cost::Budget::BATCH);
     assert!(between.ready_within(budget).unwrap().is_none());
-    assert!(inside.ready_within(budget).is_err());
+    assert!(matches!(
+        inside.ready_within(budget),
+        Err(crate::mvcc::cost::Heavy)
+    ));
     assert_eq!(
         rest(&mut inside)
             .iter()
