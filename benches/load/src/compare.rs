@@ -91,6 +91,12 @@ const FIGURES: &[Figure] = &[
         of: |run| run.cost.map(|cost| cost.cpu_us_per_operation),
     },
     Figure {
+        measure: "busiest thread",
+        unit: "µs/op",
+        higher_is_better: false,
+        of: |run| run.cost.map(|cost| cost.busiest_thread_us_per_operation),
+    },
+    Figure {
         measure: "written",
         unit: "B/op",
         higher_is_better: false,

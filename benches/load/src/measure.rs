@@ -1,6 +1,7 @@
 //! Measurements: latency at the clients, CPU time, writes and memory of the servers, and speed of
 //! their disk.
 
+use std::collections::BTreeMap;
 use std::fs::{self, File};
 use std::io::Write as _;
 use std::path::Path;
@@ -95,6 +96,8 @@ impl Sample {
 #[derive(Clone, Copy, Debug, Serialize)]
 pub(crate) struct Cost {
     pub cpu_us_per_operation: f64,
+    /// Not summed: the one thread that limits the rate, however many cores there are.
+    pub busiest_thread_us_per_operation: f64,
     pub written_bytes_per_operation: f64,
     /// Memory of the largest member after the run.
     pub resident_bytes: u64,
@@ -107,9 +110,11 @@ pub(crate) struct Probe {
 }
 
 /// Resources that processes have used so far.
-#[derive(Clone, Copy, Debug, Default)]
+#[derive(Clone, Debug, Default)]
 pub(crate) struct Usage {
     cpu_us: f64,
+    /// By the ID of the thread.
+    thread_us: BTreeMap<u32, f64>,
     written_bytes: u64,
     resident_bytes: u64,
 }
@@ -121,6 +126,7 @@ impl Usage {
         for pid in pids {
             let one = Self::of(*pid)?;
             all.cpu_us += one.cpu_us;
+            all.thread_us.extend(one.thread_us);
             all.written_bytes += one.written_bytes;
             all.resident_bytes = all.resident_bytes.max(one.resident_bytes);
         }
@@ -128,7 +134,8 @@ impl Usage {
     }
 
     fn of(pid: u32) -> Option<Self> {
-        let schedstat = task_nanoseconds(pid)?.max(process_nanoseconds(pid)?);
+        let thread_us = thread_microseconds(pid)?;
+        let cpu_us = (process_nanoseconds(pid)? as f64 / 1e3).max(thread_us.values().sum());
 
         let io = fs::read_to_string(format!("/proc/{pid}/io")).ok()?;
         let written = io
@@ -144,28 +151,41 @@ impl Usage {
         let resident_kib: u64 = resident.trim().trim_end_matches(" kB").parse().ok()?;
 
         Some(Self {
-            cpu_us: schedstat as f64 / 1e3,
+            cpu_us,
+            thread_us,
             written_bytes: written,
             resident_bytes: resident_kib << 10,
         })
     }
 
-    pub(crate) fn cpu_us(self) -> f64 {
+    pub(crate) fn cpu_us(&self) -> f64 {
         self.cpu_us
     }
 
-    pub(crate) fn written_bytes(self) -> u64 {
+    pub(crate) fn written_bytes(&self) -> u64 {
         self.written_bytes
     }
 
-    pub(crate) fn resident_bytes(self) -> u64 {
+    pub(crate) fn resident_bytes(&self) -> u64 {
         self.resident_bytes
+    }
+
+    /// 0 for a thread that has not started yet.
+    fn thread_us(&self, id: u32) -> f64 {
+        self.thread_us.get(&id).copied().unwrap_or(0.0)
     }
 
     pub(crate) fn since(self, before: Self, operations: u64) -> Cost {
         let operations = operations.max(1) as f64;
+        let busiest_us = self
+            .thread_us
+            .iter()
+            .map(|(id, us)| us - before.thread_us(*id))
+            .fold(0.0, f64::max);
+
         Cost {
             cpu_us_per_operation: (self.cpu_us - before.cpu_us) / operations,
+            busiest_thread_us_per_operation: busiest_us / operations,
             written_bytes_per_operation: self.written_bytes.saturating_sub(before.written_bytes)
                 as f64
                 / operations,
@@ -216,15 +236,22 @@ fn at(samples: &[(Instant, Usage)], time: Instant) -> Option<Usage> {
     let (Some((later, high)), Some(before)) = (samples.get(after), after.checked_sub(1)) else {
         return samples
             .get(after.saturating_sub(1))
-            .map(|(_, spent)| *spent);
+            .map(|(_, spent)| spent.clone());
     };
 
-    let (earlier, low) = samples[before];
+    let (earlier, low) = &samples[before];
     let share =
-        time.duration_since(earlier).as_secs_f64() / later.duration_since(earlier).as_secs_f64();
+        time.duration_since(*earlier).as_secs_f64() / later.duration_since(*earlier).as_secs_f64();
     let written = (high.written_bytes.saturating_sub(low.written_bytes)) as f64 * share;
+    let between = |low: f64, high: f64| low + (high - low) * share;
+
     Some(Usage {
-        cpu_us: low.cpu_us + (high.cpu_us - low.cpu_us) * share,
+        cpu_us: between(low.cpu_us, high.cpu_us),
+        thread_us: high
+            .thread_us
+            .iter()
+            .map(|(id, us)| (*id, between(low.thread_us(*id), *us)))
+            .collect(),
         written_bytes: low.written_bytes + written as u64,
         resident_bytes: high.resident_bytes,
     })
@@ -245,17 +272,16 @@ fn process_nanoseconds(pid: u32) -> Option<u64> {
 }
 
 /// CPU time of the threads that still run, which is finer than ticks.
-fn task_nanoseconds(pid: u32) -> Option<u64> {
-    let mut all = 0;
-    for task in fs::read_dir(format!("/proc/{pid}/task")).ok()? {
-        let text = fs::read_to_string(task.ok()?.path().join("schedstat")).unwrap_or_default();
-        all += text
-            .split_whitespace()
-            .next()
-            .and_then(|first| first.parse::<u64>().ok())
-            .unwrap_or(0);
-    }
-    Some(all)
+fn thread_microseconds(pid: u32) -> Option<BTreeMap<u32, f64>> {
+    let read = |task: fs::DirEntry| {
+        let id = task.file_name().to_str()?.parse().ok()?;
+        let schedstat = fs::read_to_string(task.path().join("schedstat")).ok()?;
+        let nanoseconds: f64 = schedstat.split(' ').next()?.parse().ok()?;
+        Some((id, nanoseconds / 1e3))
+    };
+
+    let tasks = fs::read_dir(format!("/proc/{pid}/task")).ok()?;
+    Some(tasks.flatten().filter_map(read).collect())
 }
 
 /// Times synced writes of 2,300 bytes on the disk of the servers' logs.
@@ -292,6 +318,18 @@ mod tests {
     use super::*;
 
     #[test]
+    fn the_busiest_thread_is_that_of_the_measured_time() {
+        let usage = |threads: &[(u32, f64)]| Usage {
+            thread_us: threads.iter().copied().collect(),
+            ..Usage::default()
+        };
+        let before = usage(&[(1, 900.0), (2, 10.0)]);
+        let after = usage(&[(1, 910.0), (2, 60.0), (3, 40.0)]);
+
+        assert_eq!(after.since(before, 10).busiest_thread_us_per_operation, 5.0);
+    }
+
+    #[test]
     fn usage_is_interpolated_between_samples() {
         let start = Instant::now();
         let sample = |ms: u64, cpu_us, written_bytes| {
@@ -299,6 +337,7 @@ mod tests {
                 start + Duration::from_millis(ms),
                 Usage {
                     cpu_us,
+                    thread_us: BTreeMap::new(),
                     written_bytes,
                     resident_bytes: ms,
                 },

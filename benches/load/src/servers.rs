@@ -33,7 +33,7 @@ const MEMBERS: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll interval while a member starts; also the accuracy of the load `restart`.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
-/// A read on a follower takes up to six round trips.
+/// The first read on a follower also waits for its connection to the leader.
 const READY_READ_TIMEOUT: Duration = Duration::from_secs(4);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than any load needs.
@@ -498,7 +498,8 @@ impl Servers {
         }
         server.description.version = server.version().await?;
         server.description.round_trip_us = self.distance.as_ref().map(|far| micros(far.round_trip));
-        server.description.idle_bytes = Usage::by(&server.pids()).map(Usage::resident_bytes);
+        server.description.idle_bytes =
+            Usage::by(&server.pids()).map(|usage| usage.resident_bytes());
         self.servers.push(server);
         Ok(())
     }

@@ -60,8 +60,9 @@ fn print_alone(run: &Sample) {
     );
     if let Some(cost) = run.cost {
         println!(
-            "  per operation: {:.0} µs of CPU time, {:.0} bytes written; {:.1} MB of memory",
+            "  per operation: {:.0} µs of CPU time ({:.1} on the busiest thread), {:.0} bytes written; {:.1} MB of memory",
             cost.cpu_us_per_operation,
+            cost.busiest_thread_us_per_operation,
             cost.written_bytes_per_operation,
             cost.resident_bytes as f64 / 1e6
         );
@@ -75,7 +76,7 @@ pub(crate) fn number(value: f64) -> String {
 
 pub(crate) fn print_comparison(comparison: &Comparison) {
     println!(
-        "  {:<16} {:>12} {:>12}   ratio ({} %)",
+        "  {:<20} {:>12} {:>12}   ratio ({} %)",
         "",
         comparison.first,
         comparison.second,
@@ -101,7 +102,7 @@ pub(crate) fn print_comparison(comparison: &Comparison) {
         let name = format!("{measure} {unit}");
         let first = number(*first);
         let second = number(*second);
-        print!("  {name:<16} {first:>12} {second:>12}   ");
+        print!("  {name:<20} {first:>12} {second:>12}   ");
         print_styled(
             format_args!("{ratio:.2} ({low:.2}–{high:.2})  {text}"),
             |_| style,

@@ -246,15 +246,15 @@ impl Reading {
         })
     }
 
-    fn sum(&self, of: fn(Usage) -> f64) -> Option<f64> {
-        (!self.usage.is_empty()).then(|| self.usage.iter().copied().map(of).sum())
+    fn sum(&self, of: fn(&Usage) -> f64) -> Option<f64> {
+        (!self.usage.is_empty()).then(|| self.usage.iter().map(of).sum())
     }
 
     fn resident_bytes(&self) -> Option<f64> {
         self.sum(|usage| usage.resident_bytes() as f64)
     }
 
-    fn rise(&self, before: &Self, of: fn(Usage) -> f64) -> Option<f64> {
+    fn rise(&self, before: &Self, of: fn(&Usage) -> f64) -> Option<f64> {
         Some((self.sum(of)? - before.sum(of)?).max(0.0))
     }
 
