@@ -393,15 +393,20 @@ impl Heartbeats {
             return Some(deadline);
         }
 
-        // It has been silent during the election too, and Services still route to its pods.
-        let mut early = (heartbeat.seen_at + self.grace * 3 / 4).max(heartbeat.excused_until);
-        if self.is_behind(now) {
-            early = early.max(now + limits::RETRY_STALE_FIRST);
-        }
+        let early = self.inherited_deadline(heartbeat, now);
         if early > now || self.has_heard_all_but(node) {
             return Some(deadline.min(early));
         }
         Some(deadline)
+    }
+
+    /// It has been silent during the election too, and Services still route to its pods.
+    fn inherited_deadline(&self, heartbeat: &Heartbeat, now: Timestamp) -> Timestamp {
+        let deadline = (heartbeat.seen_at + self.grace * 3 / 4).max(heartbeat.excused_until);
+        if self.is_behind(now) {
+            return deadline.max(now + limits::RETRY_STALE_FIRST);
+        }
+        deadline
     }
 
     /// Whether all other nodes have found their way to this leader.
@@ -415,7 +420,11 @@ impl Heartbeats {
     /// Like [`Self::silent_at`], for a node that has been found silent already. An outage since
     /// then does not excuse it.
     pub(crate) fn still_silent_at(&self, node: &str, now: Timestamp) -> Option<Timestamp> {
-        Some(self.deadline(self.nodes.get(node)?, true, None, now))
+        let heartbeat = self.nodes.get(node)?;
+        if heartbeat.is_inherited {
+            return Some(self.inherited_deadline(heartbeat, now));
+        }
+        Some(self.deadline(heartbeat, true, None, now))
     }
 
     /// When the node's silence starts evictions. A time after `now` means: ask again then.

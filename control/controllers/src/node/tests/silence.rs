@@ -109,6 +109,21 @@ fn a_quick_election_is_no_outage() {
 }
 
 #[test]
+fn pods_that_died_with_the_leader_stop_being_ready_with_their_node() {
+    let ready = json!({"conditions": [{"type": "Ready", "status": "True"}]});
+    let mut timeline = elected(9);
+    timeline
+        .put(pod(json!({"spec": {"nodeName": "a"}, "status": ready})))
+        .until(3, &["b", "c"])
+        .put(node("a", "Unknown", Value::Null));
+
+    assert_eq!(
+        timeline.eviction(),
+        ["Ready=False(NodeNotReady)", "event NodeNotReady"]
+    );
+}
+
+#[test]
 fn after_an_election_the_short_grace_needs_most_nodes_and_a_recent_lease() {
     assert_eq!(elected(9).verdicts("a", &["b"]), (Some(40), None));
     assert_eq!(
