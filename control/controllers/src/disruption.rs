@@ -131,7 +131,7 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
             let mut status = json!(budget.status.clone().unwrap_or_default());
             // Fail safe: without the expected count, no eviction is known to be harmless.
             status["disruptionsAllowed"] = 0.into();
-            status["conditions"] = condition(budget, "False", "SyncFailed", &why, now);
+            status["conditions"] = conditions(budget, "False", "SyncFailed", &why, now);
             (
                 status,
                 vec![event(budget, "CalculateExpectedPodCountFailed", message)],
@@ -320,12 +320,12 @@ fn status(
         "expectedPods": expected.pods,
         "disruptionsAllowed": allowed,
         "disruptedPods": disrupted,
-        "conditions": condition(budget, status, reason, "", now),
+        "conditions": conditions(budget, status, reason, "", now),
     })
 }
 
 /// The condition `DisruptionAllowed`, as the only one.
-fn condition(
+fn conditions(
     budget: &PodDisruptionBudget,
     status: &str,
     reason: &str,
@@ -334,16 +334,21 @@ fn condition(
 ) -> Value {
     let old = budget
         .status
-        .as_ref()
-        .and_then(|status| status.conditions.as_ref()?.first());
-    let since = old
+        .iter()
+        .flat_map(|status| status.conditions.iter().flatten());
+    let (own, others): (Vec<_>, Vec<_>) = old.partition(|old| old.type_ == "DisruptionAllowed");
+    let since = own
+        .first()
         .filter(|old| old.status == status)
         .map(|old| old.last_transition_time.clone());
-    json!([{
+
+    let own = json!({
         "type": "DisruptionAllowed", "status": status, "reason": reason, "message": message,
         "observedGeneration": budget.metadata.generation.unwrap_or(0),
         "lastTransitionTime": since.unwrap_or_else(|| object::time(now)),
-    }])
+    });
+    let others = others.into_iter().map(|other| json!(other));
+    std::iter::once(own).chain(others).collect()
 }
 
 /// A merge patch has to name the pods that it removes.

@@ -59,6 +59,24 @@ fn the_status_counts_healthy_pods_and_those_that_the_owner_wants() {
 }
 
 #[test]
+fn the_conditions_of_others_stay() {
+    let other = json!({
+        "type": "example.com/Audited", "status": "True", "reason": "Done", "message": "yes",
+        "lastTransitionTime": "2020-01-01T00:00:00Z",
+    });
+    let mut all = objects(&json!({"minAvailable": 2}));
+    let budget = all
+        .iter_mut()
+        .find(|it| it["kind"] == "PodDisruptionBudget");
+    budget.unwrap()["status"] = json!({"conditions": [other]});
+
+    let mut simulation = Simulation::new(all);
+    assert_eq!(status(&mut simulation), "4/2/4 2");
+    let budget = simulation.get(&KIND, &Key::new("a", "db")).unwrap();
+    assert_eq!(budget["status"]["conditions"][1], other);
+}
+
+#[test]
 fn an_evicted_pod_does_not_count_until_its_deletion_is_overdue() {
     let mut simulation = Simulation::new(objects(&json!({"minAvailable": 2})));
     status(&mut simulation);
