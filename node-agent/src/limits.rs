@@ -192,6 +192,11 @@ pub const FRONTEND_CHOICES_MAX: usize = 1 << 16;
 /// Chains that may be added to the rules of Services. Then the table is replaced, which drops the
 /// unused ones.
 pub const SERVICE_CHAINS_ADDED_MAX: usize = 4096;
+/// A handshake with a removed endpoint is routed anew if it stays unanswered for this long. That is
+/// more than a round trip, and less than TCP waits before it sends the SYN again.
+pub(crate) const HANDSHAKE_STUCK_AFTER: Duration = Duration::from_millis(500);
+/// Changes of endpoints that wait for that. The handshakes of further ones time out by themselves.
+pub(crate) const HANDSHAKE_SWEEPS_WAITING: usize = 1024;
 /// Delay before the rules of Services are written again, after the kernel has refused them.
 pub const SERVICE_RULES_RETRY: Duration = Duration::from_secs(5);
 /// Connections to one `healthCheckNodePort`. Further ones wait.

@@ -231,6 +231,36 @@ fn datagrams_of_one_client_reach_the_endpoint_that_exists() {
 }
 
 #[test]
+fn a_handshake_with_a_dead_endpoint_moves_on_but_an_open_connection_stays() {
+    const TIMEOUT: Duration = Duration::from_secs(20);
+    const SYN_SENT: &str = " 02 ";
+
+    Cluster::run(|mut cluster| {
+        let spec = spec(&json!({}));
+        cluster.set(&spec, &[server(b'a')]);
+        let mut open = connect(80).unwrap();
+
+        // With a full backlog, it drops each SYN.
+        let dead = TcpListener::bind("127.0.0.1:0").unwrap();
+        rustix::net::listen(&dead, 0).unwrap();
+        let _backlog = TcpStream::connect(dead.local_addr().unwrap()).unwrap();
+        cluster.set(&spec, &[dead.local_addr().unwrap()]);
+
+        let stuck =
+            std::thread::spawn(|| TcpStream::connect_timeout(&(ADDRESS, 80).into(), TIMEOUT));
+        let sent = kontiki_eventually::wait_until("the SYN is sent", || {
+            let sockets = std::fs::read_to_string("/proc/thread-self/net/tcp").unwrap();
+            sockets.contains(SYN_SENT)
+        });
+        tokio::runtime::Runtime::new().unwrap().block_on(sent);
+
+        cluster.set(&spec, &[server(b'b')]);
+        assert_eq!(ask(&mut stuck.join().unwrap().unwrap()), b'b');
+        assert_eq!(ask(&mut open), b'a');
+    });
+}
+
+#[test]
 fn one_change_among_thousands_of_services_is_fast() {
     Cluster::run(|mut cluster| {
         let spec = |number: u16| {

@@ -3,16 +3,22 @@
 //! UDP has no connections that end. So the kernel would send a client's datagrams to the same
 //! endpoint for as long as the client goes on, even after the endpoint is gone. A flow that began
 //! while there was no rule would never get DNAT.
+//!
+//! A TCP handshake that a dead endpoint never answers is remembered for two minutes. Its
+//! retransmissions would go there again, and so would any later connection from the same port.
 
 use std::collections::HashSet;
-use std::io;
 use std::net::SocketAddr;
+use std::sync::mpsc;
+use std::{io, thread};
 
 use kontiki_rules::network::Family;
 
 use super::Protocol;
+use super::kernel::protocol_number;
 use super::node_ports::is_of_this_machine;
 use super::table::Element;
+use crate::limits::{HANDSHAKE_STUCK_AFTER, HANDSHAKE_SWEEPS_WAITING};
 use crate::runtime::network::netlink::{Encoder, NESTED, code, find, ip};
 use crate::runtime::network::nftables::{Socket, list, netfilter_message, transact};
 
@@ -21,12 +27,18 @@ const GET: i32 = 1;
 const DELETE: i32 = 2;
 const ORIGINAL: u16 = 1;
 const ANSWER: u16 = 2;
+const STATUS: u16 = 3;
 const FILTER: u16 = 25;
+const STATUS_MASK: u16 = 26;
 const FILTER_PROTOCOL: u32 = 1 << 3;
+// From linux/netfilter/nf_conntrack_common.h.
+const SEEN_REPLY: u32 = 1 << 1;
 
-/// Flows of datagrams that no longer go where the rules say.
-#[derive(Debug, Default)]
+/// Flows that no longer go where the rules say.
+#[derive(Debug)]
 pub(crate) struct Stale {
+    family: Family,
+    protocol: Protocol,
     /// Frontends, each with a backend that it has lost.
     gone: HashSet<(SocketAddr, SocketAddr)>,
     /// Frontends with a new backend.
@@ -34,10 +46,15 @@ pub(crate) struct Stale {
 }
 
 impl Stale {
-    pub(crate) fn new(family: Family, removed: &[Element], added: &[Element]) -> Self {
+    pub(crate) fn new(
+        family: Family,
+        protocol: Protocol,
+        removed: &[Element],
+        added: &[Element],
+    ) -> Self {
         let choice = |element: &Element| match element {
             Element::Choice(from, _, to)
-                if from.protocol == Protocol::Udp && element.family() == family =>
+                if from.protocol == protocol && element.family() == family =>
             {
                 Some((
                     SocketAddr::new(from.address, from.port),
@@ -55,6 +72,8 @@ impl Stale {
             .filter(|choice| !kept.contains(choice))
             .collect();
         Self {
+            family,
+            protocol,
             gone,
             served: kept.into_iter().map(|(frontend, _)| frontend).collect(),
         }
@@ -76,15 +95,77 @@ impl Stale {
 }
 
 /// Forgets stale flows. Their next datagram is routed like the first.
-pub(crate) fn forget_datagrams(socket: &Socket, family: Family, stale: &Stale) -> io::Result<()> {
+pub(crate) fn forget_datagrams(socket: &Socket, stale: &Stale) -> io::Result<()> {
     if stale.gone.is_empty() && stale.served.is_empty() {
         return Ok(());
     }
+    delete(socket, stale.family, &connections(socket, stale)?)
+}
 
+/// Forgets unanswered handshakes with lost backends, on a thread that starts with the first loss.
+#[derive(Debug, Default)]
+pub(crate) struct HandshakeSweeper(Option<mpsc::SyncSender<Stale>>);
+
+impl HandshakeSweeper {
+    #[allow(clippy::disallowed_methods, reason = "starts a thread")]
+    pub(crate) fn sweep(&mut self, stale: Stale) -> io::Result<()> {
+        if stale.gone.is_empty() {
+            return Ok(());
+        }
+
+        let sender = match &self.0 {
+            Some(sender) => sender,
+            None => {
+                let (sender, losses) = mpsc::sync_channel(HANDSHAKE_SWEEPS_WAITING);
+                let thread = thread::Builder::new().name("conntrack".to_owned());
+                thread.spawn(move || sweep_all(&losses))?;
+                self.0.insert(sender)
+            }
+        };
+        sender.try_send(stale).map_err(io::Error::other)
+    }
+}
+
+fn sweep_all(losses: &mpsc::Receiver<Stale>) {
+    while let Ok(first) = losses.recv() {
+        // Merged, because each sweep walks the kernel's whole table.
+        let mut families = vec![first];
+        for loss in losses.try_iter() {
+            match families.iter_mut().find(|it| it.family == loss.family) {
+                Some(stale) => stale.gone.extend(loss.gone),
+                None => families.push(loss),
+            }
+        }
+
+        for stale in families {
+            if let Err(error) = forget_handshakes(&stale) {
+                tracing::warn!(%error, "cannot forget handshakes with lost endpoints");
+            }
+        }
+    }
+}
+
+#[allow(clippy::disallowed_methods, reason = "sleeps on a thread of its own")]
+fn forget_handshakes(stale: &Stale) -> io::Result<()> {
+    let socket = Socket::open()?;
+    let unanswered = connections(&socket, stale)?;
+
+    // A backend that drains is about to answer, and its connection would break without its entry.
+    // The pause also throttles the sweeps.
+    thread::sleep(HANDSHAKE_STUCK_AFTER);
+    if unanswered.is_empty() {
+        return Ok(());
+    }
+
+    let stuck = &unanswered & &connections(&socket, stale)?;
+    delete(&socket, stale.family, &stuck)
+}
+
+fn delete(socket: &Socket, family: Family, connections: &HashSet<Vec<u8>>) -> io::Result<()> {
     // Older kernels, such as that of Debian 12, delete only single connections.
-    for connection in connections(socket, family, stale)? {
+    for connection in connections {
         let mut message = request(DELETE, libc::NLM_F_ACK, family);
-        message.attribute(ORIGINAL | NESTED, &connection);
+        message.attribute(ORIGINAL | NESTED, connection);
         match transact(socket, &message.finish(1), 1) {
             // It has ended meanwhile.
             Err(error) if error.raw_os_error() == Some(libc::ENOENT) => {}
@@ -104,13 +185,14 @@ fn request(kind: i32, flags: i32, family: Family) -> Encoder {
 }
 
 /// What identifies the clients' connections. One request for all, because the kernel walks its
-/// whole table for each.
-fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec<Vec<u8>>> {
+/// whole table for each. Of TCP, it has only the unanswered ones.
+fn connections(socket: &Socket, stale: &Stale) -> io::Result<HashSet<Vec<u8>>> {
+    let family = stale.family;
     let mut message = request(GET, libc::NLM_F_DUMP, family);
-    let udp = [libc::IPPROTO_UDP.to_ne_bytes()[0]];
+    let protocol = [protocol_number(stale.protocol)[0]];
     for direction in [ORIGINAL, ANSWER] {
         message.nested(direction | NESTED, |tuple| {
-            tuple.nested(2 | NESTED, |ports| ports.attribute(1, &udp))
+            tuple.nested(2 | NESTED, |ports| ports.attribute(1, &protocol))
         });
     }
     message.nested(FILTER | NESTED, |filter| {
@@ -118,11 +200,24 @@ fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec
         filter.attribute(2, &FILTER_PROTOCOL.to_ne_bytes());
     });
 
+    // Older kernels ignore filters, so the results are checked again.
+    let spares_answered = stale.protocol != Protocol::Udp;
+    if spares_answered {
+        message.attribute(STATUS, &0u32.to_be_bytes());
+        message.attribute(STATUS_MASK, &SEEN_REPLY.to_be_bytes());
+    }
+
     // In a tuple, attribute 1 has the addresses. Attribute 2 has the protocol (1), the source port
     // (2) and the destination port (3).
     let (source, destination) = if family == Family::V4 { (1, 2) } else { (3, 4) };
-    let mut found = Vec::new();
+    let mut found = HashSet::new();
     list(socket, &message.finish(1), |connection| {
+        if find(connection, &[ORIGINAL, 2, 1]) != Some(&protocol[..])
+            || (spares_answered && !is_unanswered(connection))
+        {
+            return;
+        }
+
         let endpoint = |direction, address, port| {
             let port =
                 u16::from_be_bytes(find(connection, &[direction, 2, port])?.try_into().ok()?);
@@ -132,13 +227,16 @@ fn connections(socket: &Socket, family: Family, stale: &Stale) -> io::Result<Vec
             ))
         };
         let flow = endpoint(ORIGINAL, destination, 3).zip(endpoint(ANSWER, source, 2));
-        let is_udp = find(connection, &[ORIGINAL, 2, 1]) == Some(&udp[..]);
-        if is_udp && flow.is_some_and(|(destination, backend)| stale.contains(destination, backend))
-        {
+        if flow.is_some_and(|(destination, backend)| stale.contains(destination, backend)) {
             found.extend(find(connection, &[ORIGINAL]).map(<[u8]>::to_vec));
         }
     })?;
     Ok(found)
+}
+
+fn is_unanswered(connection: &[u8]) -> bool {
+    let status = find(connection, &[STATUS]).and_then(|status| status.try_into().ok());
+    status.is_some_and(|status| u32::from_be_bytes(status) & SEEN_REPLY == 0)
 }
 
 #[cfg(test)]
@@ -174,7 +272,7 @@ mod tests {
             choice("10.96.0.5:7", "10.244.0.3:7"),
             choice("0.0.0.0:53", "10.244.0.4:53"),
         ];
-        let stale = Stale::new(Family::V4, &removed, &added);
+        let stale = Stale::new(Family::V4, Protocol::Udp, &removed, &added);
         for (destination, backend, expected) in [
             ("10.96.0.5:7", "10.244.0.2:7", true),
             ("10.96.0.5:7", "10.244.0.3:7", false),

@@ -14,7 +14,7 @@ use std::io;
 
 use kontiki_rules::network::{Family, Network, octets};
 
-use super::conntrack::{self, Stale};
+use super::conntrack::{self, HandshakeSweeper, Stale};
 use super::table::{Changes, Element};
 use super::{Backend, Balance, Frontend, Origin, PrefixLengths, Protocol, Target};
 use crate::limits::SERVICE_CHAINS_ADDED_MAX;
@@ -55,6 +55,7 @@ pub struct ServiceRules {
     /// How many of them the last replacement has created.
     chains_at_first: usize,
     socket: Option<Socket>,
+    handshakes: HandshakeSweeper,
 }
 
 impl ServiceRules {
@@ -72,6 +73,7 @@ impl ServiceRules {
             chains: BTreeSet::new(),
             chains_at_first: 0,
             socket: None,
+            handshakes: HandshakeSweeper::default(),
         }
     }
 
@@ -101,7 +103,7 @@ impl ServiceRules {
         }
 
         self.chains_at_first = self.chains.len();
-        self.forget_datagrams(&[], elements);
+        self.forget_stale_flows(&[], elements);
         Ok(())
     }
 
@@ -120,17 +122,18 @@ impl ServiceRules {
             add(&mut transaction, &changes.added, &mut self.chains);
             commit(transaction, &mut self.socket)?;
         }
-        self.forget_datagrams(&changes.removed, &changes.added);
+        self.forget_stale_flows(&changes.removed, &changes.added);
         Ok(())
     }
 
-    fn forget_datagrams(&self, removed: &[Element], added: &[Element]) {
+    fn forget_stale_flows(&mut self, removed: &[Element], added: &[Element]) {
         let Some(socket) = &self.socket else { return };
         for family in &self.families {
-            if let Err(error) =
-                conntrack::forget_datagrams(socket, *family, &Stale::new(*family, removed, added))
-            {
-                tracing::warn!(%error, "cannot forget stale flows of datagrams");
+            let stale = |protocol| Stale::new(*family, protocol, removed, added);
+            let datagrams = conntrack::forget_datagrams(socket, &stale(Protocol::Udp));
+            let handshakes = self.handshakes.sweep(stale(Protocol::Tcp));
+            if let Err(error) = datagrams.and(handshakes) {
+                tracing::warn!(%error, "cannot forget stale flows");
             }
         }
     }
