@@ -16,7 +16,9 @@ pub(crate) mod offload;
 pub mod process;
 pub mod random;
 pub(crate) mod task;
+pub mod threads;
 pub(crate) mod time;
+pub(crate) mod wakeups;
 pub(crate) mod worker;
 
 #[doc(hidden)]

@@ -30,6 +30,8 @@ pub struct StoreSettings {
     pub advertise_peer_urls: Vec<Url>,
     pub advertise_client_urls: Vec<Url>,
     pub socket_reuse_port: bool,
+    /// `None` follows the number of cores.
+    pub io_threads: Option<usize>,
     pub client_tls: TlsSettings,
     pub peer_tls: TlsSettings,
     pub requests: RequestSettings,

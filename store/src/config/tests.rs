@@ -538,6 +538,20 @@ fn the_dump_uses_etcds_field_names() {
 }
 
 #[test]
+fn io_threads_follow_the_cores_unless_a_sensible_number_is_given() {
+    assert_eq!(good("").io_threads, None);
+    assert_eq!(good("--io-threads=0").io_threads, Some(0));
+    assert_eq!(good("--io-threads=256").io_threads, Some(256));
+
+    for count in [-2, 257] {
+        assert_eq!(
+            settled(&format!("--io-threads={count}")).unwrap_err(),
+            format!("--io-threads must be -1 or from 0 to 256, not {count}")
+        );
+    }
+}
+
+#[test]
 fn the_help_lists_every_visible_flag() {
     let help = help::flags();
     for flag in flags::TABLE {

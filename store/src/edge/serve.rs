@@ -11,7 +11,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use bytes::Bytes;
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, FutureExt as _};
 use hyper::body::{Body, Incoming};
 use hyper_util::rt::TokioExecutor;
 use hyper_util::server::conn::auto;
@@ -27,6 +27,7 @@ use self::accounted::Accounted;
 use super::Surface;
 pub use crate::io::network::Socket;
 use crate::io::network::Stream;
+use crate::io::threads::{IoThread, IoThreads};
 use crate::limits;
 use crate::tls::{Accepted, Acceptor};
 
@@ -63,18 +64,40 @@ impl Default for ServeOptions {
 }
 
 impl Socket {
-    /// Accepts the next client that `gate` admits.
-    async fn accept(&self, gate: &Arc<Gate>, draining: &CancellationToken) -> io::Result<Client> {
+    /// Accepts the next client that `gate` admits, and chooses its thread.
+    async fn accept<'a>(
+        &self,
+        gate: &Arc<Gate>,
+        threads: &'a IoThreads,
+        draining: &CancellationToken,
+    ) -> io::Result<(Client, Option<&'a IoThread>)> {
         match self {
             Self::Tcp(listener) => {
-                let (stream, peer, place) = gate.accept(listener, |_| false).await;
-                Ok(Client::new(stream, peer.to_string(), place, draining))
+                let (mut stream, peer, place) = gate.accept(listener, |_| false).await;
+
+                let thread = threads.least_loaded();
+                if let Some(thread) = thread {
+                    stream = thread.adopt_tcp(stream)?;
+                }
+                Ok((
+                    Client::new(stream, peer.to_string(), place, draining),
+                    thread,
+                ))
             }
             Self::Unix(listener) => loop {
-                let (stream, _) = listener.accept().await?;
-                if let Some(place) = gate.enter(None) {
-                    return Ok(Client::new(stream, "unix".to_owned(), place, draining));
+                let (mut stream, _) = listener.accept().await?;
+                let Some(place) = gate.enter(None) else {
+                    continue;
+                };
+
+                let thread = threads.least_loaded();
+                if let Some(thread) = thread {
+                    stream = thread.adopt_unix(stream)?;
                 }
+                return Ok((
+                    Client::new(stream, "unix".to_owned(), place, draining),
+                    thread,
+                ));
             },
         }
     }
@@ -118,8 +141,7 @@ impl Drop for Socket {
 }
 
 impl Surface {
-    /// [`serve`], compiled in this crate, which is optimised for speed, and not in the caller's.
-    #[inline(never)]
+    /// [`Surface::serve_on`] without I/O threads.
     pub fn serve(
         self,
         socket: Socket,
@@ -127,13 +149,48 @@ impl Surface {
         options: ServeOptions,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(serve(socket, acceptor, self, options, shutdown))
+        self.serve_on(IoThreads::default(), socket, acceptor, options, shutdown)
     }
+
+    /// [`serve_on`], compiled in this crate, which is optimised for speed, and not in the caller's.
+    #[inline(never)]
+    pub fn serve_on(
+        self,
+        threads: IoThreads,
+        socket: Socket,
+        acceptor: Acceptor,
+        options: ServeOptions,
+        shutdown: CancellationToken,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(serve_on(threads, socket, acceptor, self, options, shutdown))
+    }
+}
+
+/// [`serve_on`] without I/O threads.
+pub async fn serve<S, B>(
+    socket: Socket,
+    acceptor: Acceptor,
+    service: S,
+    options: ServeOptions,
+    shutdown: CancellationToken,
+) where
+    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+    B: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static,
+{
+    let threads = IoThreads::default();
+    serve_on(threads, socket, acceptor, service, options, shutdown).await;
 }
 
 /// Serves `service` on `socket` until `shutdown`. Open calls then have the usual request timeout to
 /// finish.
-pub async fn serve<S, B>(
+///
+/// The caller's thread accepts the connections, so that a member whose store hangs fails its probes.
+pub async fn serve_on<S, B>(
+    threads: IoThreads,
     socket: Socket,
     acceptor: Acceptor,
     service: S,
@@ -153,20 +210,26 @@ pub async fn serve<S, B>(
     let drain = draining.clone().drop_guard();
 
     loop {
-        tokio::select! {
+        let accepted = tokio::select! {
             () = shutdown.cancelled() => break,
-            accepted = socket.accept(&gate, &draining) => match accepted {
-                Ok(client) => {
-                    let stop = draining.clone();
-                    open.spawn(connection(client, acceptor.clone(), service.clone(), options, stop));
-                }
-                // Usually out of file descriptors: accepting works again when other connections
-                // have closed.
-                Err(error) => {
-                    tracing::warn!(%error, "cannot accept a client connection");
-                    tokio::time::sleep(Duration::from_millis(50)).await;
-                }
+            accepted = socket.accept(&gate, &threads, &draining) => accepted,
+        };
+        let (client, thread) = match accepted {
+            Ok(accepted) => accepted,
+            // Usually out of file descriptors: accepting works again when other connections have
+            // closed.
+            Err(error) => {
+                tracing::warn!(%error, "cannot accept a client connection");
+                tokio::time::sleep(Duration::from_millis(50)).await;
+                continue;
             }
+        };
+
+        let stop = draining.clone();
+        let serving = connection(client, acceptor.clone(), service.clone(), options, stop).boxed();
+        match thread {
+            Some(thread) => thread.spawn(open.track_future(serving)),
+            None => drop(open.spawn(serving)),
         }
     }
 
@@ -292,10 +355,12 @@ mod tests {
     use tokio::net::{TcpListener, TcpStream};
 
     use super::*;
+    use crate::member::testing::LONG;
+
+    const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: etcd\r\n\r\n";
 
     #[tokio::test]
     async fn a_request_that_crosses_the_shutdown_does_not_reset_its_connection() {
-        const REQUEST: &[u8] = b"GET / HTTP/1.1\r\nhost: etcd\r\n\r\n";
         let service = tower::service_fn(|_: http::Request<Received>| {
             std::future::ready(Ok::<_, Infallible>(http::Response::new(
                 Empty::<Bytes>::new(),
@@ -325,6 +390,42 @@ mod tests {
 
         drop(client);
         server.await.unwrap();
+    }
+
+    #[tokio::test]
+    async fn connections_are_spread_over_io_threads_and_then_need_no_other() {
+        let service = tower::service_fn(|_: http::Request<Received>| {
+            let name = std::thread::current().name().unwrap().to_owned();
+            std::future::ready(Ok::<_, Infallible>(http::Response::new(name)))
+        });
+        let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let address = listener.local_addr().unwrap();
+        tokio::spawn(serve_on(
+            IoThreads::start(Some(2)).unwrap(),
+            Socket::Tcp(listener),
+            Acceptor::plaintext(),
+            service,
+            ServeOptions::default(),
+            CancellationToken::new(),
+        ));
+
+        let mut clients = Vec::new();
+        for _ in 0..3 {
+            let mut client = TcpStream::connect(address).await.unwrap();
+            client.write_all(REQUEST).await.unwrap();
+            client.read_u8().await.unwrap();
+            clients.push(client.into_std().unwrap());
+        }
+
+        // These calls block the accepting thread.
+        for (mut client, thread) in clients.into_iter().zip(["io-0", "io-1", "io-0"]) {
+            client.set_nonblocking(false).unwrap();
+            client.set_read_timeout(Some(LONG)).unwrap();
+            io::Write::write_all(&mut client, b"GET / HTTP/1.0\r\n\r\n").unwrap();
+
+            let responses = io::read_to_string(client).unwrap();
+            assert_eq!(responses.matches(thread).count(), 2, "{responses}");
+        }
     }
 
     #[tokio::test]

@@ -31,6 +31,7 @@ use crate::auth::AuthError;
 use crate::error::StoreError;
 use crate::io::offload::offload;
 use crate::io::time::timeout;
+use crate::io::wakeups::Batched;
 use crate::limits;
 use crate::member::{Leadership, Member};
 use crate::mvcc::cost::{Budget, Heavy};
@@ -278,7 +279,9 @@ impl Session {
                     Some(request) => self.handle(request).await,
                     None => self.half_closed = true,
                 },
-                answer = self.watch.next_within(Some(Budget::BATCH)) => return Ok(answer),
+                answer = Batched::new(self.watch.next_within(Some(Budget::BATCH))) => {
+                    return Ok(answer);
+                }
             }
         }
     }

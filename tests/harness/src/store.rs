@@ -103,7 +103,9 @@ impl StoreCluster {
     }
 
     pub fn start_member(&mut self, i: usize) {
-        self.start_member_by(i, &mut kontiki_store());
+        // The default depends on the cores, and clusters should test both ways on any machine.
+        let io_threads = if i == 1 { "0" } else { "2" };
+        self.start_member_by(i, kontiki_store().env("ETCD_IO_THREADS", io_threads));
     }
 
     /// Appends the member's flags to a command, and starts that.

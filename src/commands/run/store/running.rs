@@ -7,8 +7,9 @@ use anyhow::{Context, Result};
 use kontiki_admin::net;
 use kontiki_store::config::listen::{Listener, Serves};
 use kontiki_store::config::{StoreConfig, StoreSettings, dump};
-use kontiki_store::edge::serve::{ServeOptions, serve};
+use kontiki_store::edge::serve::{ServeOptions, serve_on};
 use kontiki_store::io::network::Socket;
+use kontiki_store::io::threads::IoThreads;
 use kontiki_store::member::Member;
 use kontiki_store::tls::{Acceptor, Certificates};
 use kontiki_store::url::Address;
@@ -28,6 +29,8 @@ pub struct Running {
     name: String,
     serving: Vec<tokio::task::JoinHandle<()>>,
     stop: CancellationToken,
+    /// They outlive the connections, because a cancelled call may still be cleaning up.
+    _threads: IoThreads,
 }
 
 impl Running {
@@ -44,6 +47,9 @@ impl Running {
             let socket = listen(&listener.address, settings.socket_reuse_port)?;
             sockets.push((listener, socket));
         }
+
+        let threads =
+            IoThreads::start(settings.io_threads).context("cannot start the I/O threads")?;
 
         let attributes = (
             config.member.name.clone(),
@@ -83,39 +89,28 @@ impl Running {
             let member = member.clone();
             let edge = config.edge.clone();
             let stop = stop.clone();
+            let threads = threads.clone();
             serving.push(tokio::spawn(async move {
                 // Connections wait in the backlog until then, so that no client reads stale data.
                 member.ready().await;
                 match listener.serves {
                     Serves::GrpcAndHttp => {
                         edge::surface(member, edge)
-                            .serve(socket, acceptor, options, stop)
+                            .serve_on(threads, socket, acceptor, options, stop)
                             .await
                     }
                     Serves::Grpc => {
                         edge::grpc_surface(member, edge)
-                            .serve(socket, acceptor, options, stop)
+                            .serve_on(threads, socket, acceptor, options, stop)
                             .await
                     }
                     Serves::Http => {
-                        serve(
-                            socket,
-                            acceptor,
-                            edge::http_router(member, edge),
-                            options,
-                            stop,
-                        )
-                        .await
+                        let router = edge::http_router(member, edge);
+                        serve_on(threads, socket, acceptor, router, options, stop).await
                     }
                     Serves::Metrics => {
-                        serve(
-                            socket,
-                            acceptor,
-                            edge::metrics_router(member, edge),
-                            options,
-                            stop,
-                        )
-                        .await
+                        let router = edge::metrics_router(member, edge);
+                        serve_on(threads, socket, acceptor, router, options, stop).await
                     }
                 }
             }));
@@ -134,6 +129,7 @@ impl Running {
             name,
             serving,
             stop,
+            _threads: threads,
         })
     }
 

@@ -75,6 +75,7 @@ pub const TABLE: &[Flag] = &[
     flag(Member, "max-txn-ops", Unsigned, "128", "Maximum number of operations in a transaction."),
     flag(Member, "max-request-bytes", Unsigned, "1572864", "Maximum size of a request."),
     flag(Member, "max-concurrent-streams", Unsigned32, "4294967295", "Maximum number of concurrent streams per connection."),
+    flag(Member, "io-threads", Signed, "-1", "Threads for the connections of etcd clients; 0 serves them on the store's thread, -1 follows the number of cores. etcd has no such flag."),
     ignored(Member, "grpc-keepalive-min-time", Duration, "5s", "Minimum interval between a client's pings."),
     flag(Member, "grpc-keepalive-interval", Duration, "2h0m0s", "Idle time before the server pings a client; 0 disables pings. Unless given, Kontiki uses 30s."),
     flag(Member, "grpc-keepalive-timeout", Duration, "20s", "Time to wait for the answer to a ping before closing the connection."),

@@ -62,6 +62,7 @@ impl StoreSettings {
             advertise_peer_urls: values.urls("initial-advertise-peer-urls"),
             advertise_client_urls: advertised_to_clients(&values)?,
             socket_reuse_port: values.bool("socket-reuse-port"),
+            io_threads: io_threads(&values)?,
             peer_tls: TlsSettings::peer(&values)?,
             client_tls,
             requests: requests(&values, notices)?,
@@ -376,6 +377,18 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
         warning_apply_duration: values.duration("warning-apply-duration"),
         warning_unary_request_duration: values.duration("warning-unary-request-duration"),
     })
+}
+
+fn io_threads(values: &Values) -> Result<Option<usize>, ConfigError> {
+    let given = values.signed("io-threads");
+    match usize::try_from(given) {
+        Ok(count @ ..=limits::IO_THREADS_MAX) => Ok(Some(count)),
+        _ if given == -1 => Ok(None),
+        _ => Err(ConfigError(format!(
+            "--io-threads must be -1 or from 0 to {}, not {given}",
+            limits::IO_THREADS_MAX
+        ))),
+    }
 }
 
 fn keep_alive(values: &Values) -> KeepAliveSettings {

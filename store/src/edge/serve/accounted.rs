@@ -19,6 +19,8 @@ use pin_project_lite::pin_project;
 use tonic::Status;
 use tower::Service;
 
+use crate::io::wakeups::Batched;
+
 /// Wraps the service of one connection.
 #[derive(Clone)]
 pub(super) struct Accounted<S> {
@@ -35,7 +37,7 @@ where
 {
     type Response = Response<Either<ResponseBody<B>, Refusal>>;
     type Error = Infallible;
-    type Future = Answering<S::Future>;
+    type Future = Answering<Batched<S::Future>>;
 
     fn poll_ready(&mut self, context: &mut Context<'_>) -> Poll<Result<(), Infallible>> {
         self.service.poll_ready(context)
@@ -57,7 +59,7 @@ where
 
         let request = request.map(|body| RequestBody::new(body, &counted, is_grpc));
         Answering {
-            call: Some(self.service.call(request)),
+            call: Some(Batched::new(self.service.call(request))),
             counted: Some(counted),
             is_grpc,
         }
