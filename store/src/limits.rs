@@ -41,7 +41,7 @@ pub const INLINE_BATCH_KEYS: usize = 2048;
 pub const INLINE_BATCH_BYTES: usize = 2 << 20;
 /// Largest transaction, log entry or JSON message that is decoded on the store's thread.
 pub const INLINE_MESSAGE_BYTES: usize = 64 << 10;
-/// I/O threads that a member starts by itself. That many saturate the store's thread with writes.
+/// I/O threads that a member starts by itself. With that many, the store's thread is the busiest.
 pub const IO_THREADS_DEFAULT_MAX: usize = 8;
 /// A larger `--io-threads` is refused.
 pub const IO_THREADS_MAX: usize = 256;
