@@ -37,6 +37,12 @@ STORE: list[Source] = [
     ("one put to 10,000 watchers, last event, p50", "store", "watch-fan-out:10000", "p50"),
     ("one put to 10,000 watchers, last event, p99", "store", "watch-fan-out:10000", "p99"),
 ]
+DISTANCE: list[Source] = [
+    (f"{operation}, {clients} on each, {measure}", "distance", f"{operation}:{count}", measure)
+    for count, clients in [(3, "one client"), (300, "100 clients")]
+    for operation in ["put", "get"]
+    for measure in ["p50", "p99"]
+]
 MEMORY: list[Source] = [
     ("memory of the largest member with these keys", "memory", "fill:64", "memory"),
     ("filling, 64 clients", "memory", "fill:64", "operations"),
@@ -75,6 +81,8 @@ def headlines(results: dict[str, Results]) -> list[Headline]:
         headline("Writes, 64 clients", "etcd", "store", "put:64", "operations"),
         headline("Memory under those writes", "etcd", "store", "put:64", "memory"),
         headline("Memory with 200,000 keys", "etcd", "memory", "fill:64", "memory"),
+        headline("A write, members 100 ms apart, 300 clients", "etcd", "distance", "put:300", "p50"),
+        headline("A read, members 100 ms apart, 300 clients", "etcd", "distance", "get:300", "p50"),
         Headline("Pause in writes after kill -9 of the leader", "etcd", kontiki, etcd, "µs"),
         headline("Creating pods, 32 clients", "Kubernetes", "api", "create pods, 32 clients", "rate"),
         headline("Starting 1,000 pods on simulated nodes", "Kubernetes", "rollout", "run 1000 pods on 100 nodes", "time"),
@@ -97,12 +105,14 @@ def reference(results: dict[str, Results]) -> dict[str, str]:
     idle = ["memory of an idle member", quantity(ours, "MB"), quantity(theirs, "MB"), f"{ours / theirs:.2f}"]
 
     store = [[*cells(results, source), verdict(results, source)] for source in STORE]
+    distance = [cells(results, source) for source in DISTANCE]
     memory = [idle, *(cells(results, source) for source in MEMORY)]
     kubernetes = [cells(results, source) for source in KUBERNETES]
 
     return {
         "store": table("Measure|Kontiki|etcd|Kontiki / etcd|Verdict", store),
         "failover": failovers(results["failover"]),
+        "distance": table("Three members, 100 ms apart|Kontiki|etcd|Kontiki / etcd", distance),
         "memory": table("Measure|Kontiki|etcd|Kontiki / etcd", memory),
         "kubernetes": table("Measure|Kontiki|Kubernetes|Kontiki / Kubernetes", kubernetes),
     }
