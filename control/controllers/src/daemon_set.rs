@@ -145,11 +145,11 @@ fn sync(cluster: &Cluster, set: &DaemonSet, now: Timestamp) -> Plan {
     let pods::claims::Claims { owned, writes } =
         pods::claims::claim(cluster, &KIND, set, &selector, |_| true);
     let mut plan = Plan::nothing();
-    plan.then(writes);
+    plan.claim(&KIND, set, writes);
 
     let adoptions = revisions::adopt(cluster, &KIND, set, &selector);
     if !adoptions.is_empty() {
-        plan.then(adoptions);
+        plan.claim(&KIND, set, adoptions);
         return plan;
     }
 

@@ -91,7 +91,7 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
     if !claims.is_empty() && !deployment.is_terminating() {
         // An orphan may have the current template, so that no new ReplicaSet is needed.
         let mut plan = Plan::nothing();
-        plan.then(claims);
+        plan.claim(&KIND, deployment, claims);
         return plan;
     }
 

@@ -191,7 +191,7 @@ impl Jobs {
         if !claims.is_empty() {
             // Count only once the cache shows which pods the Job has.
             let mut plan = Plan::nothing();
-            plan.then(claims);
+            plan.claim(&KIND, job.as_ref(), claims);
             return plan;
         }
 

@@ -78,6 +78,21 @@ impl Plan {
         }
     }
 
+    /// Appends the writes by which an owner adopts or releases objects.
+    ///
+    /// The cache may show the orphans of a deleted owner before its deletion. If it adopted them
+    /// again, the garbage collector would delete them. So the API has to confirm the owner first.
+    pub(crate) fn claim(&mut self, kind: &Resource, owner: &impl Object, writes: Vec<Step>) {
+        if writes.is_empty() {
+            return;
+        }
+
+        let target = object::target(kind, owner);
+        let uid = owner.uid().to_owned();
+        self.then([Action::RequireLive { target, uid }.into()]);
+        self.then(writes);
+    }
+
     /// Appends a merge patch of the object's status, which fails if the object has changed.
     pub(crate) fn patch_status(&mut self, kind: &Resource, object: &impl Object, status: Value) {
         let action = object::patch(kind, object, Some("status"), json!({"status": status}));

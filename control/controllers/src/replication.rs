@@ -115,7 +115,7 @@ fn sync<K: Owner>(cluster: &Cluster, owner: &K, attempt: &Attempt, now: Timestam
         terminating,
         writes,
     } = claim(cluster, owner);
-    plan.then(writes);
+    plan.claim(&K::KIND, owner, writes);
     if let Some(at) = next_available(owner, &active, now) {
         plan.wake(at);
     }

@@ -144,7 +144,9 @@ impl Simulation {
                 "resourceVersion",
                 &patch["metadata"]["resourceVersion"],
             ),
-            Action::Delete { target, uid, .. } => has(target, "uid", &json!(uid)),
+            Action::Delete { target, uid, .. } | Action::RequireLive { target, uid } => {
+                has(target, "uid", &json!(uid))
+            }
             _ => true,
         }
     }
@@ -246,13 +248,14 @@ impl Simulation {
 }
 
 fn is_write(action: &Action) -> bool {
-    use Action::{Event, RequireAbsent, RequireAllowed, RequireEmpty, RequireUnused};
+    use Action::{Event, RequireAbsent, RequireAllowed, RequireEmpty, RequireLive, RequireUnused};
     !matches!(
         action,
         Event(_)
             | RequireAbsent { .. }
             | RequireAllowed { .. }
             | RequireEmpty { .. }
+            | RequireLive { .. }
             | RequireUnused { .. }
     )
 }

@@ -115,11 +115,11 @@ fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
         writes,
     } = pods::claims::claim(cluster, &KIND, set, &selector, is_member);
     let mut plan = Plan::nothing();
-    plan.then(writes);
+    plan.claim(&KIND, set, writes);
 
     let adoptions = revisions::adopt(cluster, &KIND, set, &selector);
     if !adoptions.is_empty() {
-        plan.then(adoptions);
+        plan.claim(&KIND, set, adoptions);
         return plan;
     }
 

@@ -50,6 +50,11 @@ pub enum Action {
         target: Target,
         uid: String,
     },
+    /// Queries the API, and fails unless the object with this uid exists and is not being deleted.
+    RequireLive {
+        target: Target,
+        uid: String,
+    },
     /// Deletes all objects of a kind in a namespace, and fails with [`Failure::StillExists`] if
     /// there were any.
     RequireEmpty {

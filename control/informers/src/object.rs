@@ -228,8 +228,9 @@ pub fn patch(
 }
 
 /// Counts that clients expect even if they are zero.
-const ALWAYS_PRESENT: [&str; 9] = [
+const ALWAYS_PRESENT: [&str; 10] = [
     "replicas",
+    "terminatingReplicas",
     "currentNumberScheduled",
     "desiredNumberScheduled",
     "numberMisscheduled",

@@ -60,7 +60,7 @@ fn apply(cluster: &mut Cluster, action: &Action, version: i64) -> Option<String>
                 is_scaling.then(|| format!("scale {image} to {}", patch["spec"]["replicas"])),
             )
         }
-        Action::Event(_) => return None,
+        Action::Event(_) | Action::RequireLive { .. } => return None,
         other => panic!("unexpected {other:?}"),
     };
     object["metadata"]["resourceVersion"] = version.to_string().into();
@@ -281,4 +281,11 @@ fn only_a_set_that_the_cache_shows_is_a_collision() {
     assert_eq!(settle(&mut cluster, 101), ["create 4"]);
     let status = json!(cluster.deployments.get(&key).unwrap().status);
     assert_eq!(status["collisionCount"], 1);
+}
+
+#[test]
+fn zero_terminating_replicas_are_reported() {
+    let (cluster, _) = with_set();
+    let deployment = cluster.deployments.iter().next().unwrap();
+    assert_eq!(json!(deployment.status)["terminatingReplicas"], 0);
 }

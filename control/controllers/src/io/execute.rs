@@ -224,6 +224,9 @@ impl Executor {
             Action::RequireAbsent { target, uid } => {
                 self.require_absent(&target, &uid).await.map(|()| None)
             }
+            Action::RequireLive { target, uid } => {
+                self.require_live(&target, &uid).await.map(|()| None)
+            }
             Action::RequireEmpty {
                 resource,
                 namespace,
@@ -375,6 +378,17 @@ impl Executor {
         }
     }
 
+    async fn require_live(&self, target: &Target, uid: &str) -> Result<(), Failure> {
+        let path = target.path();
+        let found = self.request(Method::GET, &path, None, JSON).await?;
+
+        let metadata = typed::metadata(&found);
+        if metadata.uid() != uid || metadata.deletion_timestamp().is_some() {
+            return Err(Failure::Conflict(format!("{path} has been deleted")));
+        }
+        Ok(())
+    }
+
     /// Deletes the namespace's objects of this kind. Fails if there were any.
     async fn require_empty(&self, resource: &Resource, namespace: &str) -> Result<(), Failure> {
         let path = resource.path(namespace);
@@ -494,6 +508,7 @@ fn target_name(action: &Action) -> String {
         Action::Patch { target, .. }
         | Action::Delete { target, .. }
         | Action::RequireAbsent { target, .. }
+        | Action::RequireLive { target, .. }
         | Action::Certify { target, .. }
         | Action::AddToken { target, .. } => target.key.name.clone(),
         Action::Finalize { name, .. } => name.clone(),
@@ -595,6 +610,35 @@ mod tests {
 
         let outcome = Executor::new(client, events, None).run(plan).await;
         assert_eq!(outcome.scales, [(owner, Ok(4))]);
+    }
+
+    #[tokio::test]
+    async fn an_owner_that_is_terminating_or_replaced_is_not_live() {
+        for (metadata, is_live) in [
+            (json!({"uid": "1"}), true),
+            (json!({"uid": "2"}), false),
+            (
+                json!({"uid": "1", "deletionTimestamp": "2026-01-01T00:00:00Z"}),
+                false,
+            ),
+        ] {
+            let api = tower::service_fn(move |_: Request<Body>| {
+                let owner = Body::from(json!({"metadata": metadata}).to_string().into_bytes());
+                std::future::ready(Ok::<_, Infallible>(http::Response::new(owner)))
+            });
+            let client = Client::new(api, "default");
+            let events = EventRecorder::new(client.clone(), &events::queue().0);
+
+            let target = Target::new(Resource::JOB, "a", "sum");
+            let refusal = Failure::Conflict(format!("{} has been deleted", target.path()));
+            let plan = Plan::one(Action::RequireLive {
+                target,
+                uid: "1".into(),
+            });
+
+            let outcome = Executor::new(client, events, None).run(plan).await;
+            assert_eq!(outcome.failure, (!is_live).then_some(refusal));
+        }
     }
 
     #[tokio::test]

@@ -563,9 +563,9 @@ fn orphans_are_adopted_and_relabelled_pods_released() {
         Action::Patch { patch, .. } => patch["metadata"].clone(),
         other => panic!("unexpected {other:?}"),
     };
-    let [adopted, released] = Vec::from_iter(plan.actions().map(metadata))
-        .try_into()
-        .unwrap();
+    let mut actions = plan.actions();
+    assert!(matches!(actions.next(), Some(Action::RequireLive { .. })));
+    let [adopted, released] = Vec::from_iter(actions.map(metadata)).try_into().unwrap();
     assert_eq!(
         (
             &adopted["ownerReferences"][0]["uid"],

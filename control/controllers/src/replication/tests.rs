@@ -86,6 +86,7 @@ fn summary(plan: &Plan) -> Vec<String> {
                     number("availableReplicas")
                 )
             }
+            Action::RequireLive { uid, .. } => format!("require {uid}"),
             other => panic!("unexpected {other:?}"),
         })
         .collect()
@@ -141,6 +142,7 @@ fn matching_orphans_are_adopted_and_pods_that_no_longer_match_released() {
     assert_eq!(
         plan,
         [
+            "require uid-web",
             "patch mismatched to 0 owners",
             "patch orphan to 1 owners",
             "status 1/1/1"
