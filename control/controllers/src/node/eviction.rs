@@ -4,6 +4,7 @@
 //! when [`super::replicas`] has found a place for its replacement. A pod whose volume is on the
 //! node is never deleted for the node's failure: it could only wait for the same node.
 
+use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -16,6 +17,7 @@ use kontiki_informers::{object, volumes};
 use kontiki_rules::events::EventRecord;
 use kontiki_rules::fencing;
 use kontiki_rules::taints::{self, DEFAULT_TOLERATION_S};
+use parking_lot::Mutex;
 
 use super::removal::{fenced_at, is_out_of_service, removal_at};
 use super::{COMPONENT, OUT_OF_SERVICE, failed_at};
@@ -31,12 +33,23 @@ const BY_TAINT: &str = "DeletionByTaintManager";
 #[derive(Debug)]
 pub(crate) struct Evictions {
     force_remove_after: Option<Duration>,
+    /// By pod. A new leader starts them over, as in Kubernetes.
+    countdowns: Mutex<HashMap<Key, Countdown>>,
+}
+
+/// Since when a pod has been tolerating a user's taint for a limited time. `timeAdded` cannot tell:
+/// `kubectl taint` does not set it, and the pod may have come later.
+#[derive(Debug)]
+struct Countdown {
+    uid: String,
+    since: Timestamp,
 }
 
 impl Evictions {
     pub(crate) fn new(config: &ControllersConfig) -> Self {
         Self {
             force_remove_after: config.force_remove_after,
+            countdowns: Mutex::default(),
         }
     }
 }
@@ -48,13 +61,9 @@ impl Controller for Evictions {
 
     fn affected(&self, cluster: &Cluster, changed: &Changed, keys: &mut Vec<Key>) {
         match changed {
-            Changed::Pod(change) => keys.extend(
-                change
-                    .new
-                    .iter()
-                    .filter(|pod| is_at_risk(cluster, pod))
-                    .map(|pod| pod.key()),
-            ),
+            Changed::Pod(change) if is_at_risk(cluster, change.object()) => {
+                keys.push(change.object().key());
+            }
             Changed::Node(change)
                 if change.alters(|node| (ready_status(node), taints_of(node))) =>
             {
@@ -68,6 +77,7 @@ impl Controller for Evictions {
     }
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
+        let countdown = self.countdowns.lock().remove(key);
         let Some(pod) = cluster.pods.get(key) else {
             return Plan::nothing();
         };
@@ -89,6 +99,16 @@ impl Controller for Evictions {
             return Plan::nothing();
         }
 
+        let since = countdown
+            .filter(|countdown| countdown.uid == pod.uid())
+            .map_or(now, |countdown| countdown.since);
+        if taints_of(node).iter().any(|taint| counts_down(pod, taint)) {
+            let uid = pod.uid().to_owned();
+            self.countdowns
+                .lock()
+                .insert(key.clone(), Countdown { uid, since });
+        }
+
         let unready_at = match ready_status(node) {
             _ if !pods::is_ready(pod) => None,
             "False" => Some(now),
@@ -104,7 +124,7 @@ impl Controller for Evictions {
             .iter()
             .filter(|taint| taint.effect == "NoExecute");
         match taints
-            .filter_map(|taint| eviction_at(cluster, pod, node, taint, now))
+            .filter_map(|taint| eviction_at(cluster, pod, node, taint, since, now))
             .min()
         {
             Some(at) if at <= now => evict(cluster, pod, node, now),
@@ -144,15 +164,24 @@ fn is_at_risk(cluster: &Cluster, pod: &Pod) -> bool {
     })
 }
 
+fn counts_down(pod: &Pod, taint: &Taint) -> bool {
+    taint.effect == "NoExecute" && !is_failure(taint) && taints::toleration_s(pod, taint).is_some()
+}
+
 /// When the taint evicts the pod, if ever.
 fn eviction_at(
     cluster: &Cluster,
     pod: &Pod,
     node: &Node,
     taint: &Taint,
+    countdown_start: Timestamp,
     now: Timestamp,
 ) -> Option<Timestamp> {
-    let since = taint.time_added.as_ref().map_or(now, |time| time.0);
+    let since = if is_failure(taint) {
+        taint.time_added.as_ref().map_or(now, |time| time.0)
+    } else {
+        countdown_start
+    };
     let after = |seconds| {
         if seconds > 0 {
             object::seconds_after(since, seconds)

@@ -251,3 +251,24 @@ fn a_pod_with_a_finalizer_fails_once_its_node_is_out_of_service() {
     let first = &plan.batches[0][0].action;
     assert!(matches!(first, Action::Patch { patch, .. } if patch["status"]["phase"] == "Failed"));
 }
+
+#[test]
+fn the_toleration_of_a_users_taint_starts_when_pod_and_taint_meet() {
+    for added in [None, Some(stamp(-9000))] {
+        let taints = json!([{"key": "repair", "effect": "NoExecute", "timeAdded": added}]);
+        let pod = pod(json!({"spec": {"nodeName": "n", "tolerations": tolerating(Some(60))}}));
+        let mut timeline = Timeline::new([node("n", "True", taints.clone()), pod]);
+        let evictions = Evictions::new(&config());
+        let mut plan_at = |second, taints: &Value| {
+            timeline
+                .until(second, &["n"])
+                .put(node("n", "True", taints.clone()));
+            timeline.plan(&evictions, &Key::new("a", "p"))
+        };
+
+        assert_eq!(plan_at(0, &taints).wake_at, Some(at(60)));
+        assert_eq!(plan_at(10, &Value::Null), Plan::nothing());
+        assert_eq!(plan_at(20, &taints).wake_at, Some(at(80)));
+        assert!(summary(&plan_at(80, &taints)).contains(&"delete None".into()));
+    }
+}
