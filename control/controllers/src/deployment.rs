@@ -223,7 +223,7 @@ fn roll(cluster: &Cluster, deployment: &Deployment, sets: &Revisions, goal: &Goa
         .flatten()
         .collect();
 
-    let annotations = revisions::annotations(deployment, sets.number(), goal);
+    let annotations = revisions::annotations(deployment, sets, goal);
     match &sets.new {
         Some(set) => {
             let is_current = annotations

@@ -5,7 +5,6 @@
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
-use std::time::Duration;
 
 use k8s_openapi::api::core::v1::Pod;
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
@@ -22,6 +21,7 @@ use serde_json::{Value, json};
 
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
+use super::limits::DISRUPTION_TIMEOUT;
 use super::plan::{Attempt, Plan, Step};
 use super::pods;
 
@@ -30,9 +30,6 @@ pub(crate) struct Budgets;
 
 const COMPONENT: &str = "controllermanager";
 const KIND: Resource = Resource::POD_DISRUPTION_BUDGET;
-/// Time within which an evicted pod has to be marked for deletion; then the eviction is deemed to
-/// have failed.
-const DELETION_TIMEOUT: Duration = Duration::from_secs(120);
 
 impl Controller for Budgets {
     fn name(&self) -> &'static str {
@@ -116,7 +113,7 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
 
     let disrupted = disrupted(budget, &pods, now);
     if let Some(first) = disrupted.values().map(|time| time.0).min() {
-        plan.wake(first.min(now) + DELETION_TIMEOUT);
+        plan.wake(first.min(now) + DISRUPTION_TIMEOUT);
     }
 
     if depends_on_scale(budget) {
@@ -124,7 +121,10 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
     }
 
     let (status, events) = match expected(cluster, budget, &pods) {
-        Ok(expected) => (status(budget, &pods, expected, &disrupted, now), Vec::new()),
+        Ok(expected) => (
+            status(budget, &pods, expected, &disrupted, now),
+            notices(budget, &pods, &disrupted),
+        ),
         Err(ScaleError::NotRead) => return plan,
         Err(ScaleError::Unknown(why)) => {
             let message = format!("Failed to calculate the number of expected pods: {why}");
@@ -134,14 +134,14 @@ fn sync(cluster: &Cluster, budget: &PodDisruptionBudget, now: Timestamp) -> Plan
             status["conditions"] = conditions(budget, "False", "SyncFailed", &why, now);
             (
                 status,
-                vec![event(budget, "CalculateExpectedPodCountFailed", message)],
+                vec![warning(budget, "CalculateExpectedPodCountFailed", message)],
             )
         }
     };
 
     if let Some(patch) = object::status_patch(&json!(budget.status), with_removals(budget, status))
     {
-        plan.then(events);
+        plan.then(events.into_iter().map(Step::from));
         plan.patch_status(&KIND, budget, patch);
     }
     plan
@@ -170,7 +170,46 @@ fn read_scales(cluster: &Cluster, pods: &[&Arc<Pod>], now: Timestamp, plan: &mut
     }
 }
 
-fn event(budget: &PodDisruptionBudget, reason: &'static str, message: String) -> Step {
+/// The Events that explain a new status.
+fn notices(
+    budget: &PodDisruptionBudget,
+    pods: &[&Arc<Pod>],
+    disrupted: &BTreeMap<String, Time>,
+) -> Vec<EventRecord> {
+    let mut events = Vec::new();
+    if pods.is_empty() {
+        events.push(EventRecord {
+            warning: false,
+            ..warning(budget, "NoPods", "The selector matches no pod".into())
+        });
+    }
+
+    if depends_on_scale(budget)
+        && let Some(pod) = pods.iter().find(|pod| pod.controller().is_none())
+    {
+        let message = format!(
+            "Pod {} has no controller, so only an integer minAvailable can account for it",
+            pod.name()
+        );
+        events.push(warning(budget, "UnmanagedPods", message));
+    }
+
+    let status = budget.status.as_ref();
+    let noted = status.and_then(|status| status.disrupted_pods.as_ref());
+    for pod in pods.iter().filter(|pod| !pod.is_terminating()) {
+        let was_evicted = noted.is_some_and(|noted| noted.contains_key(pod.name()));
+        if was_evicted && !disrupted.contains_key(pod.name()) {
+            let message = format!("{} allowed an eviction that never happened", budget.key());
+            events.push(EventRecord {
+                about: object::reference(&Resource::POD, pod.as_ref()),
+                ..warning(budget, "NotDeleted", message)
+            });
+        }
+    }
+    events
+}
+
+fn warning(budget: &PodDisruptionBudget, reason: &'static str, message: String) -> EventRecord {
     EventRecord {
         about: object::reference(&KIND, budget),
         component: COMPONENT,
@@ -178,7 +217,6 @@ fn event(budget: &PodDisruptionBudget, reason: &'static str, message: String) ->
         reason,
         message,
     }
-    .into()
 }
 
 /// Evicted pods whose deletion has not arrived yet.
@@ -196,7 +234,7 @@ fn disrupted(
             .any(|pod| pod.name() == name && !pod.is_terminating())
     };
     noted
-        .filter(|(name, time)| is_pending(name) && time.0 >= now - DELETION_TIMEOUT)
+        .filter(|(name, time)| is_pending(name) && time.0 >= now - DISRUPTION_TIMEOUT)
         .map(|(name, time)| (name.clone(), time.clone()))
         .collect()
 }

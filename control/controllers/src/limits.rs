@@ -65,6 +65,10 @@ pub(crate) const RETIRED_POD_NAMES_MAX: usize = 200;
 /// Total size, as JSON, of the templates of the pods that one reconcile creates. It creates at
 /// least one.
 pub(crate) const TEMPLATES_PER_SYNC_SIZE_MAX: usize = 4 << 20;
+/// Size of the annotation with a ReplicaSet's earlier revisions. The oldest are dropped.
+pub(crate) const REVISION_HISTORY_SIZE_MAX: usize = 2000;
+/// Time after which a disruption that has not deleted its pod counts as abandoned.
+pub(crate) const DISRUPTION_TIMEOUT: Duration = Duration::from_secs(120);
 /// Terminated pods to keep; the oldest are deleted first.
 pub(crate) const TERMINATED_PODS_MAX: usize = 12_500;
 /// Time after which pods of a deleted node are deleted.

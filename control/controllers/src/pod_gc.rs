@@ -1,5 +1,6 @@
 //! The pod garbage collector: deletes pods of deleted nodes, pods deleted before they were
-//! scheduled, and surplus terminated pods.
+//! scheduled, and surplus terminated pods. It also withdraws `DisruptionTarget` from pods that
+//! stay after all.
 
 use std::sync::Arc;
 
@@ -46,9 +47,8 @@ impl Controller for PodGarbageCollector {
                         .map(|node| cluster.nodes.get(&Key::cluster(node)).is_some())
                 };
                 let is_stray = |pod: &&Arc<Pod>| {
-                    has_node(pod).map_or(pod.is_terminating(), |exists| {
-                        !exists || mark(pod).is_some()
-                    })
+                    has_node(pod).map_or(pod.is_terminating(), |exists| !exists)
+                        || pending_disruption(pod).is_some()
                 };
                 keys.extend(change.new.iter().filter(is_stray).map(|pod| pod.key()));
 
@@ -84,7 +84,7 @@ impl Controller for PodGarbageCollector {
             }
             // No node will end the pod, and a Job may keep its finalizer until it has ended.
             None if pod.is_terminating() && !pods::is_finished(pod) => Plan::one(fail(pod)),
-            None => Plan::nothing(),
+            None => unmark(pod, now),
             Some(node) if cluster.nodes.get(&Key::cluster(node)).is_some() => unmark(pod, now),
             Some(node) => delete_orphan(pod, node, now),
         }
@@ -113,10 +113,30 @@ fn mark(pod: &Pod) -> Option<&PodCondition> {
     pods::condition(pod, "DisruptionTarget").filter(|c| c.reason.as_deref() == Some(REASON))
 }
 
-/// Withdraws the [`mark`] of a pod whose node has returned.
+/// The condition of a pod that somebody means to delete. A node ends pods without deleting them.
+fn pending_disruption(pod: &Pod) -> Option<&PodCondition> {
+    let condition = pods::condition(pod, "DisruptionTarget")?;
+    let is_by_node = condition.reason.as_deref() == Some("TerminationByKubelet");
+    (condition.status == "True" && !is_by_node && pods::is_active(pod)).then_some(condition)
+}
+
+/// Withdraws the [`mark`] of a pod whose node has returned, or that of an abandoned eviction or
+/// preemption. A Job's failure policy would take it for the cause of a later failure.
 fn unmark(pod: &Pod, now: Timestamp) -> Plan {
-    if mark(pod).is_none() || !pods::is_active(pod) {
+    let Some(condition) = pending_disruption(pod) else {
         return Plan::nothing();
+    };
+
+    if mark(pod).is_none()
+        && let Some(since) = &condition.last_transition_time
+    {
+        let due = since.0.min(now) + limits::DISRUPTION_TIMEOUT;
+        if due > now {
+            return Plan {
+                wake_at: Some(due),
+                ..Plan::nothing()
+            };
+        }
     }
     Plan::one(pods::set_condition(
         pod,

@@ -12,8 +12,8 @@ use serde_json::{Value, json};
 
 use super::rollout::Goal;
 use crate::cluster::Cluster;
-use crate::pods;
 use crate::pods::names::RevisionName;
+use crate::{limits, pods};
 
 pub(crate) const HASH_LABEL: &str = "pod-template-hash";
 pub(crate) const REVISION: &str = "deployment.kubernetes.io/revision";
@@ -106,7 +106,7 @@ fn without_hash(template: &PodTemplateSpec) -> PodTemplateSpec {
 /// Annotations that the new ReplicaSet should have.
 pub(crate) fn annotations(
     deployment: &Deployment,
-    revision: i64,
+    sets: &Revisions,
     goal: &Goal,
 ) -> BTreeMap<String, String> {
     let own = deployment.metadata.annotations.iter().flatten();
@@ -114,9 +114,27 @@ pub(crate) fn annotations(
         .filter(|(name, _)| !NOT_COPIED.contains(&name.as_str()))
         .map(|(k, v)| (k.clone(), v.clone()))
         .collect();
-    annotations.insert(REVISION.to_owned(), revision.to_string());
+    annotations.insert(REVISION.to_owned(), sets.number().to_string());
     annotations.extend(scale_annotations(goal));
+
+    if let Some(history) = history_after_rollback(sets) {
+        annotations.insert(REVISION_HISTORY.to_owned(), history);
+    }
     annotations
+}
+
+/// The revisions that the new ReplicaSet has had, if it is about to get another.
+fn history_after_rollback(sets: &Revisions) -> Option<String> {
+    let set = sets.new.as_deref()?;
+    let last = number(set, REVISION).filter(|last| *last < sets.number())?;
+
+    let earlier = set.annotation(REVISION_HISTORY).unwrap_or_default();
+    let all = format!("{earlier},{last}");
+    let mut kept = all.trim_start_matches(',');
+    while kept.len() > limits::REVISION_HISTORY_SIZE_MAX {
+        (_, kept) = kept.split_once(',')?;
+    }
+    Some(kept.to_owned())
 }
 
 pub(crate) fn scale_annotations(goal: &Goal) -> BTreeMap<String, String> {

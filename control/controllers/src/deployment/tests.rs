@@ -289,3 +289,21 @@ fn zero_terminating_replicas_are_reported() {
     let deployment = cluster.deployments.iter().next().unwrap();
     assert_eq!(json!(deployment.status)["terminatingReplicas"], 0);
 }
+
+#[test]
+fn a_replica_set_lists_its_revisions_before_rollbacks() {
+    let (mut cluster, first) = with_set();
+    for (version, image) in [(100, "two"), (200, "one"), (300, "two"), (400, "one")] {
+        let mut edited = deployment(4, image);
+        edited["metadata"]["resourceVersion"] = version.to_string().into();
+        cluster.put(edited, now());
+        settle(&mut cluster, version + 1);
+    }
+
+    let key = Key::new("a", first["metadata"]["name"].as_str().unwrap());
+    let set = cluster.replica_sets.get(&key).unwrap();
+    assert_eq!(
+        set.annotation("deployment.kubernetes.io/revision-history"),
+        Some("1,3")
+    );
+}

@@ -1,3 +1,4 @@
+use kontiki_informers::action::Action;
 use kontiki_informers::cache::WatchEvent;
 use kontiki_informers::resource::Served;
 use kontiki_informers::watched::Watched;
@@ -155,4 +156,28 @@ fn a_budget_follows_the_scale_of_a_custom_resource() {
     let Simulation { cluster, now, .. } = &mut simulation;
     cluster.feed(Watched::Kinds(Vec::new()), *now);
     assert!(cluster.scales.is_empty());
+}
+
+#[test]
+fn events_explain_a_surprising_status() {
+    let ordinary = objects(&json!({"maxUnavailable": 1}));
+    let mut unmanaged = ordinary.clone();
+    unmanaged[2]["metadata"]["ownerReferences"] = Value::Null;
+    let mut overdue = ordinary.clone();
+    overdue[0]["status"] = json!({"disruptedPods": {"db-0": stamp(-121), "db-1": stamp(0)}});
+
+    for (objects, expected) in [
+        (&ordinary[..], ""),
+        (&ordinary[..1], "NoPods"),
+        (&unmanaged, "UnmanagedPods"),
+        (&overdue, "NotDeleted"),
+    ] {
+        let cluster = Cluster::default().with(objects.to_vec());
+        let plan = Budgets.reconcile(&cluster, &Key::new("a", "db"), &Attempt::default(), at(0));
+        let reasons = plan.actions().filter_map(|action| match action {
+            Action::Event(event) => Some(event.reason),
+            _ => None,
+        });
+        assert_eq!(reasons.collect::<String>(), expected);
+    }
 }

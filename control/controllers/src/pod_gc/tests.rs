@@ -119,3 +119,27 @@ fn a_pod_whose_node_returns_is_no_longer_a_disruption_target() {
     simulation.cluster.put(node, simulation.now);
     assert_eq!(settled(&mut simulation), "False");
 }
+
+#[test]
+fn an_abandoned_disruption_is_withdrawn_unless_the_node_has_begun_it() {
+    for (reason, second, expected) in [
+        ("PreemptionByScheduler", 119, "True"),
+        ("PreemptionByScheduler", 120, "False"),
+        ("TerminationByKubelet", 120, "True"),
+    ] {
+        let mark = json!({
+            "type": "DisruptionTarget", "status": "True", "reason": reason,
+            "lastTransitionTime": stamp(0),
+        });
+        let node = json!({"kind": "Node", "metadata": {"name": "n"}});
+        let mut simulation =
+            Simulation::new([node, pod("p", Some("n"), json!({"conditions": [mark]}))]);
+
+        let key = Key::new("a", "p");
+        simulation.now = at(second);
+        simulation.settle(&PodGarbageCollector::default(), &key);
+
+        let pod = simulation.get(&Resource::POD, &key).unwrap();
+        assert_eq!(pod["status"]["conditions"][0]["status"], expected);
+    }
+}
