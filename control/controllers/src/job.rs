@@ -146,6 +146,11 @@ impl View<'_> {
     /// `None` unless the pod has failed. A terminating pod counts as failed, unless the Job only
     /// replaces pods that have ended.
     fn failure(&self, pod: &Pod) -> Option<Consequence> {
+        // The Job may have been scaled down since the pod started.
+        if self.is_indexed() && indexes::of(pod).is_none_or(|index| index >= self.completions()) {
+            return None;
+        }
+
         let has_failed = match pods::phase(pod) {
             "Failed" => true,
             "Succeeded" => false,

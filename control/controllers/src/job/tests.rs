@@ -367,7 +367,7 @@ fn an_indexed_job_runs_one_pod_for_each_index() {
         .into_iter()
         .filter(|t| t.starts_with("delete"))
         .collect();
-    assert_eq!(deleted, ["delete q", "delete r"]);
+    assert_eq!(deleted, ["delete r", "delete p"]);
 }
 
 #[test]
@@ -701,4 +701,78 @@ fn no_pod_waits_for_its_successor_in_a_terminating_namespace() {
         summary(&planned([indexed, failed, namespace]))[1..],
         ["free p"]
     );
+}
+
+fn with_index(mut pod: Value, index: &str) -> Value {
+    pod["metadata"]["annotations"] = json!({indexes::ANNOTATION: index});
+    pod
+}
+
+#[test]
+fn of_two_pods_for_an_index_the_running_one_stays() {
+    let plan = planned([
+        job(json!({"completionMode": "Indexed"})),
+        with_index(pod("p", "Pending"), "0"),
+        with_index(pod("q", "Running"), "0"),
+    ]);
+    assert_eq!(summary(&plan)[1..], ["free p", "delete p"]);
+}
+
+#[test]
+fn the_failure_of_an_index_beyond_the_completions_does_not_count() {
+    let indexed = job(json!({"completionMode": "Indexed", "backoffLimit": 0}));
+    let plan = planned([indexed, with_index(pod("p", "Failed"), "1")]);
+    assert_eq!(
+        summary(&plan),
+        [
+            "status active 0 succeeded 0+0 failed 0+0",
+            "free p",
+            "create 0"
+        ]
+    );
+}
+
+#[test]
+fn a_work_queue_lets_all_pods_finish_after_a_success() {
+    let queue = job(json!({"completions": null}));
+    let plan = planned([
+        queue,
+        pod("p", "Succeeded"),
+        pod("q", "Running"),
+        pod("r", "Running"),
+    ]);
+    assert_eq!(summary(&plan)[1..], ["free p"]);
+}
+
+#[test]
+fn a_smaller_job_loses_its_youngest_pod_even_if_that_has_a_node_to_itself() {
+    let [p, q, mut r] = [("p", -90), ("q", -90), ("r", -1)].map(|(name, created_s)| {
+        let mut pod = pod(name, "Running");
+        pod["metadata"]["creationTimestamp"] = stamp(created_s).into();
+        pod
+    });
+    r["spec"]["nodeName"] = "other".into();
+
+    let plan = planned([job(json!({"parallelism": 2, "completions": 9})), p, q, r]);
+    assert_eq!(summary(&plan)[1..], ["free r", "delete r"]);
+}
+
+fn first_pod(job: Value) -> Arc<Pod> {
+    let key = Key::new("a", job["metadata"]["name"].as_str().unwrap());
+    let mut simulation = Simulation::new([job]);
+    simulation.settle(&Jobs::new(&ControllersConfig::default()), &key);
+    Arc::clone(simulation.cluster.pods.iter().next().unwrap())
+}
+
+#[test]
+fn the_name_of_a_pod_has_its_index_however_long_that_of_the_job() {
+    let mut long = job(json!({"completionMode": "Indexed"}));
+    long["metadata"]["name"] = "x".repeat(60).into();
+    assert_eq!(&first_pod(long).name()[54..58], "x-0-");
+}
+
+#[test]
+fn a_manual_selector_adds_no_labels() {
+    let pod = first_pod(job(json!({"manualSelector": true})));
+    assert_eq!(pod.metadata.labels, None);
 }

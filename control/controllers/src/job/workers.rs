@@ -1,5 +1,6 @@
 //! Decides which pods a Job runs: how many, with which index, and when to retry after a failure.
 
+use std::collections::BTreeMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -17,7 +18,7 @@ use super::{View, outcome_events, retired};
 use crate::cluster::jobs::{FINALIZER, KIND};
 use crate::plan::{Plan, Step};
 use crate::pods;
-use crate::pods::names::Suffixes;
+use crate::pods::names::{self, Suffixes};
 
 /// Stops the remaining pods of a finished Job, which count as failed.
 pub(super) fn stop(view: &View<'_>) -> Plan {
@@ -62,8 +63,8 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
     let running = i64::try_from(active.len()).unwrap_or(i64::MAX);
     let wanted = wanted(view, tally, running);
     if running > wanted {
-        let pods_per_node = pods::per_node(&active);
-        pods::sort_for_deletion(&mut active, &pods_per_node);
+        // Unlike for replicas, the progress that would be lost counts, and not the node.
+        pods::sort_for_deletion(&mut active, &BTreeMap::new());
         active.truncate(pods::per_sync(running - wanted));
         return delete_uncounted(view, &active);
     }
@@ -108,7 +109,7 @@ fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
             (i64::from(completions) - tally.succeeded).clamp(0, view.parallelism().max(0))
         }
         // After the first success of a work queue, the other pods may finish, but none is added.
-        None if tally.succeeded > 0 => running.min(view.parallelism()),
+        None if tally.succeeded > 0 => running,
         None => view.parallelism(),
     }
 }
@@ -116,17 +117,23 @@ fn wanted(view: &View<'_>, tally: &Tally, running: i64) -> i64 {
 /// Separates pods whose index is done, out of range or a duplicate.
 fn split_duplicates(
     view: &View<'_>,
-    active: Vec<Arc<Pod>>,
+    mut active: Vec<Arc<Pod>>,
     tally: &Tally,
 ) -> (Vec<Arc<Pod>>, Vec<Arc<Pod>>) {
+    // Of several pods for an index, the one that has come furthest stays.
+    pods::sort_for_deletion(&mut active, &BTreeMap::new());
+
     let mut seen = Indexes::default();
-    active.into_iter().partition(|pod| match indexes::of(pod) {
-        Some(index) if tally.is_open(view, index) && !seen.contains(index) => {
-            seen.insert(index);
-            true
-        }
-        Some(_) | None => false,
-    })
+    active
+        .into_iter()
+        .rev()
+        .partition(|pod| match indexes::of(pod) {
+            Some(index) if tally.is_open(view, index) && !seen.contains(index) => {
+                seen.insert(index);
+                true
+            }
+            Some(_) | None => false,
+        })
 }
 
 /// The backoff doubles with each failure since the last success.
@@ -209,19 +216,6 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
     let owner = object::controller_reference(&KIND, job);
     let mut pod = pods::from_template(&view.spec.template, job.namespace(), name, owner);
 
-    let labels = pod.metadata.labels.get_or_insert_default();
-    // The keys without a prefix are the legacy ones, which upstream still sets.
-    for key in ["batch.kubernetes.io/controller-uid", "controller-uid"] {
-        labels
-            .entry(key.into())
-            .or_insert_with(|| job.uid().to_owned());
-    }
-    for key in ["batch.kubernetes.io/job-name", "job-name"] {
-        labels
-            .entry(key.into())
-            .or_insert_with(|| job.name().to_owned());
-    }
-
     pod.metadata
         .finalizers
         .get_or_insert_default()
@@ -299,7 +293,7 @@ fn create_indexed(
 
 fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
     let job = view.job;
-    let names = fresh_names(view, &format!("{}-{index}", job.name()), 1);
+    let names = fresh_names(view, &names::with_index(job.name(), index), 1);
     let mut pod = new_pod(view, names.first().expect("27⁵ names are never all taken"));
     pod.metadata
         .annotations

@@ -18,6 +18,7 @@ const LENGTH: usize = 5;
 const VALUES: u64 = 27 * 27 * 27 * 27 * 27;
 /// Pod names are also host names, which must be DNS labels.
 const LABEL_LENGTH_MAX: usize = 63;
+const PREFIX_LENGTH_MAX: usize = LABEL_LENGTH_MAX - LENGTH - 1;
 
 /// Characters of a template's hash.
 const HASH_LENGTH: usize = 10;
@@ -79,6 +80,13 @@ pub(crate) fn suffix(name: &str) -> Option<&str> {
         .filter(|suffix| suffix.len() == LENGTH)
 }
 
+/// The prefix for [`Suffixes`] of one index of a Job. A long name is cut, so that the index stays.
+pub(crate) fn with_index(job: &str, index: i64) -> String {
+    let index = format!("-{index}");
+    let end = job.floor_char_boundary(PREFIX_LENGTH_MAX - index.len());
+    format!("{}{index}", &job[..end])
+}
+
 /// Name generator for the pods of one owner.
 #[derive(Clone, Debug)]
 pub(crate) struct Suffixes {
@@ -105,7 +113,7 @@ impl Suffixes {
 
         // 27⁵ is a power of three, so multipliers that are not divisible by three are invertible.
         let multiplier = (word(0) % (VALUES / 3)) * 3 + 1;
-        let end = prefix.floor_char_boundary(LABEL_LENGTH_MAX - LENGTH - 1);
+        let end = prefix.floor_char_boundary(PREFIX_LENGTH_MAX);
         Self {
             prefix: format!("{}-", prefix[..end].trim_end_matches(['-', '.'])),
             multiplier,
