@@ -89,6 +89,14 @@ impl Controller for Slices {
         let Some(service) = cluster.services.get(key) else {
             return Plan::nothing();
         };
+
+        let adoptions = adopt(cluster, service);
+        if !adoptions.is_empty() {
+            let mut plan = Plan::nothing();
+            plan.claim(&Resource::SERVICE, service.as_ref(), adoptions);
+            return plan;
+        }
+
         let mut batches = sync(cluster, service, CONTROLLER, endpoints(cluster, service));
         batches.extend(sync(
             cluster,
@@ -126,6 +134,26 @@ pub(super) fn of_service<'a>(
     ))
 }
 
+/// Takes over the slices of an earlier Service with this name. Orphans would outlive this one, and
+/// the others would be collected while they are in use.
+fn adopt(cluster: &Cluster, service: &Service) -> Vec<Step> {
+    if service.is_terminating() {
+        return Vec::new();
+    }
+
+    let adopt = |slice: &Arc<EndpointSlice>| {
+        let owner = object::controller_reference(&Resource::SERVICE, service);
+        let patch = json!({"metadata": {"ownerReferences": [owner]}});
+        object::patch(&Resource::ENDPOINT_SLICE, slice.as_ref(), None, patch).into()
+    };
+    of_service(cluster, service)
+        .filter(|slice| matches!(slice.label(MANAGED_BY), Some(CONTROLLER | MIRROR)))
+        .filter(|slice| !slice.is_terminating())
+        .filter(|slice| slice.owners().iter().all(|it| it.uid != service.uid()))
+        .map(adopt)
+        .collect()
+}
+
 /// Makes the slices of one manager list the wanted endpoints.
 fn sync(
     cluster: &Cluster,
@@ -137,7 +165,7 @@ fn sync(
         .filter(|slice| slice.label(MANAGED_BY) == Some(manager))
         .filter(|slice| !slice.is_terminating())
         .collect();
-    let labels = labels(service, manager);
+    let labels = labels(cluster, service, manager);
 
     let mut writes = Vec::new();
     let mut surplus = Vec::new();
@@ -360,9 +388,15 @@ fn identity(endpoint: &Endpoint) -> (&[String], Option<&str>) {
     )
 }
 
-/// The Service's own labels, and those by which clients find the slices.
-fn labels(service: &Service, manager: &str) -> BTreeMap<String, String> {
+/// The labels of the Service and of mirrored Endpoints, and those by which clients find the slices.
+fn labels(cluster: &Cluster, service: &Service, manager: &str) -> BTreeMap<String, String> {
     let mut labels = service.metadata.labels.clone().unwrap_or_default();
+    if manager == MIRROR
+        && let Some(source) = cluster.endpoints.get(&service.key())
+    {
+        labels.extend(source.metadata.labels.clone().unwrap_or_default());
+    }
+
     labels.remove(HEADLESS);
     let cluster_ip = service
         .spec

@@ -24,6 +24,7 @@ use super::{limits, pods};
 
 const NAME: &str = "endpoint-controller";
 const MANAGED_BY: &str = "endpoints.kubernetes.io/managed-by";
+const OVER_CAPACITY: &str = "endpoints.kubernetes.io/over-capacity";
 const HEADLESS: &str = "service.kubernetes.io/headless";
 
 #[derive(Debug, Default)]
@@ -60,8 +61,7 @@ impl Controller for ServiceEndpoints {
         }
 
         let (subsets, is_over) = subsets(cluster, service);
-        let annotations =
-            json!({"endpoints.kubernetes.io/over-capacity": is_over.then_some("truncated")});
+        let annotations = json!({OVER_CAPACITY: is_over.then_some("truncated")});
         let labels = labels(service);
 
         match cluster.endpoints.get(key) {
@@ -82,7 +82,8 @@ impl Controller for ServiceEndpoints {
             }
             Some(old)
                 if old.subsets.as_deref().unwrap_or_default() != subsets
-                    || old.metadata.labels.as_ref() != Some(&labels) =>
+                    || old.metadata.labels.as_ref() != Some(&labels)
+                    || old.annotation(OVER_CAPACITY).is_some() != is_over =>
             {
                 // A merge patch removes a label only if it is null. The wanted labels override
                 // these.
@@ -184,9 +185,13 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
     let declared = spec.ports.as_deref().unwrap_or_default();
     let publishes_all = spec.publish_not_ready_addresses == Some(true);
 
+    // If some have to be left out, then first those that serve nothing.
+    let mut selected = cluster.pods.labelled(service.namespace(), selector);
+    selected.sort_by_key(|pod| !pods::is_ready(pod));
+
     let mut groups: BTreeMap<Ports, (Vec<EndpointAddress>, Vec<EndpointAddress>)> = BTreeMap::new();
     let mut count = 0;
-    for pod in cluster.pods.labelled(service.namespace(), selector) {
+    for pod in selected {
         if pods::is_finished(pod) || (pod.is_terminating() && !publishes_all) {
             continue;
         }
@@ -194,12 +199,16 @@ fn subsets(cluster: &Cluster, service: &Service) -> (Vec<EndpointSubset>, bool) 
             continue;
         };
 
+        let ports = resolve(declared, pod);
+        if ports.is_empty() && !declared.is_empty() {
+            continue;
+        }
+
         if count == limits::ENDPOINTS_MAX {
             return (finish(groups, declared), true);
         }
         count += 1;
 
-        let ports = resolve(declared, pod);
         let (ready, not_ready) = groups.entry(ports).or_default();
         if pods::is_ready(pod) || publishes_all {
             ready.push(address);

@@ -271,3 +271,35 @@ fn ready_endpoints_have_the_hints_of_the_traffic_distribution() {
         assert_eq!(json!(slice.endpoints)[0]["hints"], expected);
     }
 }
+
+#[test]
+fn a_service_adopts_the_slices_that_its_predecessor_has_orphaned() {
+    let mut simulation = settled([service(&json!({})), pod(0, true)]);
+    let key = simulation
+        .cluster
+        .endpoint_slices
+        .iter()
+        .next()
+        .unwrap()
+        .key();
+
+    let orphan = json!({"metadata": {"ownerReferences": null}});
+    simulation.edit(&Resource::ENDPOINT_SLICE, &key, &orphan);
+    simulation.settle(&Slices, &Key::new("a", "web"));
+
+    let slice = simulation.cluster.endpoint_slices.get(&key).unwrap();
+    assert_eq!(slice.controller().unwrap().uid, "uid-web");
+}
+
+#[test]
+fn a_mirror_has_the_labels_of_its_endpoints() {
+    let endpoints = json!({
+        "kind": "Endpoints",
+        "metadata": {"name": "web", "namespace": "a", "labels": {"scrape": "yes"}},
+        "subsets": [{"addresses": [{"ip": "10.9.9.9"}]}],
+    });
+    let simulation = settled([service(&json!({"selector": null})), endpoints]);
+
+    let slice = simulation.cluster.endpoint_slices.iter().next().unwrap();
+    assert_eq!(slice.label("scrape"), Some("yes"));
+}

@@ -180,3 +180,19 @@ fn ports_have_the_app_protocol_of_the_service() {
     };
     assert_eq!(object["subsets"][0]["ports"][0]["appProtocol"], "https");
 }
+
+#[test]
+fn a_pod_without_the_named_port_is_not_listed() {
+    let mut portless = pod("q", "10.0.0.2", true);
+    portless["spec"]["containers"][0]["ports"] = Value::Null;
+
+    let objects = [service(selecting()), pod("p", "10.0.0.1", true), portless];
+    assert_eq!(created(objects), ["10.0.0.1 |  | 8080"]);
+}
+
+#[test]
+fn unready_pods_are_left_out_first() {
+    let unready = (0..limits::ENDPOINTS_MAX).map(|n| pod(&format!("p{n}"), "10.0.0.2", false));
+    let subsets = created(unready.chain([service(selecting()), pod("z", "10.0.0.1", true)]));
+    assert!(subsets[0].starts_with("10.0.0.1 |"));
+}
