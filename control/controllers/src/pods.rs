@@ -103,12 +103,12 @@ pub(crate) fn part_of(value: Option<&IntOrString>, total: i64, rounds_up: bool) 
 }
 
 /// Splits steps into batches of 1, 2, 4, …, so that a persistent error causes few requests.
-pub(crate) fn slow_start(steps: Vec<Step>) -> Vec<Vec<Step>> {
+pub(crate) fn slow_start<T>(steps: Vec<T>) -> Vec<Vec<T>> {
     let mut batches = Vec::new();
     let mut rest = steps.into_iter();
     let mut size = 1;
     loop {
-        let batch: Vec<Step> = rest.by_ref().take(size).collect();
+        let batch: Vec<T> = rest.by_ref().take(size).collect();
         if batch.is_empty() {
             return batches;
         }

@@ -65,7 +65,7 @@ pub(crate) fn missing(view: &View<'_>, ordinal: i64) -> Vec<Step> {
 fn create(set: &StatefulSet, template: &PersistentVolumeClaim, name: String, ordinal: i64) -> Step {
     let pod = format!("{}-{ordinal}", set.name());
     let failure = format!(
-        "create Claim {name} for Pod {pod} in StatefulSet {} failed error: ",
+        "Create Claim {name} for Pod {pod} in StatefulSet {} failed error: ",
         set.name()
     );
 

@@ -42,7 +42,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
     };
     if strategy_type(view) == Some("Recreate") && old().next().is_some() {
         let deletions = old().filter(|pod| !pod.is_terminating());
-        return deletions.flat_map(|pod| delete(view, pod)).collect();
+        return concurrently(deletions.map(|pod| delete(view, pod)));
     }
 
     let slots = slots(&numbered, start..end);
@@ -53,15 +53,9 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
         .copied()
         .collect();
 
-    let mut batches = Vec::new();
-    let mut size = 0;
-    for slot in &slots {
-        let (steps, is_settled) = fill(view, *slot, is_ordered);
-        size += steps.iter().flatten().map(created_size).sum::<usize>();
-        batches.extend(steps);
-        if (is_ordered && !is_settled) || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
-            return batches;
-        }
+    let (mut batches, may_go_on) = fill_all(view, &slots, is_ordered);
+    if !may_go_on {
+        return batches;
     }
 
     // The claims get their new owners before the surplus pods are deleted.
@@ -87,7 +81,7 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
         }
     } else {
         let deletions = surplus.iter().filter(|(_, pod)| !pod.is_terminating());
-        batches.extend(deletions.flat_map(|(_, pod)| delete(view, pod)));
+        batches.extend(concurrently(deletions.map(|(_, pod)| delete(view, pod))));
     }
 
     batches.extend(
@@ -95,6 +89,45 @@ pub(crate) fn next(view: &View<'_>) -> Vec<Vec<Step>> {
             .into_iter()
             .flat_map(|pod| delete(view, pod)),
     );
+    batches
+}
+
+/// Creates or replaces pods. Returns whether scaling down and updates may follow.
+fn fill_all(view: &View<'_>, slots: &[Slot<'_>], is_ordered: bool) -> (Vec<Vec<Step>>, bool) {
+    let mut sequences = Vec::new();
+    let mut size = 0;
+    let mut may_go_on = true;
+    for slot in slots {
+        let (mut batches, is_settled) = fill(view, *slot, is_ordered);
+        size += batches.iter().flatten().map(created_size).sum::<usize>();
+        batches.retain(|batch| !batch.is_empty());
+        if !batches.is_empty() {
+            sequences.push(batches);
+        }
+
+        if (is_ordered && !is_settled) || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
+            may_go_on = false;
+            break;
+        }
+    }
+
+    // A pod that has its claims must not wait behind one whose claims are refused.
+    sequences.sort_by_key(Vec::len);
+    (concurrently(sequences), may_go_on)
+}
+
+/// Merges the batches of several pods, for 1, 2, 4, … pods at a time.
+fn concurrently(sequences: impl IntoIterator<Item = Vec<Vec<Step>>>) -> Vec<Vec<Step>> {
+    let mut batches = Vec::new();
+    for group in pods::slow_start(sequences.into_iter().collect()) {
+        let mut merged = vec![Vec::new(); group.iter().map(Vec::len).max().unwrap_or(0)];
+        for sequence in group {
+            for (batch, steps) in merged.iter_mut().zip(sequence) {
+                batch.extend(steps);
+            }
+        }
+        batches.extend(merged);
+    }
     batches
 }
 
@@ -215,7 +248,7 @@ fn outdated<'a>(view: &View<'_>, slots: &[Slot<'a>], is_ordered: bool) -> Vec<&'
 
 fn create(view: &View<'_>, pod: &Pod) -> Vec<Vec<Step>> {
     let step = pods::create(pod, failure_events(view));
-    reported(view, step, "create", pod.name())
+    reported(view, step, "Create", pod.name())
 }
 
 fn delete(view: &View<'_>, pod: &Pod) -> Vec<Vec<Step>> {
@@ -223,7 +256,7 @@ fn delete(view: &View<'_>, pod: &Pod) -> Vec<Vec<Step>> {
         action: pods::delete_action(pod, None),
         outcome_events: None,
     };
-    reported(view, step, "delete", pod.name())
+    reported(view, step, "Delete", pod.name())
 }
 
 fn failure_events(view: &View<'_>) -> OutcomeEvents {

@@ -376,3 +376,23 @@ fn a_claim_gets_the_finalizers_and_owners_of_its_template() {
     assert!(claim.has_finalizer("a.org/b"));
     assert_eq!(json!(claim.owners()), owners);
 }
+
+#[test]
+fn a_parallel_set_creates_pods_in_growing_batches() {
+    let spec = json!({"podManagementPolicy": "Parallel", "replicas": 2});
+    let mut simulation = Simulation::new([set(&spec)]);
+    settle(&mut simulation);
+
+    simulation.edit(&KIND, &key(), &json!({"spec": {"replicas": 9}}));
+    let mut plan = StatefulSets.reconcile(
+        &simulation.cluster,
+        &key(),
+        &Attempt::default(),
+        simulation.now,
+    );
+
+    plan.batches
+        .retain(|batch| matches!(batch[0].action, Action::Create { .. }));
+    let sizes: Vec<_> = plan.batches.iter().map(Vec::len).collect();
+    assert_eq!(sizes, [1, 2, 4]);
+}
