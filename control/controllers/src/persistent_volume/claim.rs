@@ -9,12 +9,16 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Target};
 use kontiki_informers::{object, volumes};
 use kontiki_rules::events::EventRecord;
+use kontiki_rules::quantity::Quantity;
 use serde_json::{Value, json};
 
 use super::{CLAIM, VOLUME, claim_event, provision};
 use crate::cluster::Cluster;
 use crate::plan::{Plan, Step};
 use crate::pods;
+
+/// A resizer's note of a volume's size, until a node has grown its file system.
+const PRE_RESIZE_CAPACITY: &str = "volume.alpha.kubernetes.io/pre-resize-capacity";
 
 pub(crate) fn sync(cluster: &Cluster, claim: &PersistentVolumeClaim) -> Plan {
     let is_completed = claim.annotation(volumes::BIND_COMPLETED).is_some();
@@ -208,6 +212,12 @@ fn status(
         wanted["capacity"] = json!(spec.and_then(|spec| spec.capacity.as_ref()));
         wanted["currentVolumeAttributesClassName"] =
             json!(spec.and_then(|spec| spec.volume_attributes_class_name.as_ref()));
+
+        // The node grows the file system only if the claim shows less than the volume.
+        let before = volume.and_then(|volume| volume.annotation(PRE_RESIZE_CAPACITY));
+        if let Some(size) = before.filter(|size| Quantity::parse(size).is_ok()) {
+            wanted["capacity"] = json!({"storage": size});
+        }
     }
 
     let change = object::status_patch(&old, wanted)?;

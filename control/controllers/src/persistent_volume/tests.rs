@@ -498,3 +498,15 @@ fn a_local_volume_is_marked_once_a_pod_has_run_with_it() {
     settle(&mut simulation);
     assert!(!is_unused(&simulation));
 }
+
+#[test]
+fn a_claim_of_a_half_expanded_volume_shows_the_old_capacity() {
+    let mut grown = volume("disk", "5Gi", &json!({}));
+    grown["metadata"]["annotations"] =
+        json!({"volume.alpha.kubernetes.io/pre-resize-capacity": "2Gi"});
+    let mut simulation = Simulation::new([grown, claim("data", &json!({}))]);
+    settle(&mut simulation);
+
+    let claim = simulation.get(&CLAIM, &data()).unwrap();
+    assert_eq!(claim["status"]["capacity"]["storage"], "2Gi");
+}
