@@ -5,6 +5,7 @@
 //! bound to the node when all its claims are bound.
 
 mod limits;
+mod zones;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -24,6 +25,7 @@ use crate::refusal::Refusal;
 /// Why a node cannot run a pod, in upstream's words.
 const WRONG_NODE: &str = "node(s) didn't match PersistentVolume's node affinity";
 const NOTHING_TO_BIND: &str = "node(s) didn't find available persistent volumes to bind";
+const WRONG_ZONE: &str = "node(s) had no available volume zone";
 const NO_ROOM: &str = "node(s) did not have enough free storage";
 const TAKEN: &str = "node(s) unavailable due to PersistentVolumeClaim with ReadWriteOncePod access mode already in-use by \
                      another pod";
@@ -207,10 +209,17 @@ impl Storage {
             .filter(|(applies, _)| *applies)
             .map(|(_, reason)| reason.into())
             .collect();
-        (!reasons.is_empty()).then_some(Refusal {
-            reasons,
-            is_final: true,
-        })
+        if !reasons.is_empty() {
+            return Some(Refusal {
+                reasons,
+                is_final: true,
+            });
+        }
+
+        let mut bound = found.bound.iter().flatten();
+        bound
+            .any(|volume| zones::conflict(volume, node))
+            .then(|| Refusal::always(WRONG_ZONE))
     }
 
     /// The writes that have the waiting claims bound to volumes on the node.

@@ -356,3 +356,43 @@ fn a_pod_of_a_higher_priority_takes_over_an_exclusive_claim() {
         Decision::Bind { node }
     );
 }
+
+#[test]
+fn the_zone_labels_of_a_volume_exclude_the_nodes_of_other_zones() {
+    for (label, zones, expected) in [
+        ("topology.kubernetes.io/zone", "west", "b"),
+        ("topology.kubernetes.io/zone", "west__east", "a"),
+        ("failure-domain.beta.kubernetes.io/zone", "east", "a"),
+    ] {
+        let mut disk = volume("disk", "", "now");
+        disk["spec"]["nodeAffinity"] = Value::Null;
+        disk["metadata"]["labels"] = json!({label: zones});
+        let mut view = view([claim("now", "disk"), disk]);
+
+        let mut east = Node::clone(&node("a"));
+        east.metadata.labels = Some([("topology.kubernetes.io/zone".into(), "east".into())].into());
+        view.set_node(Arc::new(east));
+
+        assert_eq!(decided(&view), expected, "{label}={zones}");
+    }
+}
+
+#[test]
+fn a_driver_can_keep_pods_from_nodes_that_lack_it() {
+    fn applied<K: serde::de::DeserializeOwned>(name: &str, spec: &Value) -> WatchEvent<K> {
+        let object = json!({"metadata": {"name": name}, "spec": spec});
+        WatchEvent::Apply(Arc::new(serde_json::from_value(object).unwrap()))
+    }
+
+    for (prevents, expected) in [(false, "a"), (true, "b")] {
+        let mut view = view([claim("later", "")]);
+        let driver = json!({"preventPodSchedulingIfMissing": prevents});
+        view.storage
+            .csi_drivers
+            .feed(applied("example.org/p", &driver));
+        let installed = json!({"drivers": [{"name": "example.org/p", "nodeID": "b"}]});
+        view.storage.csi_nodes.feed(applied("b", &installed));
+
+        assert_eq!(decided(&view), expected);
+    }
+}
