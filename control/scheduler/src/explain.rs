@@ -245,15 +245,15 @@ mod tests {
             ",
             expect![[r#"
                 default/new has no node yet.
-                  free     can run the pod, with a score of 474
+                  free     can run the pod, with a score of 454
                   full     has 1500m of 4 cpu left, but the pod requests 2
                   small    lacks the label disk=ssd; has 1 of 1 cpu left, but the pod requests 2
                   tainted  has the taint gpu:NoSchedule, which the pod does not tolerate
                   used     didn't match pod anti-affinity rules
                 new: free
                 default/new is on free.
-                  free     can run the pod, with a score of 474
-                  used     can run the pod, with a score of 433
+                  free     can run the pod, with a score of 454
+                  used     can run the pod, with a score of 430
                   full     has 1500m of 4 cpu left, but the pod requests 2
                   small    has 1 of 1 cpu left, but the pod requests 2
                   tainted  has the taint gpu:NoSchedule, which the pod does not tolerate

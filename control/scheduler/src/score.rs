@@ -7,6 +7,7 @@ use super::incoming::Incoming;
 use super::neighbours::spread;
 use super::neighbours::tally::Tally;
 use super::profile::{Packing, Score, Strategy};
+use super::resources::Resources;
 use super::view::Candidate;
 use super::view::node::NodeView;
 
@@ -87,6 +88,15 @@ fn fit(info: &PodInfo<'_>, view: &NodeView, strategy: &Strategy) -> i64 {
     let mut sum = 0;
     let mut weights = 0;
     for resource in &strategy.resources {
+        // Otherwise free GPUs would attract pods that need none.
+        let is_standard = matches!(
+            resource.name.as_str(),
+            "cpu" | "memory" | "ephemeral-storage"
+        );
+        if !is_standard && info.request.amounts.get(&resource.name) == 0 {
+            continue;
+        }
+
         let Some(used) = used_per_mille(info, view, &resource.name) else {
             continue;
         };
@@ -100,13 +110,23 @@ fn fit(info: &PodInfo<'_>, view: &NodeView, strategy: &Strategy) -> i64 {
     sum * MAX / (1000 * weights.max(1))
 }
 
-/// Prefers an even use of CPU and memory.
+/// Prefers nodes on which the pod evens out the use of CPU and memory. Only real requests count.
 fn balance(info: &PodInfo<'_>, view: &NodeView) -> i64 {
-    match ["cpu", "memory"].map(|name| used_per_mille(info, view, name)) {
-        // The standard deviation of two numbers is half their difference.
-        [Some(cpu), Some(memory)] => (1000 - (cpu - memory).abs() / 2) * MAX / 1000,
-        _ => MAX,
-    }
+    let evenness = |added: &Resources| {
+        let used = |name| {
+            let takes = view.requested.get(name).saturating_add(added.get(name));
+            per_mille(takes, view.allocatable.get(name))
+        };
+        match ["cpu", "memory"].map(used) {
+            // The standard deviation of two numbers is half their difference.
+            [Some(cpu), Some(memory)] => (1000 - (cpu - memory).abs() / 2) * MAX / 1000,
+            _ => MAX,
+        }
+    };
+
+    // Upstream's scale: from 50 to 100, and 75 for no change.
+    let gain = evenness(&info.request.amounts) - evenness(&Resources::default());
+    MAX / 2 + (MAX / 2 + gain) / 2
 }
 
 /// The share of a resource in use once the pod is on the node. `None` if the node has none of it.
@@ -116,6 +136,10 @@ fn used_per_mille(info: &PodInfo<'_>, view: &NodeView, name: &str) -> Option<i64
         .requested_for_scoring
         .get(name)
         .saturating_add(info.request.for_scoring.get(name));
+    per_mille(takes, has)
+}
+
+fn per_mille(takes: i64, has: i64) -> Option<i64> {
     (has > 0).then(|| takes.min(has).saturating_mul(1000) / has)
 }
 

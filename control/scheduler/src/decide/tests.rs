@@ -329,3 +329,34 @@ fn a_node_stays_full_when_a_pod_with_a_huge_request_has_left() {
         "0/1 nodes are available: 1 Insufficient cpu."
     );
 }
+
+#[test]
+fn a_pod_without_requests_takes_the_emptier_node_however_uneven_its_use() {
+    let requesting = |name, cpu, memory| {
+        let resources = json!({"requests": {"cpu": cpu, "memory": memory}});
+        pod(
+            name,
+            json!({"spec": {"containers": [{"name": "c", "resources": resources}]}}),
+        )
+    };
+    let mut view = view([node("even", json!({})), node("uneven", json!({}))]);
+    view.place(&requesting("x", "2", "4Gi"), "even");
+    view.place(&requesting("y", "3", "0"), "uneven");
+
+    assert_eq!(decided(&view, &pod("p", json!({}))), "uneven");
+}
+
+#[test]
+fn an_extended_resource_is_scored_only_for_pods_that_request_it() {
+    let gpu = json!({"status": {"allocatable": {"example.org/gpu": "1"}}});
+    let mut view = view([node("a", json!({})), node("b", gpu)]);
+    let strategy = "{type: LeastAllocated, resources: [{name: cpu}, {name: example.org/gpu}]}";
+    let settings = format!(
+        "pluginConfig: [{{name: NodeResourcesFit, args: {{scoringStrategy: {strategy}}}}}]"
+    );
+    view.profiles = script::profiles("gpus", &settings).unwrap();
+
+    let mut spec = cpu("2");
+    spec["spec"]["schedulerName"] = "gpus".into();
+    assert_eq!(decided(&view, &pod("p", spec)), "a");
+}
