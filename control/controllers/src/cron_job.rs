@@ -3,6 +3,7 @@
 //! A Job's name contains its time, so that no two leaders start the same one twice. The status
 //! follows from the Jobs: ours have an annotation with their scheduled time.
 
+mod edits;
 mod times;
 
 use std::sync::Arc;
@@ -18,14 +19,17 @@ use kontiki_kinds::catalog::batch::schedule;
 use kontiki_rules::events::EventRecord;
 use serde_json::{Value, json};
 
+use self::edits::Edits;
 use self::times::Missed;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
 use super::{limits, pods};
 
-#[derive(Debug)]
-pub(crate) struct CronJobs;
+#[derive(Debug, Default)]
+pub(crate) struct CronJobs {
+    edits: Edits,
+}
 
 const COMPONENT: &str = "cronjob-controller";
 const KIND: Resource = Resource::CRON_JOB;
@@ -46,6 +50,7 @@ impl Controller for CronJobs {
 
     fn reconcile(&self, cluster: &Cluster, key: &Key, _attempt: &Attempt, now: Timestamp) -> Plan {
         let Some(cron_job) = cluster.cron_jobs.get(key) else {
+            self.edits.forget(key);
             return Plan::nothing();
         };
         let mut jobs: Vec<Arc<Job>> = cluster.jobs.owned_by(cron_job.as_ref()).cloned().collect();
@@ -57,7 +62,8 @@ impl Controller for CronJobs {
                 job.name().to_owned(),
             )
         });
-        sync(cluster, cron_job, &jobs, now)
+        let edited_at = self.edits.observe(cron_job, now);
+        sync(cluster, cron_job, &jobs, edited_at, now)
     }
 }
 
@@ -84,7 +90,13 @@ fn scheduled_at(job: &Job) -> Option<Timestamp> {
     job.annotation(SCHEDULED_AT)?.parse().ok()
 }
 
-fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp) -> Plan {
+fn sync(
+    cluster: &Cluster,
+    cron_job: &CronJob,
+    jobs: &[Arc<Job>],
+    edited_at: Option<Timestamp>,
+    now: Timestamp,
+) -> Plan {
     let mut plan = Plan::nothing();
     let running: Vec<&Arc<Job>> = jobs
         .iter()
@@ -104,17 +116,27 @@ fn sync(cluster: &Cluster, cron_job: &CronJob, jobs: &[Arc<Job>], now: Timestamp
     if cron_job.is_terminating() {
         return plan;
     }
-    plan.then(prune_history(cron_job, jobs));
+    let pruning = prune_history(cron_job, jobs);
     if cron_job.spec.suspend == Some(true) || !pods::can_create(cluster, cron_job.namespace()) {
+        plan.then(pruning);
         return plan;
     }
 
-    match start(cron_job, &running, now) {
+    match start(cron_job, &running, edited_at, now) {
         Ok((steps, next)) => {
             plan.batches.extend(steps);
             next.into_iter().for_each(|at| plan.wake(at));
         }
         Err(event) => plan.then([*event]),
+    }
+
+    // In one batch, so that neither refusal stops the other: a quota may refuse the new Job until
+    // an old one is gone.
+    let is_creation = |step: &Step| matches!(step.action, Action::Create { .. });
+    let mut batches = plan.batches.iter_mut();
+    match batches.find(|batch| batch.iter().any(is_creation)) {
+        Some(batch) => batch.extend(pruning),
+        None => plan.then(pruning),
     }
     plan
 }
@@ -259,7 +281,12 @@ type Start = (Vec<Vec<Step>>, Option<Timestamp>);
 
 /// Starts a Job if one is due, and tells when the next one is. Fails with an event that explains
 /// why the schedule cannot be followed.
-fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<Start, Box<Step>> {
+fn start(
+    cron_job: &CronJob,
+    running: &[&Arc<Job>],
+    edited_at: Option<Timestamp>,
+    now: Timestamp,
+) -> Result<Start, Box<Step>> {
     let spec = &cron_job.spec;
     let (schedule, zone) = parse_schedule(cron_job)?;
 
@@ -280,6 +307,11 @@ fn start(cron_job: &CronJob, running: &[&Arc<Job>], now: Timestamp) -> Result<St
     let Missed { latest, count } = times::missed(&schedule, &zone, since, now);
     // Not from now on: `@every` counts from the last time.
     let next = times::next(&schedule, &zone, latest.unwrap_or(since));
+    if latest < edited_at {
+        // The schedule did not have that time yet.
+        return Ok((Vec::new(), next));
+    }
+
     let mut steps = Vec::new();
     if count > times::MISSED_MAX {
         let message =

@@ -342,7 +342,7 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         .iter()
         .map(|_| Box::new(certificate_request::CertificateRequests) as _);
     let others: Vec<Box<dyn Controller>> = vec![
-        Box::new(cron_job::CronJobs),
+        Box::new(cron_job::CronJobs::default()),
         Box::new(disruption::Budgets),
         Box::new(resource_quota::Quotas::default()),
         Box::new(autoscaler::Autoscalers::default()),

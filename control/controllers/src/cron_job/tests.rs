@@ -44,7 +44,7 @@ fn a_due_job_is_started_once() {
     let mut simulation = Simulation::new([cron_job(&json!({"timeZone": "Europe/Berlin"}))]);
     // 12:00 UTC on 1 January 2026 in minutes.
     assert_eq!(
-        simulation.settle(&CronJobs, &key()),
+        simulation.settle(&CronJobs::default(), &key()),
         ["create Job tick-29454480"]
     );
     let job = simulation.cluster.jobs.iter().next().unwrap();
@@ -57,7 +57,8 @@ fn a_due_job_is_started_once() {
         (&status["lastScheduleTime"], &status["active"][0]["name"]),
         (&json!(stamp(0)), &json!(job.name()))
     );
-    let plan = CronJobs.reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
+    let plan =
+        CronJobs::default().reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
     assert_eq!(
         plan,
         Plan {
@@ -73,7 +74,7 @@ fn after_a_week_only_the_latest_job_is_started() {
     simulation.now = at((7 * 24 + 6) * 3600);
     let minute = 29_454_480 + 7 * 24 * 60 + 30;
     assert_eq!(
-        simulation.settle(&CronJobs, &key()),
+        simulation.settle(&CronJobs::default(), &key()),
         [format!("create Job tick-{minute}")]
     );
 }
@@ -92,14 +93,19 @@ fn a_schedule_goes_on_after_the_clock_is_set_back_and_repeats_no_job() {
         (DAY_S, &[]),
     ] {
         simulation.now = at(second);
-        assert_eq!(simulation.settle(&CronJobs, &key()), expected, "{second}");
+        assert_eq!(
+            simulation.settle(&CronJobs::default(), &key()),
+            expected,
+            "{second}"
+        );
     }
 }
 
 #[test]
 fn an_interval_counts_from_the_last_time() {
     let simulation = Simulation::new([cron_job(&json!({"schedule": "@every 10m"}))]);
-    let plan = CronJobs.reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
+    let plan =
+        CronJobs::default().reconcile(&simulation.cluster, &key(), &Attempt::default(), now());
     assert_eq!(plan.wake_at, Some(at(570)));
 }
 
@@ -114,9 +120,13 @@ fn the_concurrency_policy_decides_about_a_running_job() {
         ),
     ] {
         let mut simulation = Simulation::new([cron_job(&json!({"concurrencyPolicy": policy}))]);
-        simulation.settle(&CronJobs, &key());
+        simulation.settle(&CronJobs::default(), &key());
         simulation.now = at(60);
-        assert_eq!(simulation.settle(&CronJobs, &key()), expected, "{policy}");
+        assert_eq!(
+            simulation.settle(&CronJobs::default(), &key()),
+            expected,
+            "{policy}"
+        );
     }
 }
 
@@ -129,7 +139,10 @@ fn suspended_and_late_jobs_do_not_start() {
     ] {
         let mut simulation = Simulation::new([cron_job(&spec)]);
         simulation.now = at(50);
-        assert!(simulation.settle(&CronJobs, &key()).is_empty(), "{spec}");
+        assert!(
+            simulation.settle(&CronJobs::default(), &key()).is_empty(),
+            "{spec}"
+        );
     }
 }
 
@@ -138,7 +151,7 @@ fn finished_jobs_are_kept_up_to_the_history_limits() {
     let mut simulation = Simulation::new([cron_job(&json!({"successfulJobsHistoryLimit": 2}))]);
     for minute in 0..6 {
         simulation.now = at(minute * 60);
-        simulation.settle(&CronJobs, &key());
+        simulation.settle(&CronJobs::default(), &key());
         finish(
             &mut simulation,
             if minute % 2 == 0 {
@@ -148,7 +161,7 @@ fn finished_jobs_are_kept_up_to_the_history_limits() {
             },
         );
     }
-    simulation.settle(&CronJobs, &key());
+    simulation.settle(&CronJobs::default(), &key());
     let kept: Vec<&str> = simulation
         .cluster
         .jobs
@@ -160,4 +173,43 @@ fn finished_jobs_are_kept_up_to_the_history_limits() {
         simulation.get(&KIND, &key()).unwrap()["status"]["lastSuccessfulTime"],
         stamp(240)
     );
+}
+
+#[test]
+fn an_edited_schedule_has_missed_nothing() {
+    let controller = CronJobs::default();
+    let mut simulation = Simulation::new([cron_job(&json!({"schedule": "30 * * * *"}))]);
+    simulation.settle(&controller, &key());
+
+    simulation.now = at(600);
+    simulation.edit(&KIND, &key(), &json!({"spec": {"schedule": "5 * * * *"}}));
+    assert_eq!(simulation.settle(&controller, &key()), [""; 0]);
+
+    simulation.now = at(3900);
+    assert_eq!(
+        simulation.settle(&controller, &key()),
+        ["create Job tick-29454545"]
+    );
+}
+
+#[test]
+fn a_new_job_and_the_deletion_of_an_old_one_do_not_wait_for_each_other() {
+    let controller = CronJobs::default();
+    let mut simulation = Simulation::new([cron_job(&json!({}))]);
+    simulation.settle(&controller, &key());
+    finish(&mut simulation, "Failed");
+    simulation.settle(&controller, &key());
+
+    simulation.edit(
+        &KIND,
+        &key(),
+        &json!({"spec": {"failedJobsHistoryLimit": 0}}),
+    );
+    let plan = controller.reconcile(&simulation.cluster, &key(), &Attempt::default(), at(60));
+
+    let first: Vec<_> = plan.batches[0].iter().map(|step| &step.action).collect();
+    assert!(matches!(
+        first[..],
+        [Action::Create { .. }, Action::Delete { .. }]
+    ));
 }
