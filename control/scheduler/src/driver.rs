@@ -51,7 +51,10 @@ enum Done {
         node: String,
         result: Result<(), Failure>,
     },
-    StatusWritten,
+    StatusWritten {
+        pod: Key,
+        result: Result<(), Failure>,
+    },
     Evicted(preemption::Evicted),
     /// The pod's volumes are being bound by the controllers. The responses are objects as written.
     VolumesRequested {
@@ -153,7 +156,7 @@ impl Driver {
     fn complete(&mut self, done: Done) {
         match done {
             Done::Bound { pod, node, result } => self.bound(&pod, &node, result),
-            Done::StatusWritten => {}
+            Done::StatusWritten { pod, result } => self.status_written(&pod, result),
             Done::Evicted(evicted) => self.evicted(evicted),
             Done::VolumesRequested { pod, node, result } => {
                 self.volumes_requested(pod, node, result)
@@ -489,15 +492,23 @@ impl Driver {
         let target: Target = object::target(&Resource::POD, pod);
         let client = self.client.clone();
         self.running.spawn(async move {
-            // If the pod has changed, the next attempt writes the status.
             let path = format!("{}/status", target.path());
-            if let Err(failure) =
-                send(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await
-            {
-                tracing::debug!(pod = %target.key, %failure, "cannot write the status");
+            let result = send(&client, Method::PATCH, &path, Some(&patch), MERGE_PATCH).await;
+            Done::StatusWritten {
+                pod: target.key,
+                result: result.map(drop),
             }
-            Done::StatusWritten
         });
+    }
+
+    fn status_written(&mut self, pod: &Key, result: Result<(), Failure>) {
+        let Err(failure) = result else { return };
+        tracing::debug!(%pod, %failure, "cannot write the status");
+
+        // The next attempt writes it again. Node autoscalers wait for the condition.
+        if matches!(failure, Failure::Conflict(_) | Failure::NoResponse(_)) {
+            self.queue.retry_early(pod, self.clock.now());
+        }
     }
 
     fn record_event(&self, pod: &Pod, warning: bool, reason: &'static str, message: String) {

@@ -268,6 +268,19 @@ impl PendingQueue {
         });
     }
 
+    /// Retries a pod after a backoff, if it is waiting for a change.
+    pub(crate) fn retry_early(&mut self, key: &Key, now: Timestamp) {
+        if self.unschedulable.contains(key) {
+            self.activate(key, now);
+        } else if self.incomplete.contains(key) {
+            // It stays incomplete, so that a change of its claims still ends the wait at once.
+            self.back_off(key, now);
+            self.transition(key, |entry| State::Incomplete {
+                until: entry.backoff_until,
+            });
+        }
+    }
+
     /// Retries unschedulable pods, because a change may help them.
     pub(crate) fn cluster_changed(&mut self, now: Timestamp) {
         self.changed_for(now, |_| true);

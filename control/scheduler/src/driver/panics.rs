@@ -100,6 +100,26 @@ mod tests {
     }
 
     #[tokio::test]
+    async fn a_pod_whose_status_was_not_written_is_retried_after_a_backoff() {
+        for lacks_claim in [false, true] {
+            let (mut driver, _) = driver();
+            let key = kontiki_informers::resource::Key::new("a", "p");
+            let now = driver.clock.now();
+            driver.queue.add(&key, "uid", 0, false, now);
+            if lacks_claim {
+                driver.queue.incomplete(&key, now);
+            } else {
+                driver.queue.unschedulable(&key, driver.queue.cycle(), now);
+            }
+
+            let stale = kontiki_informers::action::Failure::Conflict(String::new());
+            driver.status_written(&key, Err(stale));
+            let later = driver.clock.now() + crate::limits::BACKOFF_FIRST;
+            assert_eq!(driver.queue.pop(later), Some(key));
+        }
+    }
+
+    #[tokio::test]
     async fn a_pod_that_causes_a_panic_gets_an_event_and_holds_no_room() {
         let (mut driver, mut next_event) = driver();
         let pod: Arc<Pod> =
