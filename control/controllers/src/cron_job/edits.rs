@@ -1,7 +1,7 @@
 //! Remembers when schedules were edited, so that their earlier times do not count as missed.
 //!
-//! No object records that. Like a restarted controller manager, a new leader starts a Job for the
-//! latest such time.
+//! No object records that. As in Kubernetes, a new leader or the next change of the CronJob starts
+//! a Job for the latest such time after all.
 
 use std::collections::HashMap;
 
@@ -16,16 +16,18 @@ pub(super) struct Edits(Mutex<HashMap<Key, Seen>>);
 
 #[derive(Debug)]
 struct Seen {
+    resource_version: String,
     schedule: String,
     time_zone: Option<String>,
     edited_at: Option<Timestamp>,
 }
 
 impl Edits {
-    /// When the schedule or its time zone was last seen to change.
+    /// When the latest change was seen, if it was one of the schedule or its time zone.
     pub(super) fn observe(&self, cron_job: &CronJob, now: Timestamp) -> Option<Timestamp> {
         let spec = &cron_job.spec;
         let current = |edited_at| Seen {
+            resource_version: cron_job.resource_version().to_owned(),
             schedule: spec.schedule.clone(),
             time_zone: spec.time_zone.clone(),
             edited_at,
@@ -33,8 +35,9 @@ impl Edits {
 
         let mut all = self.0.lock();
         let seen = all.entry(cron_job.key()).or_insert_with(|| current(None));
-        if seen.schedule != spec.schedule || seen.time_zone != spec.time_zone {
-            *seen = current(Some(now));
+        if seen.resource_version != cron_job.resource_version() {
+            let is_edited = seen.schedule != spec.schedule || seen.time_zone != spec.time_zone;
+            *seen = current(is_edited.then_some(now));
         }
         seen.edited_at
     }

@@ -176,7 +176,7 @@ fn finished_jobs_are_kept_up_to_the_history_limits() {
 }
 
 #[test]
-fn an_edited_schedule_has_missed_nothing() {
+fn an_edited_schedule_waits_for_its_next_time_or_another_change() {
     let controller = CronJobs::default();
     let mut simulation = Simulation::new([cron_job(&json!({"schedule": "30 * * * *"}))]);
     simulation.settle(&controller, &key());
@@ -190,6 +190,15 @@ fn an_edited_schedule_has_missed_nothing() {
         simulation.settle(&controller, &key()),
         ["create Job tick-29454545"]
     );
+
+    simulation.now = at(4200);
+    for (spec, jobs) in [
+        (json!({"schedule": "6 * * * *"}), 0),
+        (json!({"suspend": false}), 1),
+    ] {
+        simulation.edit(&KIND, &key(), &json!({"spec": spec}));
+        assert_eq!(simulation.settle(&controller, &key()).len(), jobs);
+    }
 }
 
 #[test]
