@@ -776,3 +776,23 @@ fn a_manual_selector_adds_no_labels() {
     let pod = first_pod(job(json!({"manualSelector": true})));
     assert_eq!(pod.metadata.labels, None);
 }
+
+#[test]
+fn a_work_queue_that_is_suspended_after_a_success_is_complete() {
+    let queue = job(json!({"completions": null, "suspend": true}));
+    let plan = planned([queue, pod("p", "Succeeded"), pod("q", "Running")]);
+
+    let status = "status active 1 succeeded 0+1 failed 0+0 SuccessCriteriaMet=CompletionsReached";
+    assert_eq!(summary(&plan), [status, "free p", "free q", "delete q"]);
+}
+
+#[test]
+fn pods_that_a_failed_job_stops_fail_no_index() {
+    let mut failed = job(json!({"completionMode": "Indexed", "backoffLimitPerIndex": 0}));
+    failed["status"]["conditions"] = json!([{"type": "FailureTarget", "status": "True"}]);
+    let mut stopped = with_index(pod("p", "Running"), "0");
+    stopped["metadata"]["deletionTimestamp"] = stamp(0).into();
+
+    let plan = planned([failed.clone(), stopped]);
+    assert_eq!(written(failed, &plan)["status"]["failedIndexes"], "");
+}

@@ -76,13 +76,15 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
         ..Tally::default()
     };
 
+    // The pods that a Job stops at its end fail no index.
+    let is_running = verdict::recorded(status).is_none();
     for pod in view.tracked() {
         let Some(index) = indexes::of(pod).filter(|index| tally.is_open(view, *index)) else {
             continue;
         };
         if pods::phase(pod) == "Succeeded" {
             tally.succeeded_indexes.insert(index);
-        } else if retries::fails_index(view, pod) {
+        } else if is_running && retries::fails_index(view, pod) {
             tally.failed_indexes.insert(index);
         }
     }
@@ -90,7 +92,7 @@ fn count_indexes(view: &View<'_>, status: &mut JobStatus) -> Tally {
     // A terminating namespace gets no successors, and deletes the Job only after its pods.
     let may_retry =
         !view.job.is_terminating() && pods::can_create(view.cluster, view.job.namespace());
-    if verdict::recorded(status).is_none() && may_retry {
+    if is_running && may_retry {
         let open = retries::latest(view)
             .into_iter()
             .filter(|(index, _)| tally.is_open(view, *index));

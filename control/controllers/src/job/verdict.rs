@@ -153,8 +153,9 @@ fn too_many_restarts(view: &View<'_>, limit: i64) -> bool {
 fn is_complete(view: &View<'_>, tally: &Tally) -> bool {
     match view.spec.completions {
         Some(completions) => tally.succeeded >= i64::from(completions),
-        // For a work queue, one success means that the queue is empty. The other pods may finish.
-        None => tally.succeeded > 0 && view.active().next().is_none(),
+        // For a work queue, one success means that the queue is empty. The other pods may finish,
+        // unless a suspension stops them.
+        None => tally.succeeded > 0 && (view.is_suspended() || view.active().next().is_none()),
     }
 }
 
