@@ -100,10 +100,11 @@ fn fill_all(view: &View<'_>, slots: &[Slot<'_>], is_ordered: bool) -> (Vec<Vec<S
     for slot in slots {
         let (mut batches, is_settled) = fill(view, *slot, is_ordered);
         size += batches.iter().flatten().map(created_size).sum::<usize>();
+
+        // A pod that has its claims must not wait for those of others, which may be refused.
         batches.retain(|batch| !batch.is_empty());
-        if !batches.is_empty() {
-            sequences.push(batches);
-        }
+        // As upstream, pods that need nothing count towards the slow start.
+        sequences.push(batches);
 
         if (is_ordered && !is_settled) || size > limits::TEMPLATES_PER_SYNC_SIZE_MAX {
             may_go_on = false;
@@ -111,8 +112,6 @@ fn fill_all(view: &View<'_>, slots: &[Slot<'_>], is_ordered: bool) -> (Vec<Vec<S
         }
     }
 
-    // A pod that has its claims must not wait behind one whose claims are refused.
-    sequences.sort_by_key(Vec::len);
     (concurrently(sequences), may_go_on)
 }
 
