@@ -1,11 +1,17 @@
-//! `cargo xtask simulate` runs the store in its simulator, which is part of the store's unit tests.
+//! `cargo xtask simulate` runs the store or the controllers in their simulator, which is part of
+//! their unit tests.
 
 use crate::process::{Failure, cargo, run, step};
 use crate::{programs, setup};
 
-const TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
+const STORE_TEST: &str = "simulation::campaign::the_store_keeps_its_promises";
+const CONTROLLERS_TEST: &str = "stories::faults_do_not_change_how_a_story_ends";
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
+    let (part, name, rest) = match rest {
+        [flag, rest @ ..] if flag == "--controllers" => ("controllers", CONTROLLERS_TEST, rest),
+        _ => ("store", STORE_TEST, rest),
+    };
     let arguments = match *rest.iter().map(String::as_str).collect::<Vec<_>>() {
         [] => "--minutes 1".to_owned(),
         ["--seed", seed] if seed.parse::<u64>().is_ok() => rest.join(" "),
@@ -15,12 +21,12 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         ["--planted"] => rest.join(" "),
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask simulate [--seed NUMBER | --minutes NUMBER | --planted]",
+                "usage: cargo xtask simulate [--controllers] [--seed NUMBER | --minutes NUMBER | --planted]",
             ));
         }
     };
     setup::ensure(setup::BUILD)?;
-    step("building the store with optimisation");
+    step(&format!("building the {part} with optimisation"));
 
     // With `kontiki`, which has no library, the dependencies get the features of the program and
     // share its build.
@@ -29,11 +35,11 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         "--profile",
         programs::OPTIMISED,
         "--package=kontiki",
-        "--package=kontiki-store",
+        &format!("--package=kontiki-{part}"),
         "--lib",
     ]);
     test.args(programs::with_raft_checks(programs::OPTIMISED));
     run(test
-        .args(["--", "--exact", TEST, "--nocapture"])
+        .args(["--", "--exact", name, "--nocapture"])
         .env("KONTIKI_SIMULATE", arguments))
 }

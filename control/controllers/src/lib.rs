@@ -55,6 +55,8 @@ mod pods;
 mod queue;
 #[cfg(test)]
 mod simulation;
+#[cfg(test)]
+mod stories;
 
 // The controllers.
 mod attach_detach;

@@ -19,6 +19,13 @@ use crate::limits;
 pub struct Clock {
     wall: Timestamp,
     started: Instant,
+    simulated: Option<Simulated>,
+}
+
+#[derive(Clone, Copy, Debug)]
+struct Simulated {
+    now: fn() -> Timestamp,
+    instant: fn(Timestamp) -> Instant,
 }
 
 impl Clock {
@@ -27,15 +34,32 @@ impl Clock {
         Self {
             wall: Timestamp::now(),
             started: Instant::now(),
+            simulated: None,
+        }
+    }
+
+    /// A clock for tests, whose two methods call these functions.
+    #[doc(hidden)]
+    pub fn simulated(now: fn() -> Timestamp, instant: fn(Timestamp) -> Instant) -> Self {
+        Self {
+            simulated: Some(Simulated { now, instant }),
+            ..Self::start()
         }
     }
 
     pub fn now(&self) -> Timestamp {
-        self.wall + self.started.elapsed()
+        match self.simulated {
+            Some(simulated) => (simulated.now)(),
+            None => self.wall + self.started.elapsed(),
+        }
     }
 
     /// Converts a timestamp to an instant; the past becomes now.
     pub fn instant(&self, at: Timestamp) -> Instant {
+        if let Some(simulated) = self.simulated {
+            return (simulated.instant)(at);
+        }
+
         let ahead = Duration::try_from(at.duration_since(self.now())).unwrap_or(Duration::ZERO);
         // Timers have millisecond precision. One that fires early would find nothing due and be set
         // again.
@@ -83,6 +107,7 @@ pub async fn follow<F: Future<Output = ()>>(
         let clock = Clock {
             wall: wall(),
             started: Instant::now(),
+            simulated: None,
         };
         let stop = shutdown.child_token();
 

@@ -1,0 +1,147 @@
+//! Plays the stories of `tests/controllers/` in one thread, on a simulated clock, with faults.
+//!
+//! The event loops of controllers and scheduler are the real ones ([`leader`]), and so are the verbs
+//! and admission ([`api`]). [`world`] carries the messages between them, and a seed chooses what
+//! goes wrong. `cargo xtask simulate --controllers` runs the campaign.
+
+mod api;
+mod clock;
+mod faults;
+mod invariants;
+mod leader;
+mod node;
+mod planted;
+mod state;
+mod story;
+mod watch;
+mod world;
+
+use std::time::{Duration, Instant};
+
+use k8s_openapi::jiff::Timestamp;
+
+use self::faults::Faults;
+use self::planted::Bug;
+use self::state::State;
+use self::story::Story;
+use self::world::World;
+use crate::limits;
+
+/// The environment variable with the arguments of the campaign.
+const ARGUMENTS: &str = "KONTIKI_SIMULATE";
+/// Longer than faults and the backoffs after them. A progress deadline of ten minutes expires in
+/// the middle of a step, and so in the same step with and without faults.
+const STEP: Duration = Duration::from_secs(140);
+
+#[test]
+fn faults_do_not_change_how_a_story_ends() {
+    let arguments = std::env::var(ARGUMENTS).unwrap_or_default();
+    match *arguments.split_whitespace().collect::<Vec<_>>() {
+        [] => explore(story::generate(0..20).step_by(3), Duration::MAX),
+        ["--seed", seed] => {
+            let seed = seed.parse().unwrap();
+            let story = story::generate(seed..seed + 1).next();
+            let story = story.expect("stories with custom resources are not played");
+
+            let mut timeline = Vec::new();
+            let result = check(&story, None, &mut timeline);
+            println!("{}", timeline.join("\n"));
+            result.unwrap_or_else(|failure| panic!("{failure}"));
+        }
+        ["--minutes", minutes] => {
+            let first = Timestamp::now().subsec_nanosecond().unsigned_abs().into();
+            let duration = Duration::from_secs_f64(minutes.parse::<f64>().unwrap() * 60.0);
+            explore(story::generate(first..u64::MAX), duration);
+        }
+        ["--planted"] => Bug::ALL.into_iter().for_each(find),
+        _ => panic!("{ARGUMENTS} holds unknown arguments: {arguments}"),
+    }
+}
+
+#[test]
+fn a_seed_replays_exactly() {
+    let story = story::generate(0..1).next().unwrap();
+    let [first, again] = [(); 2].map(|()| {
+        let mut timeline = Vec::new();
+        check(&story, None, &mut timeline).unwrap();
+        timeline
+    });
+    assert!(first.len() > 100 && first == again);
+}
+
+#[test]
+fn a_planted_bug_is_found() {
+    find(Bug::RelistKeepsDeletedObjects);
+}
+
+fn explore(stories: impl Iterator<Item = Story>, duration: Duration) {
+    let started = Instant::now();
+    let mut played = 0;
+    let mut failed = Vec::new();
+    for story in stories.take_while(|_| started.elapsed() < duration) {
+        played += 1;
+        if let Err(failure) = check(&story, None, &mut Vec::new()) {
+            println!("seed {} ({}): {failure}", story.seed, story.theme);
+            failed.push(story.seed);
+        }
+    }
+
+    let rate = f64::from(played) / started.elapsed().as_secs_f64();
+    println!("{played} stories, three times each; {rate:.1} a second");
+    assert!(
+        failed.is_empty(),
+        "replay with `cargo xtask simulate --controllers --seed N`: {failed:?}"
+    );
+}
+
+/// Searches for a story that fails with the bug, and only with it.
+fn find(bug: Bug) {
+    for story in story::generate(0..500) {
+        if let Err(failure) = check(&story, Some(bug), &mut Vec::new())
+            && check(&story, None, &mut Vec::new()).is_ok()
+        {
+            return println!("{bug:?} is found by seed {}: {failure}", story.seed);
+        }
+    }
+    panic!("{bug:?} is not found");
+}
+
+/// Plays a story three times.
+fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<(), String> {
+    let mut expected = Vec::new();
+    let mut world = World::new("without faults", Faults::default(), bug, timeline);
+    for step in &story.steps {
+        world.play(step, STEP)?;
+        expected.push(State::of(&world.api));
+    }
+    expect_rest(world)?;
+
+    let mut world = World::new("with faults", Faults::draw(story.seed), bug, timeline);
+    let mut may_differ = false;
+    for (step, expected) in story.steps.iter().zip(&expected) {
+        may_differ |= state::has_rivals(&world.api);
+        world.play(step, STEP)?;
+        if !may_differ && let Some(difference) = expected.difference(&State::of(&world.api)) {
+            return Err(format!("faults change {:?}:{difference}", step.say));
+        }
+    }
+    expect_rest(world)?;
+
+    // The user does not wait, so caches lag across steps. Many ends are then correct.
+    let mut world = World::new("in a hurry", Faults::draw(!story.seed), bug, timeline);
+    world.invariants.is_hurried = true;
+    for step in &story.steps {
+        let pause = world.faults.pause() * 4;
+        world.play(step, pause)?;
+    }
+    world.run_for(STEP)?;
+    expect_rest(world)
+}
+
+/// Neither a resync nor a new leader may find anything left to do.
+fn expect_rest(mut world: World<'_>) -> Result<(), String> {
+    world.invariants.has_settled = true;
+    world.run_for(limits::RESYNC_PERIOD)?;
+    world.elect(Duration::ZERO);
+    world.run_for(STEP)
+}
