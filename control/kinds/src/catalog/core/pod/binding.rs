@@ -104,6 +104,8 @@ fn set_scheduled(pod: &mut Value, now: &str) {
     let Some(status) = json_fields::object_mut(pod, "status") else {
         return;
     };
+    json_fields::remove(status, "nominatedNodeName");
+
     json_fields::set_default(status, "conditions", Value::Array(Vec::new()));
     if let Some(conditions) = status["conditions"].as_array_mut() {
         conditions.retain(|other| core_v1::PodCondition::of(other).type_() != "PodScheduled");
@@ -129,7 +131,7 @@ mod tests {
     #[test]
     fn binding_sets_the_node_and_the_condition() {
         let pod = object(
-            "{metadata: {name: p}, spec: {}, status: {conditions: [{type: PodScheduled, status: 'False'}]}}",
+            "{metadata: {name: p}, spec: {}, status: {nominatedNodeName: n2, conditions: [{type: PodScheduled, status: 'False'}]}}",
         );
         expect![[r#"
             metadata:
