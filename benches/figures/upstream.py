@@ -1,4 +1,4 @@
-"""Kubernetes' control plane on three members of etcd, all on loopback and without nodes."""
+"""Kubernetes' control plane and etcd, all on loopback and without nodes. tests/controllers uses it too."""
 
 import json
 import socket
@@ -32,6 +32,8 @@ CLIENT_FLAGS = "--kubeconfig=kubeconfig --leader-elect=false --secure-port=0 --k
 @dataclass
 class ControlPlane:
     directory: Path
+    # By the name of the process.
+    more_flags: dict[str, str]
     processes: dict[str, subprocess.Popen[bytes]] = field(default_factory=dict)
 
     @property
@@ -44,7 +46,7 @@ class ControlPlane:
 
     def spawn(self, name: str, program: Path, flags: str) -> None:
         with (self.directory / f"{name}.log").open("w") as log:
-            command = [str(program.absolute()), *flags.split()]
+            command = [str(program.absolute()), *flags.split(), *self.more_flags.get(name, "").split()]
             self.processes[name] = subprocess.Popen(command, cwd=self.directory, stdout=log, stderr=log)
 
     def wait_for(self, url: str) -> None:
@@ -78,21 +80,23 @@ class ControlPlane:
 
 
 @contextmanager
-def control_plane(programs: Path, etcd: Path) -> Iterator[ControlPlane]:
+def control_plane(
+    programs: Path, etcd: Path, size: int = MEMBERS, more_flags: dict[str, str] | None = None
+) -> Iterator[ControlPlane]:
     with tempfile.TemporaryDirectory(prefix="kontiki-figures-") as directory:
-        cluster = ControlPlane(Path(directory))
+        cluster = ControlPlane(Path(directory), more_flags or {})
         try:
-            start(cluster, programs, etcd)
+            start(cluster, programs, etcd, size)
             yield cluster
         finally:
             cluster.stop()
 
 
-def start(cluster: ControlPlane, programs: Path, etcd: Path) -> None:
-    api_port, *ports = free_ports(1 + 2 * MEMBERS)
+def start(cluster: ControlPlane, programs: Path, etcd: Path, size: int) -> None:
+    api_port, *ports = free_ports(1 + 2 * size)
     server = f"https://127.0.0.1:{api_port}"
     urls = [f"http://127.0.0.1:{port}" for port in ports]
-    clients, peers = urls[:MEMBERS], urls[MEMBERS:]
+    clients, peers = urls[:size], urls[size:]
 
     for command in CERTIFICATES:
         subprocess.run(command.split(), cwd=cluster.directory, check=True, capture_output=True)
