@@ -4,6 +4,7 @@ mod api_conformance;
 mod block_volumes;
 mod clients;
 mod control_on_etcd;
+mod controllers;
 mod dead_nodes;
 mod dev;
 mod devices;

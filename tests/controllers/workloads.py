@@ -46,9 +46,9 @@ class Workload:
         self.templates.append({"metadata": {"labels": LABELS, "annotations": {"fate": fate}}, "spec": spec})
         return self.templates[-1]
 
-    def create(self):
+    def create(self, **metadata):
         shown = {field: value for field, value in self.spec.items() if "emplate" not in field and field != "selector"}
-        self.script.step(f"create {self.kind} {shown}", self.script.create(self.kind, "web", spec=self.spec))
+        self.script.step(f"create {self.kind} {shown}", self.script.create(self.kind, "web", metadata, spec=self.spec))
 
     def change(self, say=None, wait_s=0, **fields):
         self.spec |= fields
@@ -196,7 +196,12 @@ class Deployment(Replicated):
         return super().first_spec() | {"strategy": strategy} | self.script.some_of(revisionHistoryLimit=[0, 1])
 
     def acts(self):
-        return [*super().acts(), self.pause, self.pause, self.edit, self.roll_back]
+        return [*super().acts(), self.pause, self.pause, self.edit, self.roll_back, self.miss_deadline]
+
+    def miss_deadline(self):
+        self.edit()
+        self.change(progressDeadlineSeconds=1, wait_s=3)
+        self.change(progressDeadlineSeconds=600)
 
     def pause(self):
         self.change(paused=True)
@@ -249,6 +254,10 @@ class DaemonSet(LongRunning):
     def acts(self):
         return [*super().acts(), self.add_node, self.taint, self.taint, self.relabel_node]
 
+    def create(self):
+        # Kubernetes takes an adopted pod for updated if this number happens to be the pod's.
+        super().create(annotations={"deprecated.daemonset.template.generation": str(100 * len(self.script.steps))})
+
     def fail_pod(self):
         self.set_fate("failed", wait_s=12)
 
@@ -294,6 +303,11 @@ class Job(Workload):
     def acts(self):
         acts = [self.succeed, self.lose_pod, self.suspend] * 2
         return [*acts, self.succeed, self.lose_readiness, self.scale, self.make_again, self.expire, self.refuse]
+
+    def make_again(self):
+        # The image tells its pods from orphans.
+        self.spec["template"] = self.new_template(restartPolicy="Never")
+        super().make_again()
 
     def succeed(self):
         self.set_fate("succeeded")
@@ -344,13 +358,13 @@ class CronJob(Workload):
         self.script.step("a run is overdue", self.script.patch(self.kind, "web/status", status=long_ago))
 
     def acts(self):
-        return [*[self.become_due, self.finish] * 3, self.suspend, self.make_again]
+        return [*[self.become_due, self.finish] * 3, self.make_again]
 
     def become_due(self):
-        self.change("the next run is due", schedule=f"{len(self.templates)} 0 1 1 *", jobTemplate=self.new_job())
+        # An edit of the schedule starts nothing until the next change.
+        schedule = f"{len(self.templates)} 0 1 1 *"
+        self.change("suspend it, and miss a run", suspend=True, schedule=schedule, jobTemplate=self.new_job())
+        self.change(suspend=False)
 
     def finish(self):
         self.set_fate(self.script.one_of("succeeded", "failed"))
-
-    def suspend(self):
-        self.change(suspend=not self.spec.get("suspend"))

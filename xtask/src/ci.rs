@@ -20,11 +20,12 @@ const FIGURES: &str = "benches/figures";
 /// Packages that write committed files.
 const GENERATORS: [&str; 2] = ["kontiki-api-generator", "kontiki-openapi-generator"];
 /// Add new scripts to these lists.
-const PYTHON_SCRIPTS: [&str; 9] = [
+const PYTHON_SCRIPTS: [&str; 10] = [
     FIGURES,
     "tests/add_ons",
     "tests/conformance",
     "tests/containerd",
+    "tests/controllers",
     "tests/harness",
     "tests/plan",
     "tests/pods",

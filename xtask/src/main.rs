@@ -74,6 +74,8 @@ cargo xtask <command>
   pod-test [--count N] [--seed N]  compare generated pods with those of a kubelet, containerd and runc (needs micromamba)
   plan-test [--count N] [--seed N]  compare `kontiki plan` with what kubectl and Helm then do, in 500 generated cases
                    (needs Go)
+  controller-test [--count N] [--seed N]  compare the controllers and the scheduler with Kubernetes', in 500 generated
+                   stories (needs micromamba)
   identity-test [--minutes M | --seed N]  compare generated certificates with Go, and generated signing requests with
                    Kubernetes, for an hour (needs Go and micromamba)
   program-test     run PostgreSQL, systemd, buildah, OpenVPN, strace, the node exporter and rsyslog in pods
@@ -86,7 +88,7 @@ cargo xtask <command>
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
                    --beyond, further specs of five groups; with --program, against that program (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
-           and --planted shows that it finds planted bugs
+           and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs
   drill    put three machines through 40 seeds of accidents and operations, mended only with the printed remedies;
            takes --seed N, --seeds FIRST..END, --steps A,B, and --program with another program or commit
@@ -134,6 +136,7 @@ fn main() -> ExitCode {
         "kubelet-test" => test::command(&[tiers::KUBELET.to_owned()]),
         "identity-test" => generators::identities(&rest),
         "pod-test" => pods::test(&rest),
+        "controller-test" => pods::test_controllers(&rest),
         "plan-test" => pods::test_plans(&rest),
         "program-test" => pods::test_programs(&rest),
         "add-ons" => pods::test_add_ons(&rest),

@@ -1,9 +1,11 @@
 //! `cargo xtask pod-test` runs generated pods under Kontiki and under a kubelet with containerd and
 //! runc, and compares what can be seen. `cargo xtask program-test` runs real programs in pods, and
 //! `cargo xtask add-ons` the add-ons that people install first. `cargo xtask plan-test` compares
-//! generated plans with what kubectl and Helm then do.
+//! generated plans with what kubectl and Helm then do, and `cargo xtask controller-test` the
+//! controllers with those of Kubernetes.
 //!
-//! The work is done in `tests/pods`, `tests/add_ons` and `tests/plan`, which also read the arguments.
+//! The work is done in `tests/pods`, `tests/add_ons`, `tests/plan` and `tests/controllers`, which
+//! also read the arguments.
 
 use std::path::PathBuf;
 use std::process::Command;
@@ -47,6 +49,13 @@ pub fn test_plans(rest: &[String]) -> Result<(), Failure> {
     let (_, helms) = clients::prepare()?.variable();
     let mut command = script("plan/compare.py", &[], rest)?;
     run(command.arg("--clients").arg(helms))
+}
+
+pub fn test_controllers(rest: &[String]) -> Result<(), Failure> {
+    setup::ensure(setup::TESTS)?;
+
+    let upstream = pinned::from_conda_forge(pinned::KUBERNETES_SERVER, "kube-apiserver")?;
+    run(&mut script("controllers/compare.py", &[upstream], rest)?)
 }
 
 fn prepare() -> Result<(), Failure> {

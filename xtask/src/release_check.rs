@@ -27,6 +27,7 @@ const SUITES: &[Suite] = &[
     suite("clients", "clients", PROGRAM),
     suite("kubelet-test", "kubelet-test", TREE),
     suite("plan-test", "plan-test", PROGRAM),
+    suite("controller-test", "controller-test", PROGRAM),
     suite("pod-test", "pod-test", PROGRAM),
     suite("program-test", "program-test", PROGRAM),
     suite("add-ons", "add-ons", PROGRAM),

@@ -1,0 +1,97 @@
+"""Compares two states, and lists all that may differ.
+
+Open upstream, and so never observed:
+
+- Generated names, hashes, UIDs, addresses and times; the wording of messages; Events, which may be dropped or merged.
+- Which of several equal pods or volumes is taken. A state only says whether each has survived the last step.
+
+Open upstream, and so avoided by the stories:
+
+- Ties between nodes, between victims of a preemption, and between the indexes that a Job stops.
+- Races: two evictions under one budget, and two creators under one quota.
+
+Other races show when compare.py plays a story again, and Kubernetes then does what Kontiki did.
+
+"Deliberate" below means that docs/reference/kubernetes.md lists it under "Controllers". "1.34" means that the pinned
+Kubernetes differs from the source of 1.37, which Kontiki follows.
+"""
+
+import json
+
+# Deliberate: Kubernetes overlooks some changes of nodes and pods until these change too. Only it gets that help.
+NUDGED = ["DaemonSet", "PodDisruptionBudget", "Service"]
+
+
+def comparable(title, facts):
+    """Leaves out the facts that may differ without consequences."""
+    facts = dict(facts)
+
+    # Open: the reason depends on whether the new pods appear before the first status is written.
+    if facts.get("Progressing") in ["True NewReplicaSetCreated", "True FoundNewReplicaSet"]:
+        facts["Progressing"] = "True ReplicaSetUpdated"
+
+    # Open: a budget that cannot be computed keeps the counts of the last moment at which it could.
+    if facts.get("DisruptionAllowed") == "False SyncFailed":
+        for count in ["currentHealthy", "desiredHealthy", "expectedPods"]:
+            facts.pop(count, None)
+
+    # Deliberate.
+    facts["labels"] = [label for label in facts.get("labels", []) if label != "pod-template-generation"]
+
+    # 1.34 lacks MutableSchedulingDirectivesForSuspendedJobs.
+    if facts.get("Suspended") == "True JobSuspended":
+        facts.pop("startTime", None)
+    return title, facts
+
+
+def excuse(story, expected, states):
+    """Says why the last of Kontiki's states may differ, if it may. Later steps cannot be compared."""
+    theirs = expected[len(states) - 1]
+    ours = states[-1]
+    found = differences(theirs, ours)
+
+    if story["theme"] == "DaemonSet" and is_rolling(ours) and not differences(*map(without_nodes, [theirs, ours])):
+        return "open: the order in which a DaemonSet updates nodes"
+
+    is_parallel = '"Parallel"' in json.dumps(story)
+    has_other_pods = any(title.startswith("Pod ") and fact in ["exists", "deleting"] for title, fact, *_ in found)
+    if is_parallel and has_other_pods and any(is_rolling(each) and has_unready_pod(each) for each in [theirs, ours]):
+        return "1.34 lacks MaxUnavailableStatefulSet, by which a parallel rollout counts all unready pods"
+    return None
+
+
+def is_rolling(state):
+    return sum(title.startswith("ControllerRevision") for title, _ in state) > 1
+
+
+def has_unready_pod(state):
+    return any(title.startswith("Pod ") and facts.get("Ready") != "True" for title, facts in state)
+
+
+def without_nodes(state):
+    return [(title, facts | {"node": None}) for title, facts in state]
+
+
+def differences(theirs, ours):
+    """Returns `(title, fact, their value, our value)` for each difference between two states."""
+    unmatched = [comparable(*entry) for entry in ours]
+    missing = []
+    for entry in (comparable(*entry) for entry in theirs):
+        if entry in unmatched:
+            unmatched.remove(entry)
+        else:
+            missing.append(entry)
+
+    found = []
+    for title, expected in missing:
+        if not (twin := next((entry for entry in unmatched if entry[0] == title), None)):
+            found.append((title, "exists", True, False))
+            continue
+        unmatched.remove(twin)
+        facts = twin[1]
+        found += [
+            (title, fact, expected.get(fact), facts.get(fact))
+            for fact in sorted(expected | facts)
+            if expected.get(fact) != facts.get(fact)
+        ]
+    return found + [(title, "exists", False, True) for title, _ in unmatched]
