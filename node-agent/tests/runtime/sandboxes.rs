@@ -126,6 +126,21 @@ fn a_shim_that_cannot_be_dialled_is_not_taken_for_dead() {
 }
 
 #[test]
+fn a_shim_that_exits_while_it_is_dialled_does_not_fail_the_recovery() {
+    on_a_node(|node| async move {
+        let socket = node.config.run_dir.join("pods/p/shim.sock");
+        std::fs::create_dir(socket.parent().unwrap()).unwrap();
+        let listener = std::os::unix::net::UnixListener::bind(socket).unwrap();
+
+        let mut recovery = std::pin::pin!(node.runtime.recover());
+        assert!(futures::poll!(&mut recovery).is_pending());
+        drop(listener);
+
+        assert!(recovery.await.unwrap().is_empty());
+    });
+}
+
+#[test]
 fn a_pod_is_fenced_although_its_shim_hangs() {
     on_a_node(|node| async move {
         let runtime = &node.runtime;

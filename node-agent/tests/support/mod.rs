@@ -23,6 +23,9 @@ pub(crate) struct Node {
     pub(crate) pod_cidr: String,
 }
 
+/// A blocking call of a test may wait for a pod, which only the cleanup removes.
+const BLOCKING_CALLS_TIMEOUT: Duration = Duration::from_secs(10);
+
 static NEXT: AtomicU32 = AtomicU32::new(0);
 
 /// Runs `body` on a new node, and cleans up even if it panics.
@@ -31,27 +34,25 @@ where
     F: FnOnce(Node) -> Fut + Send + 'static,
     Fut: Future<Output = ()> + Send + 'static,
 {
-    let executor = tokio::runtime::Builder::new_multi_thread()
-        .worker_threads(2)
-        .enable_all()
-        .build()
+    let directory = tempfile::Builder::new()
+        .prefix("kontiki-runtime-")
+        .tempdir_in("/var/tmp")
         .unwrap();
-    executor.block_on(async {
-        let directory = tempfile::Builder::new()
-            .prefix("kontiki-runtime-")
-            .tempdir_in("/var/tmp")
-            .unwrap();
-        let number = (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 250;
-        let tag = format!("{}-{number}", std::process::id());
-        let config = RuntimeConfig {
-            run_dir: PathBuf::from(format!("/run/kontiki-test-{tag}")),
-            cgroup_parent: PathBuf::from(format!("kontiki-test-{tag}")),
-            bridge: format!("kt{:x}", std::process::id() * 256 + number),
-            cni: None,
-            shim_command: Some(vec![env!("CARGO_BIN_EXE_kontiki-shim").to_owned()]),
-        };
-        let pod_cidr = format!("10.199.{number}.0/24");
-        make_rootfs(&directory.path().join("rootfs"));
+    let number = (std::process::id() + NEXT.fetch_add(1, Ordering::Relaxed)) % 250;
+    let tag = format!("{}-{number}", std::process::id());
+    let config = RuntimeConfig {
+        run_dir: PathBuf::from(format!("/run/kontiki-test-{tag}")),
+        cgroup_parent: PathBuf::from(format!("kontiki-test-{tag}")),
+        bridge: format!("kt{:x}", std::process::id() * 256 + number),
+        cni: None,
+        shim_command: Some(vec![env!("CARGO_BIN_EXE_kontiki-shim").to_owned()]),
+    };
+    let pod_cidr = format!("10.199.{number}.0/24");
+    make_rootfs(&directory.path().join("rootfs"));
+
+    // The executor ends before the cleanup, so that no task of the test acts as a second agent.
+    let agent = executor();
+    let outcome = agent.block_on(async {
         let runtime = Runtime::open(config.clone()).await.unwrap();
         runtime
             .set_pod_cidr(pod_cidr.parse().unwrap())
@@ -65,12 +66,22 @@ where
             config: config.clone(),
             pod_cidr,
         };
-        let outcome = tokio::spawn(body(node)).await;
-        clean_up(config).await;
-        if let Err(panic) = outcome {
-            std::panic::resume_unwind(panic.into_panic());
-        }
+        tokio::spawn(body(node)).await
     });
+    agent.shutdown_timeout(BLOCKING_CALLS_TIMEOUT);
+
+    executor().block_on(clean_up(config));
+    if let Err(panic) = outcome {
+        std::panic::resume_unwind(panic.into_panic());
+    }
+}
+
+fn executor() -> tokio::runtime::Runtime {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(2)
+        .enable_all()
+        .build()
+        .unwrap()
 }
 
 async fn clean_up(config: RuntimeConfig) {

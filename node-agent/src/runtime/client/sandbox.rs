@@ -3,7 +3,7 @@
 #![allow(clippy::disallowed_methods, reason = "spawns tasks and uses the disk")]
 
 use std::io;
-use std::io::ErrorKind::{ConnectionRefused, NotADirectory, NotFound, WouldBlock};
+use std::io::ErrorKind::{ConnectionRefused, ConnectionReset, NotADirectory, NotFound, WouldBlock};
 use std::net::IpAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -266,8 +266,15 @@ impl Inner {
 
     /// Returns the connection, the shim's protocol version and its state. `None` if it is lost.
     async fn connect(&self, directory: &Path) -> io::Result<Option<(Connection, u32, ShimState)>> {
-        // Other errors, such as a lack of descriptors, say nothing about the shim.
-        let nobody_accepts = [ConnectionRefused, NotFound, NotADirectory, WouldBlock];
+        // A shim that exits resets the connections in its backlog. Other errors, such as a lack of
+        // descriptors, say nothing about the shim.
+        let nobody_accepts = [
+            ConnectionRefused,
+            ConnectionReset,
+            NotFound,
+            NotADirectory,
+            WouldBlock,
+        ];
         let connection = match Connection::open(directory, self.events.clone()).await {
             Err(error) if nobody_accepts.contains(&error.kind()) => return Ok(None),
             opened => opened?,
