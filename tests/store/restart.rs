@@ -5,6 +5,7 @@ use std::time::Duration;
 use crate::support::store::StoreCluster;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_api::etcdserverpb::watch_client::WatchClient;
 use kontiki_api::etcdserverpb::watch_request::RequestUnion;
 use tonic::transport::Channel;
@@ -205,10 +206,10 @@ async fn is_ready(cluster: &StoreCluster, member: usize) -> [bool; 3] {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn all_health_endpoints_agree() {
+async fn without_a_quorum_a_member_is_unready_but_serving() {
     let mut cluster = StoreCluster::start(3).await;
     let await_ready = async |cluster: &StoreCluster, ready: bool| {
-        let agreed = async { while is_ready(cluster, 0).await != [ready; 3] {} };
+        let agreed = async { while is_ready(cluster, 0).await != [true, ready, ready] {} };
         tokio::time::timeout(TIMEOUT, agreed)
             .await
             .unwrap_or_else(|_| panic!("not all endpoints report ready={ready}"));
@@ -220,7 +221,30 @@ async fn all_health_endpoints_agree() {
     cluster.kill(0);
     cluster.start_member(0);
     first(|| read(cluster.channel(0))).await;
-    assert_eq!(is_ready(&cluster, 0).await, [false; 3]);
+    assert_eq!(is_ready(&cluster, 0).await, [true, false, false]);
     [1, 2].into_iter().for_each(|i| cluster.start_member(i));
     await_ready(&cluster, true).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_member_that_has_never_had_the_data_does_not_answer_without_it() {
+    let mut cluster = StoreCluster::new(3);
+    [0, 1].into_iter().for_each(|i| cluster.start_member(i));
+    cluster.await_ready(0).await;
+    cluster.etcdctl(&[0]).run(&["put", "k", "v"]);
+    [0, 1].into_iter().for_each(|i| cluster.kill(i));
+
+    cluster.start_member(2);
+    let status = async |channel| {
+        MaintenanceClient::new(channel)
+            .status(pb::StatusRequest::default())
+            .await
+    };
+    first(|| status(cluster.channel(2))).await;
+    let refusal = read(cluster.channel(2)).await.unwrap_err();
+    assert_eq!(refusal.code(), tonic::Code::Unavailable, "{refusal}");
+    assert_eq!(is_ready(&cluster, 2).await, [false; 3]);
+
+    [0, 1].into_iter().for_each(|i| cluster.start_member(i));
+    assert_eq!(first(|| read(cluster.channel(2))).await, (2, 1));
 }

@@ -4,7 +4,7 @@
 //! The middleware decides what depends only on the RPC's name. Checks that depend on the request
 //! happen where it is read, with the caller from [`Edge::caller`]: in apply for writes, after the
 //! read barrier for reads. With authentication enabled, RPCs missing from the table are refused.
-//! With authentication disabled, a request costs one atomic load here.
+//! With authentication disabled, a request costs two atomic loads here.
 //!
 //! Add a new service to `grpc` in `edge` through `authorized(&edge, …)`, and its RPCs to [`needs`];
 //! a test fails for each one that is missing.
@@ -91,6 +91,14 @@ pub fn needs(path: &str) -> Option<Needs> {
         ("grpc.health.v1.Health", "Check" | "List" | "Watch") => Needs::Nothing,
         _ => return None,
     })
+}
+
+/// All calls do, but those with which operators find out why a member has none.
+fn needs_data(path: &str) -> bool {
+    !matches!(
+        path,
+        "/etcdserverpb.Maintenance/Status" | "/etcdserverpb.Cluster/MemberList"
+    ) && !path.starts_with("/grpc.health.v1.Health/")
 }
 
 /// Marks requests from inside this process. Private, so that requests from the network can never
@@ -328,14 +336,21 @@ where
     }
 
     fn call(&mut self, request: http::Request<B>) -> Self::Future {
-        if self.edge.lacks_leader(request.headers()) {
+        let lacks_leader = self.edge.lacks_leader(request.headers());
+        let lacks_data = self.edge.member.lacks_data() && needs_data(request.uri().path());
+        if lacks_leader || lacks_data {
             let mut this = self.clone();
             // Call the instance that was polled for readiness, not the clone.
             std::mem::swap(&mut this.service, &mut self.service);
             let later = async move {
                 // etcd's clients give up a watch if there is no leader, which is normal during an
                 // election.
-                match this.edge.member.await_leader().await {
+                let awaited = if lacks_leader {
+                    this.edge.member.await_leader().await
+                } else {
+                    this.edge.member.await_data().await
+                };
+                match awaited {
                     Ok(()) => this.call(request).await,
                     Err(error) => Ok(refusal(error)),
                 }

@@ -1,7 +1,8 @@
-//! `grpc.health.v1`: the status that `/readyz` would report, but without contacting other members.
+//! `grpc.health.v1`: whether this member answers from its own data.
 //!
-//! Load-balancing clients use it to avoid members that have no leader, are quarantined or shut
-//! down.
+//! Load-balancing clients use it to avoid members that lack the data, are quarantined or shut down.
+//! As in etcd, a member without a leader serves: a liveness probe must not restart the survivors of
+//! a lost quorum.
 
 use std::pin::Pin;
 
@@ -13,6 +14,8 @@ use tonic_health::pb::health_server::Health;
 use tonic_health::pb::{HealthCheckRequest, HealthCheckResponse};
 
 use super::Edge;
+use crate::io::time::sleep;
+use crate::limits::JOIN_PAUSE;
 
 type Statuses = Pin<Box<dyn Stream<Item = Result<HealthCheckResponse, Status>> + Send>>;
 
@@ -24,8 +27,10 @@ fn answer(status: ServingStatus) -> HealthCheckResponse {
 
 impl Edge {
     fn serving_status(&self) -> ServingStatus {
-        let has_leader = self.member.leadership().borrow().leader.is_some();
-        match has_leader && self.member.serves_clients() && self.refuse_limited().is_ok() {
+        match !self.member.lacks_data()
+            && self.member.serves_clients()
+            && self.refuse_limited().is_ok()
+        {
             true => ServingStatus::Serving,
             false => ServingStatus::NotServing,
         }
@@ -34,13 +39,11 @@ impl Edge {
     /// The current status and every change. Ends when the member stops.
     fn serving_statuses(self) -> impl Stream<Item = Result<HealthCheckResponse, Status>> {
         stream! {
-            let mut leadership = self.member.leadership();
             let mut quarantine = self.member.quarantine();
             let mut last = None;
             let mut stops = false;
             loop {
                 // Before the status is read, so that a change in between is not missed.
-                leadership.mark_unchanged();
                 quarantine.mark_unchanged();
                 let status = self.serving_status();
                 if last.replace(status) != Some(status) {
@@ -52,8 +55,9 @@ impl Edge {
                 }
                 tokio::select! {
                     biased;
-                    Ok(()) = leadership.changed() => {}
                     Ok(()) = quarantine.changed() => {}
+                    // Neither the arrival of the data nor a promotion is signalled.
+                    () = sleep(JOIN_PAUSE), if status == ServingStatus::NotServing => {}
                     () = self.member.stopped() => stops = true,
                 }
             }

@@ -61,8 +61,13 @@ impl Member {
         config: MemberConfig,
         network: Arc<dyn crate::io::network::Network>,
     ) -> Result<Self, StartError> {
+        // A change of the format would write to the real disk.
+        let versions = cluster::versions::Versions {
+            format: config.format_max,
+            ..cluster::versions::Versions::CURRENT
+        };
         Ok(Self {
-            parts: start::start_on(config, cluster::versions::Versions::CURRENT, network).await?,
+            parts: start::start_on(config, versions, network).await?,
         })
     }
 
@@ -75,6 +80,15 @@ impl Member {
     /// Whether clients are being served.
     pub fn serves_clients(&self) -> bool {
         self.parts.serving.is_active()
+    }
+
+    /// Whether this member has begun to serve without ever having caught up.
+    pub(crate) fn lacks_data(&self) -> bool {
+        self.parts.serving.lacks_data()
+    }
+
+    pub(crate) async fn await_data(&self) -> Result<(), StoreError> {
+        self.parts.serving.await_data(&self.parts.reads).await
     }
 
     /// First step of a shutdown: transfers leadership, if this member leads, and starts no more

@@ -4,21 +4,27 @@
 //! restart may be missing, because the mark is written with the next frame, and a leader replies
 //! before its own disk has the entry. Other members have them, so a member first does a
 //! linearizable read. If there is no leader, it serves its local state.
+//!
+//! A member that has never caught up has no such state: it would miss keys, and not know that
+//! authentication is on. It answers probes and `Status`, but other calls wait for the data.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicBool, Ordering};
 
 use tokio_util::sync::CancellationToken;
 
 use super::read_index::Reads;
 use super::replica::Replica;
+use crate::error::StoreError;
 use crate::io::time::timeout;
-use crate::limits::READY_TIMEOUT;
+use crate::limits::{JOIN_PAUSE, READY_TIMEOUT};
 
 /// Cancelled when serving starts and when it ends.
 #[derive(Default)]
 pub(super) struct Serving {
     begun: CancellationToken,
     ended: CancellationToken,
+    lacks_data: AtomicBool,
 }
 
 impl Serving {
@@ -27,10 +33,45 @@ impl Serving {
             biased;
             () = replica.stop.cancelled() => return,
             caught_up = timeout(READY_TIMEOUT, reads.barrier()) => if !matches!(caught_up, Ok(Ok(()))) {
-                tracing::warn!("no leader confirms the commit index; serving this member's local state");
+                self.begin_unconfirmed(replica);
             },
         }
         self.begun.cancel();
+
+        while self.lacks_data() && replica.pause(JOIN_PAUSE).await {
+            replica
+                .stop
+                .run_until_cancelled(self.await_data(reads))
+                .await;
+        }
+    }
+
+    fn begin_unconfirmed(&self, replica: &Replica) {
+        // A member publishes its name once it has caught up for the first time.
+        if replica
+            .reader
+            .member_attributes(replica.config.id)
+            .is_some()
+        {
+            tracing::warn!(
+                "no leader confirms the commit index; serving this member's local state"
+            );
+        } else {
+            tracing::warn!(
+                "this member has not received the cluster's data yet; requests wait for it"
+            );
+            self.lacks_data.store(true, Ordering::Release);
+        }
+    }
+
+    pub(super) fn lacks_data(&self) -> bool {
+        self.lacks_data.load(Ordering::Acquire)
+    }
+
+    pub(super) async fn await_data(&self, reads: &Arc<Reads>) -> Result<(), StoreError> {
+        reads.barrier().await?;
+        self.lacks_data.store(false, Ordering::Release);
+        Ok(())
     }
 
     pub(super) fn end(&self) {
