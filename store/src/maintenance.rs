@@ -13,6 +13,7 @@ pub mod alarms;
 pub mod autocompact;
 pub mod corruption;
 mod former_paths;
+pub(crate) mod hashes;
 pub mod quota;
 pub mod version;
 

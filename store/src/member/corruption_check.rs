@@ -5,7 +5,6 @@
 //! rebuilt (`rebuild`). Without a majority, the whole cluster rejects writes until an operator
 //! decides.
 
-use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
@@ -20,9 +19,10 @@ use crate::ids::{MemberId, Revision};
 use crate::io::clock::{Breaks, Clock, SystemClock};
 use crate::io::offload::blocking;
 use crate::io::time::timeout;
-use crate::limits::{CHECK_TICK, COMPACTION_HASHES_KEPT, DIGEST_REST_FACTOR, DIGEST_TIMEOUT};
+use crate::limits::{CHECK_TICK, DIGEST_REST_FACTOR, DIGEST_TIMEOUT};
 use crate::maintenance::alarms::{Alarm, Cause};
 use crate::maintenance::corruption::{CheckSchedule, LastCheck, Verdict, compare};
+use crate::maintenance::hashes::KeptHashes;
 use crate::transport::{Kind, Lane};
 
 /// The revision and compaction floor at which members compare hashes.
@@ -36,8 +36,7 @@ pub(super) struct CorruptionCheck {
     replica: Arc<Replica>,
     reads: Arc<Reads>,
     quarantine: Arc<Quarantine>,
-    /// Answers to HashKV at the revisions of recent compactions.
-    compaction_hashes: Mutex<BTreeMap<Revision, pb::HashKvResponse>>,
+    hashes: Mutex<KeptHashes>,
 }
 
 impl CorruptionCheck {
@@ -50,7 +49,7 @@ impl CorruptionCheck {
             replica: replica.clone(),
             reads: reads.clone(),
             quarantine: quarantine.clone(),
-            compaction_hashes: Mutex::default(),
+            hashes: Mutex::default(),
         }
     }
 
@@ -230,27 +229,11 @@ impl CorruptionCheck {
         let reader = self.replica.reader.clone();
         let hashed = blocking(move || reader.hash_kv(revision)).await;
 
-        let mut kept = self.compaction_hashes.lock();
-        let mut answer = match (hashed, kept.get(&revision)) {
-            (Err(StoreError::Compacted), Some(kept)) => {
-                let header = pb::ResponseHeader {
-                    revision: self.replica.reader.revision().0,
-                    ..Default::default()
-                };
-                pb::HashKvResponse {
-                    header: Some(header),
-                    ..*kept
-                }
-            }
-            (hashed, _) => hashed?,
-        };
-
-        if answer.hash_revision == answer.compact_revision {
-            kept.insert(Revision(answer.hash_revision), answer);
-        }
-        if kept.len() > COMPACTION_HASHES_KEPT {
-            kept.pop_first();
-        }
+        let mut answer = self.hashes.lock().answer(revision, hashed)?;
+        answer.header.get_or_insert_with(|| pb::ResponseHeader {
+            revision: self.replica.reader.revision().0,
+            ..Default::default()
+        });
 
         // Tools take 0, the hash of an empty store, for a missing response. Like etcd, start with
         // the bucket's name.
