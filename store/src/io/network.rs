@@ -60,6 +60,58 @@ impl Tcp {
 #[async_trait]
 impl Network for Tcp {
     async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>> {
+        TcpFrom(None).connect(url).await
+    }
+
+    async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
+        match address {
+            Address::Tcp(address) => Ok(Box::new(TcpListener::bind(address).await?)),
+            Address::Unix(path) => Ok(Box::new(Socket::unix(path)?)),
+        }
+    }
+}
+
+/// Like [`Tcp`], but calls from this source address, if there is one.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct TcpFrom(pub(crate) Option<IpAddr>);
+
+impl TcpFrom {
+    /// As etcd's gate `SetMemberLocalAddr`: the first address in these URLs that peers can reach.
+    pub(crate) fn advertised(peer_urls: &[String]) -> Self {
+        let addresses = peer_urls
+            .iter()
+            .filter_map(|url| host_port(url).parse::<SocketAddr>().ok());
+        Self(
+            addresses
+                .map(|address| address.ip())
+                .find(|ip| !ip.is_loopback() && !ip.is_unspecified()),
+        )
+    }
+
+    pub(crate) async fn dial(self, host_port: &str) -> io::Result<TcpStream> {
+        let mut failure = io::Error::other("the name has no address");
+        for peer in tokio::net::lookup_host(host_port).await? {
+            match self.dial_address(peer).await {
+                Ok(stream) => return Ok(stream),
+                Err(error) => failure = error,
+            }
+        }
+        Err(failure)
+    }
+
+    async fn dial_address(self, peer: SocketAddr) -> io::Result<TcpStream> {
+        let socket = socket_for(peer)?;
+        if let Some(source) = self.0.filter(|source| source.is_ipv4() == peer.is_ipv4()) {
+            socket.bind(SocketAddr::new(source, 0))?;
+        }
+        socket.set_nodelay(true)?;
+        socket.connect(peer).await
+    }
+}
+
+#[async_trait]
+impl Network for TcpFrom {
+    async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>> {
         if url.starts_with("https://") {
             return Err(io::Error::other(
                 "TLS is not configured for peers, so https members cannot be reached",
@@ -69,16 +121,18 @@ impl Network for Tcp {
             return Ok(Box::new(UnixStream::connect(path).await?));
         }
 
-        let stream = TcpStream::connect(host_port(url)).await?;
-        stream.set_nodelay(true)?;
-        Ok(Box::new(stream))
+        Ok(Box::new(self.dial(host_port(url)).await?))
     }
 
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
-        match address {
-            Address::Tcp(address) => Ok(Box::new(TcpListener::bind(address).await?)),
-            Address::Unix(path) => Ok(Box::new(Socket::unix(path)?)),
-        }
+        Tcp.listen(address).await
+    }
+}
+
+fn socket_for(address: SocketAddr) -> io::Result<TcpSocket> {
+    match address {
+        SocketAddr::V4(_) => TcpSocket::new_v4(),
+        SocketAddr::V6(_) => TcpSocket::new_v6(),
     }
 }
 
@@ -159,11 +213,7 @@ impl Socket {
     /// # Errors
     /// The address is in use or does not belong to this machine.
     pub fn tcp(address: SocketAddr, reuse_port: bool) -> io::Result<Self> {
-        let socket = if address.is_ipv4() {
-            TcpSocket::new_v4()
-        } else {
-            TcpSocket::new_v6()
-        }?;
+        let socket = socket_for(address)?;
         socket.set_reuseaddr(true)?;
         socket.set_reuseport(reuse_port)?;
         socket.bind(address)?;
@@ -187,5 +237,35 @@ impl Socket {
         }
 
         UnixListener::bind(path).map(Self::Unix)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_source_is_the_first_advertised_address_that_peers_can_reach() {
+        let urls = [
+            "http://name:1",
+            "http://127.0.0.1:1",
+            "http://0.0.0.0:1",
+            "https://[2001:db8::1]:1",
+            "http://192.0.2.1:1",
+        ]
+        .map(str::to_owned);
+
+        assert_eq!(TcpFrom::advertised(&urls).0, "2001:db8::1".parse().ok());
+        assert_eq!(TcpFrom::advertised(&urls[..3]).0, None);
+    }
+
+    #[tokio::test]
+    async fn a_peer_sees_the_source_address() {
+        let source = IpAddr::from([127, 0, 0, 2]);
+        let peer = TcpListener::bind("127.0.0.1:0").await.unwrap();
+        let url = format!("http://{}", peer.local_addr().unwrap());
+
+        let _stream = TcpFrom(Some(source)).connect(&url).await.unwrap();
+        assert_eq!(peer.accept().await.unwrap().1.ip(), source);
     }
 }

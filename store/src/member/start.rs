@@ -32,7 +32,7 @@ use crate::consensus::requests::Requests;
 use crate::consensus::state_machine::Machine;
 use crate::ids::MemberId;
 use crate::io::essential;
-use crate::io::network::{Listener, Network as PeerNetwork, Tcp};
+use crate::io::network::{Listener, Network as PeerNetwork, TcpFrom};
 use crate::io::offload::blocking;
 use crate::io::random::{Random, SystemRandom};
 use crate::io::task::Tasks;
@@ -223,8 +223,9 @@ async fn open_format(config: &MemberConfig) -> Result<Versions, StartError> {
 
 /// Plain TCP or TLS. With `--peer-auto-tls`, generates the certificate first.
 fn peer_network(config: &MemberConfig) -> Result<Arc<dyn PeerNetwork>, StartError> {
+    let tcp = peer_source(config);
     let Some(settings) = &config.peer_tls else {
-        return Ok(Tcp::shared());
+        return Ok(Arc::new(tcp));
     };
 
     let host = |address: &ListenAddress| match address {
@@ -233,7 +234,22 @@ fn peer_network(config: &MemberConfig) -> Result<Arc<dyn PeerNetwork>, StartErro
     };
     let hosts: Vec<String> = config.peer_listen.iter().filter_map(host).collect();
     let settings = tls::self_signed(settings, &config.data_dir.join("fixtures/peer"), &hosts)?;
-    Ok(SecureTcp::shared(Certificates::load(settings)?))
+    Ok(SecureTcp::over(tcp, Certificates::load(settings)?))
+}
+
+fn peer_source(config: &MemberConfig) -> TcpFrom {
+    if !config.gates.is_enabled("SetMemberLocalAddr") {
+        return TcpFrom(None);
+    }
+
+    let tcp = TcpFrom::advertised(&config.peers[&config.id].peer_urls);
+    match tcp.0 {
+        Some(address) => tracing::info!(%address, "setting member local address"),
+        None => tracing::warn!(
+            "SetMemberLocalAddr has no effect: no advertised peer URL has a routable IP address"
+        ),
+    }
+    tcp
 }
 
 async fn listen(

@@ -18,7 +18,7 @@ use tokio_rustls::{TlsAcceptor, server};
 use super::settings::TlsSettings;
 use super::verify::Allowed;
 use super::{Certificates, TlsError, files, origin, suites};
-use crate::io::network::{Listener, Network, Stream, Tcp, accept_peer, host_port};
+use crate::io::network::{Listener, Network, Stream, TcpFrom, accept_peer, host_port};
 use crate::url::Address;
 
 /// The configuration for outgoing connections; `None` if there is nothing to verify servers
@@ -52,12 +52,17 @@ pub(super) fn config(settings: &TlsSettings) -> Result<Option<ClientConfig>, Tls
 
 /// Peer connections with TLS.
 pub struct SecureTcp {
+    tcp: TcpFrom,
     certificates: Arc<Certificates>,
 }
 
 impl SecureTcp {
     pub fn shared(certificates: Arc<Certificates>) -> Arc<dyn Network> {
-        Arc::new(Self { certificates })
+        Self::over(TcpFrom(None), certificates)
+    }
+
+    pub(crate) fn over(tcp: TcpFrom, certificates: Arc<Certificates>) -> Arc<dyn Network> {
+        Arc::new(Self { tcp, certificates })
     }
 }
 
@@ -65,7 +70,7 @@ impl SecureTcp {
 impl Network for SecureTcp {
     async fn connect(&self, url: &str) -> io::Result<Box<dyn Stream>> {
         if !url.starts_with("https://") {
-            return Tcp.connect(url).await;
+            return self.tcp.connect(url).await;
         }
 
         let address = host_port(url);
@@ -76,19 +81,18 @@ impl Network for SecureTcp {
             )
         })?;
 
-        let stream = TcpStream::connect(address).await?;
-        stream.set_nodelay(true)?;
+        let stream = self.tcp.dial(address).await?;
         let stream = kontiki_tls::connect(config, host.trim_matches(['[', ']']), stream);
         Ok(Box::new(stream.await?))
     }
 
     async fn ping(&self, url: &str) -> io::Result<()> {
-        Tcp.ping(&url.replacen("https://", "http://", 1)).await
+        self.tcp.ping(&url.replacen("https://", "http://", 1)).await
     }
 
     async fn listen(&self, address: &Address) -> io::Result<Box<dyn Listener>> {
         let Address::Tcp(address) = address else {
-            return Tcp.listen(address).await;
+            return self.tcp.listen(address).await;
         };
         let listener = TcpListener::bind(address).await?;
         Ok(Box::new(SecureListener {
