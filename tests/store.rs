@@ -17,6 +17,7 @@ mod lost_log;
 mod membership;
 mod peer_authentication;
 mod quota;
+mod range_stream;
 mod restart;
 mod rolling_restart;
 mod snapshots;

@@ -2,7 +2,7 @@
 //!
 //! The chunks add up to the response of Range; header, count and `more` come with the last one.
 //! Between two chunks only the position is kept, so slow clients cost nothing. A compaction ends
-//! the stream with an error.
+//! the stream with an error. Only a sorted range is held whole, as for Range.
 
 use std::pin::Pin;
 
@@ -35,6 +35,13 @@ pub(super) async fn start(
     is_streamable(&request)?;
     if !request.serializable {
         edge.member.read_barrier().await?;
+    }
+
+    if request.sort_order() == SortOrder::Descend || request.sort_target() != SortTarget::Key {
+        let mut whole = edge.read_for(&sender, &request, &request).await?;
+        whole.header = edge.complete(whole.header);
+        let chunks = divide(whole, edge.config.max_request_bytes);
+        return Ok(Box::pin(tokio_stream::iter(chunks.map(part).map(Ok))));
     }
 
     // Counting first also fixes the revision of all chunks.
@@ -84,18 +91,34 @@ pub(super) async fn start(
     })))
 }
 
-/// Refuses options that need all keys before the first can be sent, with etcd's errors. A sort
-/// target without an order means ascending, as in Range; etcd then sorts each chunk by itself, and
-/// loses keys.
-fn is_streamable(request: &pb::RangeRequest) -> Result<(), Status> {
-    let order = request.sort_order();
-    let target = request.sort_target();
-    if order == SortOrder::Descend || target != SortTarget::Key {
-        return Err(Status::unimplemented(
-            "RangeStream does not support custom sort orders",
-        ));
-    }
+/// Chunks of at most `bytes_max`, or of a single key.
+fn divide(
+    mut whole: pb::RangeResponse,
+    bytes_max: usize,
+) -> impl Iterator<Item = pb::RangeResponse> {
+    let mut rest = std::mem::take(&mut whole.kvs).into_iter().peekable();
+    let mut last = Some(whole);
 
+    std::iter::from_fn(move || {
+        let mut kvs = Vec::new();
+        let mut bytes = 0;
+        while let Some(kv) =
+            rest.next_if(|kv| kvs.is_empty() || bytes + kv.encoded_len() <= bytes_max)
+        {
+            bytes += kv.encoded_len();
+            kvs.push(kv);
+        }
+
+        let fields = match rest.peek() {
+            Some(_) => pb::RangeResponse::default(),
+            None => last.take()?,
+        };
+        Some(pb::RangeResponse { kvs, ..fields })
+    })
+}
+
+/// Refuses filters, as etcd does.
+fn is_streamable(request: &pb::RangeRequest) -> Result<(), Status> {
     let bounds = [
         request.min_mod_revision,
         request.max_mod_revision,

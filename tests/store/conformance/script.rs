@@ -72,17 +72,7 @@ pub fn steps_of_3_7() -> Vec<Call> {
             sort_order: 1,
             ..all.clone()
         },
-        pb::RangeRequest {
-            sort_order: 2,
-            ..all.clone()
-        },
-        // Skipped: a sort target without an order, by which etcd sorts each part of a stream
-        // separately.
-        pb::RangeRequest {
-            sort_order: 1,
-            sort_target: 3,
-            ..all.clone()
-        },
+        // Skipped: other orders, which etcd refuses, or applies to each part of a stream separately.
         pb::RangeRequest {
             sort_target: 9,
             ..all.clone()
