@@ -6,6 +6,8 @@
 
 pub mod auth;
 
+use std::collections::BTreeMap;
+
 use bytes::{BufMut, Bytes, BytesMut};
 use kontiki_api::etcdserverpb as pb;
 use prost::Message;
@@ -36,6 +38,8 @@ pub enum Command {
     SetDowngrade(pb::DowngradeInfo),
     /// Result of a corruption check.
     Quarantine(Quarantine),
+    /// Since data format 4.
+    LeaseCheckpoint(LeaseCheckpoint),
 }
 
 /// Adds a member with the id and URLs that the proposer chose.
@@ -75,7 +79,7 @@ pub enum Response {
     MemberChanged,
     Auth(AuthAnswer),
     Alarm(pb::AlarmResponse),
-    /// Cluster version, downgrade or quarantine changed.
+    /// Cluster version, downgrade, quarantine or lease checkpoints changed.
     Agreed,
 }
 
@@ -107,6 +111,7 @@ const ALARM: u8 = 8;
 const SET_CLUSTER_VERSION: u8 = 12;
 const SET_DOWNGRADE: u8 = 13;
 const QUARANTINE: u8 = 14;
+const LEASE_CHECKPOINT: u8 = 15;
 
 impl Command {
     /// Kind byte and protobuf body, in one buffer.
@@ -127,6 +132,7 @@ impl Command {
             Self::SetClusterVersion(body) => encode(SET_CLUSTER_VERSION, body),
             Self::SetDowngrade(body) => encode(SET_DOWNGRADE, body),
             Self::Quarantine(body) => encode(QUARANTINE, body),
+            Self::LeaseCheckpoint(body) => encode(LEASE_CHECKPOINT, body),
         }
     }
 
@@ -157,6 +163,7 @@ impl Command {
             SET_CLUSTER_VERSION => Self::SetClusterVersion(ClusterVersion::decode(bytes)?),
             SET_DOWNGRADE => Self::SetDowngrade(pb::DowngradeInfo::decode(bytes)?),
             QUARANTINE => Self::Quarantine(Quarantine::decode(bytes)?),
+            LEASE_CHECKPOINT => Self::LeaseCheckpoint(LeaseCheckpoint::decode(bytes)?),
             other => return Err(DecodeError::UnknownKind(other)),
         })
     }
@@ -201,4 +208,18 @@ pub struct Quarantine {
     pub member: u64,
     #[prost(bool, tag = "2")]
     pub raised: bool,
+}
+
+/// Body of the command that records how long leases have left. Unknown leases are skipped.
+#[derive(Clone, PartialEq, Eq, prost::Message)]
+pub struct LeaseCheckpoint {
+    /// Leases that get a checkpoint at their full TTL, unless they have one.
+    #[prost(int64, repeated, tag = "1")]
+    pub open: Vec<i64>,
+    /// Seconds left, by lease. Skipped for a lease without a checkpoint.
+    #[prost(btree_map = "int64, int64", tag = "2")]
+    pub remaining_s: BTreeMap<i64, i64>,
+    /// Leases that lose their checkpoint.
+    #[prost(int64, repeated, tag = "3")]
+    pub clear: Vec<i64>,
 }

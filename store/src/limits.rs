@@ -17,6 +17,12 @@ pub const LOG_CACHE_BYTES: usize = 4 << 20;
 /// Entries per read from the log, for a follower or for apply.
 pub const LOG_READ_BYTES_MAX: usize = 1 << 20;
 
+/// Time between lease checkpoints. With etcd's five minutes, more frequent elections prevent all.
+pub const LEASE_CHECKPOINT_INTERVAL: Duration = Duration::from_secs(30);
+/// Leases per checkpoint entry.
+pub const LEASE_CHECKPOINT_BATCH: usize = 512;
+/// Leaves the store's thread to clients between two such batches.
+pub const LEASE_CHECKPOINT_PAUSE: Duration = Duration::from_millis(1);
 /// Expired leases revoked per round.
 pub const LEASE_EXPIRE_BATCH: usize = 512;
 /// Time after which the revoke of an expired lease is retried.
@@ -387,6 +393,8 @@ pub const BACKGROUND_CHECK_INTERVAL: Duration = Duration::from_secs(600);
 pub const CHECK_IDLE_FACTOR: u32 = 20;
 /// Interval at which the leader checks whether a corruption check is due.
 pub const CHECK_TICK: Duration = Duration::from_secs(1);
+/// A longer log of etcd is not that of a restore.
+pub const RESTORED_LOG_BYTES_MAX: u64 = 1 << 20;
 /// Hashes at the revisions of past compactions that are kept for HashKV. etcd's value.
 pub const COMPACTION_HASHES_KEPT: usize = 10;
 /// Records hashed per slice of a corruption check.

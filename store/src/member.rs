@@ -39,6 +39,7 @@ mod handle;
 mod identity;
 mod idle;
 mod leadership;
+mod lease_checkpoints;
 mod leases;
 mod links;
 mod log_compaction;

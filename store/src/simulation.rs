@@ -29,6 +29,7 @@ mod faults;
 mod findings;
 mod gray_tests;
 mod images;
+mod lease_tests;
 mod network;
 mod operator;
 mod plan;

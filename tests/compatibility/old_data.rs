@@ -8,6 +8,10 @@ use kontiki_data_dir::format::INITIAL;
 use super::fixture::{Fixture, Recording, assert_has_format, await_output, kubectl, output};
 use crate::support::{Etcdctl, KONTIKI, succeed, text};
 
+/// The formats that these features need.
+const ENCRYPTION: u16 = 3;
+const CHECKPOINTS: u16 = 4;
+
 fn etcdctl(endpoint: &str, words: &str) -> Command {
     Etcdctl::new(endpoint).command(&words.split_whitespace().collect::<Vec<_>>())
 }
@@ -16,6 +20,7 @@ fn etcdctl(endpoint: &str, words: &str) -> Command {
 fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
     for recording in Recording::all() {
         let mut fixture = Fixture::unpack(&recording, "store");
+        let has_checkpoints = recording.format >= CHECKPOINTS;
         let cluster = format!(
             "m1={},m2={},m3={}",
             fixture.url(11),
@@ -35,8 +40,30 @@ fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
                 "history\n5\n",
             );
             fixture.compare(|query| output(etcdctl(&fixture.url(i), query)));
-            assert_has_format(&format!("/srv/m{i}"), INITIAL);
+            let format = if has_checkpoints {
+                CHECKPOINTS
+            } else {
+                INITIAL
+            };
+            assert_has_format(&format!("/srv/m{i}"), format);
         }
+        if has_checkpoints {
+            let ask = |words: &str| {
+                output(etcdctl(
+                    &fixture.url(1),
+                    &format!("--user root:root {words}"),
+                ))
+            };
+            let listed = ask("lease list");
+            let times = ask(&format!(
+                "-w json lease timetolive {}",
+                listed.lines().last().unwrap()
+            ));
+            let times: serde_json::Value = serde_json::from_str(&times).unwrap();
+            // One checkpoint in the state and one in the log, each after half a minute.
+            assert!(times["ttl"].as_i64().unwrap() < 1_000_000 - 50, "{times}");
+        }
+
         let refusal = |words| text(&etcdctl(&fixture.url(1), words).output().unwrap().stderr);
         assert!(refusal("--user alice:secret get history").contains("permission denied"));
         assert!(refusal("--user root:root get history --rev 2").contains("has been compacted"));
@@ -50,7 +77,7 @@ fn a_store_keeps_its_history_leases_users_and_unflushed_writes() {
 
 #[test]
 fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
-    for recording in Recording::all() {
+    for recording in Recording::with("server") {
         let (mut fixture, format) = (Fixture::unpack(&recording, "server"), recording.format);
         let authority = || fs::read_to_string("/srv/server/pki/ca.crt");
         let before = authority()
@@ -97,7 +124,7 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
         assert!(fixture.log().contains("is not the Node's spec.podCIDR"));
         // Only encryption, which needs a request, keeps a server from going back to an older
         // release.
-        assert_has_format("/srv/server", format.max(INITIAL));
+        assert_has_format("/srv/server", format.clamp(INITIAL, ENCRYPTION));
         assert_has_format("/srv/agent", INITIAL);
         fixture.stop();
         let _ = fs::remove_dir_all(format!("/run/kontiki-old-{id}"));
@@ -106,7 +133,7 @@ fn a_server_keeps_its_objects_and_an_agent_its_images_and_volumes() {
 
 #[test]
 fn a_development_cluster_starts_again() {
-    for recording in Recording::all() {
+    for recording in Recording::with("dev") {
         let (mut fixture, format) = (Fixture::unpack(&recording, "dev"), recording.format);
         fs::remove_file("/srv/dev/admin.kubeconfig").unwrap();
         let (client, api) = (fixture.port(30), fixture.port(40));
@@ -118,7 +145,7 @@ fn a_development_cluster_starts_again() {
             "ok",
         );
         use_cluster(&fixture, "/srv/dev/admin.kubeconfig");
-        assert_has_format("/srv/dev/server-3", format.max(INITIAL));
+        assert_has_format("/srv/dev/server-3", format.clamp(INITIAL, ENCRYPTION));
         ["/srv/dev", "/srv/dev/node-1"]
             .into_iter()
             .for_each(|dir| assert_has_format(dir, INITIAL));

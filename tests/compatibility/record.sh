@@ -57,12 +57,20 @@ pack() {
 port() { echo $((20000 + 100 * format + $1)); }
 url() { echo "http://127.0.0.1:$(port "$1")"; }
 
+gates=()
+[ "$format" -lt 4 ] || gates=(--feature-gates=LeaseCheckpoint=true)
+
+has_checkpoint() {
+    for i in 1 2 3; do busybox wget -Y off -qO- "$(url $i)/metrics"; done | grep 'type="LeaseCheckpoint"'
+}
+await_checkpoint() { [ "$format" -lt 4 ] || await has_checkpoint; }
+
 members() {
     pids=()
     for i in 1 2 3; do
         start store --name "m$i" --data-dir "/srv/m$i" --initial-cluster "m1=$(url 11),m2=$(url 12),m3=$(url 13)" \
             --listen-client-urls "$(url $i)" --advertise-client-urls "$(url $i)" \
-            --listen-peer-urls "$(url 1$i)" --initial-advertise-peer-urls "$(url 1$i)" --bcrypt-cost 4
+            --listen-peer-urls "$(url 1$i)" --initial-advertise-peer-urls "$(url 1$i)" --bcrypt-cost 4 "${gates[@]}"
         pids+=($!)
     done
     for i in 1 2 3; do await etcdctl --endpoints "$(url $i)" get ready; done
@@ -77,6 +85,7 @@ record_store() {
     etcd compact 3
     lease=$(etcd lease grant 1000000 | cut -d' ' -f2)
     etcd put leased early --lease "$lease"
+    await_checkpoint
     etcd user add root:root
     etcd user grant-role root root
     # A clean stop flushes the state. What follows is only in the log.
@@ -87,6 +96,7 @@ record_store() {
     printf '\377\000binary' | etcd put tail/binary
     printf 'value("history") = "5"\n\nput tail/a 1\nput tail/b 2\n\n\n' | etcd txn
     etcd put tail/leased late --lease "$lease"
+    await_checkpoint
     etcd role add reader
     etcd role grant-permission reader read tail/ --prefix
     etcd user add alice:secret

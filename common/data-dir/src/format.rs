@@ -10,9 +10,9 @@ use std::{fs, io};
 use crate::durable;
 
 /// The newest format that this release reads. A new one needs a fixture in `tests/compatibility`.
-pub const NEWEST: u16 = 3;
+pub const NEWEST: u16 = 4;
 /// The format of a new directory, and of one without a version once it has been opened. Only
-/// encryption needs a newer one.
+/// encryption and lease checkpoints need newer ones.
 pub const INITIAL: u16 = 2;
 
 const FILE: &str = "format";

@@ -46,6 +46,7 @@ impl AuthState {
             Command::Auth(AuthCommand::AssignToken(_))
             | Command::PublishMember(_)
             | Command::SetClusterVersion(_)
+            | Command::LeaseCheckpoint(_)
             | Command::Quarantine(_) => Err(AuthError::PermissionDenied),
             Command::Auth(_) => self.require_root(caller),
         }

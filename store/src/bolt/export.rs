@@ -19,7 +19,7 @@ use crate::consensus::state_machine::Mark;
 use crate::engine::{Engine, Family, Step};
 use crate::mvcc::record::{self, Kind, Stamp};
 use crate::state::auth_records::AuthRecords;
-use crate::state::load::decode_i64;
+use crate::state::load::{decode_i64, decode_lease};
 use crate::state::watermark::{self, Watermark};
 use crate::state::{Applied, OpenError};
 use crate::version::STORAGE_VERSION;
@@ -155,9 +155,11 @@ impl Export {
     fn fill_leases<W: Write>(&self, writer: &mut Writer<W>) -> Result<(), OpenError> {
         writer.begin_bucket(schema::LEASE.as_bytes());
         self.engine.scan(Family::Leases, b"", &mut |key, value| {
+            // Without its checkpoint: the lease may be renewed after this snapshot.
+            let (ttl, _) = decode_lease(value)?;
             let lease = StoredLease {
                 id: decode_i64(key)?,
-                ttl: decode_i64(value)?,
+                ttl,
                 remaining_ttl: 0,
             };
             writer.put(key, &lease.encode_to_vec())?;

@@ -183,7 +183,7 @@ fn flags_without_effect_cause_a_warning() {
     let (settings, warnings) = settled(
         "--name a --max-txn-ops 200 --grpc-keepalive-min-time 1s --compaction-batch-limit 7 \
          --compaction-sleep-interval 3ms --downgrade-check-time 1s \
-         --feature-gates=LeaseCheckpoint=true,CompactHashCheck=false",
+         --feature-gates=PriorityRequest=true,CompactHashCheck=false",
     )
     .unwrap();
     let config = StoreConfig::new(&settings).unwrap();
@@ -203,7 +203,7 @@ fn flags_without_effect_cause_a_warning() {
     assert_eq!(maintenance.version_check_time, Duration::from_secs(1));
     let expected = [
         "--grpc-keepalive-min-time is accepted and has no effect",
-        "the feature gate LeaseCheckpoint is accepted and has no effect",
+        "the feature gate PriorityRequest is accepted and has no effect",
     ];
     assert_eq!(warnings, expected);
 }

@@ -19,13 +19,7 @@ use crate::tls::settings::TlsSettings;
 use crate::url::{Url, strings};
 
 /// Feature gates that have no effect when enabled.
-const GATES_WITHOUT_EFFECT: &[&str] = &[
-    "LeaseCheckpoint",
-    "LeaseCheckpointPersist",
-    "PriorityRequest",
-    "SetMemberLocalAddr",
-    "StopGRPCServiceOnDefrag",
-];
+const GATES_WITHOUT_EFFECT: &[&str] = &["PriorityRequest", "StopGRPCServiceOnDefrag"];
 
 /// The enabled gates that have no effect.
 pub fn gates_without_effect(gates: &FeatureGates) -> Vec<&'static str> {

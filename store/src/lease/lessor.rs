@@ -44,8 +44,13 @@ impl Lessor {
     ) {
         self.demote();
         for (id, ttl_s) in leases {
-            self.insert(id, ttl_s, now + ttl(ttl_s) + extend);
+            self.resume(id, ttl_s, ttl_s, now + extend);
         }
+    }
+
+    /// Takes over a lease that has `remaining_s` left at `from`.
+    pub(crate) fn resume(&mut self, id: LeaseId, ttl_s: i64, remaining_s: i64, from: Duration) {
+        self.insert(id, ttl_s, from + ttl(remaining_s));
     }
 
     /// Drops all deadlines when this member no longer leads.

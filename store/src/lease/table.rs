@@ -19,6 +19,8 @@ struct Lease {
 #[derive(Debug, Default)]
 pub struct LeaseTable {
     leases: BTreeMap<LeaseId, Lease>,
+    /// The seconds that a new leader gives these leases, instead of their TTL.
+    checkpoints: BTreeMap<LeaseId, i64>,
 }
 
 impl LeaseTable {
@@ -44,6 +46,7 @@ impl LeaseTable {
             .remove(&id)
             .expect("only granted leases are removed");
         assert!(lease.keys.is_empty(), "deleted keys are detached");
+        self.checkpoints.remove(&id);
     }
 
     pub fn attach(&mut self, id: LeaseId, key: &[u8]) {
@@ -78,6 +81,21 @@ impl LeaseTable {
 
     pub(crate) fn ttl_s(&self, id: LeaseId) -> Option<i64> {
         self.leases.get(&id).map(|lease| lease.ttl_s)
+    }
+
+    pub(crate) fn checkpoint_s(&self, id: LeaseId) -> Option<i64> {
+        self.checkpoints.get(&id).copied()
+    }
+
+    pub(crate) fn set_checkpoint(&mut self, id: LeaseId, remaining_s: Option<i64>) {
+        match remaining_s {
+            Some(remaining_s) => self.checkpoints.insert(id, remaining_s),
+            None => self.checkpoints.remove(&id),
+        };
+    }
+
+    pub(crate) fn has_checkpoints(&self) -> bool {
+        !self.checkpoints.is_empty()
     }
 
     pub(crate) fn key_count(&self, id: LeaseId) -> usize {

@@ -69,6 +69,7 @@ pub struct Tuning {
     pub log_cache_bytes: usize,
     /// Unflushed data at which the database flushes on its own.
     pub write_buffer_bytes: usize,
+    pub lease_checkpoint_interval: Duration,
 }
 
 impl Default for Tuning {
@@ -83,6 +84,7 @@ impl Default for Tuning {
             segment_bytes: limits::LOG_SEGMENT_BYTES,
             log_cache_bytes: limits::LOG_CACHE_BYTES,
             write_buffer_bytes: StateOptions::default().write_buffer_bytes,
+            lease_checkpoint_interval: limits::LEASE_CHECKPOINT_INTERVAL,
         }
     }
 }

@@ -1,8 +1,9 @@
 //! The lessor: while this member leads, it renews leases and revokes expired ones.
 //!
 //! Deadlines exist only on the leader and are not replicated. A new leader restarts every lease at
-//! its full TTL plus an election timeout. The lessor applies pending changes of the lease table
-//! before each operation, so a lease can be renewed as soon as its grant has returned.
+//! its full TTL or its [checkpoint](super::lease_checkpoints), plus an election timeout. The lessor
+//! applies pending changes of the lease table before each operation, so a lease can be renewed as
+//! soon as its grant has returned.
 
 use std::sync::Arc;
 
@@ -16,7 +17,7 @@ use super::propose::Proposer;
 use super::read_index::Reads;
 use super::replica::{Replica, until};
 use super::{Leadership, TimeToLive};
-use crate::command::Command;
+use crate::command::{Command, LeaseCheckpoint};
 use crate::error::StoreError;
 use crate::ids::{LeaseId, Term};
 use crate::io::clock::{Clock, SystemClock};
@@ -70,17 +71,17 @@ impl Deadlines {
             let (_, version) = reader.lease_changes(0);
             let leases = reader.leases();
             let mut lessor = Lessor::default();
-            let leases = leases.into_iter().map(|(id, ttl_s)| {
-                (
-                    id,
-                    if planted!(NewLeaderShortensLeases) {
-                        1
-                    } else {
-                        ttl_s
-                    },
-                )
-            });
-            lessor.promote(clock.now(), leases, extend);
+            let from = clock.now() + extend;
+            for (id, ttl_s) in leases {
+                let ttl_s = if planted!(NewLeaderShortensLeases) {
+                    1
+                } else {
+                    ttl_s
+                };
+                let remaining_s = reader.lease_checkpoint(id).unwrap_or(ttl_s);
+                lessor.resume(id, ttl_s, remaining_s, from);
+            }
+
             Timed {
                 lessor,
                 version,
@@ -241,10 +242,43 @@ impl Leases {
 
         // A grant or a revoke may be committed, but not applied here yet.
         let applied = progress.wait_for(|progress| progress.next > proof.index);
-        match timeout(self.replica.links.stretch(READ_INDEX_TIMEOUT), applied).await {
-            Ok(Ok(_)) if kind == Kind::KeepAlive => encode_ttl(self.deadlines.renew(term, lease)),
-            Ok(Ok(_)) => encode_times(self.deadlines.remaining(term, lease)),
-            Ok(Err(_)) | Err(_) => encode_times(Lease::NotPrimary),
+        let limit = self.replica.links.stretch(READ_INDEX_TIMEOUT);
+        if !matches!(timeout(limit, applied).await, Ok(Ok(_))) {
+            return encode_times(Lease::NotPrimary);
+        }
+
+        match kind {
+            Kind::KeepAlive => encode_ttl(self.renew(term, lease).await),
+            _ => encode_times(self.deadlines.remaining(term, lease)),
+        }
+    }
+
+    async fn renew(&self, term: Term, lease: LeaseId) -> Lease<i64> {
+        // The deadline first, so that a checkpoint which is opened after this check has the new one.
+        let renewed = self.deadlines.renew(term, lease);
+        let has_checkpoint = self.replica.reader.lease_checkpoint(lease).is_some();
+        if !has_checkpoint
+            || !matches!(renewed, Lease::Found(_))
+            || planted!(RenewalKeepsCheckpoint)
+        {
+            return renewed;
+        }
+
+        let clear = Command::LeaseCheckpoint(LeaseCheckpoint {
+            clear: vec![lease.0],
+            ..LeaseCheckpoint::default()
+        });
+        match self.proposer.propose_in(term, &clear).await {
+            Ok(_) => renewed,
+            Err(_) => Lease::NotPrimary,
+        }
+    }
+
+    /// The seconds that a lease has left, rounded up; `None` unless this member leads in `term`.
+    pub(super) fn remaining_s(&self, term: Term, lease: LeaseId) -> Option<i64> {
+        match self.deadlines.remaining(term, lease) {
+            Lease::Found(times) => Some(times.remaining_s + 1),
+            Lease::Missing | Lease::NotPrimary => None,
         }
     }
 

@@ -19,6 +19,7 @@ use super::elections::Elections;
 use super::failover::Failover;
 use super::format::DataFormat;
 use super::leadership::Contact;
+use super::lease_checkpoints::Checkpointer;
 use super::leases::Leases;
 use super::lost_log::{LostLog, Origin};
 use super::membership_changes::MembershipChanges;
@@ -104,6 +105,15 @@ const TASKS: &[(&str, Task)] = &[
     ("probes", |parts| parts.probes.run().boxed()),
     ("failover", |parts| parts.failover.run().boxed()),
     ("leases", |parts| parts.leases.run().boxed()),
+    ("lease checkpoints", |parts| {
+        let checkpointer = Checkpointer {
+            replica: &parts.replica,
+            leases: &parts.leases,
+            proposer: &parts.proposer,
+            format: &parts.format,
+        };
+        checkpointer.run().boxed()
+    }),
     ("log compaction", |parts| {
         log_compaction::run(&parts.replica).boxed()
     }),

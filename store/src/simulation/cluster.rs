@@ -109,6 +109,10 @@ impl Cluster {
         };
         config.maintenance.corrupt_check_time = Some(Duration::from_secs(1));
         config.maintenance.compaction_pace.batch = 10;
+        config
+            .gates
+            .0
+            .insert("LeaseCheckpoint", self.plan.checkpoints_leases);
         // Otherwise changes are refused for as long as the faults last.
         config.membership.strict_reconfig_check = false;
 

@@ -37,6 +37,7 @@ pub(super) struct Plan {
     pub(super) calm: Duration,
     pub(super) changes_members: bool,
     pub(super) damages_files: bool,
+    pub(super) checkpoints_leases: bool,
     pub(super) timing: Timing,
     pub(super) tuning: Tuning,
 }
@@ -70,6 +71,7 @@ impl Plan {
             calm: Duration::from_millis(900 * tempo),
             changes_members: any(&[0, 0, 1]) == 1,
             damages_files: any(&[0, 0, 0, 1]) == 1,
+            checkpoints_leases: seed.is_multiple_of(2),
             timing: slowed(any(&[1, 1, 3]) as u32),
             tuning: Tuning {
                 log_dir: None,
@@ -81,6 +83,7 @@ impl Plan {
                 segment_bytes: any(&[6 << 10, 6 << 10, 16 << 10]),
                 log_cache_bytes: any(&[0, 1 << 10, 1 << 20]) as usize,
                 write_buffer_bytes: any(&[4 << 10, 1 << 20]) as usize,
+                lease_checkpoint_interval: Duration::from_millis(400),
             },
         };
 

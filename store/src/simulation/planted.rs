@@ -50,6 +50,7 @@ listed! {
         ExpiryReportedEarly,
         DeposedLeaderRevokes,
         NewLeaderShortensLeases,
+        RenewalKeepsCheckpoint,
     }
 }
 

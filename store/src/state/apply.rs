@@ -29,6 +29,7 @@ use crate::mvcc::record::{self, Kind, Stamp};
 use crate::watch::ring::{Block, Change};
 
 mod agreed;
+mod leases;
 
 /// Changes that were applied but not committed yet.
 #[derive(Default)]
@@ -134,6 +135,7 @@ impl<'a> Writer<'a> {
             Command::SetClusterVersion(version) => Ok(self.set_cluster_version(version)),
             Command::SetDowngrade(info) => Ok(self.set_downgrade(info)),
             Command::Quarantine(quarantine) => Ok(self.quarantine(*quarantine)),
+            Command::LeaseCheckpoint(checkpoint) => Ok(self.lease_checkpoint(checkpoint)),
         };
         // For the metrics, a transaction is a command with more than one operation.
         self.stage.counts.txns += u64::from(self.stage.counts.operations() > before + 1);
@@ -375,64 +377,6 @@ impl<'a> Writer<'a> {
 
         self.stage.floor = request.revision;
         Ok(pb::CompactionResponse {
-            header: self.header(),
-        })
-    }
-
-    fn lease_grant(
-        &mut self,
-        request: &pb::LeaseGrantRequest,
-    ) -> Result<pb::LeaseGrantResponse, StoreError> {
-        let id = LeaseId(request.id);
-        if self.core.leases.read().contains(id) {
-            return Err(StoreError::LeaseExists);
-        }
-
-        self.core.leases.write().grant(id, request.ttl);
-        let key = request.id.to_be_bytes();
-        let value = request.ttl.to_be_bytes();
-        self.stage.batch.put(Family::Leases, &key, &value);
-        self.stage.lease_changes.push(LeaseChange::Granted {
-            id,
-            ttl_s: request.ttl,
-        });
-
-        Ok(pb::LeaseGrantResponse {
-            header: self.header(),
-            id: request.id,
-            ttl: request.ttl,
-            error: String::new(),
-        })
-    }
-
-    fn lease_revoke(
-        &mut self,
-        request: &pb::LeaseRevokeRequest,
-    ) -> Result<pb::LeaseRevokeResponse, StoreError> {
-        let id = LeaseId(request.id);
-        let (_, keys) = self
-            .core
-            .leases
-            .read()
-            .keys(id)
-            .ok_or(StoreError::LeaseNotFound)?;
-
-        self.stage.counts.deletes += keys.len() as u64;
-        for key in keys {
-            let interval = Interval::single(key);
-            let bare = !self.previous_wanted;
-            let current = self
-                .with_view(|view| range::all(view, At::Newest, &interval, bare))
-                .pop();
-            self.delete(&current.expect("an attached key is live"), bare);
-        }
-
-        self.core.leases.write().remove(id);
-        self.stage
-            .batch
-            .delete(Family::Leases, &request.id.to_be_bytes());
-        self.stage.lease_changes.push(LeaseChange::Revoked { id });
-        Ok(pb::LeaseRevokeResponse {
             header: self.header(),
         })
     }

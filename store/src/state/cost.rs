@@ -98,6 +98,7 @@ impl State {
             | Command::Alarm(_)
             | Command::SetClusterVersion(_)
             | Command::SetDowngrade(_)
+            | Command::LeaseCheckpoint(_)
             | Command::Quarantine(_) => estimate.budget.spend(1, 0),
         }
     }

@@ -30,7 +30,10 @@ impl Contents {
 
         let mut leases = LeaseTable::default();
         engine.scan(Family::Leases, b"", &mut |key, value| {
-            leases.grant(LeaseId(decode_i64(key)?), decode_i64(value)?);
+            let id = LeaseId(decode_i64(key)?);
+            let (ttl_s, checkpoint_s) = decode_lease(value)?;
+            leases.grant(id, ttl_s);
+            leases.set_checkpoint(id, checkpoint_s);
             Ok::<_, OpenError>(Step::Next)
         })?;
         let members = members::load(engine)?;
@@ -141,6 +144,14 @@ fn restore(index: &mut Index, leases: &mut LeaseTable, head: &Head) {
         && !planted!(LeaseKeysNotLoaded)
     {
         leases.attach(LeaseId(kv.lease), &kv.key);
+    }
+}
+
+/// The TTL, and the checkpoint if there is one.
+pub(crate) fn decode_lease(value: &[u8]) -> Result<(i64, Option<i64>), OpenError> {
+    match value.split_at_checked(size_of::<i64>()) {
+        None | Some((_, [])) => Ok((decode_i64(value)?, None)),
+        Some((ttl, checkpoint)) => Ok((decode_i64(ttl)?, Some(decode_i64(checkpoint)?))),
     }
 }
 

@@ -264,6 +264,15 @@ impl Reader {
         Some((ttl_s, keys))
     }
 
+    /// The seconds that a lease had left at its last checkpoint.
+    pub(crate) fn lease_checkpoint(&self, lease: LeaseId) -> Option<i64> {
+        self.core.leases.read().checkpoint_s(lease)
+    }
+
+    pub(crate) fn has_lease_checkpoints(&self) -> bool {
+        self.core.leases.read().has_checkpoints()
+    }
+
     /// The changes of the lease table after `version`, and the version to pass next time. 0
     /// requests the whole table.
     pub fn lease_changes(&self, version: u64) -> (LeaseChanges, u64) {

@@ -1,6 +1,6 @@
 use bytes::Bytes;
 
-use crate::command::Response;
+use crate::command::{Command, LeaseCheckpoint, Response};
 use crate::error::StoreError;
 use crate::ids::LeaseId;
 use crate::state::testing::Harness;
@@ -120,4 +120,34 @@ fn lease_changes_are_reported_incrementally_after_the_first_table() {
         reader.lease_changes(0).0,
         LeaseChanges::Table(vec![(LeaseId(6), 60)])
     );
+}
+
+#[test]
+fn a_late_checkpoint_spares_a_lease_that_was_renewed_or_granted_again() {
+    let mut harness = Harness::new();
+    let [idle, renewed, granted_again, revoked] = [1, 2, 3, 4];
+    let all = [idle, renewed, granted_again, revoked];
+    for id in all {
+        harness.grant(id, 60).unwrap();
+    }
+    let open = LeaseCheckpoint {
+        open: all.into(),
+        clear: vec![renewed],
+        ..Default::default()
+    };
+    harness.run(&Command::LeaseCheckpoint(open)).unwrap();
+    harness.revoke(revoked).unwrap();
+    harness.revoke(granted_again).unwrap();
+    harness.grant(granted_again, 60).unwrap();
+
+    let lower = LeaseCheckpoint {
+        remaining_s: all.map(|id| (id, 7)).into(),
+        ..Default::default()
+    };
+    harness.run(&Command::LeaseCheckpoint(lower)).unwrap();
+
+    let checkpoints =
+        |harness: &Harness| all.map(|id| harness.reader().lease_checkpoint(LeaseId(id)));
+    assert_eq!(checkpoints(&harness), [Some(7), None, None, None]);
+    assert_eq!(checkpoints(&harness.reopen()), [Some(7), None, None, None]);
 }
