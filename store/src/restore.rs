@@ -13,6 +13,9 @@
 
 #![allow(clippy::disallowed_methods, reason = "writes a data directory")]
 
+mod etcd_wal;
+pub mod etcdutl;
+
 use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, DirBuilder, File};
 use std::io;
@@ -42,6 +45,9 @@ use crate::wal::{Wal, WalOptions};
 use crate::wal_format::EntryId;
 use crate::wal_format::segment::Owner;
 use crate::{codec, engine, limits};
+
+/// The member's directory until it is complete.
+const BUILDING: &str = "member.restoring";
 
 /// Restores one member.
 #[derive(Clone, Debug)]
@@ -131,14 +137,15 @@ pub fn restore_from(restore: &Restore, snapshot: &dyn Source) -> Result<Restored
     let db = Db::open(snapshot)?;
 
     let existed = data_dir.exists();
-    let building = data_dir.join("member.restoring");
+    let building = data_dir.join(BUILDING);
     DirBuilder::new()
         .recursive(true)
         .mode(0o700)
         .create(&building)
         .map_err(at(&building))?;
 
-    let built = build(restore, &place, &db, &building);
+    let built = build(restore, &place, &db, &building)
+        .and_then(|imported| install(data_dir).map(|()| imported));
     if built.is_err() {
         // The original error is the one to report.
         let _ = fs::remove_dir_all(&building);
@@ -215,11 +222,18 @@ fn build(
     };
     member_file::save(building, &roster).map_err(at(building))?;
 
-    let member = restore.data_dir.join("member");
-    fs::rename(building, &member).map_err(at(&member))?;
-    // Also makes the rename durable.
-    format::open(&restore.data_dir)?;
     Ok(imported)
+}
+
+fn install(data_dir: &Path) -> Result<(), RestoreError> {
+    let member = data_dir.join("member");
+    fs::rename(data_dir.join(BUILDING), &member).map_err(at(&member))?;
+    File::open(data_dir)
+        .and_then(|dir| dir.sync_all())
+        .map_err(at(data_dir))?;
+
+    format::open(data_dir)?;
+    Ok(())
 }
 
 /// The virtual entry that every member has applied but none holds. As in etcd's restore, its index

@@ -249,6 +249,64 @@ fn a_snapshot_of_etcd_is_restored_to_three_members() {
     assert_members_agree(&members);
 }
 
+/// An etcd with a history, its compacted revision, and members that etcd's tool has restored from it.
+fn restored_by_etcd(old: &mut StoreCluster, size: usize) -> (Etcdctl, i64, StoreCluster) {
+    let etcd = start(old, store::etcd).pop().unwrap();
+    let compacted = write_history(&etcd);
+    let file = old.path().join("snapshot.db");
+    save(&etcd, &file);
+
+    let new = StoreCluster::new(size);
+    for i in 0..size {
+        succeed(
+            offline()
+                .args(["snapshot", "restore"])
+                .arg(&file)
+                .args(new.identity_flags(i)),
+        );
+    }
+    (etcd, compacted, new)
+}
+
+#[test]
+fn members_start_on_directories_that_etcd_has_restored() {
+    let mut old = StoreCluster::new(1);
+    let (etcd, compacted, mut new) = restored_by_etcd(&mut old, 3);
+
+    // Conversions that were interrupted early, and between their two renames.
+    std::fs::create_dir_all(new.data_dir(1).join("member.restoring/state")).unwrap();
+    let late = new.data_dir(2);
+    kontiki_store::restore::etcdutl::convert(&late, None).unwrap();
+    std::fs::rename(late.join("member"), late.join("member.restoring")).unwrap();
+    std::fs::create_dir(late.join("member.converted")).unwrap();
+
+    let members = start(&mut new, kontiki_store);
+    for (i, member) in members.iter().enumerate() {
+        assert_same(&etcd, member, compacted);
+        assert!(!new.data_dir(i).join("member.converted").exists());
+    }
+    assert_members_agree(&members);
+}
+
+#[test]
+fn a_failed_conversion_keeps_the_original() {
+    let mut old = StoreCluster::new(1);
+    let (etcd, compacted, mut new) = restored_by_etcd(&mut old, 1);
+    std::fs::write(new.data_dir(0).join("member.restoring"), "in the way").unwrap();
+
+    new.start_member(0);
+    assert!(!new.process(0).exited(TIMEOUT).success());
+    assert!(new.logged(0).contains("cannot convert the data directory"));
+    new.forget(0);
+    assert_same(&etcd, &start(&mut new, store::etcd)[0], compacted);
+
+    // Now that etcd has run on it, the database may lack writes.
+    new.kill(0);
+    new.start_member(0);
+    assert!(!new.process(0).exited(TIMEOUT).success());
+    assert!(new.logged(0).contains("was written by etcd"));
+}
+
 #[test]
 fn the_database_of_a_stopped_etcd_is_restored() {
     let dir = tempfile::tempdir().unwrap();

@@ -1,5 +1,5 @@
 //! Creates the data directory with etcd's permissions, and rejects one of etcd itself or of a newer
-//! release.
+//! release. One that etcdutl has restored is converted.
 
 use std::os::unix::fs::PermissionsExt;
 use std::path::Path;
@@ -7,6 +7,7 @@ use std::{fs, io};
 
 use anyhow::{Context, Result, bail};
 use kontiki_data_dir::{durable, format};
+use kontiki_store::restore::etcdutl;
 
 /// Access for the owner only, as in etcd.
 const MODE: u32 = 0o700;
@@ -15,12 +16,18 @@ const MODE: u32 = 0o700;
 /// log's directory, if it is separate.
 pub fn prepare(dir: &Path, wal_dir: Option<&Path>) -> Result<bool> {
     format::check(dir)?;
+    etcdutl::convert(dir, wal_dir).with_context(|| {
+        format!(
+            "cannot convert the data directory {}, which etcdutl has restored",
+            dir.display()
+        )
+    })?;
+
     let member = dir.join("member");
     if member.join("wal").exists() || member.join("snap").join("db").exists() {
         bail!(
-            "the data directory {} was written by etcd or etcdutl, whose files Kontiki cannot read: restore a snapshot \
-(from `etcdctl snapshot save FILE`) to a new directory with `kontiki snapshot restore`, which replaces `etcdutl \
-snapshot restore`, and use that directory as --data-dir",
+            "the data directory {} was written by etcd, whose log Kontiki cannot read: restore a snapshot (from \
+`etcdctl snapshot save FILE`) to a new directory with `kontiki snapshot restore`, and use that directory as --data-dir",
             dir.display()
         );
     }
