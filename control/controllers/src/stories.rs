@@ -32,12 +32,22 @@ const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 /// Longer than faults and the backoffs after them. A progress deadline of ten minutes expires in
 /// the middle of a step, and so in the same step with and without faults.
 const STEP: Duration = Duration::from_secs(140);
+/// Seeds that have found a bug.
+const REGRESSIONS: &[u64] = &[835_245_210];
 
 #[test]
 fn faults_do_not_change_how_a_story_ends() {
     let arguments = std::env::var(ARGUMENTS).unwrap_or_default();
     match *arguments.split_whitespace().collect::<Vec<_>>() {
-        [] => explore(story::generate(0..20).step_by(3), Duration::MAX),
+        [] => {
+            let regressions = REGRESSIONS
+                .iter()
+                .flat_map(|seed| story::generate(*seed..seed + 1));
+            explore(
+                story::generate(0..20).step_by(3).chain(regressions),
+                Duration::MAX,
+            );
+        }
         ["--seed", seed] => {
             let seed = seed.parse().unwrap();
             let story = story::generate(seed..seed + 1).next();

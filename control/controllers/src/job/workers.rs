@@ -90,16 +90,21 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         return plan;
     }
 
-    let steps = if view.is_indexed() {
-        create_indexed(view, tally, missing, backoff, &mut plan)
+    let batches = if view.is_indexed() {
+        pods::slow_start(create_indexed(view, tally, missing, backoff, &mut plan))
     } else {
+        // One at a time: a new leader continues after the highest name that it sees, so a create that
+        // a later one had overtaken would exceed the parallelism.
         create(view, missing)
+            .into_iter()
+            .map(|step| vec![step])
+            .collect()
     };
     debug_assert!(
         status.start_time.is_some(),
         "a job has a start time before it creates pods"
     );
-    plan.batches.extend(pods::slow_start(steps));
+    plan.batches.extend(batches);
     plan
 }
 

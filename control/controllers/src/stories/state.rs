@@ -91,6 +91,14 @@ pub(super) fn line(object: &Value) -> String {
     if metadata.deletion_timestamp().is_some() {
         line += ", terminating";
     }
+    // As in Kubernetes, a budget that cannot be computed keeps whichever counts it had.
+    if kind == "PodDisruptionBudget" && object["status"]["conditions"][0]["reason"] == "SyncFailed"
+    {
+        return format!(
+            "{line}, has failed and allows {}",
+            object["status"]["disruptionsAllowed"]
+        );
+    }
     for value in COMPARED.iter().filter_map(|field| object.pointer(field)) {
         line += &format!(", {}", comparable(value));
     }
