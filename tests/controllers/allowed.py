@@ -41,6 +41,10 @@ def comparable(title, facts):
     # 1.34 lacks MutableSchedulingDirectivesForSuspendedJobs.
     if facts.get("Suspended") == "True JobSuspended":
         facts.pop("startTime", None)
+
+    # 1.34 lacks ClearingNominatedNodeNameAfterBinding.
+    if facts.get("node"):
+        facts.pop("nominatedNodeName", None)
     return title, facts
 
 
@@ -57,6 +61,11 @@ def excuse(story, expected, states):
     has_other_pods = any(title.startswith("Pod ") and fact in ["exists", "deleting"] for title, fact, *_ in found)
     if is_parallel and has_other_pods and any(is_rolling(each) and has_unready_pod(each) for each in [theirs, ours]):
         return "1.34 lacks MaxUnavailableStatefulSet, by which a parallel rollout counts all unready pods"
+
+    waiting = {title for title, facts in theirs if facts.get("nominatedNodeName") and not facts.get("node")}
+    running = {title for title, facts in ours if facts.get("phase") == "Running"}
+    if "podAntiAffinity" in json.dumps(story) and {title for title, *_ in found} <= waiting & running:
+        return "1.34 does not retry a pod when the victim whose anti-affinity kept it out is gone"
     return None
 
 

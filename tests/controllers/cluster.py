@@ -106,7 +106,11 @@ class Cluster:
             return
 
         story = match[0]
-        self.changed_at[story] = self.beats
+        # Why a pod is pending mentions the number of nodes, which other stories keep changing.
+        counts = [node_count(each) for each in [self.objects[story].get(metadata["uid"], {}), item]]
+        if None in counts or counts[0] == counts[1]:
+            self.changed_at[story] = self.beats
+
         if is_gone:
             self.objects[story].pop(metadata["uid"], None)
             return
@@ -147,6 +151,11 @@ class Cluster:
             with self.next_beat:
                 self.beats += 1
                 self.next_beat.notify_all()
+
+
+def node_count(item):
+    match = re.search(r"0/(\d+) nodes", str(item.get("status")))
+    return match and match[1]
 
 
 def read_kubeconfig(path):
