@@ -210,9 +210,10 @@ fn deletions<K: Owner>(
     count: usize,
 ) -> Vec<Step> {
     // The other sets of a Deployment count too, so that a rollout keeps a pod on as many nodes as
-    // it can.
-    let mut related = active.clone();
+    // it can. As upstream, nodes do not matter to a set without a controller.
+    let mut related = Vec::new();
     if let Some(parent) = owner.controller() {
+        related.clone_from(&active);
         let sets = K::all(cluster).by(&Index::Controller(parent.uid.clone()));
         for sibling in sets.filter(|set| set.uid() != owner.uid()) {
             let owned = cluster.pods.owned_by(sibling.as_ref());

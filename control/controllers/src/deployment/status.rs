@@ -90,6 +90,10 @@ fn progress(
     creates_set: bool,
     conditions: &mut Conditions,
 ) -> Option<Timestamp> {
+    if deployment.is_terminating() {
+        return None;
+    }
+
     // `i32::MAX` is upstream's value for no deadline.
     let deadline_s = deployment
         .spec
@@ -142,7 +146,7 @@ fn progress(
     // A finished rollout stays finished while pods come and go.
     if reason == "NewReplicaSetAvailable"
         && count("updatedReplicas") == count("replicas")
-        && sets.new.is_some()
+        && !creates_set
     {
         return None;
     }

@@ -307,3 +307,27 @@ fn a_replica_set_lists_its_revisions_before_rollbacks() {
         Some("1,3")
     );
 }
+
+#[test]
+fn progress_is_left_alone_while_no_replica_set_can_be_created() {
+    for (reason, deleted) in [
+        ("NewReplicaSetAvailable", None),
+        ("ReplicaSetUpdated", Some(stamp(0))),
+    ] {
+        let mut waiting = deployment(4, "two");
+        waiting["metadata"]["deletionTimestamp"] = json!(deleted);
+        let progress = json!({"type": "Progressing", "status": "True", "reason": reason, "lastUpdateTime": stamp(-601)});
+        waiting["status"] = json!({"conditions": [progress]});
+        let waiting = serde_json::from_value(waiting).unwrap();
+
+        let (status, _) = status::status(
+            &waiting,
+            &Revisions::default(),
+            &goal(&waiting),
+            &Attempt::default(),
+            false,
+            now(),
+        );
+        assert_eq!(status["conditions"][0], progress);
+    }
+}

@@ -302,3 +302,14 @@ fn an_old_pod_beside_one_of_the_new_set_is_deleted_first() {
     let plan = sets.reconcile(&cluster, &Key::new("a", "web"), &Attempt::default(), now());
     assert_eq!(summary(&plan)[1..], ["delete beside uid-beside"]);
 }
+
+#[test]
+fn a_set_without_a_controller_loses_its_youngest_pod_whatever_the_node() {
+    let [p, q, mut r] = [("p", -90), ("q", -90), ("r", -1)]
+        .map(|(name, ready_s)| pod(name, Some("uid-web"), ready_since(ready_s)));
+    r["spec"]["nodeName"] = "other".into();
+
+    let cluster = Cluster::default().with([controller(2), p, q, r]);
+    let plan = planned(&cluster, &Attempt::default());
+    assert_eq!(summary(&plan)[1..], ["delete r uid-r"]);
+}
