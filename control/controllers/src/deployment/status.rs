@@ -134,19 +134,23 @@ fn progress(
     let is_complete = ["updatedReplicas", "replicas", "availableReplicas"]
         .iter()
         .all(|f| count(f) == goal.replicas);
+    let success = format!("{what} has successfully progressed.");
+    // Only the message tells which rollout has finished: the status that began the next may be lost.
+    let is_reported = conditions
+        .find("Progressing")
+        .is_some_and(|found| found["message"] == success);
     if is_complete {
-        conditions.set(
-            "Progressing",
-            "True",
-            "NewReplicaSetAvailable",
-            &format!("{what} has successfully progressed."),
-        );
+        if !is_reported {
+            conditions.refresh("Progressing", "True", "NewReplicaSetAvailable", &success);
+        }
         return None;
     }
+
     // A finished rollout stays finished while pods come and go.
+    let is_latest = is_reported || (sets.new.is_none() && !creates_set);
     if reason == "NewReplicaSetAvailable"
+        && is_latest
         && count("updatedReplicas") == count("replicas")
-        && !creates_set
     {
         return None;
     }
