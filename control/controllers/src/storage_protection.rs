@@ -5,6 +5,7 @@
 
 use std::sync::Arc;
 
+use k8s_openapi::api::core::v1::PersistentVolume;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
 use kontiki_informers::cache::Index;
@@ -96,11 +97,7 @@ impl Controller for Protection {
                 .volumes
                 .get(key)
                 .map_or_else(Plan::nothing, |volume| {
-                    let phase = volume
-                        .status
-                        .as_ref()
-                        .and_then(|status| status.phase.as_deref());
-                    let is_used = phase == Some("Bound");
+                    let is_used = is_claimed(volume);
                     protect(
                         &Resource::PERSISTENT_VOLUME,
                         volume.as_ref(),
@@ -124,6 +121,23 @@ impl Controller for Protection {
                 })
             }
         }
+    }
+}
+
+/// A claim may be bound before the phase of its volume says so.
+fn is_claimed(volume: &PersistentVolume) -> bool {
+    let phase = volume
+        .status
+        .as_ref()
+        .and_then(|status| status.phase.as_deref());
+    let claim = volume
+        .spec
+        .as_ref()
+        .and_then(|spec| spec.claim_ref.as_ref()?.uid.as_deref());
+    match phase {
+        Some("Bound") => true,
+        Some("Released" | "Failed") => false,
+        _ => claim.is_some_and(|uid| !uid.is_empty()),
     }
 }
 
