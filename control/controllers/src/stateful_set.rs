@@ -168,12 +168,10 @@ fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
         plan.wake(at);
     }
 
+    let mut batches = Vec::new();
     if pods::can_create(cluster, set.namespace()) {
-        plan.batches.extend(
-            order::next(&view)
-                .into_iter()
-                .filter(|batch| !batch.is_empty()),
-        );
+        batches = order::next(&view);
+        batches.retain(|batch| !batch.is_empty());
     }
 
     let used = revisions::used(&view.pods);
@@ -181,7 +179,14 @@ fn sync(cluster: &Cluster, set: &StatefulSet, now: Timestamp) -> Plan {
         let name = revision.name();
         name == view.current.name() || name == view.update.name() || used.contains(name)
     };
-    plan.then(history.truncate(set.spec.revision_history_limit, is_used));
+    let truncation = history.truncate(set.spec.revision_history_limit, is_used);
+
+    // In the first batch, so that a refused pod does not hold it up.
+    match batches.first_mut() {
+        Some(first) => first.extend(truncation),
+        None => plan.then(truncation),
+    }
+    plan.batches.extend(batches);
     plan
 }
 
