@@ -13,6 +13,7 @@ use futures::future::join_all;
 use kontiki_admin::{api, etcd};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use kontiki_schema::typed::coordination_v1;
 use kube::Client;
 use parking_lot::Mutex;
 use serde::Deserialize;
@@ -168,7 +169,7 @@ impl Drill {
                     break;
                 };
 
-                let count = stored["spec"]["leaseTransitions"].as_u64().unwrap_or(0);
+                let count = transitions(&stored);
                 let mut record = self.record.lock();
                 if is_write {
                     record.acknowledged += 1;
@@ -253,8 +254,12 @@ async fn step(client: &Client, lease: Option<Value>) -> Result<Value, api::Failu
         };
     };
 
-    lease["spec"]["leaseTransitions"] =
-        (lease["spec"]["leaseTransitions"].as_u64().unwrap_or(0) + 1).into();
+    lease["spec"]["leaseTransitions"] = (transitions(&lease) + 1).into();
     let request = http::Request::put(path).header(http::header::CONTENT_TYPE, "application/json");
     api::send(client, request, lease.to_string().into_bytes()).await
+}
+
+fn transitions(lease: &Value) -> u64 {
+    let count = coordination_v1::Lease::of(lease).spec().lease_transitions();
+    count.map_or(0, i64::unsigned_abs)
 }

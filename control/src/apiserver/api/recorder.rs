@@ -225,7 +225,7 @@ fn describe<'a>(transaction: &Transaction<'a>, unix_us: u64) -> Option<(Write, &
         key, options, old, ..
     } = *transaction;
     let new = transaction.new.as_ref().map(|(object, _)| *object);
-    let is_marked = |object: &Value| object["metadata"].get("deletionTimestamp").is_some();
+    let is_marked = |object: &Value| typed::metadata(object).deletion_timestamp().is_some();
     let verb = match (old, new) {
         (None, _) => Verb::Created,
         (Some(_), None) => Verb::Deleted,

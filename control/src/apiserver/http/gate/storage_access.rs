@@ -34,9 +34,12 @@ impl Gate {
         };
 
         match resource {
-            "volumeattachments" => cache
-                .get(name)
-                .is_some_and(|entry| entry.object()["spec"]["nodeName"] == node),
+            "volumeattachments" => cache.get(name).is_some_and(|entry| {
+                storage_v1::VolumeAttachment::of(&entry.object())
+                    .spec()
+                    .node_name()
+                    == node
+            }),
             "persistentvolumes" => cache
                 .get(name)
                 .is_some_and(|entry| is_used(&entry.object())),
