@@ -360,15 +360,16 @@ mod tests {
         for url in ["s3://bucket", "s3://bucket/", "s3://my.bucket/a/b c/"] {
             assert!(check_url(url).is_ok(), "{url}");
         }
-        for url in [
-            "bucket",
-            "s3://",
-            "s3:///a",
-            "s3://a b/c",
-            "s3://bucket/a/../b",
-            "https://bucket",
+        for (url, reason) in [
+            ("bucket", "expected s3://"),
+            ("s3://", "name of a bucket"),
+            ("s3:///a", "name of a bucket"),
+            ("s3://a b/c", "name of a bucket"),
+            ("s3://bucket/a/../b", "\"..\""),
+            ("https://bucket", "expected s3://"),
         ] {
-            assert!(check_url(url).is_err(), "{url}");
+            let error = check_url(url).unwrap_err().to_string();
+            assert!(error.contains(reason), "{url}: {error}");
         }
         assert_eq!(
             check_endpoint("s3.example:9000").unwrap(),
@@ -383,7 +384,8 @@ mod tests {
             "https://user:secret@a",
             "http://a/?b",
         ] {
-            assert!(check_endpoint(endpoint).is_err(), "{endpoint}");
+            let error = check_endpoint(endpoint).unwrap_err().to_string();
+            assert!(error.contains("must be a URL like"), "{endpoint}: {error}");
         }
     }
 }

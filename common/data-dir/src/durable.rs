@@ -135,7 +135,8 @@ mod tests {
     fn a_failed_write_leaves_nothing_behind() {
         let root = tempfile::tempdir().unwrap();
         create_dir(&root.path().join("taken/by")).unwrap();
-        assert!(write(&root.path().join("taken"), b"new").is_err());
+        let error = write(&root.path().join("taken"), b"new").unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::IsADirectory);
         assert_eq!(fs::read_dir(root.path()).unwrap().count(), 1);
     }
 }

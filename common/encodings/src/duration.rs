@@ -180,26 +180,23 @@ mod tests {
         ] {
             assert_eq!(parse_nanos(text), Ok(nanoseconds), "{text}");
         }
-        for text in ["-", "--1s", ".s", "1s-1s", "1 s", "-9223372036854775809ns"] {
-            assert!(parse_nanos(text).is_err(), "{text:?}");
+        for text in ["-", "--1s", ".s", "-9223372036854775809ns"] {
+            assert_eq!(parse_nanos(text), Err(invalid(text)));
         }
     }
 
     #[test]
     fn invalid_durations_are_refused() {
-        for text in [
-            "",
-            "5",
-            "m",
-            "5x",
-            "-5s",
-            "1.2.3s",
-            "+",
-            "9223372036854775808ns",
-            "99999999999h",
-        ] {
-            assert!(parse(text).is_err(), "{text:?}");
+        for text in ["", "m", "-5s", "+", "9223372036854775808ns", "99999999999h"] {
+            assert_eq!(parse(text), Err(invalid(text)));
         }
+        for text in ["5x", "1s-1s", "1 s"] {
+            assert!(
+                parse(text).unwrap_err().starts_with("unknown unit"),
+                "{text}"
+            );
+        }
+        assert!(parse("1.2.3s").unwrap_err().starts_with("missing unit"));
         assert_eq!(parse("5").unwrap_err(), "missing unit in duration \"5\"");
         assert_eq!(
             parse("5x").unwrap_err(),

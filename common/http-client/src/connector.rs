@@ -406,7 +406,11 @@ mod tests {
         let (_held, closed) = closed_port();
 
         for proxy in [closed.as_str(), &format!("socks5://{closed}"), "no URL"] {
-            assert!(connector(proxy).open(&target).await.is_err(), "{proxy}");
+            let error = connector(proxy).open(&target).await.err().expect(proxy);
+            assert!(
+                error.to_string().to_lowercase().contains("proxy"),
+                "{error}"
+            );
             let around = connector(proxy).falling_back().open(&target).await;
             assert!(around.is_ok(), "{proxy}");
         }
@@ -447,7 +451,8 @@ mod tests {
         let anonymous = connector(&closed).falling_back();
         assert!(anonymous.open(&target).await.is_ok());
         let with_login = connector(&format!("user:password@{closed}")).falling_back();
-        assert!(with_login.open(&target).await.is_err());
+        let error = with_login.open(&target).await.err().unwrap().to_string();
+        assert!(error.starts_with(&format!("proxy {closed}")), "{error}");
     }
 
     #[tokio::test]

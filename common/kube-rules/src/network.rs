@@ -203,16 +203,17 @@ mod tests {
 
     #[test]
     fn only_networks_with_room_for_pods_are_ranges() {
-        for text in [
-            "10.0.0.0",
-            "10.0.0.0/31",
-            "0.0.0.0/0",
-            "10.0.0.0/33",
-            "x/24",
-            "fd00::/64",
-            "10.0.0.0/24,fd00::/124",
+        for (text, reason) in [
+            ("10.0.0.0", "must be an IPv4 network"),
+            ("10.0.0.0/31", "between 8 and 30"),
+            ("0.0.0.0/0", "between 8 and 30"),
+            ("10.0.0.0/33", "must be an IPv4 network"),
+            ("x/24", "must be an IPv4 network"),
+            ("fd00::/64", "must be an IPv4 network"),
+            ("10.0.0.0/24,fd00::/124", "at least as large"),
         ] {
-            assert!(text.parse::<Networks>().is_err(), "{text}");
+            let error = text.parse::<Networks>().unwrap_err();
+            assert!(error.contains(reason), "{text}: {error}");
         }
         let networks: Networks = "10.1.2.9/24,fd00::9/64".parse().unwrap();
         assert_eq!(

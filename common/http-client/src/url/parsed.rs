@@ -289,8 +289,12 @@ mod tests {
                 "{location}"
             );
         }
-        for location in ["/100%", "1:2", "http://h:port/"] {
-            assert!(from.join(location.as_bytes()).is_err(), "{location}");
+        for (location, reason) in [
+            ("/100%", "invalid URL escape"),
+            ("1:2", "first path segment in URL cannot contain colon"),
+            ("http://h:port/", "invalid port after host"),
+        ] {
+            assert_eq!(from.join(location.as_bytes()).err(), Some(reason));
         }
     }
 }

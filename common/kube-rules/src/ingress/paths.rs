@@ -176,6 +176,7 @@ mod tests {
                 "{found:?}"
             );
         }
-        assert!(path_pattern("/", INGRESS_PATTERNS_MAX).is_err());
+        let surplus = path_pattern("/", INGRESS_PATTERNS_MAX).unwrap_err();
+        assert!(surplus.starts_with("only the first"), "{surplus}");
     }
 }

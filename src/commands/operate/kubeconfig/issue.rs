@@ -230,14 +230,14 @@ mod tests {
 
     #[test]
     fn names_that_could_not_be_revoked_or_printed_are_refused() {
-        for wrong in [
-            "",
-            "a\nb",
-            "system:node:n",
-            "kube-apiserver-kubelet-client",
-            "system:kube-apiserver",
+        for (wrong, reason) in [
+            ("", "empty"),
+            ("a\nb", "control characters"),
+            ("system:node:n", "use --node"),
+            ("kube-apiserver-kubelet-client", "the API servers"),
+            ("system:kube-apiserver", "the API servers"),
         ] {
-            assert!(user(wrong).is_err(), "{wrong:?}");
+            assert!(user(wrong).unwrap_err().contains(reason), "{wrong:?}");
         }
         assert!(user("zoë@example.com").is_ok());
         assert_eq!(

@@ -250,7 +250,8 @@ mod tests {
             "kind: Config\n---\nkind: Config",
         ] {
             fs::write(&file, text).unwrap();
-            assert!(add(&file, &own, "ours").is_err(), "{text}");
+            let error = add(&file, &own, "ours").unwrap_err().to_string();
+            assert_eq!(error, format!("cannot change {}", file.display()));
             assert_eq!(fs::read_to_string(&file).unwrap(), text);
             assert!(!file.with_added_extension("lock").exists());
         }
