@@ -46,6 +46,11 @@ const SUITES: &[Suite] = &[
     suite("soak", "soak --program RELEASE", PROGRAM),
     suite("model-check", "model-check", TREE),
     suite("simulate", "simulate --minutes 60", PROGRAM),
+    suite(
+        "simulate-controllers",
+        "simulate --controllers --minutes 60",
+        PROGRAM,
+    ),
     suite("identity-test", "identity-test", PROGRAM),
     suite("flood", "flood", PROGRAM),
 ];

@@ -240,6 +240,11 @@ const TEST_TOOLS: &[Need] = &[
         sign: Sign::Program("ps"),
     },
     Need {
+        what: "Python (generates the controllers' stories)",
+        package: "python3",
+        sign: Sign::Program("python3"),
+    },
+    Need {
         what: "curl",
         package: "curl",
         sign: Sign::Program("curl"),
