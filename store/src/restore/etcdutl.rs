@@ -21,6 +21,7 @@ use crate::config::identity::place_among;
 use crate::engine::Step;
 use crate::limits::RESTORED_LOG_BYTES_MAX;
 
+const DATABASE: &str = "member/snap/db";
 const FIRST_SEGMENT: &str = "0000000000000000-0000000000000000.wal";
 /// The original, from when its replacement is complete until that is in place.
 const REPLACED: &str = "member.converted";
@@ -35,6 +36,9 @@ pub fn convert(data_dir: &Path, wal_dir: Option<&Path>) -> Result<(), RestoreErr
     let replaced = data_dir.join(REPLACED);
 
     if !replaced.exists() {
+        if !data_dir.join(DATABASE).exists() {
+            return Ok(());
+        }
         let Some(founding) = read_founding(&segment).map_err(at(&segment))? else {
             return Ok(());
         };
@@ -68,7 +72,7 @@ fn build_replacement(
     wal_dir: Option<&Path>,
     founding: Founding,
 ) -> Result<(), RestoreError> {
-    let snapshot = data_dir.join("member/snap/db");
+    let snapshot = data_dir.join(DATABASE);
     let file = File::open(&snapshot).map_err(at(&snapshot))?;
     if rustix::fs::flock(&file, FlockOperation::NonBlockingLockExclusive) == Err(Errno::WOULDBLOCK)
     {
