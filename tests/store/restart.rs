@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use crate::support::poll;
 use crate::support::store::StoreCluster;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
@@ -215,6 +216,19 @@ async fn without_a_quorum_a_member_is_unready_but_serving() {
             .unwrap_or_else(|_| panic!("not all endpoints report ready={ready}"));
     };
     await_ready(&cluster, true).await;
+
+    // A member has data of its own once later entries mark its publication as committed.
+    let etcdctl = cluster.etcdctl(&[0]);
+    let is_published = || {
+        etcdctl
+            .run(&["member", "list"])
+            .contains(&cluster.client_url(0))
+    };
+    assert!(poll(TIMEOUT, || is_published().then_some(())).is_some());
+    for _ in 0..3 {
+        etcdctl.run(&["put", "k", "v"]);
+    }
+
     [1, 2].into_iter().for_each(|i| cluster.kill(i));
     await_ready(&cluster, false).await;
     // It starts without a quorum, and serves its local data.
