@@ -249,7 +249,7 @@ fn a_snapshot_of_etcd_is_restored_to_three_members() {
     assert_members_agree(&members);
 }
 
-/// An etcd with a history, its compacted revision, and members that etcd's tool has restored from it.
+/// An etcd with a history, its compacted revision, and members that its tool has restored.
 fn restored_by_etcd(old: &mut StoreCluster, size: usize) -> (Etcdctl, i64, StoreCluster) {
     let etcd = start(old, store::etcd).pop().unwrap();
     let compacted = write_history(&etcd);

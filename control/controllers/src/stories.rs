@@ -1,8 +1,8 @@
 //! Plays the stories of `tests/controllers/` in one thread, on a simulated clock, with faults.
 //!
-//! The event loops of controllers and scheduler are the real ones ([`leader`]), and so are the verbs
-//! and admission ([`api`]). [`world`] carries the messages between them, and a seed chooses what
-//! goes wrong. `cargo xtask simulate --controllers` runs the campaign.
+//! The event loops of controllers and scheduler are the real ones ([`leader`]), and so are the
+//! verbs and admission ([`api`]). [`world`] carries the messages between them, and a seed chooses
+//! what goes wrong. `cargo xtask simulate --controllers` runs the campaign.
 
 mod api;
 mod clock;

@@ -343,9 +343,9 @@ where
             // Call the instance that was polled for readiness, not the clone.
             std::mem::swap(&mut this.service, &mut self.service);
             let later = async move {
-                // etcd's clients give up a watch if there is no leader, which is normal during an
-                // election.
                 let awaited = if lacks_leader {
+                    // etcd's clients give up a watch if there is no leader, which is normal during
+                    // an election.
                     this.edge.member.await_leader().await
                 } else {
                     this.edge.member.await_data().await

@@ -254,7 +254,7 @@ impl Leases {
     }
 
     async fn renew(&self, term: Term, lease: LeaseId) -> Lease<i64> {
-        // The deadline first, so that a checkpoint which is opened after this check has the new one.
+        // The deadline first, so that a checkpoint opened after this check has the new one.
         let renewed = self.deadlines.renew(term, lease);
         let has_checkpoint = self.replica.reader.lease_checkpoint(lease).is_some();
         if !has_checkpoint

@@ -6,7 +6,7 @@
 //! linearizable read. If there is no leader, it serves its local state.
 //!
 //! A member that has never caught up has no such state: it would miss keys, and not know that
-//! authentication is on. It answers probes and `Status`, but other calls wait for the data.
+//! authentication is on. It answers probes, `Status` and `MemberList`; other calls wait.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};

@@ -72,7 +72,7 @@ pub fn steps_of_3_7() -> Vec<Call> {
             sort_order: 1,
             ..all.clone()
         },
-        // Skipped: other orders, which etcd refuses, or applies to each part of a stream separately.
+        // Skipped: other orders, which etcd refuses, or applies to each part separately.
         pb::RangeRequest {
             sort_target: 9,
             ..all.clone()

@@ -135,7 +135,7 @@ fn progress(
         .iter()
         .all(|f| count(f) == goal.replicas);
     let success = format!("{what} has successfully progressed.");
-    // Only the message tells which rollout has finished: the status that began the next may be lost.
+    // Only the message names the finished rollout. The first status of the next may have been lost.
     let is_reported = conditions
         .find("Progressing")
         .is_some_and(|found| found["message"] == success);

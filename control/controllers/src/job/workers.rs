@@ -93,8 +93,8 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
     let batches = if view.is_indexed() {
         pods::slow_start(create_indexed(view, tally, missing, backoff, &mut plan))
     } else {
-        // One at a time: a new leader continues after the highest name that it sees, so a create that
-        // a later one had overtaken would exceed the parallelism.
+        // One at a time: a new leader continues after the highest name that it sees, so a create
+        // that a later one had overtaken would exceed the parallelism.
         create(view, missing)
             .into_iter()
             .map(|step| vec![step])
