@@ -146,12 +146,13 @@ fn progress(
         return None;
     }
 
-    // A finished rollout stays finished while pods come and go.
-    let is_latest = is_reported || (sets.new.is_none() && !creates_set);
-    if reason == "NewReplicaSetAvailable"
-        && is_latest
-        && count("updatedReplicas") == count("replicas")
-    {
+    // A finished rollout stays finished while pods come and go. As upstream, the next one begins
+    // only with its ReplicaSet, for which `Recreate` waits.
+    let stays_finished = match sets.new {
+        Some(_) => is_reported && count("updatedReplicas") == count("replicas"),
+        None => !creates_set,
+    };
+    if reason == "NewReplicaSetAvailable" && stays_finished {
         return None;
     }
 
