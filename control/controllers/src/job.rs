@@ -231,8 +231,10 @@ impl Jobs {
         verdict::finish(&view, &mut status, &mut events);
 
         // The status comes first: a pod loses its finalizer only once it is recorded there.
+        // Before pods are created or deleted, even an unchanged one is written, as a precondition:
+        // a stale status lacks the pods that another leader has counted since.
         let retired = retired::update(&view, &work);
-        if status != old || retired.is_some() {
+        if status != old || retired.is_some() || !work.batches.is_empty() {
             plan.then([status_write(job, &status, retired)]);
         }
         plan.then(events);

@@ -154,14 +154,27 @@ impl Simulation {
     fn run(&mut self, controller: &dyn Controller, key: &Key, fault: Fault) -> Vec<String> {
         let mut lines = Vec::new();
         let mut stale = Plan::nothing();
+        let mut last_status = None;
         for _ in 0..300 {
             let plan = controller.reconcile(&self.cluster, key, &Attempt::default(), self.now);
             if !plan.actions().any(is_write) {
                 return lines;
             }
 
+            // A status that is written again is only a precondition, so the crash comes later.
+            let status = match plan.actions().next() {
+                Some(Action::Patch { patch, .. }) => patch.get("status").cloned(),
+                _ => None,
+            };
+            let before_crash = 1 + usize::from(status.is_some() && status == last_status);
+            last_status = status;
+
             let writes = plan.actions().filter(|action| is_write(action));
-            for action in writes.take(if fault == Fault::Crash { 1 } else { usize::MAX }) {
+            for action in writes.take(if fault == Fault::Crash {
+                before_crash
+            } else {
+                usize::MAX
+            }) {
                 lines.extend(self.apply(action));
             }
 

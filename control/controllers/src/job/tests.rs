@@ -128,6 +128,22 @@ fn a_new_job_creates_its_pods() {
 }
 
 #[test]
+fn a_status_that_may_lack_a_counted_pod_is_confirmed_before_a_create() {
+    for mode in ["NonIndexed", "Indexed"] {
+        let mut stale = job(json!({"completionMode": mode}));
+        let first = planned([stale.clone()]);
+        let Some(Action::Patch { patch, .. }) = first.actions().next() else {
+            panic!("the status comes first")
+        };
+        stale["status"] = patch["status"].clone();
+
+        let plan = planned([stale, counted(pod("p", "Succeeded"))]);
+        assert!(patch["metadata"]["resourceVersion"].is_string());
+        assert_eq!(plan.batches[0], first.batches[0], "{mode}");
+    }
+}
+
+#[test]
 fn a_succeeded_pod_is_counted_once_and_completes_the_job() {
     let plan = planned([job(json!({})), pod("p", "Succeeded")]);
     let met = "SuccessCriteriaMet=CompletionsReached";
