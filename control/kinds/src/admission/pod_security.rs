@@ -304,6 +304,10 @@ impl Policy {
     /// and as none for `warn`.
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
         let labels = typed::metadata(namespace).labels();
+        if !labels.keys().any(|key| key.starts_with(PREFIX)) {
+            return (defaults, Vec::new());
+        }
+
         let label = |name: &str| labels.get(&format!("{PREFIX}{name}"));
         let mut policy = defaults;
         let mut errors = Vec::new();

@@ -276,12 +276,13 @@ pub fn mount_token(spec: &mut Value, suffix: &str) {
         return;
     }
 
-    let namespace = json!({"path": "namespace", "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"}});
-    let certificate = json!({"key": "ca.crt", "path": "ca.crt"});
     let volume = json!({"name": name, "projected": {"defaultMode": 0o644, "sources": [
         {"serviceAccountToken": {"expirationSeconds": TOKEN_LIFETIME_S, "path": "token"}},
-        {"configMap": {"name": "kube-root-ca.crt", "items": [certificate]}},
-        {"downwardAPI": {"items": [namespace]}},
+        {"configMap": {"name": "kube-root-ca.crt", "items": [{"key": "ca.crt", "path": "ca.crt"}]}},
+        {"downwardAPI": {"items": [{
+            "path": "namespace",
+            "fieldRef": {"apiVersion": "v1", "fieldPath": "metadata.namespace"},
+        }]}},
     ]}});
     set_default(spec, "volumes", Value::Array(Vec::new()));
     if let Some(volumes) = spec["volumes"].as_array_mut() {

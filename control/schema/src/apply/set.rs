@@ -210,8 +210,10 @@ impl<'a> FieldSet<'a> {
 
     /// The value of `fieldsV1`.
     pub(super) fn encode(&self) -> Value {
-        let mut fields = Map::with_capacity(self.children.len() + 1);
-        if self.is_member && self.has_children() {
+        // Most fields are leaves, and an empty map allocates nothing.
+        let has_dot = self.is_member && self.has_children();
+        let mut fields = Map::with_capacity(self.children.len() + usize::from(has_dot));
+        if has_dot {
             fields.insert(".".to_owned(), Value::Object(Map::new()));
         }
         fields.extend(

@@ -8,6 +8,7 @@ use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::{Context, Target, group_version};
 use kontiki_kinds::verbs::{check_path, check_uid};
+use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, authentication_v1, core_v1};
 use serde_json::{Value, json};
@@ -132,7 +133,9 @@ impl Resources {
             .await?;
 
         pod_topology_labels::copy_labels(&mut binding, "/target/name", self.api.admission());
-        let edit = |old: &Value, ctx: &Context| pod::binding::bind(old, &binding, ctx);
+        let edit = |old: &Value, ctx: &Context| {
+            pod::binding::bind_into(without_managed_fields(old), &binding, ctx)
+        };
         self.api.modify(key, Target::Exact, &options, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
     }

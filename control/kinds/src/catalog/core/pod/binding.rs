@@ -10,7 +10,12 @@ use crate::catalog::{Context, json_fields};
 /// sets the condition PodScheduled. The caller must write the result only if the stored pod is
 /// still the same, and otherwise call this again.
 pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiError> {
-    let pod = core_v1::Pod::of(pod);
+    bind_into(pod.clone(), binding, ctx)
+}
+
+/// Like [`bind`], for a caller that has made its own copy of the pod.
+pub fn bind_into(mut bound: Value, binding: &Value, ctx: &Context) -> Result<Value, ApiError> {
+    let pod = core_v1::Pod::of(&bound);
     let binding = core_v1::Binding::of(binding);
     let name = pod.metadata().name();
     let node = binding.target().name();
@@ -62,7 +67,6 @@ pub fn bind(pod: &Value, binding: &Value, ctx: &Context) -> Result<Value, ApiErr
         return conflict(&format!("pod {name} has non-empty .spec.schedulingGates"));
     }
 
-    let mut bound = pod.json().clone();
     json_fields::set(&mut bound, "/spec", "nodeName", node);
     for (field, added) in [
         ("annotations", binding.metadata().annotations()),

@@ -56,13 +56,11 @@ pub(crate) fn pod_only(spec: &mut Value) {
 
 /// `serviceAccount` is the deprecated alias of `serviceAccountName`, which takes precedence.
 fn service_account(spec: &mut Value) {
-    let name = match core_v1::PodSpec::of(spec).service_account_name() {
-        "" => core_v1::PodSpec::of(spec).service_account().to_owned(),
-        name => name.to_owned(),
-    };
-    if !name.is_empty() {
-        spec["serviceAccountName"] = name.as_str().into();
-        spec["serviceAccount"] = name.into();
+    let given = core_v1::PodSpec::of(spec);
+    match (given.service_account_name(), given.service_account()) {
+        (name, alias) if name == alias => {}
+        ("", alias) => spec["serviceAccountName"] = alias.into(),
+        (name, _) => spec["serviceAccount"] = name.into(),
     }
 }
 

@@ -1,5 +1,7 @@
 //! Warnings about files of a volume that have the same path, or that lie below another file.
 
+use std::fmt;
+
 use kontiki_schema::status::truncated;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
@@ -11,12 +13,25 @@ use crate::limits;
 const SHOWN_SIZE_MAX: usize = 256;
 
 /// A path, and where its content comes from if the volume has several sources.
-type File<'a> = (&'a str, String);
+type File<'a> = (&'a str, Option<Origin<'a>>);
+
+/// A type of source, and the name of the object that it reads. Formatted only for a warning.
+#[derive(Clone, Copy)]
+struct Origin<'a>(&'static str, Option<&'a str>);
+
+impl fmt::Display for Origin<'_> {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        match self {
+            Self(source, Some(name)) => write!(f, "{source} {}", quoted(name)),
+            Self(source, None) => f.write_str(source),
+        }
+    }
+}
 
 pub(super) fn warn(spec: core_v1::PodSpec<'_>, warnings: &mut Vec<String>) {
     for volume in spec.volumes() {
         let name = quoted(volume.name());
-        let mut check = |what: String, files: Vec<File<'_>>| {
+        let mut check = |what: Origin<'_>, files: Vec<File<'_>>| {
             let room = limits::WARNINGS_MAX.saturating_sub(warnings.len());
             warnings.extend(
                 pairs(&files)
@@ -28,20 +43,20 @@ pub(super) fn warn(spec: core_v1::PodSpec<'_>, warnings: &mut Vec<String>) {
         for (source, what) in [
             (
                 volume.config_map().json(),
-                format!("ConfigMap {}", quoted(volume.config_map().name())),
+                Origin("ConfigMap", Some(volume.config_map().name())),
             ),
             (
                 volume.secret().json(),
-                format!("Secret {}", quoted(volume.secret().secret_name())),
+                Origin("Secret", Some(volume.secret().secret_name())),
             ),
-            (volume.downward_api().json(), "DownwardAPI".to_owned()),
+            (volume.downward_api().json(), Origin("DownwardAPI", None)),
         ] {
-            check(what, listed(source, "").collect());
+            check(what, listed(source, None).collect());
         }
 
         let sources = volume.projected().sources();
         check(
-            "Projected".to_owned(),
+            Origin("Projected", None),
             sources.iter().flat_map(projected).collect(),
         );
         if sources.iter().any(|source| !source.is_set()) {
@@ -50,23 +65,26 @@ pub(super) fn warn(spec: core_v1::PodSpec<'_>, warnings: &mut Vec<String>) {
     }
 }
 
-fn listed<'a>(source: &'a Value, origin: &str) -> impl Iterator<Item = File<'a>> {
+fn listed<'a>(source: &'a Value, origin: Option<Origin<'a>>) -> impl Iterator<Item = File<'a>> {
     items(source, "/items")
         .iter()
-        .map(move |item| (text(item, "/path"), origin.to_owned()))
+        .map(move |item| (text(item, "/path"), origin))
 }
 
 fn projected(source: core_v1::VolumeProjection<'_>) -> Vec<File<'_>> {
     let mut files = Vec::new();
     files.extend(listed(
         source.config_map().json(),
-        &format!("ConfigMap {}", quoted(source.config_map().name())),
+        Some(Origin("ConfigMap", Some(source.config_map().name()))),
     ));
     files.extend(listed(
         source.secret().json(),
-        &format!("Secret {}", quoted(source.secret().name())),
+        Some(Origin("Secret", Some(source.secret().name()))),
     ));
-    files.extend(listed(source.downward_api().json(), "DownwardAPI"));
+    files.extend(listed(
+        source.downward_api().json(),
+        Some(Origin("DownwardAPI", None)),
+    ));
 
     let bundle = source.cluster_trust_bundle();
     let certificate = source.pod_certificate();
@@ -75,20 +93,26 @@ fn projected(source: core_v1::VolumeProjection<'_>) -> Vec<File<'_>> {
         bundle.signer_name().unwrap_or_default(),
     );
     for (path, origin) in [
-        (source.service_account_token().path(), "ServiceAccountToken"),
+        (
+            source.service_account_token().path(),
+            Origin("ServiceAccountToken", None),
+        ),
         (
             bundle.path(),
-            &format!("ClusterTrustBundle {}", quoted(bundle_name)),
+            Origin("ClusterTrustBundle", Some(bundle_name)),
         ),
-        (certificate.certificate_chain_path(), "PodCertificate chain"),
-        (certificate.key_path(), "PodCertificate key"),
+        (
+            certificate.certificate_chain_path(),
+            Origin("PodCertificate chain", None),
+        ),
+        (certificate.key_path(), Origin("PodCertificate key", None)),
         (
             certificate.credential_bundle_path(),
-            "PodCertificate credential bundle",
+            Origin("PodCertificate credential bundle", None),
         ),
     ] {
         if !path.is_empty() {
-            files.push((path, origin.to_owned()));
+            files.push((path, Some(origin)));
         }
     }
     files
@@ -112,10 +136,9 @@ fn covers(outer: &str, inner: &str) -> bool {
 
 fn shown((path, origin): &File<'_>) -> String {
     let path = quoted(path.trim_end_matches('/'));
-    if origin.is_empty() {
-        path
-    } else {
-        format!("{path} ({origin})")
+    match origin {
+        Some(origin) => format!("{path} ({origin})"),
+        None => path,
     }
 }
 

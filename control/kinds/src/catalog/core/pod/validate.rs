@@ -348,6 +348,10 @@ fn toleration_change(
     old: core_v1::PodSpec<'_>,
     errors: &mut Vec<FieldError>,
 ) {
+    if new.tolerations().as_slice() == old.tolerations().as_slice() {
+        return;
+    }
+
     let without_time = |toleration: &Value| {
         let mut toleration = toleration.clone();
         json_fields::remove(&mut toleration, "tolerationSeconds");
