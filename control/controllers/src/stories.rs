@@ -33,7 +33,13 @@ const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 /// the middle of a step, and so in the same step with and without faults.
 const STEP: Duration = Duration::from_secs(140);
 /// Seeds that have found a bug.
-const REGRESSIONS: &[u64] = &[835_245_210, 312_684_982, 312_685_037, 695_473_690];
+const REGRESSIONS: &[u64] = &[
+    835_245_210,
+    312_684_982,
+    312_685_037,
+    695_473_690,
+    51_194_350,
+];
 
 #[test]
 fn faults_do_not_change_how_a_story_ends() {
