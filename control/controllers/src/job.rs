@@ -235,6 +235,7 @@ impl Jobs {
         // a stale status lacks the pods that another leader has counted since.
         let retired = retired::update(&view, &work);
         if status != old || retired.is_some() || !work.batches.is_empty() {
+            plan.then(tracking::confirm(&view, &old, &status));
             plan.then([status_write(job, &status, retired)]);
         }
         plan.then(events);

@@ -261,13 +261,17 @@ impl Simulation {
 }
 
 fn is_write(action: &Action) -> bool {
-    use Action::{Event, RequireAbsent, RequireAllowed, RequireEmpty, RequireLive, RequireUnused};
+    use Action::{
+        Event, RequireAbsent, RequireAllowed, RequireEmpty, RequireFinalizer, RequireLive,
+        RequireUnused,
+    };
     !matches!(
         action,
         Event(_)
             | RequireAbsent { .. }
             | RequireAllowed { .. }
             | RequireEmpty { .. }
+            | RequireFinalizer { .. }
             | RequireLive { .. }
             | RequireUnused { .. }
     )

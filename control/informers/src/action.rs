@@ -55,6 +55,12 @@ pub enum Action {
         target: Target,
         uid: String,
     },
+    /// Queries the API, and fails unless the object with this uid still has the finalizer.
+    RequireFinalizer {
+        target: Target,
+        uid: String,
+        finalizer: &'static str,
+    },
     /// Deletes all objects of a kind in a namespace, and fails with [`Failure::StillExists`] if
     /// there were any.
     RequireEmpty {

@@ -227,6 +227,14 @@ impl Executor {
             Action::RequireLive { target, uid } => {
                 self.require_live(&target, &uid).await.map(|()| None)
             }
+            Action::RequireFinalizer {
+                target,
+                uid,
+                finalizer,
+            } => self
+                .require_finalizer(&target, &uid, finalizer)
+                .await
+                .map(|()| None),
             Action::RequireEmpty {
                 resource,
                 namespace,
@@ -389,6 +397,22 @@ impl Executor {
         Ok(())
     }
 
+    async fn require_finalizer(
+        &self,
+        target: &Target,
+        uid: &str,
+        finalizer: &str,
+    ) -> Result<(), Failure> {
+        let path = target.path();
+        let found = self.request(Method::GET, &path, None, JSON).await?;
+
+        let metadata = typed::metadata(&found);
+        if metadata.uid() != uid || metadata.finalizers().iter().all(|name| name != finalizer) {
+            return Err(Failure::Conflict(format!("{path} has lost {finalizer}")));
+        }
+        Ok(())
+    }
+
     /// Deletes the namespace's objects of this kind. Fails if there were any.
     async fn require_empty(&self, resource: &Resource, namespace: &str) -> Result<(), Failure> {
         let path = resource.path(namespace);
@@ -509,6 +533,7 @@ fn target_name(action: &Action) -> String {
         | Action::Delete { target, .. }
         | Action::RequireAbsent { target, .. }
         | Action::RequireLive { target, .. }
+        | Action::RequireFinalizer { target, .. }
         | Action::Certify { target, .. }
         | Action::AddToken { target, .. } => target.key.name.clone(),
         Action::Finalize { name, .. } => name.clone(),

@@ -53,9 +53,14 @@ fn planned_at(objects: impl IntoIterator<Item = Value>, now: Timestamp) -> Plan 
     )
 }
 
+fn without_checks(plan: &Plan) -> impl Iterator<Item = &Action> {
+    plan.actions()
+        .filter(|action| !matches!(action, Action::RequireFinalizer { .. }))
+}
+
 /// One line for each action.
 fn summary(plan: &Plan) -> Vec<String> {
-    plan.actions().map(describe).collect()
+    without_checks(plan).map(describe).collect()
 }
 
 fn describe(action: &Action) -> String {
@@ -121,7 +126,7 @@ fn a_new_job_creates_its_pods() {
             "create a pod"
         ]
     );
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+    let Some(Action::Patch { patch, .. }) = without_checks(&plan).next() else {
         panic!("the status comes first")
     };
     assert_eq!(patch["status"]["startTime"], stamp(0));
@@ -155,7 +160,7 @@ fn a_succeeded_pod_is_counted_once_and_completes_the_job() {
         ]
     );
 
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+    let Some(Action::Patch { patch, .. }) = without_checks(&plan).next() else {
         panic!("the status comes first")
     };
     let mut listed = job(json!({}));
@@ -208,7 +213,7 @@ fn exceeding_the_backoff_limit_stops_the_pods_and_fails_the_job() {
         ]
     );
 
-    let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+    let Some(Action::Patch { patch, .. }) = without_checks(&plan).next() else {
         panic!("the status comes first")
     };
     let mut failing = job(spec);
@@ -274,7 +279,7 @@ fn an_expired_deadline_does_not_wake_a_job_that_waits_for_its_pods() {
     for _ in 0..2 {
         let plan = planned_at([expired.clone(), terminating.clone()], at(21));
         assert_eq!(plan.wake_at, None, "{:?}", summary(&plan));
-        let Some(Action::Patch { patch, .. }) = plan.actions().next() else {
+        let Some(Action::Patch { patch, .. }) = without_checks(&plan).next() else {
             continue;
         };
         expired["status"] = patch["status"].clone();
@@ -598,7 +603,7 @@ fn written(mut job: Value, plan: &Plan) -> Value {
         patch,
         subresource: Some("status"),
         ..
-    }) = plan.actions().next()
+    }) = without_checks(plan).next()
     else {
         panic!("the status comes first: {plan:?}")
     };
@@ -811,4 +816,17 @@ fn pods_that_a_failed_job_stops_fail_no_index() {
 
     let plan = planned([failed.clone(), stopped]);
     assert_eq!(written(failed, &plan)["status"]["failedIndexes"], "");
+}
+
+#[test]
+fn a_finished_pod_is_confirmed_before_it_is_listed() {
+    for phase in ["Succeeded", "Failed"] {
+        let plan = planned([job(json!({})), pod("p", phase)]);
+        let [first] = &plan.batches[0][..] else {
+            panic!("{plan:?}")
+        };
+        assert!(
+            matches!(&first.action, Action::RequireFinalizer { target, .. } if target.key.name == "p")
+        );
+    }
 }

@@ -4,7 +4,9 @@ use std::collections::BTreeSet;
 
 use k8s_openapi::api::batch::v1::{JobStatus, UncountedTerminatedPods};
 use k8s_openapi::api::core::v1::Pod;
-use kontiki_informers::object::Object;
+use kontiki_informers::action::Action;
+use kontiki_informers::object::{self, Object};
+use kontiki_informers::resource::Resource;
 
 use super::failure_policy::Consequence;
 use super::indexes::{self, Indexes};
@@ -142,25 +144,37 @@ pub(super) fn needs_counting(view: &View<'_>, pod: &Pod) -> bool {
     }
 }
 
+fn is_uncounted(status: &JobStatus, pod: &Pod) -> bool {
+    let lists = status
+        .uncounted_terminated_pods
+        .iter()
+        .flat_map(|uncounted| [&uncounted.succeeded, &uncounted.failed]);
+    lists.flatten().flatten().any(|uid| uid == pod.uid())
+}
+
+/// Has the API confirm the pods that `new` lists first. The cache may still show the finalizer of
+/// one that another leader has counted.
+pub(super) fn confirm(view: &View<'_>, old: &JobStatus, new: &JobStatus) -> Vec<Step> {
+    view.tracked()
+        .filter(|pod| is_uncounted(new, pod) && !is_uncounted(old, pod))
+        .map(|pod| Action::RequireFinalizer {
+            target: object::target(&Resource::POD, pod.as_ref()),
+            uid: pod.uid().to_owned(),
+            finalizer: FINALIZER,
+        })
+        .map(Step::from)
+        .collect()
+}
+
 /// Removes the finalizer from all pods recorded in the status, which is written first.
 pub(super) fn release(view: &View<'_>, status: &JobStatus, tally: &Tally) -> Vec<Step> {
-    let uncounted = status.uncounted_terminated_pods.as_ref();
-    let is_uncounted = |uid: &str| {
-        uncounted.is_some_and(|u| {
-            u.succeeded
-                .iter()
-                .flatten()
-                .chain(u.failed.iter().flatten())
-                .any(|listed| listed == uid)
-        })
-    };
     let is_free = |pod: &Pod| {
         pods::is_finished(pod) && !needs_counting(view, pod) && !tally.held.contains(pod.uid())
     };
 
     let done = view
         .tracked()
-        .filter(|pod| is_uncounted(pod.uid()) || is_free(pod));
+        .filter(|pod| is_uncounted(status, pod) || is_free(pod));
     done.map(|pod| pods::remove_finalizer(pod, FINALIZER).into())
         .collect()
 }
