@@ -9,10 +9,10 @@
 use std::io::{self, Write};
 use std::pin::Pin;
 
+use aws_lc_rs::digest::{Context, SHA256};
 use bytes::{Bytes, BytesMut};
 use futures::Stream;
 use kontiki_api::etcdserverpb as pb;
-use sha2::{Digest, Sha256};
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::ReceiverStream;
 use tonic::{Response, Status};
@@ -76,14 +76,14 @@ fn send(checkpoint: &CheckpointDir, sender: &Sender) -> Result<(), OpenError> {
     let blobs = Blobs {
         sender,
         blob: BytesMut::with_capacity(SNAPSHOT_BLOB_BYTES),
-        sum: Sha256::new(),
+        sum: Context::new(&SHA256),
         remaining: bytes,
     };
     let mut blobs = export.write(blobs, layout)?;
     blobs.send_blob()?;
 
     // The last message is the checksum, which the client appends to the file.
-    let sum = blobs.sum.finalize().to_vec().into();
+    let sum = blobs.sum.finish().as_ref().to_vec().into();
     send_message(sender, sum, 0)?;
     tracing::info!(bytes, revision, took = ?start.elapsed(), "successfully sent database snapshot to client");
     Ok(())
@@ -121,7 +121,8 @@ impl Write for DiscardWhileConnected<'_> {
 struct Blobs<'a> {
     sender: &'a Sender,
     blob: BytesMut,
-    sum: Sha256,
+    /// Without the SHA extensions, the crate `sha2` would be the bottleneck.
+    sum: Context,
     remaining: u64,
 }
 
@@ -155,6 +156,8 @@ impl Write for Blobs<'_> {
 
 #[cfg(test)]
 mod tests {
+    use sha2::{Digest, Sha256};
+
     use super::*;
     use crate::bolt::Db;
     use crate::bolt::status::status;

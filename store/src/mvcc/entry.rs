@@ -45,10 +45,14 @@ impl Past {
     }
 }
 
-/// Older versions, oldest first. Boxed as a whole, so that an entry without any spends only one
-/// word on it.
+/// What only a recently changed key has. Boxed as a whole, so that others spend one word on it.
 #[derive(Debug, Default)]
-struct History(Vec<Past>);
+struct Recent {
+    /// Oldest first.
+    older: Vec<Past>,
+    /// The newest version's record.
+    cached: Option<Bytes>,
+}
 
 /// There is one per key, so it must be small: rare parts are boxed.
 #[derive(Debug)]
@@ -60,9 +64,7 @@ pub struct Entry {
     lease: i64,
     sub: u32,
     packed: u32,
-    older: Option<Box<History>>,
-    /// The newest version's record, if cached.
-    cached: Option<Box<Bytes>>,
+    recent: Option<Box<Recent>>,
 }
 
 impl Entry {
@@ -75,7 +77,12 @@ impl Entry {
             ..
         } = newest;
         let packed = pack(&newest);
-        let cached = cached.map(Box::new);
+        let recent = cached.is_some().then(|| {
+            Box::new(Recent {
+                older: Vec::new(),
+                cached,
+            })
+        });
         Self {
             key: key.into(),
             main,
@@ -84,8 +91,7 @@ impl Entry {
             lease,
             sub,
             packed,
-            older: None,
-            cached,
+            recent,
         }
     }
 
@@ -115,11 +121,17 @@ impl Entry {
     }
 
     pub fn cached(&self) -> Option<&Bytes> {
-        self.cached.as_deref()
+        self.recent.as_ref()?.cached.as_ref()
     }
 
     pub fn evict(&mut self) -> Option<Bytes> {
-        self.cached.take().map(|cached| *cached)
+        let cached = self.recent.as_mut()?.cached.take();
+        self.recent.take_if(|recent| recent.older.is_empty());
+        cached
+    }
+
+    fn older(&self) -> &[Past] {
+        self.recent.as_ref().map_or(&[], |recent| &recent.older)
     }
 
     fn newest_past(&self) -> Past {
@@ -140,7 +152,13 @@ impl Entry {
             "versions of a key are recorded in order"
         );
 
-        self.older.get_or_insert_default().0.push(past);
+        let recent = self.recent.get_or_insert_default();
+        // Most keys get no second one before a compaction, and a push would reserve four.
+        if recent.older.is_empty() {
+            recent.older.reserve_exact(1);
+        }
+        recent.older.push(past);
+
         let Version {
             stamp: Stamp { main, sub },
             create_revision,
@@ -154,7 +172,7 @@ impl Entry {
         self.create_revision = create_revision;
         self.version = version;
         self.lease = lease;
-        mem::replace(&mut self.cached, cached.map(Box::new)).map(|cached| *cached)
+        mem::replace(&mut recent.cached, cached)
     }
 
     /// The version that was current at `revision`, tombstones included.
@@ -162,14 +180,14 @@ impl Entry {
         if self.main <= revision {
             return Some(self.newest_past());
         }
-        let older = &self.older.as_ref()?.0;
+        let older = self.older();
         let after = older.partition_point(|past| past.stamp.main <= revision);
         after.checked_sub(1).map(|index| older[index])
     }
 
     /// The versions from `revision` on, oldest first.
     pub fn since(&self, revision: i64) -> impl Iterator<Item = Past> {
-        let older = self.older.as_ref().map_or(&[][..], |history| &history.0);
+        let older = self.older();
         let first = older.partition_point(|past| past.stamp.main < revision);
         let newest = (self.main >= revision).then(|| self.newest_past());
         older[first..].iter().copied().chain(newest)
@@ -182,8 +200,8 @@ impl Entry {
     /// Moves versions that no read at `floor` or later can see into `removed`; returns false if the
     /// key can be dropped. A tombstone at exactly `floor` is kept for watches that start there.
     pub fn prune(&mut self, floor: i64, removed: &mut Vec<Past>) -> bool {
-        if let Some(older) = &mut self.older {
-            let history = &mut older.0;
+        if let Some(recent) = &mut self.recent {
+            let history = &mut recent.older;
             let visible = history.partition_point(|past| past.stamp.main <= floor);
             let newest_visible = self.main <= floor;
             // The newest version at or below the floor stays visible if it is live. It is the last
@@ -194,8 +212,8 @@ impl Entry {
                 && (history[visible - 1].live() || history[visible - 1].stamp.main == floor);
 
             removed.extend(history.drain(..visible - usize::from(keep_last)));
-            if history.is_empty() {
-                self.older = None;
+            if history.is_empty() && recent.cached.is_none() {
+                self.recent = None;
             } else if history.capacity() > 4 * history.len() {
                 history.shrink_to_fit();
             }
@@ -204,7 +222,7 @@ impl Entry {
         let dead = !self.is_live() && self.main < floor;
         if dead {
             assert!(
-                self.older.is_none(),
+                self.older().is_empty(),
                 "a key whose newest version is below the floor has no older ones left"
             );
             removed.push(self.newest_past());

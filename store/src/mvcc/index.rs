@@ -116,9 +116,7 @@ impl Index {
         self.cached_bytes -= previous.cached.as_ref().map_or(0, Bytes::len);
         self.record_bytes += u64::from(version.size);
 
-        if self.cached_bytes > self.cache_bytes_max {
-            self.evict();
-        }
+        self.evict();
         previous
     }
 
@@ -203,6 +201,28 @@ impl Index {
                     found.located.push(located);
                 }
             }
+            ControlFlow::Continue(())
+        });
+        next
+    }
+
+    /// Visits a slice of keys, each with the size of all its versions; returns the start of the
+    /// next one, if any.
+    pub(crate) fn visit_sizes(
+        &self,
+        from: &[u8],
+        mut visit: impl FnMut(&[u8], u64),
+    ) -> Option<Vec<u8>> {
+        let mut versions = 0;
+        let mut next = None;
+        let _ = self.tree.scan(from, Bound::Unbounded, &mut |entry| {
+            if versions >= limits::INDEX_SLICE_KEYS {
+                next = Some(entry.key.to_vec());
+                return ControlFlow::Break(());
+            }
+
+            let sizes = entry.since(0).map(|past| u64::from(past.size()));
+            visit(&entry.key, sizes.inspect(|_| versions += 1).sum());
             ControlFlow::Continue(())
         });
         next
@@ -321,14 +341,8 @@ impl Index {
 
     /// Evicts cached values leaf by leaf, round robin, until the cache is within its budget.
     fn evict(&mut self) {
-        // A little below the budget, so that the next put does not evict again.
-        let target = self.cache_bytes_max - self.cache_bytes_max / 16;
-        while self.cached_bytes > target {
-            let cached_bytes = &mut self.cached_bytes;
-            let next = self.tree.retain_leaf(&self.hand, &mut |entry| {
-                *cached_bytes -= entry.evict().map_or(0, |record| record.len());
-                true
-            });
+        while self.cached_bytes > self.cache_bytes_max {
+            let next = self.tree.evict_leaf(&self.hand, &mut self.cached_bytes);
             self.hand = next.unwrap_or_default();
         }
     }

@@ -15,7 +15,7 @@ use super::heads::Heads;
 const LEAF_ENTRIES_MAX: usize = 48;
 const INNER_CHILDREN_MAX: usize = 48;
 /// Capacity grows by this many entries; doubling would waste half of the index's memory.
-const LEAF_GROWTH: usize = 6;
+const LEAF_GROWTH: usize = 4;
 
 #[derive(Debug)]
 enum Node {
@@ -42,6 +42,8 @@ struct Inner {
 #[derive(Debug)]
 struct Child {
     live: usize,
+    /// False only if no entry below has a cached record. In a large tree, few have.
+    may_cache: bool,
     node: Box<Node>,
 }
 
@@ -95,6 +97,7 @@ impl Tree {
             let left = std::mem::replace(&mut self.root, Node::empty());
             let children = [left, right].map(|node| Child {
                 live: node.live(),
+                may_cache: true,
                 node: Box::new(node),
             });
             self.root = Node::Inner(Inner::new(vec![separator], children.into()));
@@ -121,6 +124,16 @@ impl Tree {
         visit: &mut dyn FnMut(&'a Entry) -> ControlFlow<()>,
     ) -> ControlFlow<()> {
         self.root.scan(Some(start), end, visit)
+    }
+
+    /// Evicts the records of the next leaf from `from` on that may have some, and takes their size
+    /// off `cached_bytes`. Returns where to go on.
+    pub(super) fn evict_leaf(
+        &mut self,
+        from: &[u8],
+        cached_bytes: &mut usize,
+    ) -> Option<Box<[u8]>> {
+        self.root.evict_leaf(from, cached_bytes)
     }
 
     /// Visits the entries of one leaf, starting at `from`, and removes those for which `keep`
@@ -238,6 +251,7 @@ impl Inner {
     fn record(&mut self, key: &[u8], version: Version, cached: Option<Bytes>) -> Recorded {
         let index = self.child_of(key);
         let child = &mut self.children[index];
+        child.may_cache |= cached.is_some();
         let Recorded { previous, split } = child.node.record(key, version, cached);
         child.live = adjusted(child.live, &previous, &version);
 
@@ -254,6 +268,7 @@ impl Inner {
                 index + 1,
                 Child {
                     live,
+                    may_cache: true,
                     node: Box::new(right),
                 },
             );
@@ -323,6 +338,7 @@ impl Inner {
         self.heads.remove(index);
         let left = &mut self.children[index];
         left.live += right.live;
+        left.may_cache |= right.may_cache;
         match (&mut *left.node, *right.node) {
             (Node::Leaf(left), Node::Leaf(mut right)) => {
                 let mut entries = std::mem::take(&mut left.entries);
@@ -426,6 +442,28 @@ impl Node {
         ControlFlow::Continue(())
     }
 
+    fn evict_leaf(&mut self, from: &[u8], cached_bytes: &mut usize) -> Option<Box<[u8]>> {
+        match self {
+            Self::Leaf(leaf) => {
+                let records = leaf.entries.iter_mut().filter_map(Entry::evict);
+                *cached_bytes -= records.map(|record| record.len()).sum::<usize>();
+                None
+            }
+            Self::Inner(inner) => {
+                let first = inner.child_of(from);
+                let mut later = inner.children.iter_mut().enumerate().skip(first);
+                let (index, child) = later.find(|(_, child)| child.may_cache)?;
+
+                let next = child.node.evict_leaf(from, cached_bytes);
+                child.may_cache = match &*child.node {
+                    Self::Leaf(_) => false,
+                    Self::Inner(below) => below.children.iter().any(|child| child.may_cache),
+                };
+                next.or_else(|| inner.separators.get(index).cloned())
+            }
+        }
+    }
+
     fn retain_leaf(
         &mut self,
         from: &[u8],
@@ -513,6 +551,30 @@ mod tests {
             tree.get(&low).map(|entry| entry.newest().stamp.main),
             Some(102)
         );
+    }
+
+    #[test]
+    fn eviction_skips_leaves_without_cached_records() {
+        let mut tree = Tree::default();
+        let mut sweep = |revision, step| {
+            let mut cached_bytes = 0;
+            for key in (0..20_000_u32).step_by(step) {
+                tree.record(
+                    &key.to_be_bytes(),
+                    version(revision, true),
+                    Some("x".into()),
+                );
+                cached_bytes += 1;
+            }
+
+            let hands = std::iter::successors(Some(Box::default()), |hand| {
+                tree.evict_leaf(hand, &mut cached_bytes)
+            });
+            (hands.count(), cached_bytes)
+        };
+
+        assert!(matches!(sweep(1, 1), (400.., 0)));
+        assert!(matches!(sweep(2, 7000), (..10, 0)));
     }
 
     fn leaves(node: &Node, visit: &mut dyn FnMut(&Vec<Entry>)) {

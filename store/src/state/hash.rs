@@ -28,24 +28,33 @@ pub fn digest(
     rest: &mut dyn FnMut(),
 ) -> io::Result<u32> {
     let mut crc = 0;
-    let mut seen = 0;
-    let mut visit = |key: &[u8], value: &[u8]| {
-        let stamp = Stamp::from_bytes(key).map_err(damaged)?;
-        if stamp.main > revision {
-            return Ok(Step::Stop);
-        }
+    let mut next = Some(Vec::new());
+    // One scan for each slice: a long one would keep all tables that are compacted meanwhile.
+    while let Some(from) = next.take() {
+        let mut seen = 0;
+        engine.scan(Family::Records, &from, &mut |key, value| {
+            let stamp = Stamp::from_bytes(key).map_err(damaged)?;
+            if stamp.main > revision {
+                return Ok(Step::Stop);
+            }
+            if seen == limits::DIGEST_SLICE_RECORDS {
+                next = Some(key.to_vec());
+                return Ok(Step::Stop);
+            }
+            seen += 1;
 
-        seen += 1;
-        if seen % limits::DIGEST_SLICE_RECORDS == 0 {
-            rest();
-        }
+            if stamp.main > floor || visible_at(index, stamp, floor, value)? {
+                crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value);
+            }
+            Ok::<_, io::Error>(Step::Next)
+        })?;
 
-        if stamp.main > floor || visible_at(index, stamp, floor, value)? {
-            crc = crc32c::crc32c_append(crc32c::crc32c_append(crc, key), value);
+        // With another floor, the result is discarded.
+        if next.is_none() || index.read().floor() != floor {
+            break;
         }
-        Ok::<_, io::Error>(Step::Next)
-    };
-    engine.scan(Family::Records, b"", &mut visit)?;
+        rest();
+    }
     Ok(crc)
 }
 

@@ -3,7 +3,7 @@ use kontiki_api::etcdserverpb as pb;
 use crate::engine::{Family, Step};
 use crate::error::StoreError;
 use crate::ids::Revision;
-use crate::limits::EMPTY_STORE_BYTES;
+use crate::limits::{DIGEST_SLICE_RECORDS, EMPTY_STORE_BYTES};
 use crate::mvcc::record::Stamp;
 use crate::state::testing::{Harness, pairs, range, uncached};
 
@@ -215,4 +215,30 @@ fn current_reads_are_consistent_during_writes_and_compaction() {
         stop.store(true, Ordering::Relaxed);
         assert!(read.join().unwrap() > 0);
     });
+}
+
+/// Members of older releases hash in one scan.
+#[test]
+fn a_hash_in_slices_equals_that_of_one_scan() {
+    let mut harness = Harness::with(uncached());
+    for number in 0..=2 * DIGEST_SLICE_RECORDS {
+        harness.put("a", &number.to_string());
+    }
+
+    let mut whole = 0;
+    let mut visit = |key: &[u8], value: &[u8]| {
+        whole = crc32c::crc32c_append(whole, &[key, value].concat());
+        Ok::<_, std::io::Error>(Step::Next)
+    };
+    harness
+        .state
+        .engine
+        .scan(Family::Records, b"", &mut visit)
+        .unwrap();
+
+    let mut rests = 0;
+    let sliced = harness
+        .reader()
+        .hash_kv_resting(Revision(0), &mut || rests += 1);
+    assert_eq!((sliced.unwrap().hash, rests), (whole, 2));
 }
