@@ -185,8 +185,21 @@ pub const PEER_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 pub const PEER_PAGES_TIME: Duration = Duration::from_secs(10);
 /// Bytes of a snapshot file per call.
 pub const SNAPSHOT_CHUNK_BYTES: usize = 1 << 20;
-/// Timeout per call of a snapshot transfer; the last call includes installing it.
+/// Unanswered chunks per transfer.
+pub(crate) const SNAPSHOT_CHUNKS_IN_FLIGHT: usize = 4;
+/// Timeout per call of a snapshot transfer.
 pub const SNAPSHOT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
+/// The last call gets more time, in which the receiver reads all files at this rate.
+pub(crate) const SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
+/// What a snapshot must leave free for the log, or its own size if that is less; else it is refused.
+pub(crate) const SNAPSHOT_DISK_RESERVE_BYTES: u64 = LOG_KEEP_BYTES;
+/// Pause after a refused snapshot, since each attempt flushes and links the whole state.
+pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);
+/// An interrupted snapshot is kept for this long, and for up to twice that.
+pub(crate) const SNAPSHOT_IDLE: Duration = Duration::from_secs(300);
+/// The log that is kept for a snapshot in flight may grow to the size of the state, or to this if
+/// it is more. Beyond that, the follower gets another snapshot.
+pub(crate) const LOG_RETAINED_BYTES: u64 = 1 << 30;
 
 /// Timeout of a client request, to which two election timeouts are added:
 /// `etcdserver: request timed out`. etcd's default.
@@ -381,8 +394,18 @@ pub const AUTHENTICATE_RETRIES: usize = 8;
 pub const EMPTY_STORE_BYTES: u64 = 1024;
 /// Default space quota. etcd's default.
 pub const QUOTA_BYTES: u64 = 2 << 30;
-/// Quota above which a warning is logged. etcd's recommendation.
-pub const QUOTA_BYTES_SUGGESTED: i64 = 8 << 30;
+/// Quota above which a warning is logged: the size that `kontiki bench size` has tested.
+pub const QUOTA_BYTES_SUGGESTED: i64 = 32 << 30;
+/// Interval at which a member notes its size, and looks for its largest prefixes.
+pub(crate) const USAGE_INTERVAL: Duration = Duration::from_secs(10);
+/// Least idle time between two such walks of the index, as a multiple of the last one's duration.
+pub(crate) const USAGE_IDLE_FACTOR: u32 = 200;
+/// The time over which growth is reported.
+pub(crate) const GROWTH_WINDOW: Duration = Duration::from_secs(3600);
+/// Prefixes that are reported. Smaller and longer ones than the next two limits never are.
+pub(crate) const PREFIXES_SHOWN: usize = 6;
+pub(crate) const PREFIX_BYTES_MIN: u64 = 1 << 20;
+pub(crate) const PREFIX_LENGTH_MAX: usize = 80;
 /// Interval at which a member checks its size against its quota.
 pub const QUOTA_CHECK_INTERVAL: Duration = Duration::from_secs(1);
 /// Delay of the corruption check after a compaction. etcd's default.
@@ -413,6 +436,10 @@ pub const FETCH_IDLE: Duration = Duration::from_secs(120);
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(1);
 /// Between two warnings about slow requests. The next one counts those in between.
 pub const SLOW_REQUEST_WARNING_INTERVAL: Duration = Duration::from_secs(30);
+/// Removed records, as a share of the state, after which a member defragments by itself.
+pub(crate) const GARBAGE_PERCENT: u64 = 25;
+/// The same for a small state.
+pub(crate) const GARBAGE_BYTES_MIN: u64 = 4 << 20;
 /// Longest wait of a defragmentation for the running compaction.
 pub const DEFRAGMENT_WAIT: Duration = Duration::from_secs(30);
 

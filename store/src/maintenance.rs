@@ -15,6 +15,7 @@ pub mod corruption;
 mod former_paths;
 pub(crate) mod hashes;
 pub mod quota;
+pub mod usage;
 pub mod version;
 
 pub use self::autocompact::AutoCompaction;

@@ -75,6 +75,7 @@ pub(crate) mod testing;
 #[cfg(test)]
 mod tests;
 mod transfer;
+mod usage;
 
 pub use self::cluster_version::DowngradeRefusal;
 pub use self::config::{MemberConfig, Peer, Timing, Tuning};

@@ -36,6 +36,7 @@ mod plan;
 mod planted;
 mod progress;
 mod round_trip_tests;
+mod snapshot_tests;
 mod stories;
 pub(crate) mod task;
 pub(crate) mod time;

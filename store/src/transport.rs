@@ -79,9 +79,11 @@ pub enum Kind {
     Moved,
     /// The last entry on the leader's disk. It has no response.
     Synced,
+    /// In place of a `SnapshotChunk` that the receiver may have.
+    SnapshotDigest,
 }
 
-const KINDS: [Kind; 22] = [
+const KINDS: [Kind; 23] = [
     Kind::Append,
     Kind::Vote,
     Kind::PreVote,
@@ -104,6 +106,7 @@ const KINDS: [Kind; 22] = [
     Kind::Heartbeat,
     Kind::Moved,
     Kind::Synced,
+    Kind::SnapshotDigest,
 ];
 
 impl Kind {

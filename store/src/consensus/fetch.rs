@@ -167,7 +167,8 @@ pub async fn fetch(
     let dir = checkpoints.incoming();
     let sizes: Vec<u64> = parts.iter().map(|part| part.size).collect();
     let metrics = metrics.clone();
-    let mut incoming = blocking(move || Incoming::begin(dir, parts, metrics)).await?;
+    let path = dir.path().to_owned();
+    let mut incoming = blocking(move || Incoming::begin(&path, parts, metrics)).await?;
 
     for (number, size) in sizes.into_iter().enumerate() {
         let mut offset = 0;
@@ -184,7 +185,7 @@ pub async fn fetch(
         }
     }
 
-    let dir = blocking(move || incoming.finish()).await?;
+    blocking(move || incoming.finish()).await?;
     // Optional: the sender deletes an idle checkpoint anyway.
     let _ = peer
         .call(Kind::FetchEnd, Bytes::new(), SNAPSHOT_CALL_TIMEOUT)

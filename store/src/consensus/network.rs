@@ -23,7 +23,7 @@ use prometheus::IntCounter;
 
 use super::pipeline::{AppendResult, pipeline};
 use super::retention::Retention;
-use super::state_machine::SnapshotData;
+use super::state_machine::{Copier, SnapshotData};
 use super::transfer::{SendError, send};
 use super::types::{
     AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, TransferLeaderRequest,
@@ -33,8 +33,10 @@ use super::{Storage, wire};
 use crate::cluster::Address;
 use crate::codec;
 use crate::ids::MemberId;
+use crate::io::checkpoint::CheckpointDir;
+use crate::io::offload::discard;
 use crate::io::time;
-use crate::limits::{PEER_APPEND_TIMEOUT, RAFT_CALL_TIMEOUT_MIN};
+use crate::limits::{PEER_APPEND_TIMEOUT, RAFT_CALL_TIMEOUT_MIN, SNAPSHOT_RETRY_PAUSE};
 use crate::transport::client::{Client, Clients};
 use crate::transport::{Kind, Lane, PeerError};
 
@@ -42,14 +44,16 @@ use crate::transport::{Kind, Lane, PeerError};
 pub(crate) struct Network<S> {
     clients: Arc<Clients>,
     retention: Retention,
+    copier: Copier,
     storage: PhantomData<fn() -> S>,
 }
 
 impl<S: Storage> Network<S> {
-    pub(super) fn new(clients: Arc<Clients>, retention: Retention) -> Self {
+    pub(super) fn new(clients: Arc<Clients>, retention: Retention, copier: Copier) -> Self {
         Self {
             clients,
             retention,
+            copier,
             storage: PhantomData,
         }
     }
@@ -62,6 +66,7 @@ impl<S: Storage> Network<S> {
             control: self.clients.get(target, address, Lane::Control),
             bulk: self.clients.get(target, address, Lane::Bulk),
             retention: self.retention.clone(),
+            copier: self.copier.clone(),
             storage: PhantomData,
         }
     }
@@ -88,10 +93,31 @@ pub(crate) struct Peer<S> {
     control: Arc<Client>,
     bulk: Arc<Client>,
     retention: Retention,
+    copier: Copier,
     storage: PhantomData<fn() -> S>,
 }
 
 impl<S: Storage> Peer<S> {
+    /// The copy may be newer than Raft believes, which then only repeats some entries.
+    async fn send_copy(&self, vote: Vote, storage: S) -> Result<SnapshotResponse, SendError> {
+        // Raft tries several times a second for as long as the follower is down.
+        self.bulk.ordered().await?;
+
+        let sent = async {
+            let (meta, dir) = self.copier.copy(storage).await?;
+            let path = dir.path().to_owned();
+            let _removed = RemovedElsewhere(Some(dir));
+            send(&self.bulk, vote, meta, &path).await
+        };
+        let sent = sent.await;
+
+        if let Err(error @ (SendError::Peer(PeerError::Refused(_)) | SendError::Io(_))) = &sent {
+            tracing::warn!(member = %self.bulk.member(), %error, "failed to send database snapshot");
+            time::sleep(SNAPSHOT_RETRY_PAUSE).await;
+        }
+        sent
+    }
+
     /// Sends an election message and decodes the response.
     async fn call<Q: serde::Serialize, A: serde::de::DeserializeOwned>(
         &self,
@@ -114,6 +140,15 @@ impl<S: Storage> Peer<S> {
             }
         };
         codec::decode(&answer).map_err(|error| RPCError::Network(NetworkError::new(&error)))
+    }
+}
+
+/// A checkpoint may hold the last links to gigabytes, whose removal would stall the store's thread.
+struct RemovedElsewhere(Option<CheckpointDir>);
+
+impl Drop for RemovedElsewhere {
+    fn drop(&mut self) {
+        discard(self.0.take());
     }
 }
 
@@ -214,8 +249,8 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
         cancel: impl Future<Output = ReplicationClosed> + OptionalSend + 'static,
         _option: RPCOption,
     ) -> Result<SnapshotResponse, StreamingError<Types>> {
-        let SnapshotData::Copy(copy) = &snapshot.snapshot else {
-            let error = io::Error::other("a snapshot without a copy");
+        let SnapshotData::Live(storage) = snapshot.snapshot else {
+            let error = io::Error::other("only the live state is sent");
             return Err(StreamingError::Network(NetworkError::new(&error)));
         };
 
@@ -223,7 +258,7 @@ impl<S: Storage> RaftNetworkV2<Types> for Peer<S> {
             .meta
             .last_log_id
             .map(|last| self.retention.retain_after(last.index));
-        let transfer = std::pin::pin!(send(&self.bulk, vote, snapshot.meta, copy.path()));
+        let transfer = std::pin::pin!(self.send_copy(vote, storage));
         match futures::future::select(transfer, std::pin::pin!(cancel)).await {
             Either::Left((Ok(response), _)) => Ok(response),
             Either::Left((Err(SendError::Peer(error)), _)) => Err(rpc_error(&error).into()),

@@ -166,7 +166,7 @@ impl Raft {
         let reader = log.reader();
         let log = LogStore::new(Arc::new(log), options.member);
         let retention = Retention::default();
-        let network = Network::new(clients.clone(), retention.clone());
+        let network = Network::new(clients.clone(), retention.clone(), machine.copier());
 
         let core = openraft::Raft::new(options.member, config, network, log, machine).await;
         let core = core.map_err(RaftError::new)?;
@@ -479,11 +479,16 @@ impl Raft {
     /// Drops log entries up to and including `last`, as far as a snapshot covers them, and none
     /// after a snapshot that is being sent. Raft purges nothing by itself.
     pub async fn purge_log(&self, last: u64) {
+        self.purge_bounded(last, None).await;
+    }
+
+    /// [`Raft::purge_log`] that does not spare a snapshot from before the entry `excess`.
+    pub(crate) async fn purge_bounded(&self, last: u64, excess: Option<u64>) {
         // Fails only when Raft has stopped.
         let _ = self
             .core
             .trigger()
-            .purge_log(self.retention.purgeable(last))
+            .purge_log(self.retention.purgeable(last, excess))
             .await;
     }
 

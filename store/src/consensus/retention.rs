@@ -27,9 +27,15 @@ impl Retention {
         }
     }
 
-    /// The last entry up to `wanted` that may be purged.
-    pub(super) fn purgeable(&self, wanted: u64) -> u64 {
-        self.0.lock().iter().copied().fold(wanted, u64::min)
+    /// The last entry up to `wanted` that may be purged. A snapshot that needs the entry `excess`
+    /// retains nothing, so that the log stays bounded.
+    pub(super) fn purgeable(&self, wanted: u64, excess: Option<u64>) -> u64 {
+        self.0
+            .lock()
+            .iter()
+            .copied()
+            .filter(|after| Some(*after) >= excess)
+            .fold(wanted, u64::min)
     }
 }
 
@@ -52,11 +58,18 @@ mod tests {
     fn the_oldest_snapshot_in_flight_limits_a_purge() {
         let retention = Retention::default();
         let [first, same, newer] = [5, 5, 8].map(|after| retention.retain_after(after));
-        assert_eq!((retention.purgeable(3), retention.purgeable(10)), (3, 5));
+        assert_eq!(
+            (retention.purgeable(3, None), retention.purgeable(10, None)),
+            (3, 5)
+        );
+        assert_eq!(
+            [5, 6, 9].map(|excess| retention.purgeable(10, Some(excess))),
+            [5, 8, 10]
+        );
 
         for (ended, purgeable) in [(first, 5), (same, 8), (newer, 10)] {
             drop(ended);
-            assert_eq!(retention.purgeable(10), purgeable);
+            assert_eq!(retention.purgeable(10, None), purgeable);
         }
     }
 }

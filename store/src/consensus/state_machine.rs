@@ -93,7 +93,7 @@ pub struct Machine<M: StateMachine> {
     mark: Mark,
     /// Encoded `mark.membership`, cached because every batch writes it and it rarely changes.
     membership: Bytes,
-    /// Before Raft runs, it requests a snapshot only for the metadata, so no copy is made.
+    /// Before Raft runs, it requests a snapshot to learn what is durable.
     running: Arc<AtomicBool>,
     snapshots: SnapshotMetrics,
     apply_lock: ApplyLock,
@@ -161,6 +161,13 @@ impl<M: StateMachine> Machine<M> {
         }
     }
 
+    pub(super) fn copier(&self) -> Copier {
+        Copier {
+            checkpoints: self.checkpoints.clone(),
+            apply_lock: self.apply_lock.clone(),
+        }
+    }
+
     /// Updated after the applied data is visible and its requests are completed.
     pub fn progress(&self) -> watch::Receiver<Progress> {
         self.applier.progress.subscribe()
@@ -184,16 +191,27 @@ pub enum SnapshotData<S> {
     Copy(CheckpointDir),
 }
 
-async fn copy<S: Storage>(
-    storage: S,
-    checkpoints: &Checkpoints,
-) -> io::Result<(Mark, CheckpointDir)> {
-    let dir = checkpoints.outgoing();
-    blocking(move || {
-        let applied = storage.checkpoint(dir.path())?;
-        Ok((Mark::decode(&applied)?, dir))
-    })
-    .await
+/// Makes checkpoints without blocking the worker task.
+#[derive(Clone)]
+pub(super) struct Copier {
+    checkpoints: Checkpoints,
+    apply_lock: ApplyLock,
+}
+
+impl Copier {
+    pub(super) async fn copy(
+        &self,
+        storage: impl Storage,
+    ) -> io::Result<(SnapshotMeta, CheckpointDir)> {
+        let dir = self.checkpoints.outgoing();
+        let shared = self.apply_lock.clone().read_owned().await;
+        blocking(move || {
+            let _shared = shared;
+            let applied = storage.checkpoint(dir.path())?;
+            Ok((Mark::decode(&applied)?.meta(), dir))
+        })
+        .await
+    }
 }
 
 /// Flushes the state without blocking the worker task.
@@ -299,7 +317,7 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
     ) -> Result<(), io::Error> {
         let dir = match snapshot {
             SnapshotData::Copy(dir) => dir,
-            SnapshotData::Live(storage) => copy(storage, &self.checkpoints).await?.1,
+            SnapshotData::Live(storage) => self.copier().copy(storage).await?.1,
         };
 
         let _shared = self.apply_lock.clone().read_owned().await;
@@ -340,28 +358,18 @@ impl<M: StateMachine> RaftStateMachine<Types> for Machine<M> {
             return Ok(None);
         }
 
-        if !self.running.load(Ordering::Relaxed) {
+        let mut meta = self.mark.meta();
+        if !self.running.load(Ordering::Relaxed) && !planted!(PurgeAfterReplay) {
             // Raft purges the log up to the position reported here, and what it has just replayed
             // is only in memtables.
             let storage = self.storage.clone();
-            if planted!(PurgeAfterReplay) {
-                return Ok(Some(Snapshot {
-                    meta: self.mark.meta(),
-                    snapshot: SnapshotData::Live(storage),
-                }));
-            }
-            let meta = Mark::decode(&blocking(move || storage.flush()).await?)?.meta();
-            return Ok(Some(Snapshot {
-                meta,
-                snapshot: SnapshotData::Live(self.storage.clone()),
-            }));
+            meta = Mark::decode(&blocking(move || storage.flush()).await?)?.meta();
         }
 
-        let _shared = self.apply_lock.clone().read_owned().await;
-        let (mark, dir) = copy(self.storage.clone(), &self.checkpoints).await?;
+        // The sender makes the copy, since no entry is applied while this runs.
         Ok(Some(Snapshot {
-            meta: mark.meta(),
-            snapshot: SnapshotData::Copy(dir),
+            meta,
+            snapshot: SnapshotData::Live(self.storage.clone()),
         }))
     }
 }

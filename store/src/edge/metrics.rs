@@ -77,6 +77,7 @@ impl Edge {
         let size = reader.size();
         state.size.set(whole(size.total));
         state.size_in_use.set(whole(size.in_use));
+        state.set_usage(&self.member.usage());
         state.keys.set(whole(reader.keys() as u64));
         state.revision.set(reader.revision().0);
         state.compact_revision.set(reader.compact_revision().0);

@@ -1,4 +1,5 @@
-//! The simulator's database: ordered maps, flushed as one checksummed file.
+//! The simulator's database: ordered maps, flushed as one checksummed file. A checkpoint is cut
+//! into several, so that its transfer has parts.
 
 use std::collections::BTreeMap;
 use std::io;
@@ -12,6 +13,8 @@ use crate::io::disk::disk;
 use crate::mvcc::record::Stamp;
 
 const FILE: &str = "tables.sst";
+const PART_BYTES_MIN: usize = 256;
+const PARTS_MAX: usize = 8;
 
 type Tables = [BTreeMap<Bytes, Bytes>; FAMILIES.len()];
 
@@ -31,7 +34,7 @@ struct State {
 
 impl Memory {
     pub(super) fn open(dir: &Path, options: EngineOptions) -> io::Result<Self> {
-        if disk().stat(&dir.join(FILE)).is_err() {
+        if disk().stat(&dir.join(FILE)).is_err() && disk().stat(&part(dir, 0)).is_err() {
             disk().create_dir(dir)?;
             disk().replace(&dir.join(FILE), &encode(&Tables::default()))?;
         }
@@ -41,7 +44,7 @@ impl Memory {
     }
 
     pub(super) fn open_read_only(dir: &Path) -> io::Result<Self> {
-        let tables = decode(disk().read(&dir.join(FILE))?.into())?;
+        let tables = decode(read(dir)?.into())?;
         Ok(Self {
             dir: dir.to_owned(),
             write_buffer_bytes: 0,
@@ -101,7 +104,11 @@ impl Database for Memory {
         }
         self.flush()?;
         disk().create_dir(dir)?;
-        disk().replace(&dir.join(FILE), &encode(&self.state.lock().tables))
+
+        let bytes = encode(&self.state.lock().tables);
+        let part_bytes = bytes.len().div_ceil(PARTS_MAX).next_power_of_two();
+        let mut parts = bytes.chunks(part_bytes.max(PART_BYTES_MIN)).enumerate();
+        parts.try_for_each(|(number, bytes)| disk().replace(&part(dir, number), bytes))
     }
 
     fn get(&self, family: Family, key: &[u8]) -> io::Result<Option<Bytes>> {
@@ -147,6 +154,22 @@ impl Drop for Memory {
         // As RocksDB does. It fails if the process was killed.
         let _ = self.flush();
     }
+}
+
+fn part(dir: &Path, number: usize) -> PathBuf {
+    dir.join(format!("{number}.sst"))
+}
+
+/// The first flush supersedes the parts of a checkpoint.
+fn read(dir: &Path) -> io::Result<Vec<u8>> {
+    if disk().stat(&dir.join(FILE)).is_ok() {
+        return disk().read(&dir.join(FILE));
+    }
+
+    let rest = (1..).map_while(|number| disk().read(&part(dir, number)).ok());
+    let mut bytes = disk().read(&part(dir, 0))?;
+    bytes.extend(rest.flatten());
+    Ok(bytes)
 }
 
 fn encode(tables: &Tables) -> Vec<u8> {

@@ -23,6 +23,14 @@ use crate::mvcc::record::Stamp;
 /// Memtables per family. Writes stop while all of them are full.
 const MEMTABLES: u8 = 3;
 
+/// Each holds a descriptor and its index.
+const OPEN_TABLES_MAX: i32 = 256;
+
+const BASE_LEVEL_BYTES: u64 = 32 << 20;
+const TABLE_BYTES: u64 = 8 << 20;
+/// Until it ends, a compaction holds its data twice. Deleting its inputs then stalls some disks.
+const COMPACTION_BYTES_MAX: u64 = 32 << 20;
+
 /// Slices of a full manual compaction.
 const COMPACT_SLICES: i64 = 32;
 
@@ -67,8 +75,9 @@ impl Rocks {
 
     pub(super) fn open_read_only(path: &Path) -> io::Result<Self> {
         let names = FAMILIES.map(Family::name);
-        let db =
-            DB::open_cf_for_read_only(&Options::default(), path, names, false).map_err(failure)?;
+        let mut options = Options::default();
+        options.set_max_open_files(OPEN_TABLES_MAX);
+        let db = DB::open_cf_for_read_only(&options, path, names, false).map_err(failure)?;
         Ok(Self {
             db,
             unchecked_bytes: AtomicUsize::new(0),
@@ -233,8 +242,10 @@ fn database_options(options: EngineOptions) -> Options {
     database.set_db_write_buffer_size(2 * options.write_buffer_bytes);
 
     database.set_max_background_jobs(2);
-    database.set_max_open_files(256);
+    database.set_max_open_files(OPEN_TABLES_MAX);
     database.set_bytes_per_sync(1 << 20);
+    // Otherwise, a read on the store's thread may be the one that deletes obsolete tables.
+    database.set_avoid_unnecessary_blocking_io(true);
 
     // There is only one writer, so concurrent memtable writes are pure overhead.
     database.set_allow_concurrent_memtable_write(false);
@@ -253,7 +264,8 @@ fn family_options(cache: &Cache, write_buffer_bytes: usize) -> Options {
     let mut blocks = BlockBasedOptions::default();
     blocks.set_block_cache(cache);
     blocks.set_block_size(8 << 10);
-    blocks.set_cache_index_and_filter_blocks(true);
+    // The index of one large table would displace a whole shard of the cache at every read.
+    blocks.set_cache_index_and_filter_blocks(false);
 
     let mut family = Options::default();
     family.set_block_based_table_factory(&blocks);
@@ -261,12 +273,12 @@ fn family_options(cache: &Cache, write_buffer_bytes: usize) -> Options {
     family.set_max_write_buffer_number(MEMTABLES.into());
     family.set_arena_block_size((write_buffer_bytes / 16).clamp(64 << 10, 1 << 20));
 
-    // Young data is soon rewritten or removed, so compressing it is wasted effort.
-    let plain = DBCompressionType::None;
-    let lz4 = DBCompressionType::Lz4;
-    family.set_compression_per_level(&[plain, plain, lz4, lz4, lz4, lz4, lz4]);
-    // Compact files with many deletions early, so that space is reclaimed.
-    family.add_compact_on_deletion_collector_factory(1024, 512, 0.5);
+    // With one compression on all levels, a table moves down without being rewritten.
+    family.set_compression_type(DBCompressionType::Lz4);
+
+    family.set_max_bytes_for_level_base(BASE_LEVEL_BYTES);
+    family.set_target_file_size_base(TABLE_BYTES);
+    family.set_max_compaction_bytes(COMPACTION_BYTES_MAX);
     family
 }
 

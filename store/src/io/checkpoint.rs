@@ -2,14 +2,16 @@
 //!
 //! They share one directory next to the state, on the same file system, so that a checkpoint can be
 //! created with hard links and installed by renaming. Dropping the handle removes the directory;
-//! leftovers of a crash are removed at startup.
+//! leftovers of a crash are removed at startup, except for a snapshot that may be resumed.
 
 use std::io;
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use super::disk::disk;
+use super::disk::{Node, disk};
+
+const PARTIAL: &str = "partial";
 
 /// Allocates directories for checkpoints.
 #[derive(Clone, Debug)]
@@ -24,8 +26,16 @@ impl Checkpoints {
     /// # Errors
     /// When the directory cannot be emptied or created.
     pub fn open(root: PathBuf) -> io::Result<Self> {
-        disk().remove_tree(&root)?;
         disk().create_dir(&root)?;
+        for name in disk().list(&root)? {
+            let path = root.join(&name);
+            match disk().stat(&path)? {
+                Node::Dir if name == PARTIAL => {}
+                Node::Dir => disk().remove_tree(&path)?,
+                Node::File { .. } => disk().remove(&path)?,
+            }
+        }
+
         Ok(Self {
             root,
             next: Arc::new(AtomicU64::new(0)),
@@ -42,6 +52,19 @@ impl Checkpoints {
     #[must_use]
     pub fn incoming(&self) -> CheckpointDir {
         self.named("in")
+    }
+
+    /// Where a snapshot stays until it is complete.
+    pub(crate) fn partial(&self) -> PathBuf {
+        self.root.join(PARTIAL)
+    }
+
+    /// Moves that snapshot out of the way of the next one.
+    pub(crate) fn complete(&self) -> io::Result<CheckpointDir> {
+        let dir = self.incoming();
+        disk().rename(&self.partial(), dir.path())?;
+        disk().sync_dir(&self.root)?;
+        Ok(dir)
     }
 
     fn named(&self, direction: &str) -> CheckpointDir {

@@ -53,6 +53,11 @@ pub trait Disk: Send + Sync + 'static {
     /// Removes `dir` with its contents, if it exists.
     fn remove_tree(&self, dir: &Path) -> io::Result<()>;
 
+    /// What an unprivileged process may still write below `dir`, if that is known.
+    fn free_bytes(&self, _dir: &Path) -> Option<u64> {
+        None
+    }
+
     fn read_text(&self, path: &Path) -> io::Result<String> {
         String::from_utf8(self.read(path)?)
             .map_err(|error| io::Error::new(io::ErrorKind::InvalidData, error))
@@ -143,6 +148,12 @@ impl Disk for LocalDisk {
             Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(()),
             removed => removed,
         }
+    }
+
+    fn free_bytes(&self, dir: &Path) -> Option<u64> {
+        let found = rustix::fs::statvfs(dir).ok()?;
+        // ramfs and some FUSE file systems report no blocks at all.
+        (found.f_blocks > 0).then(|| found.f_bavail.saturating_mul(found.f_frsize))
     }
 }
 

@@ -19,6 +19,24 @@ pub fn is_full(error: &io::Error) -> bool {
     )
 }
 
+/// Fails with `StorageFull`, and names the disk, unless `dir` has room for `bytes` more.
+pub(crate) fn ensure_room(dir: &Path, bytes: u64) -> io::Result<()> {
+    let Some(free) = super::disk::disk()
+        .free_bytes(dir)
+        .filter(|free| *free < bytes)
+    else {
+        return Ok(());
+    };
+
+    let needed_mib = bytes.div_ceil(1 << 20);
+    let free_mib = free >> 20;
+    let message = format!(
+        "{} needs {needed_mib} MiB, but {free_mib} are free",
+        describe(dir)
+    );
+    Err(io::Error::new(io::ErrorKind::StorageFull, message))
+}
+
 /// Exits the process if `error` means that `dir` has no space left for `what`.
 pub fn exit_if_full(error: &io::Error, dir: &Path, what: &str) {
     if !is_full(error) {

@@ -113,8 +113,13 @@ async fn joined(ended: Result<Erased, JoinError>) -> Erased {
     }
 }
 
-/// Drops a value with very many allocations on a thread of its own.
+/// Drops a value with very many allocations or files on a thread of its own.
 pub(crate) fn discard(value: impl Send + 'static) {
+    #[cfg(test)]
+    if crate::simulation::is_running() {
+        return drop(value);
+    }
+
     // If no thread can start, the value is dropped here.
     let _ = std::thread::Builder::new()
         .name("discard".to_owned())

@@ -1,23 +1,28 @@
 //! Defragmentation: reclaims the disk space that compaction has freed.
+//!
+//! Removed records may be scattered over all tables, so this can rewrite the whole state. Without a
+//! request, it therefore waits for garbage in proportion to the state. RocksDB cannot tell when that
+//! is: a tombstone does not say how much it covers.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, Ordering};
+
+use tokio::sync::Notify;
 
 use super::replica::Replica;
 use crate::io::offload::blocking;
 use crate::io::time::timeout;
-use crate::limits::DEFRAGMENT_WAIT;
+use crate::limits::{DEFRAGMENT_WAIT, GARBAGE_BYTES_MIN, GARBAGE_PERCENT};
 
 pub(super) struct Defragmenter {
     replica: Arc<Replica>,
-    is_running: Arc<AtomicBool>,
+    requested: Notify,
 }
 
 impl Defragmenter {
     pub(super) fn new(replica: &Arc<Replica>) -> Self {
         Self {
             replica: replica.clone(),
-            is_running: Arc::default(),
+            requested: Notify::new(),
         }
     }
 
@@ -29,20 +34,30 @@ impl Defragmenter {
             tracing::info!(compact_revision = %floor, "not waiting for the running compaction any longer");
         }
 
-        if self.is_running.swap(true, Ordering::AcqRel) {
-            return;
-        }
+        self.requested.notify_one();
+    }
 
-        let storage = self.replica.storage.clone();
-        let stop = self.replica.stop.clone();
-        let is_running = self.is_running.clone();
-        self.replica.tasks.spawn(async move {
-            let reclaimed = blocking(move || storage.reclaim(&|| stop.is_cancelled()));
-            match reclaimed.await {
+    pub(super) async fn run(&self) {
+        let reader = &self.replica.reader;
+        // The first time comes early, because the garbage from before the start is unknown.
+        let mut due_at_bytes = GARBAGE_BYTES_MIN;
+        loop {
+            tokio::select! {
+                biased;
+                () = self.replica.stop.cancelled() => return,
+                () = self.requested.notified() => {}
+                () = reader.await_removed(due_at_bytes) => {}
+            }
+
+            let tolerated = reader.size().total / 100 * GARBAGE_PERCENT;
+            due_at_bytes = reader.removed_bytes() + tolerated.max(GARBAGE_BYTES_MIN);
+
+            let storage = self.replica.storage.clone();
+            let stop = self.replica.stop.clone();
+            match blocking(move || storage.reclaim(&|| stop.is_cancelled())).await {
                 Ok(()) => tracing::info!("finished defragmenting"),
                 Err(error) => tracing::warn!(%error, "defragmentation failed"),
             }
-            is_running.store(false, Ordering::Release);
-        });
+        }
     }
 }

@@ -18,6 +18,7 @@ use crate::error::StoreError;
 use crate::ids::{ClusterId, LeaseId, MemberId, Revision, Term};
 use crate::io::checkpoint::CheckpointDir;
 use crate::io::offload::blocking;
+use crate::maintenance::usage::Usage;
 use crate::maintenance::version::Version;
 use crate::metrics::Metrics;
 use crate::state::Reader;
@@ -369,6 +370,10 @@ impl Member {
     pub async fn hash(&self) -> Result<u32, StoreError> {
         let reader = self.parts.replica.reader.clone();
         blocking(move || reader.hash()).await
+    }
+
+    pub(crate) fn usage(&self) -> Usage {
+        self.parts.usage.latest()
     }
 
     /// The configured quota, or the default.

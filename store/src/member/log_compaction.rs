@@ -3,7 +3,7 @@
 use super::replica::Replica;
 use crate::consensus::Storage;
 use crate::io::time::Instant;
-use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL};
+use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL, LOG_RETAINED_BYTES};
 
 /// Whether to flush the state now. `unflushed` counts the entries applied since the last flush.
 fn flush_is_due(
@@ -43,20 +43,26 @@ pub(super) async fn run(replica: &Replica) {
 
 /// Purges by count or by size, whichever keeps less.
 async fn purge_log(replica: &Replica) {
-    let by_size = replica
-        .log
-        .last_beyond(replica.config.tuning.keep_bytes)
-        .unwrap_or_else(|error| {
+    let last_beyond = |bytes| {
+        replica.log.last_beyond(bytes).unwrap_or_else(|error| {
             tracing::warn!(%error, "cannot read the size of the log");
             None
-        });
+        })
+    };
+
     // Only entries that a flush covers may go.
-    let by_size = by_size.filter(|last| *last < replica.raft.snapshot_end());
-    let last = by_size.max(replica.raft.last_surplus());
+    let flushed = replica.raft.snapshot_end().checked_sub(1);
+    let by_size = last_beyond(replica.config.tuning.keep_bytes);
+    if by_size > flushed {
+        // RocksDB flushes large entries by itself, so no other limit is reached.
+        replica.raft.snapshot().await;
+    }
+    let last = by_size.min(flushed).max(replica.raft.last_surplus());
 
     let (purged, _) = replica.log.bounds();
     if let Some(last) = last.filter(|last| purged.is_none_or(|purged| purged.index < *last)) {
-        replica.raft.purge_log(last).await;
+        let excess = last_beyond(replica.reader.size().total.max(LOG_RETAINED_BYTES));
+        replica.raft.purge_bounded(last, excess).await;
     }
 }
 

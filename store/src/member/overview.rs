@@ -7,6 +7,7 @@ use serde::{Deserialize, Serialize};
 
 use crate::cluster::join::ListedMember;
 use crate::ids::{ClusterId, LogIndex, MemberId};
+use crate::maintenance::usage::Usage;
 
 /// The page's path. Like `/members`, it requires a member's certificate.
 pub const OVERVIEW_PATH: &str = "/status";
@@ -31,6 +32,7 @@ pub struct Overview {
     /// Those members that count for the quorum.
     pub voters: Vec<MemberId>,
     pub size_bytes: u64,
+    pub usage: Usage,
     /// `None` is no limit.
     pub quota_bytes: Option<u64>,
     /// Those of this member, by etcd's names.

@@ -36,6 +36,7 @@ use super::rollback::Rollback;
 use super::serving::Serving;
 use super::snapshots::Snapshots;
 use super::status_pages::StatusPages;
+use super::usage::UsageSurvey;
 use super::{Leadership, autocompact, log_compaction, member_list, publish};
 use crate::consensus::rebuild::Rebuilder;
 use crate::consensus::requests::Requests;
@@ -73,6 +74,7 @@ pub(super) struct Parts {
     pub(super) rebuild: Rebuild,
     pub(super) snapshots: Arc<Snapshots>,
     pub(super) quota: SpaceQuota,
+    pub(super) usage: Arc<UsageSurvey>,
     pub(super) defragmenter: Defragmenter,
     pub(super) versions: ClusterVersions,
     pub(super) format: DataFormat,
@@ -142,7 +144,10 @@ const TASKS: &[(&str, Task)] = &[
     }),
     ("alarms", |parts| parts.quarantine.follow_agreed().boxed()),
     ("rebuild", |parts| parts.rebuild.run().boxed()),
-    ("quota", |parts| parts.quota.run(&parts.snapshots).boxed()),
+    ("quota", |parts| parts.quota.run().boxed()),
+    ("snapshots", |parts| parts.snapshots.run().boxed()),
+    ("defragmentation", |parts| parts.defragmenter.run().boxed()),
+    ("usage", |parts| parts.usage.run().boxed()),
     ("corruption check", |parts| {
         parts.corruption_check.run().boxed()
     }),
@@ -182,6 +187,7 @@ impl Parts {
         ));
         let quarantine = Arc::new(Quarantine::new(&replica, &proposer));
         let snapshots = Snapshots::new(&replica, &reads, &quarantine, checkpoints.clone());
+        let usage = Arc::new(UsageSurvey::new(&replica));
 
         Self {
             elections: Elections::new(&replica, &contact, &rollback),
@@ -198,7 +204,8 @@ impl Parts {
             defragmenter: Defragmenter::new(&replica),
             versions: ClusterVersions::new(&replica, &reads, &proposer),
             format: DataFormat::new(&replica, &reads),
-            pages: StatusPages::new(&replica, &rollback),
+            pages: StatusPages::new(&replica, &rollback, &usage),
+            usage,
             replica,
             contact,
             serving,

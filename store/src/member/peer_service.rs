@@ -169,7 +169,7 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer 
             let response = parts.replica.raft.handle_transfer_leader(request).await;
             Ok(encoded(&response.map_err(text)?))
         }
-        Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotEnd => {
+        Kind::SnapshotBegin | Kind::SnapshotChunk | Kind::SnapshotDigest | Kind::SnapshotEnd => {
             parts.snapshots.receive(from, kind, body).await
         }
         Kind::ReadIndex => parts.reads.handle_read_index(from, &body).await,

@@ -11,19 +11,19 @@ use tokio::sync::Mutex;
 use super::MemberConfig;
 use super::propose::Proposer;
 use super::replica::Replica;
-use super::snapshots::Snapshots;
 use crate::command::Command;
 use crate::error::StoreError;
 use crate::limits::{QUOTA_BYTES, QUOTA_BYTES_SUGGESTED, QUOTA_CHECK_INTERVAL};
 use crate::maintenance::alarms::Alarm;
 use crate::maintenance::quota::{self, Quota};
 
-/// Parses the setting; warns if it exceeds etcd's recommendation.
+/// Parses the setting; warns if it exceeds the tested size.
 fn configured(setting: i64) -> Quota {
     if setting > QUOTA_BYTES_SUGGESTED {
         tracing::warn!(
             quota_bytes = setting,
-            "quota exceeds the maximum value that etcd suggests"
+            tested_bytes = QUOTA_BYTES_SUGGESTED,
+            "quota exceeds the maximum value that has been tested"
         );
     }
     Quota::of(setting)
@@ -96,7 +96,7 @@ impl SpaceQuota {
 
     /// Raises the alarm when writes through other members exceed this member's quota. It is raised
     /// once per crossing, so that an operator who disarms it has time to free space.
-    pub(super) async fn run(&self, snapshots: &Snapshots) {
+    pub(super) async fn run(&self) {
         let mut was_exceeded = false;
         while self.replica.pause(QUOTA_CHECK_INTERVAL).await {
             let is_exceeded = self.quota.is_exceeded(self.replica.reader.size().total, 0);
@@ -104,9 +104,6 @@ impl SpaceQuota {
                 self.raise_no_space().await;
             }
             was_exceeded = is_exceeded;
-
-            // Unrelated to the quota: it only shares this timer.
-            snapshots.expire_copies();
         }
     }
 }

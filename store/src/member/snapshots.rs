@@ -16,6 +16,7 @@ use crate::ids::MemberId;
 use crate::io::checkpoint::{CheckpointDir, Checkpoints};
 use crate::io::disk_full;
 use crate::io::offload::blocking;
+use crate::limits::SNAPSHOT_IDLE;
 use crate::transport::{Answer, Kind};
 
 pub(super) struct Snapshots {
@@ -47,23 +48,30 @@ impl Snapshots {
 
     pub(super) async fn receive(&self, from: MemberId, kind: Kind, body: Bytes) -> Answer {
         let receiver = self.receiver.clone();
-        let received = blocking(move || match kind {
-            Kind::SnapshotBegin => receiver.begin(from, &body).map(|()| None),
-            Kind::SnapshotChunk => receiver.chunk(from, body).map(|()| None),
-            _ => receiver.end(from, &body).map(Some),
-        });
-        let received = received.await;
-        if received.as_ref().is_err_and(disk_full::is_full) {
-            let disk = disk_full::describe(&self.replica.config.data_dir);
-            tracing::warn!(%from, "{disk} has no space for a snapshot; rejecting it");
+        if kind == Kind::SnapshotEnd {
+            let received = blocking(move || receiver.end(from, &body)).await;
+            return self
+                .install(from, received.map_err(|error| self.reject(from, &error))?)
+                .await;
         }
 
-        // Only the last call of a transfer yields a snapshot.
-        let Some(Received { vote, meta, dir }) = received.map_err(|error| error.to_string())?
-        else {
-            return Ok(Bytes::new());
-        };
+        let answer = blocking(move || match kind {
+            Kind::SnapshotBegin => receiver.resume(from, &body),
+            Kind::SnapshotDigest => receiver.reuse(from, &body),
+            _ => receiver.chunk(from, body).map(|()| Bytes::new()),
+        });
+        answer.await.map_err(|error| self.reject(from, &error))
+    }
 
+    fn reject(&self, from: MemberId, error: &io::Error) -> String {
+        if disk_full::is_full(error) {
+            let disk = disk_full::describe(&self.replica.config.data_dir);
+            tracing::warn!(%from, %error, "{disk} has no space for a snapshot; rejecting it");
+        }
+        error.to_string()
+    }
+
+    async fn install(&self, from: MemberId, Received { vote, meta, dir }: Received) -> Answer {
         tracing::info!(%from, %meta, "installing a snapshot");
         self.replica.metrics.server.snapshots_applying.inc();
         let installed = self.replica.raft.install_snapshot(vote, meta, dir).await;
@@ -101,9 +109,16 @@ impl Snapshots {
         given.await.map_err(|error| error.to_string())
     }
 
-    /// Deletes the copies that their receivers have abandoned.
-    pub(super) fn expire_copies(&self) {
-        self.copies.expire();
+    /// Deletes the copies of abandoned transfers.
+    pub(super) async fn run(self: &Arc<Self>) {
+        while self.replica.pause(SNAPSHOT_IDLE).await {
+            let snapshots = self.clone();
+            blocking(move || {
+                snapshots.copies.expire();
+                snapshots.receiver.expire();
+            })
+            .await;
+        }
     }
 
     pub(super) async fn checkpoint(&self) -> io::Result<CheckpointDir> {

@@ -11,6 +11,7 @@ use serde::Serialize;
 
 use super::replica::Replica;
 use super::rollback::Rollback;
+use super::usage::UsageSurvey;
 use super::{OVERVIEW_PATH, Overview, alarms, member_list, quota};
 use crate::version::version_json;
 
@@ -52,14 +53,20 @@ impl<'a> Listed<'a> {
 pub(super) struct StatusPages {
     replica: Arc<Replica>,
     rollback: Arc<Rollback>,
+    usage: Arc<UsageSurvey>,
     note: Mutex<serde_json::Value>,
 }
 
 impl StatusPages {
-    pub(super) fn new(replica: &Arc<Replica>, rollback: &Arc<Rollback>) -> Self {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        rollback: &Arc<Rollback>,
+        usage: &Arc<UsageSurvey>,
+    ) -> Self {
         Self {
             replica: replica.clone(),
             rollback: rollback.clone(),
+            usage: usage.clone(),
             note: Mutex::default(),
         }
     }
@@ -115,6 +122,7 @@ impl StatusPages {
             members: member_list::applied(replica).members,
             voters: replica.raft.state().membership.voter_ids().collect(),
             size_bytes: replica.reader.size().total,
+            usage: self.usage.latest(),
             quota_bytes: quota::reported_bytes(&replica.config).try_into().ok(),
             alarms: own_alarms
                 .map(|alarm| alarm.alarm().as_str_name().to_owned())

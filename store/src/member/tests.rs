@@ -26,6 +26,7 @@ mod authentication;
 mod crashes;
 mod maintenance;
 mod membership;
+mod size;
 mod upgrades;
 
 /// Longer timeouts than in production, because other tests may keep the machine busy.

@@ -1,9 +1,10 @@
 //! The state machine: keys, revisions, watchers, leases and the underlying database.
 
-use prometheus::{Histogram, IntCounter, IntGauge, Registry};
+use prometheus::{Histogram, IntCounter, IntGauge, IntGaugeVec, Registry};
 
-use super::{CompactionMetrics, WatchMetrics, counter, doubling, gauge, histogram};
+use super::{CompactionMetrics, WatchMetrics, counter, doubling, gauge, gauges, histogram};
 use crate::lease::table::LeaseChange;
+use crate::maintenance::usage::Usage;
 
 /// What a batch of commands did, counted without atomics and added at commit.
 #[derive(Clone, Copy, Debug, Default, PartialEq, Eq)]
@@ -43,6 +44,8 @@ pub struct StateMetrics {
     pub compact_revision: IntGauge,
     pub size: IntGauge,
     pub size_in_use: IntGauge,
+    growth: IntGauge,
+    prefixes: IntGaugeVec,
     pub auth_revision: IntGauge,
 }
 
@@ -147,6 +150,17 @@ impl StateMetrics {
                 "etcd_mvcc_db_total_size_in_use_in_bytes",
                 "Total size of the stored records logically in use in bytes.",
             ),
+            growth: gauge(
+                r,
+                "kontiki_store_growth_bytes",
+                "Change of the size of the stored records within the last hour.",
+            ),
+            prefixes: gauges(
+                r,
+                "kontiki_store_prefix_bytes",
+                "Size of the stored records below each of the largest prefixes.",
+                &["prefix"],
+            ),
             auth_revision: gauge(
                 r,
                 "etcd_debugging_auth_revision",
@@ -159,6 +173,17 @@ impl StateMetrics {
     pub(crate) fn reading(&self) -> Reading<'_> {
         self.reads.inc();
         Reading(&self.reads)
+    }
+
+    pub(crate) fn set_usage(&self, usage: &Usage) {
+        self.growth.set(usage.growth_bytes);
+
+        self.prefixes.reset();
+        for prefix in &usage.prefixes {
+            self.prefixes
+                .with_label_values(&[&prefix.name])
+                .set(prefix.bytes.cast_signed());
+        }
     }
 
     pub(crate) fn note_lease(&self, change: &LeaseChange) {

@@ -38,6 +38,7 @@ const RARE_PATHS: &[&str] = &[
     "removed unsynced frames from the end of the log",
     "state damaged",
     "replaced a silent connection",
+    "resumed a snapshot",
     "transferred leadership",
     "unknown outcomes",
     "watch cut off by a compaction",

@@ -17,6 +17,7 @@ listed! {
         TruncationNotLogged,
         VoteForgotten,
         SnapshotNotSynced,
+        KeptChunkTrusted,
         WatermarkApart,
         LeaseKeysNotLoaded,
         RetryWithoutBackoff,

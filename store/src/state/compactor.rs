@@ -7,6 +7,7 @@
 
 use std::io;
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
@@ -26,6 +27,8 @@ pub(crate) struct Compactor {
     /// The floor up to which physical compaction has finished.
     pruned: tokio::sync::watch::Sender<i64>,
     signal: Arc<Signal>,
+    /// The size of all records that finished passes have removed since the start.
+    removed_bytes: AtomicU64,
 }
 
 /// One pass over the index, for one floor.
@@ -34,6 +37,7 @@ struct Pass {
     /// The key to continue at; `None` between passes.
     next: Option<Box<[u8]>>,
     removed: usize,
+    removed_bytes: u64,
     /// The value of `removed` at the last pause.
     rested_at: usize,
     /// Measures the duration of the pass.
@@ -46,6 +50,7 @@ impl Pass {
             floor,
             next,
             removed: 0,
+            removed_bytes: 0,
             rested_at: 0,
             clock: SystemClock::default(),
         }
@@ -59,12 +64,17 @@ impl Compactor {
             pass: Mutex::new(Pass::at(pruned, None)),
             pruned: tokio::sync::watch::Sender::new(pruned),
             signal: Arc::default(),
+            removed_bytes: AtomicU64::new(0),
         }
     }
 
     /// Subscribes to the floor up to which physical compaction has finished.
     pub(crate) fn pruned(&self) -> tokio::sync::watch::Receiver<i64> {
         self.pruned.subscribe()
+    }
+
+    pub(crate) fn removed_bytes(&self) -> u64 {
+        self.removed_bytes.load(Ordering::Relaxed)
     }
 
     pub(crate) fn wake(&self) {
@@ -118,6 +128,7 @@ impl Compactor {
         let mut batch = Batch::default();
         for past in &removed {
             batch.delete(Family::Records, &past.stamp.to_bytes());
+            pass.removed_bytes += u64::from(past.size());
         }
         pass.removed += removed.len();
         let done = pass.next.is_none();
@@ -142,6 +153,8 @@ impl Compactor {
         metrics
             .last_unix_s
             .set(i64::try_from(unix_seconds()).unwrap_or(i64::MAX));
+        self.removed_bytes
+            .fetch_add(pass.removed_bytes, Ordering::Relaxed);
         self.pruned.send_replace(pass.floor);
 
         tracing::info!(

@@ -19,6 +19,7 @@ use crate::error::StoreError;
 use crate::ids::{LeaseId, LogIndex, MemberId, Revision};
 use crate::lease::table::LeaseChange;
 use crate::limits;
+use crate::maintenance::usage::{Prefix, PrefixSums};
 use crate::metrics::Counts;
 use crate::mvcc::compare;
 use crate::mvcc::index::At;
@@ -233,6 +234,20 @@ impl Reader {
         }
     }
 
+    /// Walks the whole index.
+    pub(crate) fn largest_prefixes(&self) -> Vec<Prefix> {
+        let mut sums = PrefixSums::default();
+        let mut next = Some(Vec::new());
+        while let Some(from) = next {
+            next = self
+                .core
+                .index
+                .read()
+                .visit_sizes(&from, |key, bytes| sums.add(key, bytes));
+        }
+        sums.largest()
+    }
+
     /// All leases with their granted TTL in seconds, by id.
     pub fn leases(&self) -> Vec<(LeaseId, i64)> {
         in_slices(|found: &mut Vec<(LeaseId, i64)>| {
@@ -362,6 +377,17 @@ impl Reader {
             .pruned()
             .wait_for(|pruned| *pruned >= revision.0)
             .await;
+    }
+
+    /// The size of the records that finished compactions have removed since the start.
+    pub(crate) fn removed_bytes(&self) -> u64 {
+        self.compactor.removed_bytes()
+    }
+
+    pub(crate) async fn await_removed(&self, bytes: u64) {
+        let mut pruned = self.compactor.pruned();
+        // The compactor, which has the sender, outlives this call.
+        let _ = pruned.wait_for(|_| self.removed_bytes() >= bytes).await;
     }
 
     fn range_at(

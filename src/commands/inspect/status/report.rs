@@ -5,6 +5,7 @@ use k8s_openapi::api::core::v1::Node;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::quota::{DISARM_BELOW_PERCENT, NEAR_PERCENT};
 use kontiki_admin::text::size;
+use kontiki_store::maintenance::usage::Usage;
 use serde::{Deserialize, Serialize};
 
 use super::note::{Expiry, Note};
@@ -102,6 +103,7 @@ pub struct Member {
     pub data_format: Option<u16>,
     pub database_bytes: Option<u64>,
     pub quota_bytes: Option<u64>,
+    pub usage: Option<Usage>,
 }
 
 #[derive(Debug, Serialize, Deserialize)]
@@ -186,6 +188,7 @@ impl Member {
                 data_format: overview.map(|overview| overview.format),
                 database_bytes: overview.map(|overview| overview.size_bytes),
                 quota_bytes: overview.and_then(|overview| overview.quota_bytes),
+                usage: overview.map(|overview| overview.usage.clone()),
             }
         };
         asked.iter().map(row).collect()

@@ -3,11 +3,13 @@
 use k8s_openapi::jiff::Timestamp;
 use kontiki_admin::text::{age, size, table, titled_table};
 use kontiki_rules::text::escaped;
+use kontiki_store::maintenance::usage::Usage;
 
 use super::report::{Member, NodeRow, Quorum, Report, Severity};
 
 /// More nodes are only counted; the problems name those that matter.
 const NODE_ROWS_MAX: usize = 20;
+const GROWTH_SHOWN_BYTES: u64 = 1 << 20;
 pub(super) const NO_PROBLEMS: &str = "No problems.\n";
 
 pub fn report(report: &Report, now: Timestamp) -> String {
@@ -50,6 +52,12 @@ pub fn report(report: &Report, now: Timestamp) -> String {
         ["Certificates expire:".to_owned(), expiry],
     ]));
 
+    let leader = report
+        .members
+        .iter()
+        .find(|member| member.state == "leader");
+    parts.extend(leader.and_then(|leader| usage(leader.usage.as_ref()?)));
+
     let problems = report.problems.iter().map(|problem| {
         let severity = if problem.severity == Severity::Critical {
             "CRITICAL"
@@ -68,6 +76,24 @@ pub fn report(report: &Report, now: Timestamp) -> String {
         problems.collect()
     });
     parts.join("\n")
+}
+
+/// Nothing for a store that is small and steady.
+fn usage(usage: &Usage) -> Option<String> {
+    let growth = usage.growth_bytes.unsigned_abs();
+    if usage.prefixes.is_empty() && growth < GROWTH_SHOWN_BYTES {
+        return None;
+    }
+
+    let sign = if usage.growth_bytes < 0 { '-' } else { '+' };
+    let mut rows = vec![[
+        "Growth in the last hour:".to_owned(),
+        format!("{sign}{}", size(growth)),
+    ]];
+    for prefix in &usage.prefixes {
+        rows.push([format!("Below {}:", prefix.name), size(prefix.bytes)]);
+    }
+    Some(table(&rows))
 }
 
 fn quorum(quorum: &Quorum) -> String {

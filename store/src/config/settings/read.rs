@@ -25,9 +25,8 @@ use crate::url::{Scheme, Url, strings};
 const ELECTION_MS_MAX: u64 = 50_000;
 /// etcd's limit.
 const PROGRESS_INTERVAL_MIN: Duration = Duration::from_millis(100);
-/// etcd warns above these.
+/// etcd warns above this.
 const REQUEST_BYTES_RECOMMENDED: u64 = 10 << 20;
-const QUOTA_BYTES_RECOMMENDED: i64 = 8 << 30;
 /// A request must fit into one frame, with the entries that are read before it.
 const REQUEST_BYTES_MAX: usize = limits::PEER_FRAME_BYTES_MAX - 2 * limits::LOG_READ_BYTES_MAX;
 const VERSION_CHECK_TIME_DEFAULT: Duration = Duration::from_secs(5);
@@ -329,13 +328,6 @@ fn requests(values: &Values, notices: &mut Vec<Notice>) -> Result<RequestSetting
     };
 
     let quota_backend_bytes = values.signed("quota-backend-bytes");
-    if quota_backend_bytes > QUOTA_BYTES_RECOMMENDED {
-        let fields = [("quota-size-bytes", &*quota_backend_bytes.to_string())];
-        notices.push(Notice::warn(
-            "quota exceeds the maximum that etcd recommends",
-            &fields,
-        ));
-    }
     if values.unsigned("max-request-bytes") > REQUEST_BYTES_RECOMMENDED {
         let fields = [("max-request-bytes", values.text("max-request-bytes"))];
         notices.push(Notice::warn("exceeded recommended request limit", &fields));

@@ -99,6 +99,29 @@ fn a_healthy_cluster_has_no_problems() {
 }
 
 #[test]
+fn the_leader_says_what_fills_the_store() {
+    let mut asked = servers(3);
+    let usage =
+        json!({"growthBytes": -2_000_000, "prefixes": [{"name": "/a\u{1b}/", "bytes": 9_000_000}]});
+    overview(&mut asked[0]).usage = serde_json::from_value(usage).unwrap();
+
+    let now = Timestamp::from_second(NOW_S).unwrap();
+    let text = text::report(&Report::of_servers(&asked, None, now), now);
+    let has_row = |title: &str, cell: &str| {
+        text.lines()
+            .any(|line| line.starts_with(title) && line.ends_with(cell))
+    };
+    assert!(
+        has_row("Growth", &format!("-{}", size(2_000_000))),
+        "{text}"
+    );
+    assert!(
+        has_row("Below /a", &size(9_000_000)) && !text.contains('\u{1b}'),
+        "{text}"
+    );
+}
+
+#[test]
 fn a_cluster_survives_the_failures_that_leave_a_majority() {
     let survived = |count| Quorum::of(&Member::all(&servers(count))).survives_failures;
     assert_eq!([1, 2, 3, 4, 5].map(survived), [0, 0, 1, 1, 2]);
