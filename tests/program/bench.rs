@@ -517,3 +517,27 @@ fn invalid_loads_and_servers_are_reported() {
         "{list}"
     );
 }
+
+#[test]
+fn the_benchmark_of_size_checks_the_disk_runs_every_step_and_cleans_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let size = |flags: &str| {
+        let mut command = Command::new(KONTIKI);
+        command.args(["bench", "size", "--dir"]).arg(dir.path());
+        command
+            .args(flags.split(' '))
+            .envs(STEADY_LEADER)
+            .output()
+            .unwrap()
+    };
+
+    let refused = size("--keys=4000000000 --value-size=65000");
+    assert!(text(&refused.stderr).contains("MB are free"), "{refused:?}");
+
+    let output = size("--keys=2000 --duration=100ms --rest=100ms");
+    assert!(output.status.success(), "{output:?}");
+    for step in ["\ncatch-up ", "\ncompaction ", "\npeak: "] {
+        assert!(text(&output.stdout).contains(step), "{output:?}");
+    }
+    assert_nothing_left(dir.path());
+}

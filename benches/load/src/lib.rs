@@ -35,6 +35,7 @@ mod operations;
 mod report;
 mod responses;
 mod servers;
+mod size;
 mod table;
 mod tally;
 mod threads;
@@ -112,6 +113,9 @@ pub struct Arguments {
     /// 200ms.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     round_trip: Option<Duration>,
+    /// Connect a single client to a follower instead of the leader.
+    #[arg(long)]
+    follower: bool,
     /// Leave the keys of the loads on the server, below bench/.
     #[arg(long, conflicts_with_all = ["start", "etcd_bin"])]
     keep_keys: bool,
@@ -158,6 +162,8 @@ enum Subcommand {
     Verify(verify::Arguments),
     /// Measure how your own cluster of Kontiki or etcd gets through a fault, such as a pulled plug.
     Failover(live::Arguments),
+    /// Fill a new cluster of Kontiki or etcd with gigabytes, and measure its upkeep under load.
+    Size(size::Arguments),
 }
 
 #[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
@@ -189,6 +195,7 @@ pub fn run_beside(arguments: &Arguments, local: LocalStore) -> Result<()> {
         Some(Subcommand::Kubernetes(benchmark)) => return kubernetes::run(benchmark),
         Some(Subcommand::Verify(verification)) => return verify::run(verification),
         Some(Subcommand::Failover(trial)) => return live::run(trial, local),
+        Some(Subcommand::Size(size)) => return size::run(size),
         None => {}
     }
     if arguments.list {
@@ -349,6 +356,10 @@ async fn measure_running(
 }
 
 async fn measure(arguments: &Arguments, loads: &Loads, servers: &mut Servers) -> Result<()> {
+    for which in 0..servers.len() {
+        servers.get_mut(which).prefers_follower = arguments.follower;
+    }
+
     let mut results = Results {
         optimised: IS_OPTIMISED,
         servers: servers.describe(),

@@ -10,6 +10,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context, Result, bail, ensure};
 use futures::TryFutureExt as _;
 use kontiki_api::etcdserverpb as pb;
+use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use rustix::process::{Pid, Signal, kill_process};
@@ -29,7 +30,6 @@ use crate::measure::{Usage, micros};
 use crate::netns::Link;
 use crate::threads::{PinnedConnection, Threads};
 
-const MEMBERS: usize = 3;
 const START_TIMEOUT: Duration = Duration::from_secs(30);
 /// Poll interval while a member starts; also the accuracy of the load `restart`.
 const READY_POLL_INTERVAL: Duration = Duration::from_millis(10);
@@ -38,6 +38,23 @@ const READY_READ_TIMEOUT: Duration = Duration::from_secs(4);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than any load needs.
 const QUOTA_BYTES: u64 = 8 << 30;
+
+/// The settings of a cluster that is started.
+#[derive(Clone, Copy)]
+pub(crate) struct Shape {
+    pub members: usize,
+    pub quota_bytes: u64,
+    /// For a member that starts again, with data.
+    pub start_timeout: Duration,
+}
+
+impl Shape {
+    const USUAL: Self = Self {
+        members: 3,
+        quota_bytes: QUOTA_BYTES,
+        start_timeout: START_TIMEOUT,
+    };
+}
 
 /// A server under test, as described in the results.
 #[derive(Clone, Debug, Default, Serialize)]
@@ -62,6 +79,9 @@ pub(crate) struct Server {
     /// Empty for a server that was running already.
     members: Vec<Member>,
     dir: Option<PathBuf>,
+    start_timeout: Duration,
+    /// The first connection goes to a follower.
+    pub prefers_follower: bool,
 }
 
 impl Server {
@@ -84,6 +104,8 @@ impl Server {
             access: access.clone(),
             members: Vec::new(),
             dir: None,
+            start_timeout: START_TIMEOUT,
+            prefers_follower: false,
         };
         server.description.version = server.version().await?;
         Ok(server)
@@ -120,6 +142,17 @@ impl Server {
 
     pub(crate) fn members(&self) -> usize {
         self.members.len()
+    }
+
+    pub(crate) fn endpoint(&self, member: usize) -> &str {
+        &self.description.endpoints[member]
+    }
+
+    pub(crate) fn data_dirs(&self) -> Vec<PathBuf> {
+        self.members
+            .iter()
+            .map(|member| member.data_dir.clone())
+            .collect()
     }
 
     /// A connection to one member.
@@ -211,8 +244,34 @@ impl Server {
         Ok(start)
     }
 
+    /// Removes a follower from the cluster, and starts an empty member in its place.
+    pub(crate) async fn replace(&mut self, member: usize) -> Result<()> {
+        let (id, _) = self.own_and_leader(member).await?;
+        let cluster = ClusterClient::new(self.connect_to(self.leader().await?).await?);
+        let remove = pb::MemberRemoveRequest { id };
+        connection::persist(async || cluster.clone().member_remove(remove).await).await?;
+
+        let removed = &mut self.members[member];
+        removed.child.kill().await.context("cannot stop a member")?;
+        std::fs::remove_dir_all(&removed.data_dir)?;
+        removed
+            .arguments
+            .push("--initial-cluster-state=existing".into());
+
+        let add = pb::MemberAddRequest {
+            peer_ur_ls: vec![removed.peer_url.clone()],
+            is_learner: false,
+        };
+        connection::persist(async || cluster.clone().member_add(add.clone()).await).await?;
+        // The new member may ask any of the others for the list of members.
+        for other in (0..self.members()).filter(|other| *other != member) {
+            self.await_ready(other).await?;
+        }
+        self.respawn(member).await.map(drop)
+    }
+
     pub(crate) async fn await_ready(&self, member: usize) -> Result<()> {
-        let ready = await_ready(&self.access, &self.description.endpoints[member]).await;
+        let ready = await_ready(&self.access, self.endpoint(member), self.start_timeout).await;
         ready.with_context(|| format!("{}:\n{}", self.name(), tail(&self.members[member].log)))
     }
 
@@ -248,6 +307,7 @@ impl Server {
     /// For each connection, all endpoints in the order in which it tries them.
     async fn routes(&self, count: u32) -> impl Iterator<Item = Vec<String>> {
         let leader = self.find_leader().await.unwrap_or(0);
+        let first = leader + usize::from(self.prefers_follower);
         let endpoints = &self.description.endpoints;
         let route = |first| {
             endpoints
@@ -258,7 +318,7 @@ impl Server {
                 .cloned()
                 .collect()
         };
-        (leader..leader + count as usize).map(route)
+        (first..first + count as usize).map(route)
     }
 }
 
@@ -277,6 +337,8 @@ async fn connect_when_up(access: Access, endpoints: Vec<String>) -> Result<Conne
 struct Member {
     program: PathBuf,
     arguments: Vec<OsString>,
+    data_dir: PathBuf,
+    peer_url: String,
     log: PathBuf,
     child: Child,
     link: Option<Link>,
@@ -341,6 +403,7 @@ impl Member {
 
 pub(crate) struct Servers {
     servers: Vec<Server>,
+    shape: Shape,
     isolation: Isolation,
     /// Between the members.
     distance: Option<Distance>,
@@ -352,6 +415,7 @@ impl Servers {
     pub(crate) fn running(servers: Vec<Server>) -> Self {
         Self {
             servers,
+            shape: Shape::USUAL,
             isolation: Isolation::Shared,
             distance: None,
             dir: None,
@@ -381,12 +445,25 @@ impl Servers {
         dir: Option<&Path>,
         etcd: Option<&Path>,
     ) -> Result<Self> {
-        let mut servers = Self::none(isolation, dir)?;
+        Self::none(isolation, dir)?.with_one(etcd).await
+    }
+
+    /// [`Servers::start_one`] with other settings.
+    pub(crate) async fn start_shaped(
+        shape: Shape,
+        dir: &Path,
+        etcd: Option<&Path>,
+    ) -> Result<Self> {
+        let none = Self::none(Isolation::Shared, Some(dir))?;
+        Self { shape, ..none }.with_one(etcd).await
+    }
+
+    async fn with_one(mut self, etcd: Option<&Path>) -> Result<Self> {
         match etcd {
-            Some(etcd) => servers.add("etcd", etcd, &[]).await?,
-            None => servers.add_kontiki().await?,
+            Some(etcd) => self.add("etcd", etcd, &[]).await?,
+            None => self.add_kontiki().await?,
         }
-        Ok(servers)
+        Ok(self)
     }
 
     fn none(isolation: Isolation, dir: Option<&Path>) -> Result<Self> {
@@ -402,6 +479,7 @@ impl Servers {
         };
         Ok(Self {
             servers: Vec::new(),
+            shape: Shape::USUAL,
             isolation,
             distance: None,
             dir: Some(dir),
@@ -421,7 +499,7 @@ impl Servers {
             .path()
             .join(name);
         std::fs::create_dir(&dir).with_context(|| format!("cannot create {}", dir.display()))?;
-        let sites = self.isolation.sites(&dir, MEMBERS)?;
+        let sites = self.isolation.sites(&dir, self.shape.members)?;
 
         let url = |address: SocketAddr| format!("http://{address}");
         let endpoints: Vec<String> = sites.iter().map(|site| url(site.clients)).collect();
@@ -464,7 +542,7 @@ impl Servers {
                 ("listen-peer-urls", url(peers)),
                 ("initial-advertise-peer-urls", url(advertised[i])),
                 ("initial-cluster", cluster.join(",")),
-                ("quota-backend-bytes", QUOTA_BYTES.to_string()),
+                ("quota-backend-bytes", self.shape.quota_bytes.to_string()),
             ]));
 
             let log = dir.join(format!("m{i}.log"));
@@ -472,6 +550,8 @@ impl Servers {
             members.push(Member {
                 program: program.to_owned(),
                 arguments,
+                data_dir,
+                peer_url: url(advertised[i]),
                 log,
                 child,
                 link,
@@ -491,11 +571,14 @@ impl Servers {
             access: Access::default(),
             members,
             dir: Some(dir),
+            start_timeout: START_TIMEOUT,
+            prefers_follower: false,
         };
 
-        for i in 0..MEMBERS {
+        for i in 0..self.shape.members {
             server.await_ready(i).await?;
         }
+        server.start_timeout = self.shape.start_timeout;
         server.description.version = server.version().await?;
         server.description.round_trip_us = self.distance.as_ref().map(|far| micros(far.round_trip));
         server.description.idle_bytes =
@@ -543,8 +626,8 @@ impl Servers {
 }
 
 /// Waits for a linearizable read, which proves that the member serves and has a leader.
-async fn await_ready(access: &Access, endpoint: &str) -> Result<()> {
-    let deadline = Instant::now() + START_TIMEOUT;
+async fn await_ready(access: &Access, endpoint: &str, timeout: Duration) -> Result<()> {
+    let deadline = Instant::now() + timeout;
     loop {
         let tried = async {
             let get = pb::RangeRequest {

@@ -1,0 +1,124 @@
+//! The steady load beside each step: a writer, a reader and watchers, with a row of results.
+
+use std::cell::Cell;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail};
+use futures::StreamExt as _;
+use kontiki_api::etcdserverpb as pb;
+use pb::kv_client::KvClient;
+use pb::maintenance_client::MaintenanceClient;
+use pb::watch_client::WatchClient;
+use pb::watch_request::RequestUnion;
+use tonic::Status;
+
+use super::data::{self, Data};
+use crate::access::Connection;
+use crate::connection::persist;
+use crate::measure::{Latency, histogram, micros};
+
+/// Between an answer and the client's next request.
+const THINK_TIME: Duration = Duration::from_millis(2);
+const WATCHERS: usize = 10;
+
+pub(super) fn print_titles() {
+    println!("step           seconds   put p99, ms   get p99, ms   longest put, ms   elections");
+}
+
+/// For a step without load.
+pub(super) fn print_time(name: &str, took: Duration) {
+    println!("{name:<12} {:>9.1}", took.as_secs_f64());
+}
+
+pub(super) struct Traffic<'a> {
+    connection: Connection,
+    data: &'a Data,
+    is_over: Cell<bool>,
+}
+
+impl<'a> Traffic<'a> {
+    pub(super) fn new(connection: Connection, data: &'a Data) -> Self {
+        Self {
+            connection,
+            data,
+            is_over: Cell::new(false),
+        }
+    }
+
+    pub(super) async fn beside<T>(
+        self,
+        name: &str,
+        work: impl Future<Output = Result<T>>,
+    ) -> Result<T> {
+        let term = self.term().await?;
+        let timed = async {
+            let start = Instant::now();
+            let output = work.await?;
+            self.is_over.set(true);
+            Ok((output, start.elapsed().as_secs_f64()))
+        };
+
+        let client = || KvClient::new(self.connection.clone());
+        let puts = self.repeat(async || client().put(self.data.update()).await);
+        let gets = self.repeat(async || client().range(self.data.get()).await);
+        let done = tokio::select! {
+            done = futures::future::try_join3(timed, puts, gets) => done,
+            Err(error) = self.watch() => Err(error),
+        };
+        let ((output, seconds), puts, gets) = done.with_context(|| name.to_owned())?;
+
+        let [put, get, longest] = [puts.p99, gets.p99, puts.max].map(|us| us as f64 / 1e3);
+        let elections = self.term().await? - term;
+        println!(
+            "{name:<12} {seconds:>9.1} {put:>13.2} {get:>13.2} {longest:>17.0} {elections:>11}"
+        );
+        Ok(output)
+    }
+
+    /// A latency includes the attempts that have failed.
+    async fn repeat<T>(&self, call: impl AsyncFn() -> Result<T, Status>) -> Result<Latency> {
+        let mut took = histogram();
+        while !self.is_over.get() {
+            let start = Instant::now();
+            persist(|| call()).await?;
+            took.saturating_record(micros(start.elapsed()));
+            tokio::time::sleep(THINK_TIME).await;
+        }
+        Ok(Latency::of(&took))
+    }
+
+    /// Returns only with an error.
+    async fn watch(&self) -> Result<()> {
+        let (key, range_end) = data::below(data::BUSY_PREFIX);
+        let create = pb::WatchCreateRequest {
+            key,
+            range_end,
+            ..Default::default()
+        };
+        let create = pb::WatchRequest {
+            request_union: Some(RequestUnion::CreateRequest(create)),
+        };
+        let requests = futures::stream::repeat(create)
+            .take(WATCHERS)
+            .chain(futures::stream::pending());
+
+        let mut client =
+            WatchClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
+        let mut responses = client.watch(requests).await?.into_inner();
+        while responses
+            .message()
+            .await?
+            .is_some_and(|response| !response.canceled)
+        {}
+        bail!("a watch has ended")
+    }
+
+    async fn term(&self) -> Result<u64> {
+        let mut client = MaintenanceClient::new(self.connection.clone());
+        Ok(client
+            .status(pb::StatusRequest {})
+            .await?
+            .into_inner()
+            .raft_term)
+    }
+}
