@@ -20,6 +20,7 @@ jobs:
     steps:
     - uses: actions/checkout@v5
       with: {persist-credentials: false}
+    - run: rustup component add llvm-tools
     # No cache: a release is built from its sources alone.
     - run: cargo xtask dist --target ${{ matrix.architecture }}-unknown-linux-gnu
     - uses: actions/upload-artifact@v6

@@ -17,6 +17,7 @@ Source = tuple[str, str, str, str]
 STORE: list[Source] = [
     ("put, 1 client, p50", "store", "put:1", "p50"),
     ("put, 1 client, p99", "store", "put:1", "p99"),
+    ("put, 1 client, through a follower, p50", "follower", "put:1", "p50"),
     ("put, 64 clients", "store", "put:64", "operations"),
     ("put, 64 clients, p99", "store", "put:64", "p99"),
     ("put, 64 clients, CPU time of all three", "store", "put:64", "processor"),

@@ -1,5 +1,6 @@
 //! What people install: a tarball for `install.sh`, and a Debian package. Both hold the same files.
 
+pub mod guided;
 mod libraries;
 mod target;
 
@@ -15,7 +16,7 @@ use crate::process::{
 };
 use crate::runner::report::Report;
 use crate::verdict::Verdict;
-use crate::{programs, rootfs, setup};
+use crate::{aarch64, programs, rootfs, setup};
 
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MAINTAINER: &str = "Kontiki maintainers";
@@ -46,10 +47,16 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
 /// Builds the release, packs it, and prints the paths of the packages.
 pub fn release(target: Target) -> Result<Packages, Failure> {
     setup::ensure(target.needs())?;
-    step("building the release (twenty minutes on two cores the first time)");
-    let mut command = target.cargo_build()?;
-    command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
-    let program = programs::kontiki(programs::built(&mut command)?)?;
+    let program = match target {
+        Target::Host => guided::release()?,
+        // An emulator is too slow for the training.
+        Target::Aarch64 => {
+            step("building the release (twenty minutes on two cores the first time)");
+            let mut command = aarch64::cargo_build()?;
+            command.args(["--release", "--package", "kontiki", "--bin", "kontiki"]);
+            programs::kontiki(programs::built(&mut command)?)?
+        }
+    };
 
     let packages = pack_program(&program, target)?;
     println!("{}", packages.tarball.display());

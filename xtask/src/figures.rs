@@ -5,8 +5,8 @@
 
 use std::process::Command;
 
-use crate::process::{Failure, cargo, run, target_dir, workspace};
-use crate::{etcd, pinned, setup};
+use crate::process::{Failure, run, target_dir, workspace};
+use crate::{dist, etcd, pinned, setup};
 
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     setup::ensure(setup::PYTHON)?;
@@ -27,8 +27,7 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
 
     if !rest.iter().any(|word| word.starts_with("--program")) {
         setup::ensure(setup::BUILD)?;
-        run(cargo("build").args(["--release", "--bin", "kontiki"]))?;
-        script.arg("--program").arg(target.join("release/kontiki"));
+        script.arg("--program").arg(dist::guided::release()?);
     }
 
     run(script.args(rest))

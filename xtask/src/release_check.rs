@@ -8,10 +8,10 @@ use std::process::Command;
 use std::time::Instant;
 
 use crate::passed::{Check, PROGRAM, TREE};
-use crate::process::{Failure, cargo, run, step};
+use crate::process::{Failure, run, step};
 use crate::runner::report::Outcome;
 use crate::verdict::Verdict;
-use crate::{programs, setup};
+use crate::{dist, setup};
 
 const USAGE: &str = "usage: cargo xtask release-check [--list | NAME…]";
 
@@ -146,9 +146,7 @@ impl Suite {
 
 fn release_build() -> Result<PathBuf, Failure> {
     setup::ensure(setup::BUILD)?;
-
-    let arguments = ["--release", "--package=kontiki", "--bin=kontiki"];
-    programs::kontiki(programs::built(cargo("build").args(arguments))?)
+    dist::guided::release()
 }
 
 fn table(outcomes: &[Outcome]) -> String {

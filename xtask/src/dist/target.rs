@@ -5,7 +5,7 @@ use std::path::Path;
 use std::process::Command;
 
 use crate::aarch64;
-use crate::process::{Failure, cargo, output};
+use crate::process::{Failure, output};
 use crate::setup::{self, Needs};
 
 #[derive(Clone, Copy, PartialEq, Eq, Debug)]
@@ -32,13 +32,6 @@ impl Target {
         match self {
             Self::Host => setup::BUILD,
             Self::Aarch64 => setup::CROSS_BUILD,
-        }
-    }
-
-    pub fn cargo_build(self) -> Result<Command, Failure> {
-        match self {
-            Self::Host => Ok(cargo("build")),
-            Self::Aarch64 => aarch64::cargo_build(),
         }
     }
 
