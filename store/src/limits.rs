@@ -191,7 +191,7 @@ pub(crate) const SNAPSHOT_CHUNKS_IN_FLIGHT: usize = 4;
 pub const SNAPSHOT_CALL_TIMEOUT: Duration = Duration::from_secs(30);
 /// The last call gets more time, in which the receiver reads all files at this rate.
 pub(crate) const SNAPSHOT_INSTALL_BYTES_PER_SECOND_MIN: u64 = 2 << 20;
-/// What a snapshot must leave free for the log, or its own size if that is less; else it is refused.
+/// What a snapshot must leave free for the log, or its own size if that is less.
 pub(crate) const SNAPSHOT_DISK_RESERVE_BYTES: u64 = LOG_KEEP_BYTES;
 /// Pause after a refused snapshot, since each attempt flushes and links the whole state.
 pub(crate) const SNAPSHOT_RETRY_PAUSE: Duration = Duration::from_secs(1);
@@ -430,7 +430,7 @@ pub const DIGEST_TIMEOUT: Duration = Duration::from_secs(600);
 pub const VERSION_CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// Timeout of such a call.
 pub const VERSION_CALL_TIMEOUT: Duration = Duration::from_secs(1);
-/// Idle time after which a copy of the state made for another member is deleted.
+/// Idle time after which a copy of the state for another member is deleted at the next sweep.
 pub const FETCH_IDLE: Duration = Duration::from_secs(120);
 /// Pause between attempts to rebuild the state from another member.
 pub const REBUILD_PAUSE: Duration = Duration::from_secs(1);

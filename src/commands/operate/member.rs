@@ -190,6 +190,7 @@ mod tests {
             data_format: None,
             database_bytes: None,
             quota_bytes: None,
+            usage: None,
         };
         let members = Vec::from_iter(servers.split(' ').map(member));
         find(&members, name)

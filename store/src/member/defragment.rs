@@ -1,8 +1,8 @@
 //! Defragmentation: reclaims the disk space that compaction has freed.
 //!
 //! Removed records may be scattered over all tables, so this can rewrite the whole state. Without a
-//! request, it therefore waits for garbage in proportion to the state. RocksDB cannot tell when that
-//! is: a tombstone does not say how much it covers.
+//! request, it therefore waits for garbage in proportion to the state. RocksDB cannot tell when
+//! that is: a tombstone does not say how much it covers.
 
 use std::sync::Arc;
 
