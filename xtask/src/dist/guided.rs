@@ -28,7 +28,7 @@ pub fn release() -> Result<PathBuf, Failure> {
         }
     };
 
-    step("building an instrumented release  (forty minutes on two cores the first time)");
+    step("building an instrumented release (forty minutes on two cores the first time)");
     let instrumented = build("-Cprofile-generate")?;
 
     let profile = target_dir()?.join("kontiki.profdata");

@@ -3,7 +3,8 @@
 //!
 //! A controller is the service account NAME in `kube-system` with the role
 //! `system:controller:NAME`. Its rules are upstream's, plus `patch` where upstream has `update`,
-//! because our controllers write patches with preconditions.
+//! because our controllers write patches with preconditions. The Job controller may also `get`
+//! the pods that it lists.
 
 use std::sync::LazyLock;
 
@@ -167,7 +168,7 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         &[
             ("get list watch update patch", BATCH, "jobs"),
             ("update patch", BATCH, "jobs/status jobs/finalizers"),
-            ("list watch create delete patch", CORE, "pods"),
+            ("get list watch create delete patch", CORE, "pods"),
             EVENTS,
         ],
     ),
@@ -537,6 +538,7 @@ mod tests {
                 false,
             ),
             ("job-controller", "patch", "batch:a:jobs/status:j", true),
+            ("job-controller", "get", ":a:pods:p", true),
             ("job-controller", "delete", "batch:a:jobs:j", false),
             (
                 "statefulset-controller",
