@@ -97,11 +97,6 @@ impl Invariants {
         let Some(job) = api.all_of("jobs").find(|job| owns(job, new)) else {
             return Ok(());
         };
-        // Leaders that disagree on which index is backing off choose different names.
-        if self.is_hurried && !job["spec"]["backoffLimitPerIndex"].is_null() {
-            return Ok(());
-        }
-
         let pods = api.all_of("pods").filter(|pod| owns(job, pod));
         let active = pods.filter(|pod| !has_ended(pod) && !is_terminating(pod));
         let allowed = self.parallelism[metadata(job).uid()];
