@@ -18,6 +18,7 @@ use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_rules::events::EventRecord;
+use kontiki_schema::typed::metadata;
 use serde_json::json;
 
 use self::revisions::Revisions;
@@ -103,11 +104,12 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         plan.then(prune_history(deployment, &sets, &goal));
     }
 
-    let creates_set = plan
-        .actions()
-        .any(|action| matches!(action, Action::Create { .. }));
+    let created_set = plan.actions().find_map(|action| match action {
+        Action::Create { object, .. } => Some(metadata(object).name()),
+        _ => None,
+    });
     let (mut status, deadline) =
-        status::status(deployment, &sets, &goal, attempt, creates_set, now);
+        status::status(deployment, &sets, &goal, attempt, created_set, now);
     if sets.new.is_none() {
         status["collisionCount"] = revisions::new_name(cluster, deployment).collisions.into();
     }

@@ -19,7 +19,7 @@ pub(crate) fn status(
     sets: &Revisions,
     goal: &Goal,
     attempt: &Attempt,
-    creates_set: bool,
+    created_set: Option<&str>,
     now: Timestamp,
 ) -> (Value, Option<Timestamp>) {
     let sum = |of: &dyn Fn(&ReplicaSetStatus) -> i32| -> i64 {
@@ -69,7 +69,7 @@ pub(crate) fn status(
         goal,
         &status,
         attempt,
-        creates_set,
+        created_set,
         &mut conditions,
     );
     match replica_failure(sets) {
@@ -87,7 +87,7 @@ fn progress(
     goal: &Goal,
     status: &Value,
     attempt: &Attempt,
-    creates_set: bool,
+    created_set: Option<&str>,
     conditions: &mut Conditions,
 ) -> Option<Timestamp> {
     if deployment.is_terminating() {
@@ -150,7 +150,7 @@ fn progress(
     // only with its ReplicaSet, for which `Recreate` waits.
     let stays_finished = match sets.new {
         Some(_) => is_reported && count("updatedReplicas") == count("replicas"),
-        None => !creates_set,
+        None => created_set.is_none(),
     };
     if reason == "NewReplicaSetAvailable" && stays_finished {
         return None;
@@ -170,11 +170,18 @@ fn progress(
             || count("replicas") - count("updatedReplicas")
                 < old(before.replicas) - old(before.updated_replicas)
     });
-    if creates_set {
+
+    // The status that began this rollout may have been lost, and the counts may equal the old ones.
+    let is_outdated = sets
+        .new
+        .as_ref()
+        .is_some_and(|set| conditions.names_another("Progressing", set.name()));
+    if let Some(name) = created_set {
         // The time-out of the previous rollout must not be reported for this generation.
-        let message = "Created new replica set";
-        conditions.refresh("Progressing", "True", "NewReplicaSetCreated", message);
+        let message = format!("Created new replica set {name:?}");
+        conditions.refresh("Progressing", "True", "NewReplicaSetCreated", &message);
     } else if has_progressed
+        || is_outdated
         || matches!(
             reason.as_str(),
             "" | "NewReplicaSetAvailable" | "ReplicaSetCreateError"
@@ -250,6 +257,13 @@ impl Conditions {
             .and_then(|found| found["reason"].as_str())
             .unwrap_or_default()
             .to_owned()
+    }
+
+    /// Whether the message quotes a name other than this one.
+    fn names_another(&self, kind: &str, name: &str) -> bool {
+        let message = self.find(kind).and_then(|found| found["message"].as_str());
+        let quoted = message.and_then(|message| message.split('"').nth(1));
+        quoted.is_some_and(|quoted| quoted != name)
     }
 
     fn updated_at(&self, kind: &str) -> Option<Timestamp> {

@@ -325,7 +325,7 @@ fn progress_is_left_alone_while_no_replica_set_can_be_created() {
             &Revisions::default(),
             &goal(&waiting),
             &Attempt::default(),
-            false,
+            None,
             now(),
         );
         assert_eq!(status["conditions"][0], progress);
