@@ -59,6 +59,10 @@ impl Indexes {
         self.0.iter().map(|(first, last)| last - first + 1).sum()
     }
 
+    pub(super) fn iter(&self) -> impl Iterator<Item = i64> {
+        self.0.iter().flat_map(|(first, last)| *first..=*last)
+    }
+
     pub(super) fn union(&self, other: &Self) -> Self {
         let mut both = self.clone();
         for (first, last) in &other.0 {
@@ -73,6 +77,14 @@ impl Indexes {
         starts
             .zip(self.0.keys().copied().chain([end]))
             .flat_map(move |(from, to)| from..to.min(end))
+    }
+}
+
+impl FromIterator<i64> for Indexes {
+    fn from_iter<T: IntoIterator<Item = i64>>(items: T) -> Self {
+        let mut indexes = Self::default();
+        items.into_iter().for_each(|index| indexes.insert(index));
+        indexes
     }
 }
 

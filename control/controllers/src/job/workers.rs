@@ -14,7 +14,7 @@ use kontiki_rules::backoff::Backoff;
 use super::indexes::{self, ANNOTATION, Indexes};
 use super::retries::{self, Failures};
 use super::tracking::Tally;
-use super::{View, outcome_events, retired};
+use super::{View, outcome_events, reserved, retired};
 use crate::cluster::jobs::{FINALIZER, KIND};
 use crate::plan::{Plan, Step};
 use crate::pods;
@@ -239,10 +239,13 @@ fn create(view: &View<'_>, count: usize) -> Vec<Step> {
 fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
     let namespace = view.job.namespace();
     let suffixes = Suffixes::new(prefix, view.job.uid());
+
+    // The names of an earlier Job's pods decode to arbitrary counters, which only some leaders see.
     let seen = view
         .cluster
         .pods
         .named(namespace, suffixes.prefix())
+        .filter(|p| p.controller().is_some_and(|o| o.uid == view.job.uid()))
         .map(|p| p.name());
     let is_taken = |name: &str| {
         pods::is_taken(view.cluster, namespace, name) || retired::contains(view.job, name)
@@ -250,8 +253,21 @@ fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
     suffixes.fresh(seen, count, is_taken)
 }
 
-/// Creates pods for the lowest open indexes. Those that are backing off set the plan's wake-up
-/// instead.
+/// When each index that is backing off may start again.
+pub(super) fn index_backoffs(view: &View<'_>, backoff: &Backoff) -> BTreeMap<i64, Timestamp> {
+    let due = |pod: &Pod| {
+        finished_at(pod, view.now) + delay_after(backoff, Failures::up_to(view, pod).total())
+    };
+    retries::latest(view)
+        .into_iter()
+        .filter(|(_, pod)| !pods::is_active(pod))
+        .map(|(index, pod)| (index, due(pod)))
+        .filter(|(_, at)| *at > view.now)
+        .collect()
+}
+
+/// Creates pods for the reserved indexes, and then for the lowest open ones. Those that are backing
+/// off set the plan's wake-up instead.
 fn create_indexed(
     view: &View<'_>,
     tally: &Tally,
@@ -269,19 +285,17 @@ fn create_indexed(
     }
 
     let latest = retries::latest(view);
+    let backoffs = index_backoffs(view, backoff);
     let create = |index: i64| {
+        if let Some(at) = backoffs.get(&index) {
+            plan.wake(*at);
+            return None;
+        }
+
         let failures = latest
             .get(&index)
             .map(|pod| Failures::up_to(view, pod))
             .unwrap_or_default();
-        let due = latest
-            .get(&index)
-            .map(|pod| finished_at(pod, view.now) + delay_after(backoff, failures.total()));
-        if let Some(at) = due.filter(|at| *at > view.now) {
-            plan.wake(at);
-            return None;
-        }
-
         let mut pod = new_indexed_pod(view, index);
         if view.spec.backoff_limit_per_index.is_some() {
             failures.annotate(&mut pod);
@@ -289,8 +303,11 @@ fn create_indexed(
         Some(pods::create(&pod, outcome_events(view.job)))
     };
 
-    taken
-        .missing(view.completions())
+    let reserved = reserved::listed(view);
+    reserved
+        .iter()
+        .filter(|index| !taken.contains(*index))
+        .chain(taken.union(&reserved).missing(view.completions()))
         .filter_map(create)
         .take(count)
         .collect()
