@@ -14,12 +14,14 @@ use tonic::Status;
 
 use super::data::{self, Data};
 use crate::access::Connection;
-use crate::connection::persist;
+use crate::connection::{RETRY_PAUSE, is_outage};
 use crate::measure::{Latency, histogram, micros};
 
 /// Between an answer and the client's next request.
 const THINK_TIME: Duration = Duration::from_millis(2);
 const WATCHERS: usize = 10;
+/// A pause is a result, and etcd's can last minutes. A longer one ends the run.
+const PAUSE_MAX: Duration = Duration::from_secs(900);
 
 pub(super) fn print_titles() {
     println!("step           seconds   put p99, ms   get p99, ms   longest put, ms   elections");
@@ -80,7 +82,12 @@ impl<'a> Traffic<'a> {
         let mut took = histogram();
         while !self.is_over.get() {
             let start = Instant::now();
-            persist(|| call()).await?;
+            while let Err(status) = call().await {
+                if !is_outage(&status) || start.elapsed() > PAUSE_MAX {
+                    return Err(status.into());
+                }
+                tokio::time::sleep(RETRY_PAUSE).await;
+            }
             took.saturating_record(micros(start.elapsed()));
             tokio::time::sleep(THINK_TIME).await;
         }
