@@ -19,10 +19,11 @@ use kontiki_informers::resource::{Key, Resource};
 use kontiki_kinds::catalog::selector::LabelSelector;
 use kontiki_rules::events::EventRecord;
 use kontiki_schema::typed::metadata;
-use serde_json::json;
+use serde_json::{Value, json};
 
 use self::revisions::Revisions;
 use self::rollout::{Goal, Set, Sizes};
+use self::status::Start;
 use super::cluster::{Changed, Cluster};
 use super::controller::Controller;
 use super::plan::{Attempt, OutcomeEvents, Plan, Step};
@@ -104,23 +105,21 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         plan.then(prune_history(deployment, &sets, &goal));
     }
 
-    let created_set = plan.actions().find_map(|action| match action {
-        Action::Create { object, .. } => Some(metadata(object).name()),
+    let start = plan.actions().find_map(|action| match action {
+        Action::Create { object, .. } => Some(Start::CreatesSet(metadata(object).name())),
+        Action::Patch { target, .. } if target.resource == KIND => Some(Start::RecordsRevision),
         _ => None,
     });
-    let (mut status, deadline) =
-        status::status(deployment, &sets, &goal, attempt, created_set, now);
+    let (mut status, deadline) = status::status(deployment, &sets, &goal, attempt, start, now);
     if sets.new.is_none() {
         status["collisionCount"] = revisions::new_name(cluster, deployment).collisions.into();
     }
 
-    // After a write of the Deployment, that of its status would conflict. The next reconcile
-    // follows at once.
-    let is_annotated = plan.batches.iter().flatten().any(
-        |step| matches!(&step.action, Action::Patch { target, .. } if target.resource == KIND),
-    );
-    if !is_annotated && let Some(patch) = object::status_patch(&json!(deployment.status), status) {
-        plan.patch_status(&KIND, deployment, patch);
+    if let Some(patch) = object::status_patch(&json!(deployment.status), status) {
+        match revision_patch(&mut plan) {
+            Some(both) => both["status"] = patch,
+            None => plan.patch_status(&KIND, deployment, patch),
+        }
         if sets.new.is_none() && matches!(attempt.last, Some(Failure::Rejected { .. })) {
             // The status goes first, because another rejection would end the plan.
             plan.batches.rotate_right(1);
@@ -131,6 +130,16 @@ fn sync(cluster: &Cluster, deployment: &Deployment, attempt: &Attempt, now: Time
         plan.wake(at);
     }
     plan
+}
+
+/// The write of the Deployment's revision. The status joins it: a second write would conflict, and
+/// the start of a rollout must not get lost.
+fn revision_patch(plan: &mut Plan) -> Option<&mut Value> {
+    let mut steps = plan.batches.iter_mut().flatten();
+    steps.find_map(|step| match &mut step.action {
+        Action::Patch { target, patch, .. } if target.resource == KIND => Some(patch),
+        _ => None,
+    })
 }
 
 fn selector(deployment: &Deployment) -> Option<LabelSelector> {

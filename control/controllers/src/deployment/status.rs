@@ -13,13 +13,20 @@ use super::revisions::Revisions;
 use super::rollout::Goal;
 use crate::plan::Attempt;
 
+/// The writes with which a rollout begins.
+#[derive(Clone, Copy, PartialEq)]
+pub(crate) enum Start<'a> {
+    CreatesSet(&'a str),
+    RecordsRevision,
+}
+
 /// The wanted status, and when a rollout without progress times out.
 pub(crate) fn status(
     deployment: &Deployment,
     sets: &Revisions,
     goal: &Goal,
     attempt: &Attempt,
-    created_set: Option<&str>,
+    start: Option<Start<'_>>,
     now: Timestamp,
 ) -> (Value, Option<Timestamp>) {
     let sum = |of: &dyn Fn(&ReplicaSetStatus) -> i32| -> i64 {
@@ -69,7 +76,7 @@ pub(crate) fn status(
         goal,
         &status,
         attempt,
-        created_set,
+        start,
         &mut conditions,
     );
     match replica_failure(sets) {
@@ -87,7 +94,7 @@ fn progress(
     goal: &Goal,
     status: &Value,
     attempt: &Attempt,
-    created_set: Option<&str>,
+    start: Option<Start<'_>>,
     conditions: &mut Conditions,
 ) -> Option<Timestamp> {
     if deployment.is_terminating() {
@@ -150,7 +157,7 @@ fn progress(
     // only with its ReplicaSet, for which `Recreate` waits.
     let stays_finished = match sets.new {
         Some(_) => is_reported && count("updatedReplicas") == count("replicas"),
-        None => created_set.is_none(),
+        None => start.is_none(),
     };
     if reason == "NewReplicaSetAvailable" && stays_finished {
         return None;
@@ -171,12 +178,13 @@ fn progress(
                 < old(before.replicas) - old(before.updated_replicas)
     });
 
-    // The status that began this rollout may have been lost, and the counts may equal the old ones.
-    let is_outdated = sets
-        .new
-        .as_ref()
-        .is_some_and(|set| conditions.names_another("Progressing", set.name()));
-    if let Some(name) = created_set {
+    // The first status of this rollout may have been lost, and the counts may equal the old ones.
+    let is_outdated = start == Some(Start::RecordsRevision)
+        && sets
+            .new
+            .as_ref()
+            .is_some_and(|set| !conditions.mentions("Progressing", set.name()));
+    if let Some(Start::CreatesSet(name)) = start {
         // The time-out of the previous rollout must not be reported for this generation.
         let message = format!("Created new replica set {name:?}");
         conditions.refresh("Progressing", "True", "NewReplicaSetCreated", &message);
@@ -259,11 +267,9 @@ impl Conditions {
             .to_owned()
     }
 
-    /// Whether the message quotes a name other than this one.
-    fn names_another(&self, kind: &str, name: &str) -> bool {
+    fn mentions(&self, kind: &str, name: &str) -> bool {
         let message = self.find(kind).and_then(|found| found["message"].as_str());
-        let quoted = message.and_then(|message| message.split('"').nth(1));
-        quoted.is_some_and(|quoted| quoted != name)
+        message.is_some_and(|message| message.contains(name))
     }
 
     fn updated_at(&self, kind: &str) -> Option<Timestamp> {
