@@ -491,6 +491,8 @@ fn a_replacement_does_not_get_the_name_of_the_lost_pod() {
             job["spec"]["suspend"] = json!(false);
             let replacement = created(planned([job.clone()]));
             assert_ne!(replacement, first, "{mode}, {cause}");
+            let is_check = |it: &Action| matches!(it, Action::RequireAbsent { target, .. } if target.key.name == first);
+            assert!(planned([job.clone()]).actions().any(is_check));
 
             // A leader that still sees the pod chooses the same name.
             lost["status"] = pod(&first, "Failed")["status"].take();

@@ -7,8 +7,10 @@ use std::time::Duration;
 use k8s_openapi::api::batch::v1::JobStatus;
 use k8s_openapi::api::core::v1::{EnvVar, Pod};
 use k8s_openapi::jiff::Timestamp;
+use kontiki_informers::action::Action;
 use kontiki_informers::object;
 use kontiki_informers::object::Object;
+use kontiki_informers::resource::{Resource, Target};
 use kontiki_rules::backoff::Backoff;
 
 use super::indexes::{self, ANNOTATION, Indexes};
@@ -90,12 +92,20 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         return plan;
     }
 
+    let mut checks = Vec::new();
     let batches = if view.is_indexed() {
-        pods::slow_start(create_indexed(view, tally, missing, backoff, &mut plan))
+        pods::slow_start(create_indexed(
+            view,
+            tally,
+            missing,
+            backoff,
+            &mut plan,
+            &mut checks,
+        ))
     } else {
         // One at a time: a new leader continues after the highest name that it sees, so a create
         // that a later one had overtaken would exceed the parallelism.
-        create(view, missing)
+        create(view, missing, &mut checks)
             .into_iter()
             .map(|step| vec![step])
             .collect()
@@ -104,6 +114,7 @@ pub(super) fn run(view: &View<'_>, status: &JobStatus, tally: &Tally, backoff: &
         status.start_time.is_some(),
         "a job has a start time before it creates pods"
     );
+    plan.then(checks);
     plan.batches.extend(batches);
     plan
 }
@@ -228,15 +239,16 @@ fn new_pod(view: &View<'_>, name: &str) -> Pod {
     pod
 }
 
-fn create(view: &View<'_>, count: usize) -> Vec<Step> {
-    let names = fresh_names(view, view.job.name(), count);
+fn create(view: &View<'_>, count: usize, checks: &mut Vec<Step>) -> Vec<Step> {
+    let names = fresh_names(view, view.job.name(), count, checks);
     names
         .iter()
         .map(|name| pods::create(&new_pod(view, name), outcome_events(view.job)))
         .collect()
 }
 
-fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
+/// `checks` gets what the API must confirm before the names are used.
+fn fresh_names(view: &View<'_>, prefix: &str, count: usize, checks: &mut Vec<Step>) -> Vec<String> {
     let namespace = view.job.namespace();
     let suffixes = Suffixes::new(prefix, view.job.uid());
 
@@ -248,7 +260,20 @@ fn fresh_names(view: &View<'_>, prefix: &str, count: usize) -> Vec<String> {
         .filter(|p| p.controller().is_some_and(|o| o.uid == view.job.uid()))
         .map(|p| p.name());
     let is_taken = |name: &str| {
-        pods::is_taken(view.cluster, namespace, name) || retired::contains(view.job, name)
+        let is_cached = pods::is_taken(view.cluster, namespace, name);
+        let is_retired = !is_cached && retired::contains(view.job, name);
+        // A name is retired before its pod is deleted, so the pod may run, unseen by this cache.
+        if is_retired {
+            let target = Target::new(Resource::POD, namespace, name);
+            checks.push(
+                Action::RequireAbsent {
+                    target,
+                    uid: String::new(),
+                }
+                .into(),
+            );
+        }
+        is_cached || is_retired
     };
     suffixes.fresh(seen, count, is_taken)
 }
@@ -274,6 +299,7 @@ fn create_indexed(
     count: usize,
     backoff: &Backoff,
     plan: &mut Plan,
+    checks: &mut Vec<Step>,
 ) -> Vec<Step> {
     let mut taken = tally.succeeded_indexes.union(&tally.failed_indexes);
     let mut present: Vec<_> = view.active().collect();
@@ -296,7 +322,7 @@ fn create_indexed(
             .get(&index)
             .map(|pod| Failures::up_to(view, pod))
             .unwrap_or_default();
-        let mut pod = new_indexed_pod(view, index);
+        let mut pod = new_indexed_pod(view, index, checks);
         if view.spec.backoff_limit_per_index.is_some() {
             failures.annotate(&mut pod);
         }
@@ -313,9 +339,9 @@ fn create_indexed(
         .collect()
 }
 
-fn new_indexed_pod(view: &View<'_>, index: i64) -> Pod {
+fn new_indexed_pod(view: &View<'_>, index: i64, checks: &mut Vec<Step>) -> Pod {
     let job = view.job;
-    let names = fresh_names(view, &names::with_index(job.name(), index), 1);
+    let names = fresh_names(view, &names::with_index(job.name(), index), 1, checks);
     let mut pod = new_pod(view, names.first().expect("27⁵ names are never all taken"));
     pod.metadata
         .annotations

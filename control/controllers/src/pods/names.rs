@@ -156,7 +156,7 @@ impl Suffixes {
         &self,
         seen: impl Iterator<Item = &'a str>,
         count: usize,
-        taken: impl Fn(&str) -> bool,
+        mut taken: impl FnMut(&str) -> bool,
     ) -> Vec<String> {
         let next = seen
             .filter_map(|name| self.number(name))
