@@ -75,6 +75,7 @@ pub(super) struct Driver {
     client: Client,
     events: EventRecorder,
     clock: Clock,
+    tie: fn(usize) -> usize,
     pods: ObjectCache<Pod>,
     nodes: ObjectCache<Node>,
     view: ClusterView,
@@ -92,6 +93,7 @@ impl Driver {
         events: EventRecorder,
         clock: Clock,
         profiles: Profiles,
+        tie: fn(usize) -> usize,
     ) -> Self {
         let mut view = ClusterView::default();
         view.profiles = profiles;
@@ -99,6 +101,7 @@ impl Driver {
             client,
             events,
             clock,
+            tie,
             pods: ObjectCache::default(),
             nodes: ObjectCache::default(),
             view,
@@ -211,7 +214,7 @@ impl Driver {
 
     fn decide_on(&mut self, pod: Arc<Pod>) {
         let started = self.clock.now();
-        let decision = schedule(&self.view, &pod, &mut tie);
+        let decision = schedule(&self.view, &pod, &mut self.tie);
         metrics::ALGORITHM.observe([], self.clock.now().duration_since(started).as_secs_f64());
 
         match decision {
@@ -426,7 +429,7 @@ impl Driver {
     /// why it is pending.
     fn mark_unschedulable(&mut self, pod: &Arc<Pod>, mut message: String, cycle: u64) {
         let now = self.clock.now();
-        let preemption = preempt(&self.view, pod, &mut tie);
+        let preemption = preempt(&self.view, pod, &mut self.tie);
         metrics::PREEMPTIONS.add([], 1.0);
         metrics::attempted(
             pod,
@@ -555,7 +558,7 @@ async fn execute(client: &Client, write: Action) -> Result<(Resource, Value), Fa
     Ok((target.resource, written))
 }
 
-fn tie(count: usize) -> usize {
+pub(super) fn random_tie(count: usize) -> usize {
     if count > 1 {
         rand::rng().random_range(0..count)
     } else {

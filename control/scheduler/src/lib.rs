@@ -51,7 +51,29 @@ pub async fn run(
     watched: mpsc::Receiver<Watched>,
     shutdown: CancellationToken,
 ) {
-    driver::Driver::new(client, events, clock, profiles)
+    run_with_ties(
+        client,
+        events,
+        clock,
+        profiles,
+        driver::random_tie,
+        watched,
+        shutdown,
+    )
+    .await;
+}
+
+/// As [`run`], for simulations that must repeat: `tie` picks one of that many equally good nodes.
+pub async fn run_with_ties(
+    client: kube::Client,
+    events: EventRecorder,
+    clock: Clock,
+    profiles: profile::Profiles,
+    tie: fn(usize) -> usize,
+    watched: mpsc::Receiver<Watched>,
+    shutdown: CancellationToken,
+) {
+    driver::Driver::new(client, events, clock, profiles, tie)
         .run(watched, shutdown)
         .await;
 }

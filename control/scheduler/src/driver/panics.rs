@@ -80,7 +80,7 @@ mod tests {
         let client = kube::Client::new(api, "default");
         let (queue, mut recorded) = events::queue();
         let recorder = EventRecorder::new(client.clone(), &queue);
-        let driver = Driver::new(client, recorder, Clock::start(), Profiles::default());
+        let driver = Driver::new(client, recorder, Clock::start(), Profiles::default(), |_| 0);
         (driver, move || recorded.try_recv().unwrap().1)
     }
 
