@@ -8,3 +8,7 @@ pub(crate) mod kinds;
 pub(crate) mod measure;
 mod type_check;
 pub(crate) mod watch;
+
+/// Query parameter of a create, which then conflicts unless the Job that controls the new object
+/// still has this resourceVersion.
+pub const JOB_VERSION: &str = "kontiki.jobVersion";

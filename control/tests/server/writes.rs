@@ -6,6 +6,7 @@ use futures::future::join_all;
 use http::Request;
 use http::header::CONTENT_TYPE;
 use kontiki_control::server::{ControlConfig, ControlPlane};
+use kontiki_controllers::io::JOB_VERSION;
 use kontiki_eventually::eventually;
 use kube::Client;
 use serde_json::{Value, json};
@@ -513,5 +514,29 @@ async fn a_watch_can_decline_its_initial_events() {
         let (code, event) = call(admin, "GET", &path, Value::Null).await;
         assert_eq!((code, event["type"] == "ADDED"), (200, wanted));
     }
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_create_for_an_outdated_version_of_its_job_conflicts() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let jobs = "/apis/batch/v1/namespaces/default/jobs";
+    let pod = json!({"restartPolicy": "Never", "containers": [{"name": "c", "image": "i"}]});
+    let spec = json!({"managedBy": "example.com/nobody", "template": {"spec": pod}});
+    let job = json!({"metadata": {"name": "sum"}, "spec": spec});
+    let (_, mut job) = call(admin, "POST", jobs, job).await;
+
+    let version = job["metadata"]["resourceVersion"].as_str().unwrap();
+    let path = format!("{MAPS}?{JOB_VERSION}={version}");
+    let uid = &job["metadata"]["uid"];
+    let owner = json!({"apiVersion": "batch/v1", "kind": "Job", "name": "sum", "uid": uid, "controller": true});
+    let owned = |name| json!({"metadata": {"name": name, "ownerReferences": [owner]}});
+    assert_eq!(call(admin, "POST", &path, owned("early")).await.0, 201);
+
+    job["spec"]["suspend"] = true.into();
+    assert_eq!(call(admin, "PUT", &format!("{jobs}/sum"), job).await.0, 200);
+    let (_, refusal) = call(admin, "POST", &path, owned("late")).await;
+    assert_eq!(refusal["reason"], "Conflict");
     world.stop().await;
 }

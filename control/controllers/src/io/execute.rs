@@ -24,7 +24,7 @@ use kontiki_schema::typed::{self, authentication_v1, autoscaling_v1};
 use kube::Client;
 use serde_json::{Value, json};
 
-use super::type_check;
+use super::{JOB_VERSION, type_check};
 use crate::plan::{OutcomeEvents, Plan, Step};
 use crate::{limits, policy_status};
 
@@ -44,6 +44,18 @@ pub(crate) struct Outcome {
     pub written: Vec<Written>,
     pub scales: Vec<(Vertex, Result<i32, String>)>,
     pub failure: Option<Failure>,
+}
+
+impl Outcome {
+    /// The resourceVersion of the Job that the plan has written.
+    fn job_version(&self) -> Option<String> {
+        self.written.iter().find_map(|written| match written {
+            Written::Object(resource, job) if *resource == Resource::JOB => {
+                job.metadata.resource_version.clone()
+            }
+            _ => None,
+        })
+    }
 }
 
 /// Executes the plans of one controller.
@@ -69,9 +81,10 @@ impl Executor {
     pub(crate) async fn run(&self, plan: Plan) -> Outcome {
         let mut outcome = Outcome::default();
         for batch in plan.batches {
+            let job_version = outcome.job_version();
             let mut steps = Vec::new();
             for step in batch {
-                steps.push(self.step(step));
+                steps.push(self.step(step, job_version.as_deref()));
             }
             let results: Vec<_> = futures::stream::iter(steps)
                 .buffered(limits::REQUESTS_AT_ONCE_MAX)
@@ -111,7 +124,11 @@ impl Executor {
         Ok(i32::try_from(replicas).unwrap_or(i32::MAX))
     }
 
-    async fn step(&self, step: Step) -> Result<Option<Written>, Failure> {
+    async fn step(
+        &self,
+        step: Step,
+        job_version: Option<&str>,
+    ) -> Result<Option<Written>, Failure> {
         let Step {
             action,
             outcome_events,
@@ -126,7 +143,7 @@ impl Executor {
             ),
             None => None,
         };
-        let result = self.execute(action).await;
+        let result = self.execute(action, job_version).await;
         drop(permit);
 
         if let Some(outcome_events) = outcome_events {
@@ -171,21 +188,24 @@ impl Executor {
         }
     }
 
-    async fn execute(&self, action: Action) -> Result<Option<Written>, Failure> {
+    async fn execute(
+        &self,
+        action: Action,
+        job_version: Option<&str>,
+    ) -> Result<Option<Written>, Failure> {
         match action {
             Action::Create {
                 resource,
                 namespace,
                 object,
             } => {
-                let response = self
-                    .write(
-                        Method::POST,
-                        &resource.path(&namespace),
-                        Some(&object),
-                        JSON,
-                    )
-                    .await?;
+                let mut path = resource.path(&namespace);
+                // A former leader's create may arrive after the pod of that name has come and gone.
+                if let Some(version) = job_version.filter(|_| resource == Resource::POD) {
+                    path = format!("{path}?{JOB_VERSION}={version}");
+                }
+
+                let response = self.write(Method::POST, &path, Some(&object), JSON).await?;
                 Ok(Some(Written::Object(resource, Box::new(response))))
             }
             Action::Patch {

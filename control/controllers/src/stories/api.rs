@@ -21,6 +21,7 @@ use kontiki_schema::typed::metadata;
 use serde_json::{Value, json};
 
 use super::clock;
+use crate::io::JOB_VERSION;
 
 pub(super) type Answer = Result<Arc<Value>, ApiError>;
 
@@ -32,10 +33,15 @@ pub(super) struct Request {
     pub key: Key,
     pub subresource: String,
     pub body: Value,
+    job_version: Option<String>,
 }
 
 impl Request {
     pub(super) fn new(sender: &'static str, method: &str, path: &str, body: Value) -> Self {
+        let (path, query) = path.split_once('?').unwrap_or((path, ""));
+        let job_version = query
+            .split_once('=')
+            .filter(|(name, _)| *name == JOB_VERSION);
         let segments: Vec<&str> = path.split('/').collect();
         let (group, rest) = match segments[1] {
             "api" => ("", &segments[3..]),
@@ -55,6 +61,7 @@ impl Request {
             key: Key::new(namespace, name),
             subresource: rest.get(2).copied().unwrap_or_default().to_owned(),
             body,
+            job_version: job_version.map(|(_, version)| version.into()),
         }
     }
 
@@ -166,6 +173,15 @@ impl Api {
                 &kind.resource,
                 &key.name,
             ));
+        }
+        if let Some(version) = &request.job_version {
+            let name = new["metadata"]["ownerReferences"][0]["name"]
+                .as_str()
+                .unwrap();
+            let job = self.find("jobs", &Key::new(&key.namespace, name));
+            if job.is_none_or(|job| metadata(job).resource_version() != version) {
+                return Err(ApiError::conflict("batch", "jobs", name, "it has changed"));
+            }
         }
         if kind.strategy.allocates(&new) {
             let others: Vec<&Value> = self.all_of(&kind.resource).map(Arc::as_ref).collect();

@@ -67,11 +67,12 @@ impl Leader {
         runtime.spawn(driver.run(watched, CancellationToken::new()));
 
         let (to_scheduler, watched) = mpsc::channel(limits::WATCHED_QUEUE_MAX);
-        runtime.spawn(kontiki_scheduler::run(
+        runtime.spawn(kontiki_scheduler::run_with_ties(
             scheduler,
             recorder,
             clock,
             config.scheduler_profiles,
+            |_| 0,
             watched,
             CancellationToken::new(),
         ));
@@ -116,7 +117,8 @@ fn client(sender: &'static str, outbox: Outbox) -> kube::Client {
             let (head, body) = request.into_parts();
             let body = body.collect_bytes().await.unwrap();
             let body = serde_json::from_slice(&body).unwrap_or_default();
-            let request = Request::new(sender, head.method.as_str(), head.uri.path(), body);
+            let path = head.uri.path_and_query().unwrap().as_str();
+            let request = Request::new(sender, head.method.as_str(), path, body);
 
             let (reply, answer) = oneshot::channel();
             outbox.lock().push((request, reply));

@@ -16,6 +16,7 @@ use kontiki_kinds::admission::{Attributes, ownership};
 use kontiki_kinds::catalog::{self, Claims, Context, Taken};
 use kontiki_kinds::verbs;
 use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::metadata;
 use serde_json::Value;
 use tokio::time::Instant;
 
@@ -267,7 +268,45 @@ impl Api {
         Ok(object)
     }
 
-    /// One transaction. `None` if the namespace, the fence or the encryption keys have changed.
+    /// The precondition that the object's Job has the version that the request names, if any.
+    async fn require_job(
+        &self,
+        commit: &Commit<'_>,
+        object: &Value,
+        is_retry: bool,
+    ) -> Result<Option<Precondition>, ApiError> {
+        let Some(version) = commit.options.job_version else {
+            return Ok(None);
+        };
+        let mut owners = metadata(object).owner_references().iter();
+        let owner = owners.find(|owner| owner.controller() == Some(true) && owner.kind() == "Job");
+        let Some(owner) = owner else {
+            return Ok(None);
+        };
+
+        let job = ObjectKey::new(
+            catalog::kind("batch", "jobs"),
+            commit.key.namespace,
+            owner.name(),
+        );
+        // The store does not say which precondition has failed.
+        if is_retry && self.read(job).await?.1 != version {
+            return Err(ApiError::conflict(
+                "batch",
+                "jobs",
+                job.name,
+                "the object has been modified",
+            ));
+        }
+
+        Ok(Some(Precondition::At {
+            key: job.storage_key().into(),
+            mod_revision: version,
+        }))
+    }
+
+    /// One transaction. `None` if the namespace, the Job, the fence or the encryption keys have
+    /// changed.
     async fn attempt(
         &self,
         commit: &Commit<'_>,
@@ -286,6 +325,7 @@ impl Api {
         // Only a create needs an active namespace.
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
+            preconditions.extend(self.require_job(commit, object, is_retry).await?);
         }
 
         if write.dry_run {

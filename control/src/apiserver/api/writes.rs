@@ -38,6 +38,8 @@ pub(crate) struct WriteOptions {
     pub subresource: String,
     /// Decide, but do not store.
     pub dry_run: bool,
+    /// See [`kontiki_controllers::io::JOB_VERSION`].
+    pub job_version: Option<i64>,
     /// What the query says besides, for policies and webhooks: `fieldManager` and
     /// `fieldValidation`.
     pub given: Value,

@@ -6,6 +6,7 @@ use axum::body::Body;
 use http::header::USER_AGENT;
 use http::{Method, StatusCode};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
+use kontiki_controllers::io::JOB_VERSION;
 use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
@@ -134,6 +135,10 @@ impl Resources {
         let raw = body::read(&call, body).await?;
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
+        let options = WriteOptions {
+            job_version: job_version(&call)?,
+            ..options
+        };
 
         let made = self.api.create(kind, namespace, object, &options).await?;
         Ok(respond::object(StatusCode::CREATED, kind, &made, format))
@@ -440,6 +445,11 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
         given,
         ..call.write_options(subresource)
     })
+}
+
+fn job_version(call: &Call) -> Result<Option<i64>, ApiError> {
+    let version = call.query.param(JOB_VERSION).map(str::parse).transpose();
+    version.map_err(|_| ApiError::bad_request(format!("{JOB_VERSION} must be a number")))
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.
