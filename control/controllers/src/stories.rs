@@ -11,6 +11,7 @@ mod invariants;
 mod leader;
 mod node;
 mod planted;
+mod races;
 mod state;
 mod story;
 mod watch;
@@ -40,6 +41,12 @@ const REGRESSIONS: &[u64] = &[
     695_473_690,
     51_195_090,
     51_195_130,
+    51_194_350,
+    643_239_133,
+    643_239_782,
+    936_036_971,
+    936_037_642,
+    936_037_710,
 ];
 
 #[test]
@@ -139,7 +146,11 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
         may_differ |= state::has_rivals(&world.api);
         world.play(step, STEP)?;
         if !may_differ && let Some(difference) = expected.difference(&State::of(&world.api)) {
-            return Err(format!("faults change {:?}:{difference}", step.say));
+            if !world.races.has_occurred {
+                return Err(format!("faults change {:?}:{difference}", step.say));
+            }
+            println!("seed {} has ended a race differently", story.seed);
+            may_differ = true;
         }
     }
     expect_rest(world)?;
