@@ -11,7 +11,6 @@ mod invariants;
 mod leader;
 mod node;
 mod planted;
-mod races;
 mod state;
 mod story;
 mod watch;
@@ -146,11 +145,7 @@ fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<
         may_differ |= state::has_rivals(&world.api);
         world.play(step, STEP)?;
         if !may_differ && let Some(difference) = expected.difference(&State::of(&world.api)) {
-            if !world.races.has_occurred {
-                return Err(format!("faults change {:?}:{difference}", step.say));
-            }
-            println!("seed {} has ended a race differently", story.seed);
-            may_differ = true;
+            return Err(format!("faults change {:?}:{difference}", step.say));
         }
     }
     expect_rest(world)?;

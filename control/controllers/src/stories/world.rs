@@ -18,7 +18,6 @@ use super::faults::{Fault, Faults, LATENCY};
 use super::invariants::{self, Invariants};
 use super::leader::{Leader, Reply};
 use super::planted::Bug;
-use super::races::Races;
 use super::story::Step;
 use super::{clock, node, watch};
 
@@ -43,7 +42,6 @@ pub(super) struct World<'a> {
     pub api: Api,
     pub faults: Faults,
     pub invariants: Invariants,
-    pub races: Races,
     name: &'static str,
     bug: Option<Bug>,
     leaders: BTreeMap<Term, Leader>,
@@ -66,7 +64,6 @@ impl<'a> World<'a> {
             api: Api::default(),
             faults,
             invariants: Invariants::default(),
-            races: Races::default(),
             name,
             bug,
             leaders: BTreeMap::new(),
@@ -83,7 +80,6 @@ impl<'a> World<'a> {
         self.timeline
             .push(format!("## {}: {}", self.api.step, step.say));
         self.faults.open_window();
-        self.races = Races::default();
 
         for template in &step.requests {
             for request in template.fill(&self.api) {
@@ -214,13 +210,9 @@ impl<'a> World<'a> {
         };
         self.log(term, &format!("{request}: {outcome} {}", request.body));
 
-        if matches!(outcome, "Forbidden" | "InternalError") {
-            self.races.observe_refusal(request);
-        }
         for (plural, change) in std::mem::take(&mut self.api.changes) {
             let verdict = self.invariants.check(&self.api, request, plural, &change);
             verdict.map_err(|what| format!("{}, {request} {what}", self.name))?;
-            self.races.observe(request, &change);
             self.publish(plural, &change);
         }
         Ok(answer)
