@@ -146,6 +146,8 @@ pub const PEER_SILENCE: Duration = Duration::from_millis(500);
 pub(crate) const PATH_TEST_BYTES: usize = 10 << 10;
 /// Round trips that a path test may take beyond [`PEER_SILENCE`], including its handshakes.
 pub(crate) const PATH_TEST_ROUND_TRIPS: u32 = 8;
+/// The same for its message alone. Otherwise, a slow link could use what the handshakes have left.
+pub(crate) const PATH_MESSAGE_ROUND_TRIPS: u32 = 3;
 /// Probes that must overtake a path test before it fails.
 pub(crate) const PATH_TEST_ANSWERS: u64 = 3;
 /// Delay beyond three base round trips from which a link may be congested.

@@ -14,7 +14,7 @@ use crate::ids::MemberId;
 use crate::io::time::Instant;
 use crate::limits::{
     BASE_ROUND_TRIP_DRIFT, CALL_ROUND_TRIPS, CONGESTION_DELAY, HOLDER_SILENCE, PATH_TEST_ANSWERS,
-    PATH_TEST_ROUND_TRIPS, PEER_ROUND_TRIP_MAX, PEER_SILENCE,
+    PEER_ROUND_TRIP_MAX, PEER_SILENCE,
 };
 
 /// For each member that has reported, the members to which its calls do not get through.
@@ -42,6 +42,13 @@ pub(super) struct Link {
     incarnation: Option<Incarnation>,
     pub(super) is_disk_stalled: bool,
     pub(super) promise: Promise,
+}
+
+/// When a path test fails. It follows the round trip, which may change meanwhile.
+pub(super) struct Deadline {
+    since: Instant,
+    round_trips: u32,
+    answers: u64,
 }
 
 impl Link {
@@ -93,11 +100,19 @@ impl Link {
         PEER_SILENCE + 2 * self.round_trip()
     }
 
-    /// Whether a path test has failed that began `elapsed` ago, at `answers_before`. Small messages
-    /// must have overtaken it: if they wait too, one of the two members is stalled.
-    pub(super) fn is_test_overdue(&self, elapsed: Duration, answers_before: u64) -> bool {
-        self.answers >= answers_before + PATH_TEST_ANSWERS
-            && elapsed >= PEER_SILENCE + PATH_TEST_ROUND_TRIPS * self.round_trip()
+    pub(super) fn deadline(&self, now: Instant, round_trips: u32) -> Deadline {
+        Deadline {
+            since: now,
+            round_trips,
+            answers: self.answers + PATH_TEST_ANSWERS,
+        }
+    }
+
+    /// Small messages must have overtaken the test: if they wait too, one of the two members is
+    /// stalled.
+    pub(super) fn is_overdue(&self, deadline: &Deadline, now: Instant) -> bool {
+        self.answers >= deadline.answers
+            && now >= deadline.since + PEER_SILENCE + deadline.round_trips * self.round_trip()
     }
 
     fn silence(&self, now: Instant) -> Duration {
@@ -224,12 +239,14 @@ mod tests {
     #[test]
     fn a_path_test_fails_only_if_small_messages_overtake_it() {
         let mut link = Link::default();
-        assert!(!link.is_test_overdue(Duration::from_secs(60), 0));
+        let start = Instant::now();
+        let deadline = link.deadline(start, 8);
+        assert!(!link.is_overdue(&deadline, start + Duration::from_secs(60)));
 
         for _ in 0..PATH_TEST_ANSWERS {
             link.record(Duration::from_millis(100), &Report::default());
         }
-        assert!(!link.is_test_overdue(Duration::from_secs(1), 0));
-        assert!(link.is_test_overdue(Duration::from_secs(2), 0));
+        assert!(!link.is_overdue(&deadline, start + Duration::from_secs(1)));
+        assert!(link.is_overdue(&deadline, start + Duration::from_secs(2)));
     }
 }

@@ -5,7 +5,7 @@
 //! *path test* tells which: it sends a message of several packets over a connection of its own.
 
 use std::collections::HashSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use bytes::Bytes;
 use futures::future::BoxFuture;
@@ -21,7 +21,10 @@ use super::succession::Succession;
 use crate::ids::MemberId;
 use crate::io::task::FuturesUnordered;
 use crate::io::time::{Instant, Ticks, sleep};
-use crate::limits::{DISK_STALL, PATH_TEST_BYTES, PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS};
+use crate::limits::{
+    DISK_STALL, PATH_MESSAGE_ROUND_TRIPS, PATH_TEST_BYTES, PATH_TEST_ROUND_TRIPS,
+    PEER_PROBE_INTERVAL, PEER_PROBE_ROUNDS,
+};
 use crate::transport::Lane;
 use crate::transport::client::Client;
 
@@ -187,8 +190,14 @@ impl Probes {
     async fn test_path(&self, client: Arc<Client>) {
         let member = client.member();
         let links = &self.replica.links;
-        let started = Instant::now();
-        let answers_before = links.to(member).answers;
+        let deadline = |round_trips| links.to(member).deadline(Instant::now(), round_trips);
+
+        let test_deadline = deadline(PATH_TEST_ROUND_TRIPS);
+        let message_deadline = OnceLock::new();
+        let message = || {
+            message_deadline.get_or_init(|| deadline(PATH_MESSAGE_ROUND_TRIPS));
+            vec![0; PATH_TEST_BYTES].into()
+        };
 
         let overdue = async {
             while client.is_connected() {
@@ -198,7 +207,8 @@ impl Probes {
                 if link.is_silent(Instant::now()) {
                     break;
                 }
-                if link.is_test_overdue(started.elapsed(), answers_before) {
+                let is_overdue = |deadline| link.is_overdue(deadline, Instant::now());
+                if is_overdue(&test_deadline) || message_deadline.get().is_some_and(is_overdue) {
                     return Some(true);
                 }
             }
@@ -206,7 +216,7 @@ impl Probes {
         };
         let verdict = tokio::select! {
             biased;
-            sent = client.send_apart(vec![0; PATH_TEST_BYTES].into()) => sent.ok().map(|()| false),
+            sent = client.send_apart(message) => sent.ok().map(|()| false),
             verdict = overdue => verdict,
         };
 

@@ -211,6 +211,21 @@ fn a_connected_majority_serves_while_a_fault_lasts() {
 }
 
 #[test]
+fn a_trickle_is_not_taken_for_distance() {
+    let seed = 339_417_227;
+    let plan = Plan {
+        length: Duration::ZERO,
+        members: 5,
+        latency: Duration::from_millis(200),
+        lasting: Some(Lasting::Trickle),
+        ..Plan::draw(seed)
+    };
+
+    let run = simulate(plan, None);
+    assert!(run.failure.is_none(), "{}", report(seed, &run));
+}
+
+#[test]
 fn each_gray_fault_does_harm_without_its_defence() {
     for (lasting, bug) in [
         (Lasting::BlackHole, Bug::OnlySmallProbes),

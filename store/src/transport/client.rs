@@ -299,11 +299,11 @@ impl Client {
     }
 
     /// Makes a `Version` call without a timeout over a new connection, where it queues behind
-    /// nothing.
-    pub(crate) async fn send_apart(&self, body: Bytes) -> Result<(), PeerError> {
+    /// nothing. `body` runs once connected.
+    pub(crate) async fn send_apart(&self, body: impl FnOnce() -> Bytes) -> Result<(), PeerError> {
         let opened = self.open().await;
         let connection = Disposable(opened.map_err(|error| PeerError::NotSent(error.to_string()))?);
-        connection.0.call(Kind::Version, body)?.await.map(drop)
+        connection.0.call(Kind::Version, body())?.await.map(drop)
     }
 
     /// Makes a `Version` call without a timeout; returns the response and its round trip. Fails
