@@ -289,10 +289,11 @@ impl SimulatedDisk {
             })
     }
 
-    /// Flips one bit of a file.
+    /// Flips one bit of a file. In one that is too short, the offset wraps around.
     pub fn flip(&self, path: &Path, offset: usize) {
         let mut device = self.device.lock();
         let inode = device.inode(path).unwrap();
+        let offset = offset % device.journal.cached.files[inode].len();
         device.journal.cached.files[inode][offset] ^= 1;
         device.journal.durable.files[inode][offset] ^= 1;
     }
