@@ -13,6 +13,7 @@ use serde_json::{Value, json};
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{Column, Context, Strategy, json_fields};
 
+mod apparmor;
 pub mod binding;
 pub(crate) mod defaults;
 mod ephemeral;
@@ -162,6 +163,7 @@ impl Strategy for Pod {
         let [new, old] = [new, old].map(core_v1::Pod::of);
         let mut errors = validate::pod_update(new, old);
         errors.extend(validate::mirror_change(new, old));
+        errors.extend(apparmor::changes(new, old));
         errors
     }
 
@@ -405,5 +407,19 @@ mod tests {
                 "{errors:?}"
             );
         }
+    }
+
+    #[test]
+    fn an_update_keeps_the_apparmor_annotations() {
+        let key = "container.apparmor.security.beta.kubernetes.io/c";
+        let confined = json!({"metadata": {"annotations": {key: "runtime/default"}}});
+        let unconfined = json!({"metadata": {"annotations": {key: "unconfined"}}});
+        let plain = json!({});
+        let errors = |new, old| format!("{:?}", Pod.validate_update(new, old));
+
+        assert!(errors(&unconfined, &plain).contains("may not add AppArmor"));
+        assert!(errors(&unconfined, &confined).contains("may not remove or update AppArmor"));
+        assert!(errors(&plain, &confined).contains("may not remove or update AppArmor"));
+        assert!(!errors(&confined, &confined).contains("AppArmor"));
     }
 }
