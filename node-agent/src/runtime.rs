@@ -22,6 +22,7 @@ pub(crate) mod lease;
 mod protocol;
 mod shim;
 
+pub(crate) mod apparmor;
 mod background;
 mod cgroup;
 pub(crate) mod container;

@@ -7,6 +7,7 @@ use std::path::{Component, Path, PathBuf};
 use k8s_openapi::api::core::v1::{Container, ContainerStatus, Pod, PodSpec, PodStatus};
 use kube::ResourceExt as _;
 
+pub(crate) mod apparmor;
 pub(crate) mod downward_api;
 pub(crate) mod environment;
 pub mod name_resolution;

@@ -10,6 +10,8 @@
 #[allow(dead_code, reason = "shared with suites that use other parts")]
 mod support;
 
+#[path = "pods/apparmor.rs"]
+mod apparmor;
 #[path = "pods/files.rs"]
 mod files;
 #[path = "pods/nfs.rs"]

@@ -90,6 +90,7 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
         build()?.into_iter().partition(|program| program.is_test);
     step(&format!("virtual machines: Linux {}", kernel.version));
     let scratch = Scratch::new(&cache().join("vm"))?;
+    let parser = apparmor_parser()?;
 
     let run_suite = |suite: &Program| {
         let Some(arguments) = tests.arguments(&suite.name) else {
@@ -101,7 +102,10 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
             &scratch.0.join(&suite.name),
             kernel,
             Path::new(guest::BUSYBOX),
-            |root| guest::fill_suites(root, &programs, &arguments),
+            |root| {
+                guest::add_program(root, &parser, "sbin/apparmor_parser")?;
+                guest::fill_suites(root, &programs, &arguments)
+            },
         )?;
         machine::run(&Machine {
             architecture: Architecture::X86_64,
@@ -140,6 +144,20 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
     } else {
         Err(Failure::new(failures.join("\n")))
     }
+}
+
+/// Unpacks it once. To install the package would load its profiles on this machine.
+fn apparmor_parser() -> Result<PathBuf, Failure> {
+    let package = cache().join("vm/apparmor");
+    let paths =
+        ["sbin", "usr/sbin"].map(|directory| package.join(directory).join("apparmor_parser"));
+    if !paths.iter().any(|path| path.exists()) {
+        setup::update_package_lists()?;
+        setup::unpack_package("apparmor", &package)?;
+    }
+
+    let found = paths.into_iter().find(|path| path.exists());
+    found.ok_or_else(|| Failure::new("the package apparmor has no apparmor_parser"))
 }
 
 /// Builds the agent's suites and the shim that they start.

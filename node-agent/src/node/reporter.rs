@@ -47,6 +47,7 @@ use crate::network::routes::{LINK, WIREGUARD_KEY};
 use crate::pod::admission::{forbidden_sysctl, other_node};
 use crate::pod::driver::pods::OwnNode;
 use crate::pod::driver::sandbox::runtime_handlers;
+use crate::spec::apparmor;
 use crate::spec::resources::Allocatable;
 
 /// What pods can request without causing evictions.
@@ -469,7 +470,9 @@ impl NodeReporter {
 impl OwnNode for NodeReporter {
     fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
         let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
-        forbidden_sysctl(pod, &self.config.unsafe_sysctls).or(shortage)
+        forbidden_sysctl(pod, &self.config.unsafe_sysctls)
+            .or_else(|| apparmor::rejection(pod, crate::runtime::apparmor::obstacle()))
+            .or(shortage)
     }
 
     fn is_selected_by(&self, pod: &Pod) -> bool {

@@ -1,6 +1,7 @@
 //! The agent's side of the runtime: one [`Runtime`] per node, with a connection to each pod's shim.
 
 mod cni_records;
+mod confinement;
 mod connection;
 mod empty_sandbox;
 mod resize;
@@ -249,6 +250,13 @@ impl Runtime {
             );
             return Err(StartError::new(Stage::Plan, reason));
         }
+
+        let profile =
+            confinement::choose(plan.apparmor(), plan.attempt, pod.shim_version, |warning| {
+                self.inner.warn(vec![warning])
+            });
+        plan.set_apparmor(Box::pin(profile).await?);
+
         if pod.shim_version < HAS_RAW_BYTES {
             plan.argv = raw_bytes::lossy(&plan.argv);
             plan.env = raw_bytes::lossy(&plan.env);

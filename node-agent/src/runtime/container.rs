@@ -409,6 +409,7 @@ impl Failure {
                 "cannot switch to user {} and group {}: {text}",
                 plan.user.uid, plan.user.gid
             ),
+            Step::AppArmor => format!("unable to apply apparmor profile: {text}"),
             Step::Null => format!("cannot open the container's /dev/null: {text}"),
             other => format!("container setup failed at {other:?}: {text}"),
         };

@@ -103,6 +103,10 @@ pub(crate) const CNI_RETRY_INTERVAL: Duration = Duration::from_secs(10);
 /// [`SHIM_REPLY_TIMEOUT`].
 pub const OCI_RUNTIME_TIMEOUT: Duration = Duration::from_secs(12);
 
+/// For loading the default AppArmor profile. The parser is then killed, and the next container
+/// tries again.
+pub(super) const APPARMOR_PARSER_TIMEOUT: Duration = Duration::from_secs(30);
+
 /// Time without a new pod after which the spare sandbox is replaced. Most pods have started by
 /// then.
 pub(super) const SPARE_DELAY: Duration = Duration::from_millis(25);

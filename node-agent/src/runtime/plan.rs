@@ -15,7 +15,7 @@ use std::time::{Duration, SystemTime};
 pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::annotated::{BANDWIDTH_ANNOTATIONS, Hook, Moment, PortMapping};
+pub(crate) use self::annotated::{AppArmor, BANDWIDTH_ANNOTATIONS, Hook, Moment, PortMapping};
 pub use super::capability::CapabilitySet;
 
 /// What the containers of a pod share: network, IPC and UTS namespaces, `/dev/shm` and a cgroup.
@@ -229,7 +229,7 @@ pub struct ContainerPlan {
     /// Signal that `stop` sends first: a name with or without `SIG`, or a number.
     #[serde(default = "default_stop_signal")]
     pub stop_signal: String,
-    /// Stored with the container and returned by `recover`. The runtime reads only its hooks there.
+    /// Stored with the container and returned by `recover`. Keys below `kontiki/` are reserved.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
 }

@@ -15,7 +15,7 @@ use super::journal::ShimState;
 use super::limits::FRAME_SIZE_MAX;
 use super::plan::{ContainerKey, ContainerPlan, Exit, Sandbox, SandboxPlan, Started};
 
-pub(super) const VERSION: u32 = 7;
+pub(super) const VERSION: u32 = 8;
 /// The first version that knows [`Call::Exec`], [`Call::Attach`] and [`Call::EndSession`].
 pub(super) const HAS_SESSIONS: u32 = 2;
 /// The first version that knows [`ContainerPlan::pid_namespace_of`].
@@ -28,6 +28,8 @@ pub(super) const HAS_RAW_BYTES: u32 = 5;
 pub(super) const HAS_DEVICES: u32 = 6;
 /// The first version that knows [`ContainerPlan::hooks`].
 pub(super) const HAS_HOOKS: u32 = 7;
+/// The first version that knows [`ContainerPlan::apparmor`].
+pub(super) const HAS_APPARMOR: u32 = 8;
 
 #[derive(Debug, Serialize, Deserialize)]
 pub(super) struct Request {

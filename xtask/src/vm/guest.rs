@@ -143,6 +143,14 @@ pub fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Re
     write(&root.join("suites/arguments"), &arguments.join("\n"), 0o644)
 }
 
+/// Copies a program to `path` below the root, with its libraries.
+pub fn add_program(root: &Path, program: &Path, path: &str) -> Result<(), Failure> {
+    for library in libraries_of(program)? {
+        install(&library, &below(root, &library))?;
+    }
+    install(program, &root.join(path))
+}
+
 /// The shared libraries of a program, and the dynamic loader.
 fn libraries_of(program: &Path) -> Result<Vec<PathBuf>, Failure> {
     let listing = output(Command::new("ldd").arg(program))?;

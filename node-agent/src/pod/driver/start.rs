@@ -38,7 +38,8 @@ use crate::spec::environment::{Inputs, services};
 use crate::spec::resources::Amounts;
 use crate::spec::security::{ImageUser, Privileges};
 use crate::spec::{
-    StartFailure, container_path, environment, name_resolution, resources, security, spec_of,
+    StartFailure, apparmor, container_path, environment, name_resolution, resources, security,
+    spec_of,
 };
 use crate::volume::{mount_points, plan};
 
@@ -251,6 +252,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     );
 
     let mut plan = assemble(context, start, &privileges, argv, env, mounts);
+    plan.set_apparmor(apparmor::profile(pod, container));
     devices.complete(&mut plan);
     // A block volume replaces a plugin's device at the same path.
     plan.devices

@@ -23,6 +23,7 @@ use super::paths::{self, open_directory};
 use super::pod_mounts::PodMounts;
 use super::prepare::{Prepared, PreparedProcess};
 use super::streams::ProcessStreams;
+use crate::runtime::apparmor;
 use crate::runtime::error::Stage;
 use crate::runtime::plan::ContainerPlan;
 use crate::runtime::sys::{self, MountAttributes, set_mount_attributes};
@@ -52,10 +53,11 @@ pub(in crate::runtime) enum Step {
     Join,
     Null,
     Clone,
+    AppArmor,
 }
 
 impl Step {
-    const ALL: [Self; 21] = [
+    const ALL: [Self; 22] = [
         Self::Release,
         Self::CgroupNamespace,
         Self::Root,
@@ -77,6 +79,7 @@ impl Step {
         Self::Join,
         Self::Null,
         Self::Clone,
+        Self::AppArmor,
     ];
 
     pub(super) fn stage(self) -> Stage {
@@ -92,9 +95,12 @@ impl Step {
             | Self::Pivot => Stage::Mount,
             Self::Stdio | Self::Null => Stage::Stdio,
             Self::Join | Self::Clone => Stage::Clone,
-            Self::Rlimit | Self::Keyring | Self::Seccomp | Self::Capabilities | Self::User => {
-                Stage::Privileges
-            }
+            Self::Rlimit
+            | Self::Keyring
+            | Self::Seccomp
+            | Self::Capabilities
+            | Self::User
+            | Self::AppArmor => Stage::Privileges,
             Self::Cwd => Stage::Cwd,
             Self::Exec => Stage::Exec,
         }
@@ -179,6 +185,14 @@ fn set_up(plan: &ContainerPlan, prepared: &Prepared, ends: &ChildEnds) -> Outcom
     }
 
     at(Step::Proc, 0, mount_proc(root))?;
+    // Before any volume can cover a part of `/proc`.
+    if let Some(profile) = &prepared.process.apparmor {
+        at(
+            Step::AppArmor,
+            0,
+            apparmor::apply_at_exec(root, profile.name()),
+        )?;
+    }
     at(
         Step::Sys,
         0,

@@ -21,9 +21,11 @@ use super::adjust_oom_score;
 use super::child::{
     Failure, Outcome, Step, at, drop_privileges, exec, take_stdio, take_terminal, wait_for_release,
 };
+use super::paths::open_directory;
 use super::pod_mounts::PodMounts;
 use super::prepare::{PreparedProcess, prepare_process, with_terminal};
 use super::streams::{self, ProcessStreams, Streams};
+use crate::runtime::apparmor;
 use crate::runtime::cgroup::{self, CgroupDriver};
 use crate::runtime::error::{Stage, StartError};
 use crate::runtime::plan::ContainerPlan;
@@ -170,6 +172,13 @@ fn run(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) {
 
 fn enter(target: &Target<'_>, process: &PreparedProcess, ends: &JoinEnds) -> Outcome<i32> {
     at(Step::Release, 0, wait_for_release(&ends.release))?;
+
+    // While `/proc` is still the node's.
+    if let Some(profile) = &process.apparmor {
+        let applied =
+            open_directory(c"/").and_then(|root| apparmor::apply_at_exec(root, profile.name()));
+        at(Step::AppArmor, 0, applied)?;
+    }
 
     // Network, IPC and UTS namespaces are the shim's. The PID namespace applies to the second
     // process only.

@@ -19,7 +19,7 @@ use super::volumes::{PreparedMount, cgroup_mounts, clone_tree, mounts};
 use super::{Launch, overlay, seccomp, user};
 use crate::io::id_map::{self, IdMap};
 use crate::runtime::error::{Stage, StartError};
-use crate::runtime::plan::ContainerPlan;
+use crate::runtime::plan::{AppArmor, ContainerPlan};
 use crate::runtime::raw_bytes;
 use crate::runtime::sys::{MountAttributes, StringVector, set_mount_attributes};
 
@@ -59,6 +59,7 @@ pub(super) struct PreparedProcess {
     /// The process stays root, because there is no other id.
     pub(super) has_single_id: bool,
     pub(super) seccomp: Option<Vec<libc::sock_filter>>,
+    pub(super) apparmor: Option<AppArmor>,
 }
 
 pub(super) fn prepare(
@@ -140,6 +141,7 @@ pub(super) fn prepare_process(
         groups: groups(plan),
         has_single_id: IdMap::of_this_process() == IdMap::Single,
         seccomp: seccomp::program(plan)?,
+        apparmor: plan.apparmor(),
     })
 }
 

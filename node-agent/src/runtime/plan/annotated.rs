@@ -1,4 +1,4 @@
-//! Parts of plans that few pods have. They travel as JSON in the annotations, because programs
+//! Parts of plans that were added later. They travel as JSON in the annotations, because programs
 //! build plans from their public fields and would not compile with more of those.
 
 use std::collections::BTreeMap;
@@ -9,6 +9,7 @@ use serde::{Deserialize, Serialize};
 
 use super::{ContainerPlan, SandboxPlan};
 
+const APPARMOR: &str = "kontiki/apparmor";
 const HOOKS: &str = "kontiki/hooks";
 const PORT_MAPPINGS: &str = "kontiki/port-mappings";
 
@@ -56,7 +57,39 @@ pub(crate) struct PortMapping {
     pub host_ip: String,
 }
 
+/// A container's AppArmor profile. Without one, it is unconfined.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) enum AppArmor {
+    /// The pod names none, and also runs on a node that has none to give.
+    DefaultIfAvailable,
+    RuntimeDefault,
+    Localhost(String),
+}
+
+impl AppArmor {
+    /// As the kernel knows it.
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::DefaultIfAvailable | Self::RuntimeDefault => "kontiki-default",
+            Self::Localhost(name) => name,
+        }
+    }
+
+    pub(crate) fn is_demanded(&self) -> bool {
+        *self != Self::DefaultIfAvailable
+    }
+}
+
 impl ContainerPlan {
+    pub(crate) fn apparmor(&self) -> Option<AppArmor> {
+        read(&self.annotations, APPARMOR).pop()
+    }
+
+    pub(crate) fn set_apparmor(&mut self, profile: Option<AppArmor>) {
+        self.annotations.remove(APPARMOR);
+        write(&mut self.annotations, APPARMOR, profile.as_slice());
+    }
+
     pub(crate) fn hooks(&self) -> Vec<Hook> {
         read(&self.annotations, HOOKS)
     }

@@ -87,6 +87,9 @@ pub(super) fn write(launch: &Launch<'_>, prepared: &Prepared) -> io::Result<Path
     if let Some(profile) = seccomp::oci::profile(plan)? {
         config["linux"]["seccomp"] = profile;
     }
+    if let Some(profile) = &prepared.process.apparmor {
+        config["process"]["apparmorProfile"] = profile.name().into();
+    }
 
     fs::write(bundle.join("config.json"), config.to_string())?;
     Ok(bundle)

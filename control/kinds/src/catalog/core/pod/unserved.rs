@@ -22,18 +22,8 @@ const UNSERVED: &[(&str, &str, &str)] = &[
         "schedulingGroup",
         "each pod is scheduled by itself",
     ),
-    (
-        "PodSecurityContext",
-        "appArmorProfile",
-        "profiles are not applied",
-    ),
     ("PodSecurityContext", "seLinuxChangePolicy", NO_SELINUX),
     ("PodSecurityContext", "seLinuxOptions", NO_SELINUX),
-    (
-        "SecurityContext",
-        "appArmorProfile",
-        "profiles are not applied",
-    ),
     ("SecurityContext", "seLinuxOptions", NO_SELINUX),
     (
         "VolumeMount",
