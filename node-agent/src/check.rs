@@ -8,7 +8,7 @@ mod facts;
 use std::fmt;
 use std::path::Path;
 
-use self::facts::{Facts, Firewall};
+use self::facts::{Facts, Firewall, SELINUX_WAIVER, SeLinux};
 use crate::io::machine::kernel_version;
 use crate::runtime::network::tunnels::{VXLAN_PORT, WIREGUARD_PORT};
 
@@ -55,6 +55,12 @@ pub fn examine_running(data_dir: &Path, bridge: &str, is_own_port: &dyn Fn(u16) 
     judge(&facts)
 }
 
+/// Why an agent must not start on this machine, and the remedy.
+pub fn refusal() -> Option<String> {
+    let finding = selinux(SeLinux::read())?;
+    (finding.severity == Severity::Error).then_some(finding.text)
+}
+
 pub(crate) fn log_findings(data_dir: &Path) {
     for (subject, findings) in judge(&Facts::read(data_dir)) {
         findings
@@ -73,6 +79,7 @@ fn judge(facts: &Facts) -> Report {
             Vec::from_iter((!facts.is_root).then(|| error(root))),
         ),
         ("kernel", kernel(facts)),
+        ("SELinux", selinux(facts.selinux).into_iter().collect()),
         (
             "cgroups",
             facts
@@ -129,6 +136,17 @@ fn kernel(facts: &Facts) -> Vec<Finding> {
         }
     });
     old.into_iter().chain(missing).collect()
+}
+
+fn selinux(state: SeLinux) -> Option<Finding> {
+    let problem = "SELinux is enforcing, but Kontiki does not label pods, so the policy does not confine them";
+    match state {
+        SeLinux::NotEnforcing => None,
+        SeLinux::Waived => Some(warning(problem)),
+        SeLinux::Enforcing => Some(error(format!(
+            "{problem}. Join this machine with a kubelet, or accept that and run: install -D -m 644 /dev/null /{SELINUX_WAIVER}"
+        ))),
+    }
 }
 
 fn controller(name: &str) -> Finding {
@@ -222,5 +240,31 @@ mod tests {
             error: /data is on NFS, which cannot hold the writable layers of containers. Choose a --data-dir on a local disk, such as ext4 or XFS
         "]]
         .assert_eq(&findings(&bad));
+    }
+
+    #[test]
+    fn enforcing_selinux_is_an_error_unless_it_is_waived() {
+        let root = tempfile::tempdir().unwrap();
+        let write = |path: &str, text: &str| {
+            let path = root.path().join(path);
+            std::fs::create_dir_all(path.parent().unwrap()).unwrap();
+            std::fs::write(path, text).unwrap();
+        };
+        let finding = |is_rootless| selinux(SeLinux::below(root.path(), is_rootless));
+
+        assert_eq!(finding(false), None);
+        write("sys/fs/selinux/enforce", "0");
+        assert_eq!(finding(false), None);
+
+        write("sys/fs/selinux/enforce", "1");
+        let refusal = finding(false).unwrap().to_string();
+        assert!(
+            refusal.starts_with("error: SELinux is enforcing"),
+            "{refusal}"
+        );
+        assert_eq!(finding(true).unwrap().severity, Severity::Warning);
+
+        write("etc/kontiki/ignore-selinux", "");
+        assert_eq!(finding(false).unwrap().severity, Severity::Warning);
     }
 }

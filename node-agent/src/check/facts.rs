@@ -13,7 +13,7 @@ use std::path::{Path, PathBuf};
 
 use rustix::mount::{FsOpenFlags, fsopen};
 
-use crate::io::machine;
+use crate::io::{id_map, machine};
 use crate::network::routes::{Family, Network};
 use crate::network::services::kernel::ServiceRules;
 use crate::runtime::network::firewall::{BaseChain, base_chains, obstacle};
@@ -49,10 +49,41 @@ pub(super) enum Firewall {
     Other,
 }
 
+/// A file and not a flag: it can be created before an upgrade, while the old program would refuse
+/// the flag, and it also holds for `kontiki check` and `kontiki dev`.
+pub(super) const SELINUX_WAIVER: &str = "etc/kontiki/ignore-selinux";
+
+#[derive(Debug, Clone, Copy, Default)]
+pub(super) enum SeLinux {
+    #[default]
+    NotEnforcing,
+    Enforcing,
+    /// Enforcing, but pods may run without labels.
+    Waived,
+}
+
+impl SeLinux {
+    pub(super) fn read() -> Self {
+        Self::below(Path::new("/"), id_map::is_rootless())
+    }
+
+    /// A rootless agent needs no waiver: its pods can do no more than their user.
+    pub(super) fn below(root: &Path, is_rootless: bool) -> Self {
+        if machine::read(root.join("sys/fs/selinux/enforce")).trim() != "1" {
+            Self::NotEnforcing
+        } else if is_rootless || root.join(SELINUX_WAIVER).exists() {
+            Self::Waived
+        } else {
+            Self::Enforcing
+        }
+    }
+}
+
 #[derive(Debug, Default)]
 pub(super) struct Facts {
     pub is_root: bool,
     pub kernel_release: String,
+    pub selinux: SeLinux,
     /// Their names, and what has failed.
     pub missing_modules: Vec<(&'static str, String)>,
     pub missing_controllers: Vec<&'static str>,
@@ -82,6 +113,7 @@ impl Facts {
                 .release()
                 .to_string_lossy()
                 .into_owned(),
+            selinux: SeLinux::read(),
             missing_controllers: ["cpu", "memory", "pids"]
                 .into_iter()
                 .filter(|name| !has_controller(name))

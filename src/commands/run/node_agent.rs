@@ -245,6 +245,12 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .with_context(|| format!("--resolv-conf {}", path.display()))?;
     }
 
+    if !arguments.only_remove_pods
+        && let Some(reason) = kontiki_node_agent::check::refusal()
+    {
+        bail!("{reason}");
+    }
+
     // A mistake in these files must not keep pods from being removed.
     let registries = (!arguments.only_remove_pods)
         .then(|| arguments.registries.read())
