@@ -10,6 +10,7 @@ use kube::ResourceExt as _;
 pub(crate) mod apparmor;
 pub(crate) mod downward_api;
 pub(crate) mod environment;
+pub(crate) mod huge_pages;
 pub mod name_resolution;
 pub(crate) mod quantity;
 pub(crate) mod references;

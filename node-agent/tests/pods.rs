@@ -14,6 +14,8 @@ mod support;
 mod apparmor;
 #[path = "pods/files.rs"]
 mod files;
+#[path = "pods/huge_pages.rs"]
+mod huge_pages;
 #[path = "pods/nfs.rs"]
 mod nfs;
 

@@ -5,7 +5,9 @@
     reason = "starts processes and uses the disk"
 )]
 
+use std::collections::BTreeMap;
 use std::path::Path;
+use std::sync::LazyLock;
 
 use k8s_openapi::api::core::v1::NodeSystemInfo;
 
@@ -34,6 +36,31 @@ pub(crate) fn resources(data_dir: &Path) -> Resources {
         memory_bytes: memory_bytes(&read("/proc/meminfo")),
         disk_bytes,
     }
+}
+
+/// The bytes in each pool of huge pages that is not empty, by the bytes of a page. Read once, as by
+/// a kubelet.
+pub(crate) static HUGE_PAGE_POOLS: LazyLock<BTreeMap<u64, u64>> = LazyLock::new(|| {
+    // Without root, they can be neither mounted nor limited.
+    if super::id_map::is_rootless() {
+        return BTreeMap::new();
+    }
+    let entries = std::fs::read_dir("/sys/kernel/mm/hugepages")
+        .into_iter()
+        .flatten();
+    entries
+        .filter_map(|entry| huge_page_pool(&entry.ok()?.path()))
+        .collect()
+});
+
+fn huge_page_pool(directory: &Path) -> Option<(u64, u64)> {
+    let size = directory
+        .file_name()?
+        .to_str()?
+        .strip_prefix("hugepages-")?;
+    let page_bytes = size.strip_suffix("kB")?.parse::<u64>().ok()? * 1024;
+    let pages: u64 = read(directory.join("nr_hugepages")).trim().parse().ok()?;
+    (pages > 0).then_some((page_bytes, pages * page_bytes))
 }
 
 pub(crate) fn memory_bytes(meminfo: &str) -> u64 {

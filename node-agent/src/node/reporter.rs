@@ -47,8 +47,8 @@ use crate::network::routes::{LINK, WIREGUARD_KEY};
 use crate::pod::admission::{forbidden_sysctl, other_node};
 use crate::pod::driver::pods::OwnNode;
 use crate::pod::driver::sandbox::runtime_handlers;
-use crate::spec::apparmor;
 use crate::spec::resources::Allocatable;
+use crate::spec::{apparmor, huge_pages};
 
 /// What pods can request without causing evictions.
 pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
@@ -65,11 +65,15 @@ pub(crate) fn allocatable(config: &AgentConfig) -> Allocatable {
             })
             .max(0)
     };
+
+    let huge_bytes = machine::HUGE_PAGE_POOLS.values().sum();
     Allocatable {
         cpu_milli: left("cpu", all.cpu_milli),
         memory_bytes: left(
             "memory",
-            thresholds.usable(Signal::Memory, all.memory_bytes),
+            thresholds
+                .usable(Signal::Memory, all.memory_bytes)
+                .saturating_sub_unsigned(huge_bytes),
         ),
         ephemeral_storage_bytes: left(
             "ephemeral-storage",
@@ -591,6 +595,7 @@ fn amounts(allocatable: &Allocatable) -> BTreeMap<String, Quantity> {
     amounts
         .into_iter()
         .map(|(name, amount)| (name.to_owned(), Quantity(amount)))
+        .chain(huge_pages::capacity(&machine::HUGE_PAGE_POOLS))
         .collect()
 }
 

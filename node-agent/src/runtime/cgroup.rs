@@ -13,6 +13,7 @@
 
 mod devices;
 mod hierarchy;
+mod hugetlb;
 mod usage;
 mod v1;
 mod v2;
@@ -26,7 +27,7 @@ use kontiki_rules::backoff::Backoff;
 use rustix::fs::{Mode, OFlags};
 
 use super::limits::FREEZE_TIMEOUT;
-use super::plan::{CgroupLimits, Device, QosClass};
+use super::plan::{CgroupLimits, Device, HugePages, QosClass};
 use hierarchy::Mounts;
 pub(crate) use usage::Details;
 pub use usage::Usage;
@@ -44,6 +45,8 @@ pub(super) trait CgroupDriver: std::fmt::Debug + Send + Sync {
     /// Changes the limits of a cgroup that is in use. Returns a warning for each one that could not
     /// be set.
     fn resize(&self, path: &Path, limits: &CgroupLimits) -> Vec<String>;
+    /// Fails without the hugetlb controller.
+    fn limit_huge_pages(&self, path: &Path, limit: HugePages) -> io::Result<()>;
     /// Stops all processes in `path`, or lets them continue. Blocks until they have stopped.
     fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()>;
     /// Denies processes in `path` all devices except terminals, the standard ones such as
@@ -98,6 +101,20 @@ pub(super) fn favour_dynamic_modification() -> Option<String> {
             "cgroups: cannot set favordynmods ({error}): containers start about 7 ms slower"
         )),
     }
+}
+
+/// Returns a warning if the limits could not be set.
+pub(super) fn limit_huge_pages(
+    driver: &dyn CgroupDriver,
+    path: &Path,
+    limits: &[HugePages],
+) -> Option<String> {
+    let error = limits
+        .iter()
+        .find_map(|limit| driver.limit_huge_pages(path, *limit).err())?;
+    Some(format!(
+        "cgroups: cannot use the hugetlb controller, so huge pages are not limited: {error}"
+    ))
 }
 
 /// `kubepods[/qos]/pod<uid>` below the agent's cgroup parent, as with the kubelet.

@@ -94,8 +94,13 @@ pub(super) fn launch(proof: &SingleThreaded, launch: &Launch<'_>) -> Result<Laun
     let mask = umask(Mode::from_raw_mode(0o022));
     let created = driver.create_container(cgroup, &plan.limits);
     umask(mask);
-    let warnings = created
+    let mut warnings = created
         .map_err(|error| StartError::io(Stage::Cgroup, "cannot create the cgroup", &error))?;
+    warnings.extend(super::cgroup::limit_huge_pages(
+        driver,
+        cgroup,
+        &plan.huge_pages(),
+    ));
 
     let result = match launch.oci_runtime {
         Some(program) => oci::launch(program, launch),

@@ -15,7 +15,9 @@ use std::time::{Duration, SystemTime};
 pub use kontiki_rules::resources::QosClass;
 use serde::{Deserialize, Serialize};
 
-pub(crate) use self::annotated::{AppArmor, BANDWIDTH_ANNOTATIONS, Hook, Moment, PortMapping};
+pub(crate) use self::annotated::{
+    AppArmor, BANDWIDTH_ANNOTATIONS, Hook, HugePages, Moment, PortMapping,
+};
 pub use super::capability::CapabilitySet;
 
 /// What the containers of a pod share: network, IPC and UTS namespaces, `/dev/shm` and a cgroup.
@@ -62,7 +64,7 @@ pub struct SandboxPlan {
     /// Namespaced sysctls in dotted form, e.g. `net.ipv4.ip_unprivileged_port_start`.
     #[serde(default)]
     pub sysctls: BTreeMap<String, String>,
-    /// Stored with the sandbox and returned by `recover`. The runtime reads only its ports there.
+    /// Stored with the sandbox and returned by `recover`. Keys below `kontiki/` are reserved.
     #[serde(default)]
     pub annotations: BTreeMap<String, String>,
 }

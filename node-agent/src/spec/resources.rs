@@ -219,7 +219,7 @@ fn with_overhead(spec: &PodSpec, overhead: &Amounts) -> Amounts {
 }
 
 /// What the containers need at most at the same time.
-fn total(spec: &PodSpec, value: impl Fn(&Container) -> Option<u64>) -> u64 {
+pub(super) fn total(spec: &PodSpec, value: impl Fn(&Container) -> Option<u64>) -> u64 {
     let value = |container| value(container).unwrap_or(0);
     let inits = spec
         .init_containers

@@ -18,6 +18,7 @@ ln -s /proc/self/fd /dev/fd
 mount --make-rshared /
 hostname vm
 ip link set lo up
+echo 8 > /proc/sys/vm/nr_hugepages
 
 # The agent's first overlay, bridge and veth make the kernel load their modules. Unlike kmod's, busybox' modprobe takes a
 # module that is still being loaded for loaded: one at a time.

@@ -24,13 +24,14 @@ use super::{leftovers, quarantine};
 use crate::client::watch::watch_all;
 use crate::eviction::Order;
 use crate::io::clock;
+use crate::io::machine::HUGE_PAGE_POOLS;
 use crate::limits::POD_QUEUE_LEN;
 use crate::network::pod_rules::OwnPod;
 use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
 use crate::runtime::RuntimeEvent;
-use crate::spec::is_terminal;
+use crate::spec::{huge_pages, is_terminal};
 use crate::supervision::{Panic, contain_async};
 
 struct Handle {
@@ -350,8 +351,9 @@ impl Pods {
                 .collect::<Vec<_>>()
         };
 
-        let conflict =
-            port_conflict(pod, others).or_else(|| self.context.devices.rejection(pod, others));
+        let conflict = port_conflict(pod, others)
+            .or_else(|| self.context.devices.rejection(pod, others))
+            .or_else(|| huge_pages::rejection(pod, others, &HUGE_PAGE_POOLS));
 
         let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
         other_os(pod).or(refusal).or(conflict).or_else(shortage)

@@ -18,7 +18,7 @@ use crate::runtime::RuntimeError;
 use crate::runtime::plan::{
     BANDWIDTH_ANNOTATIONS, CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
 };
-use crate::spec::{name_resolution, resources, spec_of};
+use crate::spec::{huge_pages, name_resolution, resources, spec_of};
 use crate::volume::claim::ClaimError;
 use crate::volume::disk::empty_dir_mode;
 
@@ -56,6 +56,7 @@ pub(crate) async fn create(context: &Context, pod: &Arc<Pod>) -> Result<Vec<Stri
         ..plan(context, pod)
     };
     plan.set_port_mappings(&port_mappings(pod));
+    add_huge_pages(&mut plan, pod);
 
     let addresses = context.containers.create_sandbox(plan).await?.ips();
     // A pod on the host network has the node's addresses, and no rules of its own.
@@ -138,6 +139,29 @@ fn plan(context: &Context, pod: &Pod) -> SandboxPlan {
             .collect(),
         namespace,
         name,
+    }
+}
+
+fn add_huge_pages(plan: &mut SandboxPlan, pod: &Pod) {
+    let spec = spec_of(pod);
+    plan.set_huge_pages(&huge_pages::pod_limits(spec, &machine::HUGE_PAGE_POOLS));
+
+    // A volume without a page size is reported as `FailedMount`.
+    let volumes = spec.volumes.iter().flatten().filter_map(|volume| {
+        let page_bytes = huge_pages::page_size(spec, huge_pages::medium(volume)?).ok()?;
+        Some((volume.name.clone(), page_bytes))
+    });
+    let volumes: Vec<_> = volumes.collect();
+    plan.set_huge_page_volumes(&volumes);
+
+    let group = super::volumes::fs_group(pod);
+    for (name, _) in volumes {
+        let root = TmpfsPlan {
+            size: None,
+            mode: empty_dir_mode(group),
+            group,
+        };
+        plan.tmpfs.insert(name, root);
     }
 }
 

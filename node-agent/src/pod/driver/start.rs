@@ -24,6 +24,7 @@ use crate::io::blocking;
 use crate::io::directory::Directory;
 use crate::io::files::write_text;
 use crate::io::id_map::{GROUPS, MissingId, USERS};
+use crate::io::machine::HUGE_PAGE_POOLS;
 use crate::io::start_records::StartRecord;
 use crate::limits::{ENV_FILES_BYTES_MAX, IMAGE_VOLUME_PATHS_MAX};
 use crate::network::services::objects::cluster_dns;
@@ -38,8 +39,8 @@ use crate::spec::environment::{Inputs, services};
 use crate::spec::resources::Amounts;
 use crate::spec::security::{ImageUser, Privileges};
 use crate::spec::{
-    StartFailure, apparmor, container_path, environment, name_resolution, resources, security,
-    spec_of,
+    StartFailure, apparmor, container_path, environment, huge_pages, name_resolution, resources,
+    security, spec_of,
 };
 use crate::volume::{mount_points, plan};
 
@@ -253,6 +254,11 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
 
     let mut plan = assemble(context, start, &privileges, argv, env, mounts);
     plan.set_apparmor(apparmor::profile(pod, container));
+    plan.set_huge_pages(&huge_pages::container_limits(
+        spec,
+        container,
+        &HUGE_PAGE_POOLS,
+    ));
     devices.complete(&mut plan);
     // A block volume replaces a plugin's device at the same path.
     plan.devices

@@ -32,6 +32,7 @@ use crate::io::files::Files;
 use crate::io::{blocking, spawn_blocking, with_path};
 use crate::limits::VOLUMES_AT_ONCE;
 use crate::pod::driver::context::Context;
+use crate::spec::{huge_pages, spec_of};
 use crate::volume::plan::VolumeLocation;
 use crate::volume::{disk, kubelet_dir, nfs, plan};
 
@@ -239,9 +240,13 @@ pub(crate) fn locate(files: &Files, pod: &Pod, name: &str) -> Option<VolumeLocat
         .find(|volume| volume.name == name)?;
 
     if let Some(source) = &volume.empty_dir {
-        return Some(match source.medium.as_deref() {
-            Some("Memory") => VolumeLocation::Memory(name.to_owned()),
-            _ => VolumeLocation::Path(files.volume_dir(uid, kubelet_dir::EMPTY_DIR, name)),
+        let path = files.volume_dir(uid, kubelet_dir::EMPTY_DIR, name);
+        // Earlier releases put volumes of huge pages on the disk, where their pods keep them.
+        let is_huge = huge_pages::medium(volume).is_some() && !path.exists();
+        return Some(if is_huge || source.medium.as_deref() == Some("Memory") {
+            VolumeLocation::Memory(name.to_owned())
+        } else {
+            VolumeLocation::Path(path)
         });
     }
     if let Some(source) = &volume.host_path {
@@ -293,8 +298,11 @@ async fn prepare_volume(
     let group = fs_group(pod);
     let location = locate(&context.files, pod, &volume.name)
         .ok_or_else(|| plan::VolumeError::Unsupported(volume.name.clone()))?;
-    // A tmpfs is mounted with the sandbox.
+    // A tmpfs or hugetlbfs is mounted with the sandbox.
     let (VolumeLocation::Path(path) | VolumeLocation::ReadOnly(path)) = location else {
+        if let Some(medium) = huge_pages::medium(volume) {
+            huge_pages::page_size(spec_of(pod), medium)?;
+        }
         return Ok(());
     };
 

@@ -12,7 +12,9 @@ use rustix::mount::{FsPickFlags, fsconfig_reconfigure, fsconfig_set_flag, fspick
 use crate::io::id_map;
 
 /// The v1 controllers that the runtime uses.
-const USED: [&str; 6] = ["memory", "cpu", "cpuacct", "pids", "freezer", "devices"];
+const USED: [&str; 7] = [
+    "memory", "cpu", "cpuacct", "pids", "freezer", "devices", "hugetlb",
+];
 
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub(super) struct Mounts {

@@ -14,8 +14,10 @@ use std::path::{Path, PathBuf};
 use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{Details, MemoryKeys, Usage, number};
-use super::{CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set};
-use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
+use super::{
+    CgroupDriver, freeze, hugetlb, is_gone, keyed_value, make_directory, open, remove_tree, set,
+};
+use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device, HugePages};
 use crate::runtime::sys;
 
 #[derive(Debug)]
@@ -157,6 +159,15 @@ impl CgroupDriver for V1 {
             let _ = std::fs::write(file, bytes.to_string());
         }
         self.set_limits(path, limits)
+    }
+
+    fn limit_huge_pages(&self, path: &Path, limit: HugePages) -> io::Result<()> {
+        match (self.mounts.controllers.get("hugetlb"), &self.mounts.unified) {
+            (Some(root), _) => hugetlb::limit_v1(&root.join(path), limit),
+            // The unified hierarchy has the controllers that no other one has taken.
+            (None, Some(unified)) => hugetlb::limit_v2(unified, path, limit),
+            (None, None) => Err(io::ErrorKind::Unsupported.into()),
+        }
     }
 
     fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()> {

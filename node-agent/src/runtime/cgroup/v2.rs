@@ -20,10 +20,10 @@ use super::devices::DeviceRules;
 use super::hierarchy::Mounts;
 use super::usage::{Details, MemoryKeys, Usage, number};
 use super::{
-    CgroupDriver, freeze, is_gone, keyed_value, make_directory, open, remove_tree, set,
+    CgroupDriver, freeze, hugetlb, is_gone, keyed_value, make_directory, open, remove_tree, set,
     shares_from_weight, weight_from_shares,
 };
-use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device};
+use crate::runtime::plan::{CPU_PERIOD_US, CgroupLimits, Device, HugePages};
 
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 
@@ -193,6 +193,10 @@ impl CgroupDriver for V2 {
         let mut warnings = Vec::new();
         self.set_limits(path, limits, &mut warnings);
         warnings
+    }
+
+    fn limit_huge_pages(&self, path: &Path, limit: HugePages) -> io::Result<()> {
+        hugetlb::limit_v2(&self.root, path, limit)
     }
 
     fn freeze(&self, path: &Path, is_frozen: bool) -> io::Result<()> {

@@ -18,7 +18,7 @@ use rustix::thread::{LinkNameSpaceType, move_into_link_name_space};
 use super::filesystems::{NO_SUID_EXEC, new_mount};
 use super::paths::open_directory;
 use super::users::UserNamespace;
-use super::volumes::{clone_tree, tmpfs};
+use super::volumes::{clone_tree, hugetlbfs, tmpfs};
 use crate::io::id_map::is_rootless;
 use crate::runtime::journal;
 use crate::runtime::plan::{SandboxPlan, TmpfsPlan};
@@ -169,9 +169,14 @@ fn set_up(plan: &SandboxPlan, on: &Path) -> io::Result<MountNamespace> {
         },
     )?;
 
+    let page_sizes = plan.huge_page_volumes();
     for (name, plan) in &plan.tmpfs {
         let path = std::ffi::CString::new(PodMounts::volume(name))?;
-        mount(root.as_fd(), &path, plan)?;
+        let tree = match page_sizes.get(name) {
+            Some(page_bytes) => hugetlbfs(plan, *page_bytes)?,
+            None => tmpfs(plan)?,
+        };
+        attach_at(root.as_fd(), &path, tree)?;
     }
     if plan.user_namespace || is_rootless() {
         mount_kernel_views(root.as_fd())?;

@@ -367,6 +367,28 @@ pub(super) fn tmpfs(plan: &TmpfsPlan) -> io::Result<OwnedFd> {
     )?)
 }
 
+/// It has no size: the cgroups limit the pages.
+pub(super) fn hugetlbfs(plan: &TmpfsPlan, page_bytes: u64) -> io::Result<OwnedFd> {
+    let context = fsopen("hugetlbfs", FsOpenFlags::FSOPEN_CLOEXEC)?;
+    fsconfig_set_string(&context, "pagesize", page_bytes.to_string())?;
+    fsconfig_set_string(&context, "gid", plan.group.unwrap_or(0).to_string())?;
+    fsconfig_create(&context)?;
+    let tree = fsmount(
+        &context,
+        FsMountFlags::FSMOUNT_CLOEXEC,
+        MountAttrFlags::empty(),
+    )?;
+
+    // The option `mode` would drop the set-group-id bit.
+    rustix::fs::chmodat(
+        &tree,
+        c".",
+        Mode::from_raw_mode(plan.mode),
+        AtFlags::empty(),
+    )?;
+    Ok(tree)
+}
+
 /// `flags` are `MOUNT_ATTR_…` bits. All attributes also apply to the mounts below.
 fn set_volume_attributes(
     tree: OwnedFd,

@@ -11,6 +11,8 @@ use super::{ContainerPlan, SandboxPlan};
 
 const APPARMOR: &str = "kontiki/apparmor";
 const HOOKS: &str = "kontiki/hooks";
+const HUGE_PAGES: &str = "kontiki/huge-pages";
+const HUGE_PAGE_VOLUMES: &str = "kontiki/huge-page-volumes";
 const PORT_MAPPINGS: &str = "kontiki/port-mappings";
 
 /// By direction. A sandbox has them as its pod does, and only CNI plugins act on them.
@@ -80,6 +82,13 @@ impl AppArmor {
     }
 }
 
+/// A limit on the huge pages of one size.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct HugePages {
+    pub page_bytes: u64,
+    pub total_bytes: u64,
+}
+
 impl ContainerPlan {
     pub(crate) fn apparmor(&self) -> Option<AppArmor> {
         read(&self.annotations, APPARMOR).pop()
@@ -88,6 +97,14 @@ impl ContainerPlan {
     pub(crate) fn set_apparmor(&mut self, profile: Option<AppArmor>) {
         self.annotations.remove(APPARMOR);
         write(&mut self.annotations, APPARMOR, profile.as_slice());
+    }
+
+    pub(crate) fn huge_pages(&self) -> Vec<HugePages> {
+        read(&self.annotations, HUGE_PAGES)
+    }
+
+    pub(crate) fn set_huge_pages(&mut self, limits: &[HugePages]) {
+        write(&mut self.annotations, HUGE_PAGES, limits);
     }
 
     pub(crate) fn hooks(&self) -> Vec<Hook> {
@@ -100,6 +117,25 @@ impl ContainerPlan {
 }
 
 impl SandboxPlan {
+    pub(crate) fn huge_pages(&self) -> Vec<HugePages> {
+        read(&self.annotations, HUGE_PAGES)
+    }
+
+    pub(crate) fn set_huge_pages(&mut self, limits: &[HugePages]) {
+        write(&mut self.annotations, HUGE_PAGES, limits);
+    }
+
+    /// Those of [`Self::tmpfs`] that are a hugetlbfs instead, with the bytes of a page.
+    pub(crate) fn huge_page_volumes(&self) -> BTreeMap<String, u64> {
+        read(&self.annotations, HUGE_PAGE_VOLUMES)
+            .into_iter()
+            .collect()
+    }
+
+    pub(crate) fn set_huge_page_volumes(&mut self, volumes: &[(String, u64)]) {
+        write(&mut self.annotations, HUGE_PAGE_VOLUMES, volumes);
+    }
+
     pub(crate) fn port_mappings(&self) -> Vec<PortMapping> {
         read(&self.annotations, PORT_MAPPINGS)
     }

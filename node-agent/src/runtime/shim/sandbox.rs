@@ -158,9 +158,14 @@ impl EmptySandbox {
             pids: plan.limits.pids.or(Some(POD_PIDS_MAX)),
             ..plan.limits
         };
-        let warnings = driver
+        let mut warnings = driver
             .create(&pod_cgroup, &limits)
             .map_err(RuntimeError::io("cannot create the pod's cgroup"))?;
+        warnings.extend(cgroup::limit_huge_pages(
+            driver,
+            &pod_cgroup,
+            &plan.huge_pages(),
+        ));
 
         let pod_uid = plan.pod_uid.clone();
         let oci_runtime = plan.oci_runtime.clone();

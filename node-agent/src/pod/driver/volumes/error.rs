@@ -13,6 +13,8 @@ use crate::volume::plan::VolumeError;
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum SetUpError {
     #[error(transparent)]
+    Medium(#[from] crate::spec::huge_pages::MediumError),
+    #[error(transparent)]
     Io(#[from] io::Error),
     #[error(transparent)]
     Task(#[from] tokio::task::JoinError),

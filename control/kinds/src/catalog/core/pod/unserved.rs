@@ -121,7 +121,9 @@ fn missing(message: &Message, field: &Field) -> Option<&'static str> {
 /// For fields of which only some values work.
 fn missing_for_value(message: &Message, field: &Field, value: &Value) -> Option<&'static str> {
     let is_medium = field.name == "medium" && message.short_name() == "EmptyDirVolumeSource";
-    (is_medium && value.as_str()? != "Memory").then_some("the volume is on the disk")
+    let medium = value.as_str().filter(|_| is_medium)?;
+    let is_known = matches!(medium, "Memory" | "HugePages") || medium.starts_with("HugePages-");
+    (!is_known).then_some("the volume is on the disk")
 }
 
 #[cfg(test)]
@@ -199,8 +201,8 @@ mod tests {
     }
 
     #[test]
-    fn huge_pages_as_a_medium_get_a_warning() {
-        let volumes = ["", "Memory", "HugePages-2Mi"]
+    fn an_unknown_medium_gets_a_warning() {
+        let volumes = ["", "Memory", "Tape", "HugePages", "HugePages-2Mi"]
             .map(|medium| serde_json::json!({"emptyDir": {"medium": medium}}));
         let mut warnings = Vec::new();
         warn(
