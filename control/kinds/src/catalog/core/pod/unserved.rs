@@ -10,6 +10,7 @@ use crate::catalog::json_fields::is_set;
 use crate::limits;
 
 const NO_VOLUME: &str = "volumes of this type are not mounted, and the pod does not start";
+const RETIRED: &str = "Kubernetes has retired the driver of this type, and the pod does not start";
 const NO_OWNER: &str = "the files belong to root";
 const NO_SELINUX: &str = "labels are not set";
 
@@ -40,25 +41,25 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("KeyToPath", "user", NO_OWNER),
     ("DownwardAPIVolumeFile", "user", NO_OWNER),
     ("ServiceAccountTokenProjection", "user", NO_OWNER),
-    ("Volume", "awsElasticBlockStore", NO_VOLUME),
-    ("Volume", "azureDisk", NO_VOLUME),
-    ("Volume", "azureFile", NO_VOLUME),
-    ("Volume", "cephfs", NO_VOLUME),
-    ("Volume", "cinder", NO_VOLUME),
+    ("Volume", "awsElasticBlockStore", RETIRED),
+    ("Volume", "azureDisk", RETIRED),
+    ("Volume", "azureFile", RETIRED),
+    ("Volume", "cephfs", RETIRED),
+    ("Volume", "cinder", RETIRED),
     ("Volume", "fc", NO_VOLUME),
     ("Volume", "flexVolume", NO_VOLUME),
-    ("Volume", "flocker", NO_VOLUME),
-    ("Volume", "gcePersistentDisk", NO_VOLUME),
-    ("Volume", "gitRepo", NO_VOLUME),
-    ("Volume", "glusterfs", NO_VOLUME),
+    ("Volume", "flocker", RETIRED),
+    ("Volume", "gcePersistentDisk", RETIRED),
+    ("Volume", "gitRepo", RETIRED),
+    ("Volume", "glusterfs", RETIRED),
     ("Volume", "iscsi", NO_VOLUME),
-    ("Volume", "photonPersistentDisk", NO_VOLUME),
-    ("Volume", "portworxVolume", NO_VOLUME),
-    ("Volume", "quobyte", NO_VOLUME),
-    ("Volume", "rbd", NO_VOLUME),
-    ("Volume", "scaleIO", NO_VOLUME),
-    ("Volume", "storageos", NO_VOLUME),
-    ("Volume", "vsphereVolume", NO_VOLUME),
+    ("Volume", "photonPersistentDisk", RETIRED),
+    ("Volume", "portworxVolume", RETIRED),
+    ("Volume", "quobyte", RETIRED),
+    ("Volume", "rbd", RETIRED),
+    ("Volume", "scaleIO", RETIRED),
+    ("Volume", "storageos", RETIRED),
+    ("Volume", "vsphereVolume", RETIRED),
 ];
 
 /// Adds a warning for each of these fields that is set in the pod spec at `path`.
@@ -150,7 +151,10 @@ mod tests {
                     .strip_suffix(" |")?
                     .split_once("` | ")
             };
-            sections.insert(message, section.lines().filter_map(row).collect::<Vec<_>>());
+            let rows = section.lines().filter_map(row);
+            let fields =
+                rows.flat_map(|(names, text)| names.split("`, `").map(move |name| (name, text)));
+            sections.insert(message, fields.collect::<Vec<_>>());
         }
         sections
     }
