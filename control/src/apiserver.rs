@@ -2,17 +2,18 @@
 //!
 //! A request enters through [`http`], and [`api`] executes its verb against [`crate::storage`] or
 //! the [`watch_cache`]. These modules and their helpers do I/O. [`kontiki_auth::admission`],
-//! [`audit`], [`fairness`] and [`openapi`] are pure.
+//! [`audit`], [`openapi`] and all of [`fairness`] but its driver are pure.
 
 pub(crate) mod api;
 pub mod audit;
 pub(crate) mod authorizers;
+mod background;
 pub(crate) mod bootstrap;
 mod bound_pods;
 pub(crate) mod compaction;
 mod conversion;
 pub(crate) mod definitions;
-mod fairness;
+pub(crate) mod fairness;
 mod former_paths;
 pub(crate) mod http;
 pub mod identity;

@@ -207,7 +207,7 @@ pub const JOINING_NODE_NAME_MAX: usize = 64;
 /// How long a joining machine waits for a response.
 pub const JOIN_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// Requests in flight on each priority level; further ones wait. Upstream's nominal shares.
+/// Requests in flight on each default priority level; further ones wait. Upstream's shares.
 pub(crate) const LEADER_ELECTION_SEATS: usize = 10;
 pub(crate) const NODE_HIGH_SEATS: usize = 40;
 pub(crate) const SYSTEM_SEATS: usize = 30;
@@ -222,10 +222,15 @@ pub const SEAT_WAIT: Duration = Duration::from_secs(15);
 pub const WAITING_PER_USER_MAX: usize = 50;
 /// The same in all namespaces together.
 pub const WAITING_PER_USER_TOTAL_MAX: usize = 200;
-/// Waiting requests per priority level. Further ones get 429 at once.
+/// Waiting requests per default priority level. Further ones get 429 at once.
 pub const WAITING_PER_LEVEL_MAX: usize = 1000;
 /// Largest `Retry-After` of a 429.
 pub const RETRY_AFTER_S_MAX: u64 = 30;
+
+/// Pause between two passes of a control loop in the API server. Changes during it share a pass.
+pub(crate) const BACKGROUND_PAUSE: Duration = Duration::from_millis(100);
+/// The longest wait before a failed pass is repeated.
+pub(crate) const BACKGROUND_RETRY_MAX: Duration = Duration::from_secs(10);
 
 /// How long a node agent may take to tell its resource usage. Then its node and pods are left out.
 pub const USAGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -36,7 +36,7 @@ use crate::apiserver::bootstrap::Registration;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
-use crate::apiserver::{authorizers, bootstrap, compaction, definitions, revocation};
+use crate::apiserver::{authorizers, bootstrap, compaction, definitions, fairness, revocation};
 use crate::local_member::LocalMember;
 use crate::rotation::Follower;
 use crate::storage::Storage;
@@ -381,6 +381,14 @@ impl Startup {
         let identity = http.identity().load(api.clone(), data_dir, self.shutdown());
         tasks.spawn_essential("identity", identity.await);
 
+        let seats = http.seats();
+        http.monitoring()
+            .add_metrics(Arc::new(move |page| seats.write_metrics(page)));
+        let seats = http.seats();
+        let configure = move |schemas, levels| seats.configure(schemas, levels);
+        let flow_schemas = fairness::driver::follow(api.clone(), configure, self.shutdown());
+        tasks.spawn_essential("flow schemas", flow_schemas);
+
         tasks.spawn_essential("availability", http.aggregator().watch_availability());
         http
     }
@@ -399,6 +407,11 @@ impl Startup {
         tasks.spawn_essential("definitions", definitions);
         tasks.spawn_essential("compaction", compaction);
         tasks.spawn_essential("expired certificates", collection);
+
+        if self.config.run_controllers {
+            let defaults = fairness::driver::maintain(api.clone(), leadership(), self.shutdown());
+            tasks.spawn_essential("default flow schemas", defaults);
+        }
     }
 
     /// Starts creating the objects that every cluster has, and registers this server's `address`.

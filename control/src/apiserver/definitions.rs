@@ -7,7 +7,6 @@ use std::time::Duration;
 use futures::StreamExt;
 use futures::stream::FuturesUnordered;
 use kontiki_auth::authentication::user::APISERVER;
-use kontiki_informers::panics::contained_async;
 use kontiki_kinds::catalog::custom::{CLEANUP, conditions, names};
 use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::selector::{FieldSelector, LabelSelector};
@@ -22,6 +21,7 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use super::api::{Api, ObjectKey, Undecryptable, WriteOptions, definition_kind};
+use super::background::contained;
 use super::watch_cache::Watcher;
 
 /// The longest wait before a failed write is repeated.
@@ -133,13 +133,6 @@ async fn edit(
         ..system()
     };
     contained(api.modify(key, Target::Exact, &options, edit)).await
-}
-
-/// A panic fails only the work on one definition.
-async fn contained<T>(work: impl Future<Output = Result<T, ApiError>>) -> Result<T, ApiError> {
-    contained_async(work)
-        .await
-        .unwrap_or_else(|| Err(ApiError::internal("the server panicked")))
 }
 
 /// Removes the objects of a deleted definition, then the definition. Retries until both are gone.

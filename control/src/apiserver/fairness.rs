@@ -1,83 +1,68 @@
 //! Fair queuing of requests: a small version of Kubernetes' API Priority and Fairness.
 //!
-//! [`classify()`] assigns a request to a flow, which is a priority level and a user. Each level has
+//! A [`Configuration`] is compiled from the FlowSchemas and PriorityLevelConfigurations. It assigns
+//! a request to a priority level, and to a flow within it: by default, its user's. Each level has
 //! its own seats, so a flood in one level does not affect the others. [`Seats`] gives a free seat
-//! to the user with the fewest, so a flood from one user delays another by at most one request.
-//! Levels and rules are upstream's, simplified and fixed: there are no FlowSchema objects.
+//! to the flow with the fewest, so a flood from one user delays another by at most one request.
 //!
-//! A write gets a seat only while its namespace, whoever writes to it, holds fewer than its user
+//! A write gets a seat only while its namespace, whoever writes to it, holds fewer than its flow
 //! could still take. So a webhook that hangs for a namespace takes at most half of the seats, the
 //! next one half of the rest, and the controllers still serve the others.
 //!
-//! Pure state machine: time is an argument, and [`super::http`] does the waiting.
+//! Only [`driver`] does I/O. Time is an argument, and [`super::http`] does the waiting.
 
 mod classify;
+mod defaults;
+pub(crate) mod driver;
+mod metrics;
+mod rule;
 mod seats;
 #[cfg(test)]
 mod tests;
 
-pub(crate) use classify::classify;
+use std::sync::Arc;
+
+pub(crate) use classify::{Configuration, Schema};
+pub(crate) use metrics::Rejection;
 pub(crate) use seats::{Outcome, Seats, Ticket};
 
-use crate::limits;
-
-/// A priority level.
-#[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
-pub(crate) enum Level {
-    /// Leader election leases of controllers and schedulers.
-    LeaderElection,
-    /// A node's own object and lease. If they are late, its pods are evicted.
-    NodeHigh,
-    /// Other requests from nodes.
-    System,
-    /// Controllers and schedulers.
-    WorkloadHigh,
-    /// Service accounts.
-    WorkloadLow,
-    /// Other authenticated users.
-    GlobalDefault,
-    /// Anonymous requests.
-    CatchAll,
+/// A limited priority level.
+#[derive(Debug, Default, PartialEq, Eq)]
+pub(crate) struct Level {
+    name: Arc<str>,
+    /// Concurrent requests; at least 1.
+    seats: usize,
+    /// Waiting requests of a flow for one namespace. 0 if the level rejects instead of queuing.
+    queue_length_max: usize,
+    waiting_per_flow_max: usize,
+    waiting_max: usize,
 }
 
 impl Level {
-    #[cfg(test)]
-    const ALL: [Self; 7] = [
-        Self::LeaderElection,
-        Self::NodeHigh,
-        Self::System,
-        Self::WorkloadHigh,
-        Self::WorkloadLow,
-        Self::GlobalDefault,
-        Self::CatchAll,
-    ];
-
-    /// Concurrent requests.
-    pub(crate) const fn seats(self) -> usize {
-        match self {
-            Self::LeaderElection => limits::LEADER_ELECTION_SEATS,
-            Self::NodeHigh => limits::NODE_HIGH_SEATS,
-            Self::System => limits::SYSTEM_SEATS,
-            Self::WorkloadHigh => limits::WORKLOAD_HIGH_SEATS,
-            Self::WorkloadLow => limits::WORKLOAD_LOW_SEATS,
-            Self::GlobalDefault => limits::GLOBAL_DEFAULT_SEATS,
-            Self::CatchAll => limits::CATCH_ALL_SEATS,
+    /// Concurrent requests of a flow. A quarter of the seats stays free for others, even if one
+    /// flow's requests never end. A schema without a distinguisher asks for no such isolation.
+    fn seats_of(&self, flow: &FlowId) -> usize {
+        match flow.distinguisher {
+            Some(_) => (self.seats - self.seats.div_ceil(4)).max(1),
+            None => self.seats,
         }
-    }
-
-    /// Concurrent requests per user. A quarter of the seats stays free for others, even if one
-    /// user's requests never end.
-    pub(crate) const fn seats_per_user(self) -> usize {
-        self.seats() - self.seats().div_ceil(4)
     }
 }
 
-/// The requests that are queued together: one user's in one level and namespace.
+/// Identifies a flow within its level.
+#[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
+struct FlowId {
+    /// A user or a namespace.
+    distinguisher: Option<Arc<str>>,
+    schema: Arc<str>,
+}
+
+/// The requests that are queued together: one flow's in one namespace.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub(crate) struct Flow {
-    pub level: Level,
-    pub user: String,
+    level: Arc<Level>,
+    id: FlowId,
     /// The namespace that is written to. Empty for requests that no webhook of a namespace can hold
     /// up.
-    pub namespace: String,
+    namespace: String,
 }

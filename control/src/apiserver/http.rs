@@ -336,6 +336,10 @@ impl HttpServer {
         self.inner.aggregator.clone()
     }
 
+    pub(crate) fn seats(&self) -> Arc<seats::SeatQueue> {
+        self.inner.seats.clone()
+    }
+
     pub(crate) fn monitoring(&self) -> &Monitoring {
         &self.inner.monitoring
     }

@@ -10,6 +10,7 @@ mod autoscaling;
 mod controllers;
 mod credentials;
 mod custom_resources;
+mod fairness;
 mod health;
 mod heartbeats;
 mod history;

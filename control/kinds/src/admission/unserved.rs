@@ -9,16 +9,6 @@ use super::{Attributes, Operation, Plugin, View};
 /// API group, resource, and what is missing.
 pub const UNSERVED: &[(&str, &str, &str)] = &[
     (
-        "flowcontrol.apiserver.k8s.io",
-        "flowschemas",
-        "requests are limited by fixed levels",
-    ),
-    (
-        "flowcontrol.apiserver.k8s.io",
-        "prioritylevelconfigurations",
-        "requests are limited by fixed levels",
-    ),
-    (
         "networking.k8s.io",
         "servicecidrs",
         "the range of Service addresses is fixed",

@@ -1,105 +1,185 @@
-//! Assigns requests to flows.
+//! Compiles FlowSchemas and PriorityLevelConfigurations, and assigns requests to flows.
 
-use kontiki_auth::authentication::user;
-use kontiki_auth::authentication::user::{
-    CONTROLLER_MANAGER, MASTERS, NODES, SCHEDULER, SERVICE_ACCOUNTS, UNAUTHENTICATED,
-};
-use kontiki_auth::authorization::{Attributes, ResourceRequest};
-use kontiki_controllers::autoscaler;
+use std::collections::BTreeMap;
+use std::sync::Arc;
+
+use http::{HeaderMap, HeaderName, HeaderValue};
+use kontiki_auth::authentication::user::{NODES, is_in};
+use kontiki_auth::authorization::Attributes;
 use kontiki_kinds::catalog::User;
+use kontiki_schema::typed::{flowcontrol_v1, metadata};
+use parking_lot::Mutex;
+use serde_json::Value;
 
-use super::{Flow, Level};
+use super::defaults::{self, EXEMPT};
+use super::metrics::Counts;
+use super::rule::Rule;
+use super::{Flow, FlowId, Level};
 
-/// The service accounts of controllers.
-const SYSTEM_ACCOUNTS: &str = "system:serviceaccounts:kube-system";
+const SCHEMA_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-flowschema-uid");
+const LEVEL_UID: HeaderName = HeaderName::from_static("x-kubernetes-pf-prioritylevel-uid");
 
-/// `None` for requests that never wait: health probes, measurements, and administrators, who need
-/// access during an overload.
-pub(crate) fn classify(user: &User, request: &Attributes<'_>) -> Option<Flow> {
-    let is_in = |group: &str| user::is_in(user, group);
-    if is_in(MASTERS) || is_probe(request) || is_measurement(user, request) {
-        return None;
+/// The schemas and levels that are in force.
+pub(crate) struct Configuration {
+    /// In the order of matching, without the dangling ones.
+    pub(super) schemas: Vec<Arc<Schema>>,
+    /// All but the exempt one.
+    pub(super) levels: BTreeMap<Arc<str>, Arc<Level>>,
+}
+
+/// A FlowSchema.
+pub(crate) struct Schema {
+    pub(super) name: Arc<str>,
+    /// `None` if its requests never wait.
+    level: Option<Arc<Level>>,
+    precedence: i64,
+    distinguisher: Option<Distinguisher>,
+    rules: Vec<Rule>,
+    /// Its own and its level's. `None` until both are stored.
+    uids: Option<(HeaderValue, HeaderValue)>,
+    pub counts: Arc<Mutex<Counts>>,
+}
+
+#[derive(Clone, Copy)]
+enum Distinguisher {
+    User,
+    Namespace,
+}
+
+impl Default for Configuration {
+    fn default() -> Self {
+        let empty = Self {
+            schemas: Vec::new(),
+            levels: BTreeMap::new(),
+        };
+        empty.successor(Vec::new(), Vec::new())
+    }
+}
+
+impl Configuration {
+    /// Compiles these stored objects and the defaults. Only the metrics carry over from `self`.
+    pub(crate) fn successor(&self, schemas: Vec<Value>, levels: Vec<Value>) -> Self {
+        let level_objects = defaults::in_force(levels, defaults::levels());
+        let levels: BTreeMap<_, _> = level_objects
+            .values()
+            .filter_map(limited)
+            .map(|level| (level.name.clone(), Arc::new(level)))
+            .collect();
+        let counts: BTreeMap<_, _> = self
+            .schemas
+            .iter()
+            .map(|schema| ((&*schema.name, schema.level_name()), &schema.counts))
+            .collect();
+
+        let mut compiled = Vec::new();
+        for (name, object) in defaults::in_force(schemas, defaults::schemas()) {
+            let spec = flowcontrol_v1::FlowSchema::of(&object).spec();
+            let level = spec.priority_level_configuration().name();
+            let Some(level_object) = level_objects.get(level) else {
+                continue;
+            };
+
+            compiled.push(Arc::new(Schema {
+                name: name.as_str().into(),
+                level: levels.get(level).cloned(),
+                precedence: spec.matching_precedence(),
+                distinguisher: match spec.distinguisher_method().type_() {
+                    "ByUser" => Some(Distinguisher::User),
+                    "ByNamespace" => Some(Distinguisher::Namespace),
+                    _ => None,
+                },
+                rules: spec.rules().iter().map(Rule::new).collect(),
+                uids: uid(&object).zip(uid(level_object)),
+                counts: counts
+                    .get(&(name.as_str(), level))
+                    .copied()
+                    .cloned()
+                    .unwrap_or_default(),
+            }));
+        }
+
+        // Administrators come first, whatever is stored. The sort is stable, so names break ties.
+        compiled.sort_by_key(|schema| (&*schema.name != EXEMPT, schema.precedence));
+        Self {
+            schemas: compiled,
+            levels,
+        }
     }
 
-    let is_controller =
-        is_in(SYSTEM_ACCOUNTS) || [CONTROLLER_MANAGER, SCHEDULER].contains(&user.name.as_str());
-    let level = if is_in(NODES) {
-        if is_heartbeat(request) {
-            Level::NodeHigh
-        } else {
-            Level::System
-        }
-    } else if is_controller {
-        if is_lease(request) {
-            Level::LeaderElection
-        } else {
-            Level::WorkloadHigh
-        }
-    } else if is_in(SERVICE_ACCOUNTS) {
-        Level::WorkloadLow
-    } else if is_in(UNAUTHENTICATED) {
-        Level::CatchAll
-    } else {
-        Level::GlobalDefault
-    };
+    pub(crate) fn classify(&self, user: &User, request: &Attributes<'_>) -> &Arc<Schema> {
+        self.schemas
+            .iter()
+            .find(|schema| schema.rules.iter().any(|rule| rule.matches(user, request)))
+            .expect("catch-all is always in force, and matches every request")
+    }
+}
 
-    // All nodes renew their leases in one namespace.
-    let namespace = if level == Level::NodeHigh {
-        ""
-    } else {
-        written_namespace(request)
-    };
+impl Schema {
+    /// `None` for requests that never wait.
+    pub(crate) fn flow(&self, user: &User, request: &Attributes<'_>) -> Option<Flow> {
+        let level = self.level.clone()?;
+        let distinguisher = self.distinguisher.map(|method| match (method, request) {
+            (Distinguisher::User, _) => user.name.as_str(),
+            (Distinguisher::Namespace, Attributes::Resource(request)) => request.namespace,
+            (Distinguisher::Namespace, Attributes::Path { .. }) => "",
+        });
+        let namespace = distinguisher.map_or("", |_| written_namespace(user, request));
 
-    Some(Flow {
-        level,
-        user: user.name.clone(),
-        namespace: namespace.to_owned(),
+        Some(Flow {
+            level,
+            id: FlowId {
+                distinguisher: distinguisher.map(Arc::from),
+                schema: self.name.clone(),
+            },
+            namespace: namespace.to_owned(),
+        })
+    }
+
+    /// Tells a client how its request was classified.
+    pub(crate) fn announce(&self, headers: &mut HeaderMap) {
+        if let Some((schema, level)) = &self.uids {
+            headers.insert(SCHEMA_UID, schema.clone());
+            headers.insert(LEVEL_UID, level.clone());
+        }
+    }
+
+    pub(super) fn level_name(&self) -> &str {
+        self.level.as_ref().map_or(EXEMPT, |level| &level.name)
+    }
+}
+
+/// `None` for the exempt level.
+fn limited(object: &Value) -> Option<Level> {
+    let level = flowcontrol_v1::PriorityLevelConfiguration::of(object);
+    let limited = level.spec().limited().present()?;
+    let count = |number: i64| usize::try_from(number).unwrap_or(0);
+
+    // A level that rejects has no `queuing`, so its numbers read as 0.
+    let queuing = limited.limit_response().queuing();
+    let length = count(queuing.queue_length_limit());
+    Some(Level {
+        name: level.metadata().name().into(),
+        // A share is a seat, not a part of a total: a new level takes nothing from the heartbeats.
+        seats: limited.nominal_concurrency_shares().map_or(0, count).max(1),
+        queue_length_max: length,
+        waiting_per_flow_max: length.saturating_mul(count(queuing.hand_size())),
+        waiting_max: length.saturating_mul(count(queuing.queues())),
     })
 }
 
-fn written_namespace<'a>(request: &Attributes<'a>) -> &'a str {
+fn uid(object: &Value) -> Option<HeaderValue> {
+    HeaderValue::from_str(metadata(object).uid())
+        .ok()
+        .filter(|uid| !uid.is_empty())
+}
+
+fn written_namespace<'a>(user: &User, request: &Attributes<'a>) -> &'a str {
     match request {
+        // All nodes renew their leases in one namespace.
+        Attributes::Resource(request) if request.resource == "leases" && is_in(user, NODES) => "",
         Attributes::Resource(request) if !matches!(request.verb, "get" | "list" | "watch") => {
             request.namespace
         }
         _ => "",
     }
-}
-
-fn is_probe(request: &Attributes<'_>) -> bool {
-    let Attributes::Path { path, .. } = request else {
-        return false;
-    };
-    matches!(path.split('/').nth(1), Some("healthz" | "livez" | "readyz"))
-}
-
-/// The autoscaler's reads, which it limits itself. On seats, those to an adapter that hangs would
-/// stall all controllers.
-fn is_measurement(user: &User, request: &Attributes<'_>) -> bool {
-    user.name.strip_prefix("system:serviceaccount:kube-system:") == Some(autoscaler::NAME)
-        && matches!(request.verb(), "get" | "list")
-}
-
-/// Requests that keep a node ready.
-fn is_heartbeat(request: &Attributes<'_>) -> bool {
-    is_lease(request)
-        || matches!(
-            request,
-            Attributes::Resource(ResourceRequest {
-                group: "",
-                resource: "nodes",
-                ..
-            })
-        )
-}
-
-fn is_lease(request: &Attributes<'_>) -> bool {
-    matches!(
-        request,
-        Attributes::Resource(ResourceRequest {
-            group: "coordination.k8s.io",
-            resource: "leases",
-            ..
-        })
-    )
 }

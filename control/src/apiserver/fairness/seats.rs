@@ -1,9 +1,10 @@
 //! Seat accounting: which requests run, wait or are rejected.
 
 use std::collections::{BTreeMap, VecDeque};
+use std::sync::Arc;
 use std::time::Duration;
 
-use super::{Flow, Level};
+use super::{Configuration, Flow, FlowId, Level, Rejection};
 use crate::limits;
 
 /// A running or waiting request. Return it with [`Seats::leave`].
@@ -21,6 +22,7 @@ pub(crate) enum Outcome {
     Wait(Ticket),
     /// The queue is full, and should have drained after this time.
     Refused {
+        reason: Rejection,
         retry_after_s: u64,
     },
 }
@@ -28,25 +30,27 @@ pub(crate) enum Outcome {
 /// The seats of all priority levels.
 #[derive(Debug, Default)]
 pub(crate) struct Seats {
-    levels: BTreeMap<Level, LevelState>,
+    levels: BTreeMap<Arc<str>, LevelState>,
     tickets: u64,
 }
 
-/// State of a priority level. Requests only wait while all seats, or all of their user or
+/// State of a priority level. Requests only wait while all seats, or all of their flow or
 /// namespace, are taken.
 #[derive(Debug, Default)]
 struct LevelState {
+    /// The current limits. A ticket may have older ones.
+    level: Arc<Level>,
     taken: usize,
     waiting: usize,
-    /// Users with running or waiting requests.
-    users: BTreeMap<String, Requests>,
+    /// Flows with running or waiting requests.
+    flows: BTreeMap<FlowId, Requests>,
     /// Seats of the namespaces that have any.
     namespaces: BTreeMap<String, usize>,
     /// Moving average of how long seats are held.
     held: Duration,
 }
 
-/// One user's requests in a level.
+/// One flow's requests in a level.
 #[derive(Debug, Default)]
 struct Requests {
     /// Start time by ticket number.
@@ -56,23 +60,39 @@ struct Requests {
 }
 
 impl Seats {
+    /// Changes the limits. Requests keep their seats and queue positions, also in a deleted level.
+    /// Returns the numbers of the waiting requests that may run now.
+    pub(crate) fn configure(&mut self, configuration: &Configuration, now: Duration) -> Vec<u64> {
+        self.levels.retain(|_, state| !state.flows.is_empty());
+
+        let mut seated = Vec::new();
+        for (name, level) in &configuration.levels {
+            let state = self.levels.entry(name.clone()).or_default();
+            state.level = level.clone();
+            seated.extend(std::iter::from_fn(|| state.seat_next(now)));
+        }
+        seated
+    }
+
     /// Admits, queues or rejects a request. `now` is the time since any fixed point.
     pub(crate) fn arrive(&mut self, flow: Flow, now: Duration) -> Outcome {
-        let state = self.levels.entry(flow.level).or_default();
+        let state = self
+            .levels
+            .entry(flow.level.name.clone())
+            .or_insert_with(|| LevelState {
+                level: flow.level.clone(),
+                ..LevelState::default()
+            });
         self.tickets += 1;
         let ticket = Ticket {
             flow,
             number: self.tickets,
         };
-        let Flow {
-            level,
-            user,
-            namespace,
-        } = &ticket.flow;
+        let Flow { id, namespace, .. } = &ticket.flow;
 
-        let requests = state.users.get(user);
+        let requests = state.flows.get(id);
         let running = requests.map_or(0, |requests| requests.running.len());
-        if state.has_seat(*level, running, namespace) {
+        if state.has_seat(id, running, namespace) {
             state.seat(&ticket, now);
             return Outcome::Run(ticket);
         }
@@ -87,16 +107,20 @@ impl Seats {
             .map(VecDeque::len)
             .sum();
 
-        if waiting >= limits::WAITING_PER_USER_MAX
-            || in_total >= limits::WAITING_PER_USER_TOTAL_MAX
-            || state.waiting >= limits::WAITING_PER_LEVEL_MAX
+        if waiting >= state.level.queue_length_max
+            || in_total >= state.level.waiting_per_flow_max
+            || state.waiting >= state.level.waiting_max
         {
             return Outcome::Refused {
-                retry_after_s: state.clears_in_s(*level, waiting),
+                reason: match state.level.queue_length_max {
+                    0 => Rejection::ConcurrencyLimit,
+                    _ => Rejection::QueueFull,
+                },
+                retry_after_s: state.clears_in_s(id, waiting),
             };
         }
 
-        let requests = state.users.entry(user.clone()).or_default();
+        let requests = state.flows.entry(id.clone()).or_default();
         requests
             .waiting
             .entry(namespace.clone())
@@ -109,14 +133,14 @@ impl Seats {
     /// Releases the seat or queue position of a request. Returns the numbers of the waiting
     /// requests that may run now.
     pub(crate) fn leave(&mut self, ticket: &Ticket, now: Duration) -> Vec<u64> {
-        let Flow { level, user, .. } = &ticket.flow;
-        let Some(state) = self.levels.get_mut(level) else {
+        let Flow { level, id, .. } = &ticket.flow;
+        let Some(state) = self.levels.get_mut(&level.name) else {
             return Vec::new();
         };
 
         match state
-            .users
-            .get_mut(user)
+            .flows
+            .get_mut(id)
             .and_then(|requests| requests.running.remove(&ticket.number))
         {
             Some(started) => state.unseat(ticket, now.saturating_sub(started)),
@@ -124,14 +148,14 @@ impl Seats {
         }
 
         if state
-            .users
-            .get(user)
+            .flows
+            .get(id)
             .is_some_and(|requests| requests.running.is_empty() && requests.waiting.is_empty())
         {
-            state.users.remove(user);
+            state.flows.remove(id);
         }
 
-        std::iter::from_fn(|| state.seat_next(*level, now)).collect()
+        std::iter::from_fn(|| state.seat_next(now)).collect()
     }
 }
 
@@ -146,15 +170,17 @@ impl LevelState {
         self.namespaces.get(namespace).copied().unwrap_or(0)
     }
 
-    /// Whether a user who has `running` seats may take another one for a namespace.
-    fn has_seat(&self, level: Level, running: usize, namespace: &str) -> bool {
-        let free = (level.seats() - self.taken).min(level.seats_per_user() - running);
-        self.seats_of(namespace) < free
+    /// Whether a flow that has `running` seats may take another one for a namespace.
+    fn has_seat(&self, flow: &FlowId, running: usize, namespace: &str) -> bool {
+        // A level that has shrunk may have more requests than seats.
+        let free = self.level.seats.saturating_sub(self.taken);
+        let allowed = self.level.seats_of(flow).saturating_sub(running);
+        self.seats_of(namespace) < free.min(allowed)
     }
 
     fn seat(&mut self, Ticket { flow, number }: &Ticket, now: Duration) {
-        self.users
-            .entry(flow.user.clone())
+        self.flows
+            .entry(flow.id.clone())
             .or_default()
             .running
             .insert(*number, now);
@@ -176,7 +202,7 @@ impl LevelState {
     }
 
     fn dequeue(&mut self, Ticket { flow, number }: &Ticket) {
-        let Some(requests) = self.users.get_mut(&flow.user) else {
+        let Some(requests) = self.flows.get_mut(&flow.id) else {
             return;
         };
         let Some(queue) = requests.waiting.get_mut(&flow.namespace) else {
@@ -190,24 +216,28 @@ impl LevelState {
         self.waiting -= 1;
     }
 
-    /// Gives a free seat to the waiting user with the fewest, or among equals to the longest
+    /// Gives a free seat to the waiting flow with the fewest, or among equals to the longest
     /// waiting request.
-    fn seat_next(&mut self, level: Level, now: Duration) -> Option<u64> {
-        let heads = self.users.iter().flat_map(|(user, requests)| {
+    fn seat_next(&mut self, now: Duration) -> Option<u64> {
+        if self.waiting == 0 {
+            return None;
+        }
+
+        let heads = self.flows.iter().flat_map(|(id, requests)| {
             requests
                 .waiting
                 .iter()
                 // Empty queues are removed, so each has a head.
-                .map(move |(namespace, queue)| (requests.running.len(), queue[0], user, namespace))
+                .map(move |(namespace, queue)| (requests.running.len(), queue[0], id, namespace))
         });
-        let (_, number, user, namespace) = heads
-            .filter(|(running, _, _, namespace)| self.has_seat(level, *running, namespace))
+        let (_, number, id, namespace) = heads
+            .filter(|(running, _, id, namespace)| self.has_seat(id, *running, namespace))
             .min()?;
 
         let ticket = Ticket {
             flow: Flow {
-                level,
-                user: user.clone(),
+                level: self.level.clone(),
+                id: id.clone(),
                 namespace: namespace.clone(),
             },
             number,
@@ -217,9 +247,10 @@ impl LevelState {
         Some(number)
     }
 
-    /// Estimated time until a user with `waiting` requests can queue another.
-    fn clears_in_s(&self, level: Level, waiting: usize) -> u64 {
-        let seats = (level.seats() / self.users.len().max(1)).clamp(1, level.seats_per_user());
+    /// Estimated time until a flow with `waiting` requests can queue another.
+    fn clears_in_s(&self, flow: &FlowId, waiting: usize) -> u64 {
+        let seats =
+            (self.level.seats / self.flows.len().max(1)).clamp(1, self.level.seats_of(flow));
         let rounds = u32::try_from(waiting / seats).unwrap_or(u32::MAX);
         let clear = self.held.saturating_mul(rounds).as_secs();
         clear.clamp(1, limits::RETRY_AFTER_S_MAX)

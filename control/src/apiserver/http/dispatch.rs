@@ -26,6 +26,7 @@ use super::metrics::Labels;
 use super::route::{ResourcePath, Route, route, verb};
 use super::undo::Undoing;
 use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats};
+use crate::apiserver::fairness::Schema;
 use crate::join::client::messages;
 use crate::{clock, limits};
 
@@ -42,6 +43,7 @@ pub(crate) struct Exchange {
     pub audit: AuditAnnotations,
     warnings: Warnings,
     trail: OnceLock<Arc<Trail>>,
+    flow_schema: OnceLock<Arc<Schema>>,
 }
 
 impl Exchange {
@@ -65,6 +67,7 @@ impl HttpServer {
             audit: AuditAnnotations::default(),
             warnings: Warnings::default(),
             trail: OnceLock::new(),
+            flow_schema: OnceLock::new(),
         };
         let result = match contained_async(self.dispatch(request, &exchange).boxed()).await {
             Some(result) => result,
@@ -94,6 +97,9 @@ impl HttpServer {
         self.inner.pace.announce(uri.path(), response.headers_mut());
         if exchange.certified_node().is_some() {
             self.inner.identity.announce(response.headers_mut());
+        }
+        if let (Some(schema), Peer::Tls { .. }) = (exchange.flow_schema.get(), &exchange.peer) {
+            schema.announce(response.headers_mut());
         }
         respond::warn(&mut response, &exchange.warnings.take());
         response.headers_mut().insert(
@@ -219,7 +225,12 @@ impl HttpServer {
         };
 
         let session = Session::of(&self.inner.gate, &call, &attributes, &exchange.peer).await?;
-        let answer = self.run_in_time(call, &found, &attributes, body).await;
+        let schema = exchange
+            .flow_schema
+            .get_or_init(|| self.inner.seats.classify(&call.user, &attributes));
+        let answer = self
+            .run_in_time(call, schema, &found, &attributes, body)
+            .await;
         running.answered(match session {
             Some(session) => answer.map(|response| session.attach(response)),
             None => answer,
@@ -307,6 +318,7 @@ impl HttpServer {
     async fn run_in_time(
         &self,
         call: Call,
+        schema: &Arc<Schema>,
         found: &Route,
         request: &Attributes<'_>,
         body: Body,
@@ -317,7 +329,8 @@ impl HttpServer {
         } else {
             timeout(call.query.param("timeout"))?
         };
-        let answer = tokio::time::timeout(timeout, self.run(call, found, request, body)).await;
+        let answer =
+            tokio::time::timeout(timeout, self.run(call, schema, found, request, body)).await;
         answer.unwrap_or_else(|_| Err(ApiError::timeout()))
     }
 
@@ -325,12 +338,17 @@ impl HttpServer {
     async fn run(
         &self,
         call: Call,
+        schema: &Arc<Schema>,
         found: &Route,
         request: &Attributes<'_>,
         body: Body,
     ) -> HandlerResult {
         // The seat comes first: a denial reads the store, and may call a webhook.
-        let seat = self.inner.seats.take(&call.user, request).await?;
+        let seat = self
+            .inner
+            .seats
+            .take_as(schema, &call.user, request)
+            .await?;
         let authorized = self.inner.gate.authorize(&call.user, request).await;
         let decision = authorized.as_ref().map_or("forbid", |()| "allow");
         call.audit.set(DECISION, decision);

@@ -6,23 +6,26 @@ use std::collections::HashMap;
 use std::pin::Pin;
 use std::sync::Arc;
 use std::task::{Context, Poll};
-use std::time::Instant;
+use std::time::{Duration, Instant};
 
 use axum::body::{Body, HttpBody};
 use bytes::Bytes;
 use http::Response;
 use http_body::{Frame, SizeHint};
 use kontiki_auth::authorization::Attributes;
+use kontiki_encodings::metrics::Page;
 use kontiki_kinds::catalog::User;
 use kontiki_schema::status::ApiError;
-use parking_lot::Mutex;
+use parking_lot::{Mutex, RwLock};
+use serde_json::Value;
 use tokio::sync::oneshot;
 
-use crate::apiserver::fairness::{Outcome, Seats, Ticket, classify};
+use crate::apiserver::fairness::{Configuration, Outcome, Rejection, Schema, Seats, Ticket};
 use crate::limits;
 
 /// The seats, and the requests that wait for one.
 pub(crate) struct SeatQueue {
+    configuration: RwLock<Arc<Configuration>>,
     state: Mutex<State>,
     started: Instant,
 }
@@ -33,9 +36,19 @@ struct State {
     waiting: HashMap<u64, oneshot::Sender<()>>,
 }
 
+impl State {
+    fn wake(&mut self, seated: &[u64]) {
+        for next in seated.iter().filter_map(|next| self.waiting.remove(next)) {
+            // If that request has just timed out, dropping its `Seat` releases the seat again.
+            let _ = next.send(());
+        }
+    }
+}
+
 impl Default for SeatQueue {
     fn default() -> Self {
         Self {
+            configuration: RwLock::default(),
             state: Mutex::default(),
             started: Instant::now(),
         }
@@ -45,7 +58,22 @@ impl Default for SeatQueue {
 /// A seat or queue position, released on drop.
 pub(crate) struct Seat {
     queue: Arc<SeatQueue>,
+    schema: Arc<Schema>,
     ticket: Ticket,
+    /// `None` once the request runs.
+    waits_since: Option<Instant>,
+}
+
+impl Seat {
+    fn start(mut self) -> Self {
+        let waited = self.waits_since.take().map(|since| since.elapsed());
+        let mut counts = self.schema.counts.lock();
+        counts.waiting -= u64::from(waited.is_some());
+        counts.executing += 1;
+        counts.dispatch(waited.unwrap_or_default());
+        drop(counts);
+        self
+    }
 }
 
 impl Drop for Seat {
@@ -55,14 +83,41 @@ impl Drop for Seat {
         let seated = state
             .seats
             .leave(&self.ticket, self.queue.started.elapsed());
-        for next in seated.iter().filter_map(|next| state.waiting.remove(next)) {
-            // If that request has just timed out, dropping its `Seat` releases the seat again.
-            let _ = next.send(());
+        state.wake(&seated);
+        drop(state);
+
+        let mut counts = self.schema.counts.lock();
+        match self.waits_since {
+            Some(since) => {
+                counts.waiting -= 1;
+                counts.reject(Rejection::TimeOut, since.elapsed());
+            }
+            None => counts.executing -= 1,
         }
     }
 }
 
 impl SeatQueue {
+    /// Puts these FlowSchemas and PriorityLevelConfigurations in force.
+    pub(crate) fn configure(&self, schemas: Vec<Value>, levels: Vec<Value>) {
+        let previous = self.configuration.read().clone();
+        let next = Arc::new(previous.successor(schemas, levels));
+        *self.configuration.write() = next.clone();
+
+        let mut state = self.state.lock();
+        let seated = state.seats.configure(&next, self.started.elapsed());
+        state.wake(&seated);
+    }
+
+    pub(crate) fn write_metrics(&self, page: &mut Page) {
+        let configuration = self.configuration.read().clone();
+        configuration.write_metrics(page);
+    }
+
+    pub(crate) fn classify(&self, user: &User, request: &Attributes<'_>) -> Arc<Schema> {
+        self.configuration.read().classify(user, request).clone()
+    }
+
     /// Waits for a seat. `None` for requests that are exempt.
     ///
     /// # Errors
@@ -72,33 +127,52 @@ impl SeatQueue {
         user: &User,
         request: &Attributes<'_>,
     ) -> Result<Option<Seat>, ApiError> {
-        let Some(flow) = classify(user, request) else {
+        self.take_as(&self.classify(user, request), user, request)
+            .await
+    }
+
+    /// Like [`Self::take`], for a request that is already classified.
+    pub(crate) async fn take_as(
+        self: &Arc<Self>,
+        schema: &Arc<Schema>,
+        user: &User,
+        request: &Attributes<'_>,
+    ) -> Result<Option<Seat>, ApiError> {
+        let Some(flow) = schema.flow(user, request) else {
+            schema.counts.lock().dispatch(Duration::ZERO);
             return Ok(None);
         };
 
         let (seat, called) = {
             let mut state = self.state.lock();
-            let seat = |ticket| Seat {
+            let seat = |ticket, waits_since| Seat {
                 queue: self.clone(),
+                schema: schema.clone(),
                 ticket,
+                waits_since,
             };
             match state.seats.arrive(flow, self.started.elapsed()) {
-                Outcome::Run(ticket) => return Ok(Some(seat(ticket))),
-                Outcome::Refused { retry_after_s } => {
+                Outcome::Run(ticket) => return Ok(Some(seat(ticket, None).start())),
+                Outcome::Refused {
+                    reason,
+                    retry_after_s,
+                } => {
+                    schema.counts.lock().reject(reason, Duration::ZERO);
                     return Err(ApiError::too_many_requests(retry_after_s));
                 }
                 Outcome::Wait(ticket) => {
                     let (call, called) = oneshot::channel();
                     state.waiting.insert(ticket.number(), call);
+                    schema.counts.lock().waiting += 1;
                     // Made before the wait: dropping it leaves the queue, also if the request is
                     // cancelled.
-                    (seat(ticket), called)
+                    (seat(ticket, Some(Instant::now())), called)
                 }
             }
         };
 
         match tokio::time::timeout(limits::SEAT_WAIT, called).await {
-            Ok(_) => Ok(Some(seat)),
+            Ok(_) => Ok(Some(seat.start())),
             Err(_) => Err(ApiError::too_many_requests(1)),
         }
     }
