@@ -17,6 +17,7 @@ pub(crate) mod fairness;
 mod former_paths;
 pub(crate) mod http;
 pub mod identity;
+pub(crate) mod migration;
 mod openapi;
 pub(crate) mod pace;
 mod review_webhook;

@@ -257,9 +257,13 @@ pub const ROTATION_CHECK_TTL_S: i64 = 30;
 pub const ROTATION_NAMED_MAX: usize = 10;
 /// Lifetime of a sealed key in the store. It is sent again if nobody has taken it.
 pub const SEALED_KEY_TTL_S: i64 = 30;
-/// Secrets that are read at once to be encrypted anew, and writes of them in flight.
+/// Objects that are read at once to be encrypted anew or migrated, and writes of them in flight.
 pub const REWRITE_PAGE: i64 = 200;
 pub const REWRITES_AT_ONCE: usize = 16;
+/// How long a StorageVersionMigration waits for its resource to be defined. Then it fails.
+pub(crate) const MIGRATION_RESOURCE_WAIT: Duration = Duration::from_secs(60);
+/// The time that other servers get to learn a new storage version, before objects are migrated.
+pub(crate) const MIGRATION_SETTLE_TIME: Duration = Duration::from_secs(1);
 /// Age at which node agents renew a pod's token at the latest.
 pub const TOKEN_AGE_S_MAX: u64 = 24 * 3600;
 /// Time for a renewed token to reach its volume, and for the pod to read it.

@@ -36,7 +36,9 @@ use crate::apiserver::bootstrap::Registration;
 use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
-use crate::apiserver::{authorizers, bootstrap, compaction, definitions, fairness, revocation};
+use crate::apiserver::{
+    authorizers, bootstrap, compaction, definitions, fairness, migration, revocation,
+};
 use crate::local_member::LocalMember;
 use crate::rotation::Follower;
 use crate::storage::Storage;
@@ -411,6 +413,8 @@ impl Startup {
         if self.config.run_controllers {
             let defaults = fairness::driver::maintain(api.clone(), leadership(), self.shutdown());
             tasks.spawn_essential("default flow schemas", defaults);
+            let migrations = migration::run(api.clone(), leadership(), self.shutdown());
+            tasks.spawn_essential("storage migrations", migrations);
         }
     }
 

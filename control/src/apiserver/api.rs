@@ -18,6 +18,7 @@ mod next_record;
 mod optimistic;
 mod past;
 mod recorder;
+mod rewrite;
 mod roles;
 mod size;
 mod unreadable;

@@ -16,6 +16,7 @@ mod heartbeats;
 mod history;
 mod kubectl;
 mod kubelets;
+mod migration;
 mod panics;
 mod revocation;
 mod services;

@@ -38,11 +38,6 @@ pub const UNSERVED: &[(&str, &str, &str)] = &[
         "resourceslices",
         "its devices are not allocated",
     ),
-    (
-        "storagemigration.k8s.io",
-        "storageversionmigrations",
-        "nothing is migrated",
-    ),
 ];
 
 /// Kind, path of the field, and what is missing. Pods have their own list.

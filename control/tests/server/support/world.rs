@@ -22,7 +22,7 @@ pub const TIMEOUT: Duration = Duration::from_secs(60);
 
 pub struct World {
     pub servers: Vec<Running>,
-    _leadership: watch::Sender<bool>,
+    pub leadership: watch::Sender<bool>,
     pub(super) etcd: StoreCluster,
 }
 
@@ -147,7 +147,7 @@ impl World {
         }
         let world = Self {
             servers,
-            _leadership: leadership,
+            leadership,
             etcd,
         };
         let admin = world.admin(0).await;
