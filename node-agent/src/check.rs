@@ -56,8 +56,8 @@ pub fn examine_running(data_dir: &Path, bridge: &str, is_own_port: &dyn Fn(u16) 
 }
 
 /// Why an agent must not start on this machine, and the remedy.
-pub fn refusal() -> Option<String> {
-    let finding = selinux(SeLinux::read())?;
+pub fn refusal(data_dir: &Path) -> Option<String> {
+    let finding = selinux(SeLinux::read(data_dir))?;
     (finding.severity == Severity::Error).then_some(finding.text)
 }
 
@@ -250,7 +250,14 @@ mod tests {
             std::fs::create_dir_all(path.parent().unwrap()).unwrap();
             std::fs::write(path, text).unwrap();
         };
-        let finding = |is_rootless| selinux(SeLinux::below(root.path(), is_rootless));
+        let of = |node, is_rootless| {
+            selinux(SeLinux::below(
+                root.path(),
+                &root.path().join(node),
+                is_rootless,
+            ))
+        };
+        let finding = |is_rootless| of("new", is_rootless);
 
         assert_eq!(finding(false), None);
         write("sys/fs/selinux/enforce", "0");
@@ -263,6 +270,9 @@ mod tests {
             "{refusal}"
         );
         assert_eq!(finding(true).unwrap().severity, Severity::Warning);
+
+        write("upgraded/pods/uid", "");
+        assert_eq!(of("upgraded", false).unwrap().severity, Severity::Warning);
 
         write("etc/kontiki/ignore-selinux", "");
         assert_eq!(finding(false).unwrap().severity, Severity::Warning);

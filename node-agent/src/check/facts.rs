@@ -49,8 +49,7 @@ pub(super) enum Firewall {
     Other,
 }
 
-/// A file and not a flag: it can be created before an upgrade, while the old program would refuse
-/// the flag, and it also holds for `kontiki check` and `kontiki dev`.
+/// A file and not a flag, so that it also holds for `kontiki check` and `kontiki dev`.
 pub(super) const SELINUX_WAIVER: &str = "etc/kontiki/ignore-selinux";
 
 #[derive(Debug, Clone, Copy, Default)]
@@ -63,15 +62,18 @@ pub(super) enum SeLinux {
 }
 
 impl SeLinux {
-    pub(super) fn read() -> Self {
-        Self::below(Path::new("/"), id_map::is_rootless())
+    pub(super) fn read(data_dir: &Path) -> Self {
+        Self::below(Path::new("/"), data_dir, id_map::is_rootless())
     }
 
-    /// A rootless agent needs no waiver: its pods can do no more than their user.
-    pub(super) fn below(root: &Path, is_rootless: bool) -> Self {
+    /// A rootless agent needs no waiver: its pods can do no more than their user. Nor does one
+    /// that has run before, because an upgrade must not take its node away.
+    pub(super) fn below(root: &Path, data_dir: &Path, is_rootless: bool) -> Self {
+        let has_run = data_dir.join("pods").exists();
+
         if machine::read(root.join("sys/fs/selinux/enforce")).trim() != "1" {
             Self::NotEnforcing
-        } else if is_rootless || root.join(SELINUX_WAIVER).exists() {
+        } else if is_rootless || has_run || root.join(SELINUX_WAIVER).exists() {
             Self::Waived
         } else {
             Self::Enforcing
@@ -113,7 +115,7 @@ impl Facts {
                 .release()
                 .to_string_lossy()
                 .into_owned(),
-            selinux: SeLinux::read(),
+            selinux: SeLinux::read(data_dir),
             missing_controllers: ["cpu", "memory", "pids"]
                 .into_iter()
                 .filter(|name| !has_controller(name))

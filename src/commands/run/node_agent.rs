@@ -246,7 +246,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
     }
 
     if !arguments.only_remove_pods
-        && let Some(reason) = kontiki_node_agent::check::refusal()
+        && let Some(reason) = kontiki_node_agent::check::refusal(&arguments.data_dir)
     {
         bail!("{reason}");
     }
