@@ -23,6 +23,11 @@ use crate::mvcc::record::Stamp;
 /// Memtables per family. Writes stop while all of them are full.
 const MEMTABLES: u8 = 3;
 
+/// Each memtable becomes a table, and flushes and checkpoints take time for every table. So in a
+/// large store, memtables grow to this fraction of the tables' size, up to a multiple of their own.
+const MEMTABLE_FRACTION: usize = 64;
+const MEMTABLE_GROWTH_MAX: usize = 8;
+
 /// Each holds a descriptor and its index.
 const OPEN_TABLES_MAX: i32 = 256;
 
@@ -50,6 +55,9 @@ pub(super) struct Rocks {
     db: DB,
     /// Bytes written since [`Database::may_stall`] last asked RocksDB and was told no.
     unchecked_bytes: AtomicUsize,
+    /// The size of the records' memtables in a small store, and its present multiple.
+    write_buffer_bytes: usize,
+    growth: AtomicUsize,
 }
 
 impl Rocks {
@@ -67,10 +75,7 @@ impl Rocks {
 
         let db =
             DB::open_cf_descriptors(&database_options(options), path, families).map_err(failure)?;
-        Ok(Self {
-            db,
-            unchecked_bytes: AtomicUsize::new(0),
-        })
+        Ok(Self::new(db, options.write_buffer_bytes))
     }
 
     pub(super) fn open_read_only(path: &Path) -> io::Result<Self> {
@@ -78,10 +83,40 @@ impl Rocks {
         let mut options = Options::default();
         options.set_max_open_files(OPEN_TABLES_MAX);
         let db = DB::open_cf_for_read_only(&options, path, names, false).map_err(failure)?;
-        Ok(Self {
+        Ok(Self::new(db, 0))
+    }
+
+    fn new(db: DB, write_buffer_bytes: usize) -> Self {
+        Self {
             db,
             unchecked_bytes: AtomicUsize::new(0),
-        })
+            write_buffer_bytes,
+            growth: AtomicUsize::new(1),
+        }
+    }
+
+    fn records_property(&self, name: &str) -> Option<u64> {
+        self.db
+            .property_int_value_cf(self.family(Family::Records), name)
+            .ok()?
+    }
+
+    fn resize_memtables(&self) {
+        let tables = self.records_property("rocksdb.live-sst-files-size");
+        let wanted = tables.unwrap_or(0) as usize / MEMTABLE_FRACTION;
+        let growth = (wanted / self.write_buffer_bytes.max(1)).clamp(1, MEMTABLE_GROWTH_MAX);
+        if self.growth.swap(growth, Ordering::Relaxed) == growth {
+            return;
+        }
+
+        let bytes = (growth * self.write_buffer_bytes).to_string();
+        let options = [("write_buffer_size", bytes.as_str())];
+        if let Err(error) = self
+            .db
+            .set_options_cf(self.family(Family::Records), &options)
+        {
+            tracing::warn!(%error, "cannot resize the memtables");
+        }
     }
 
     fn family(&self, family: Family) -> &ColumnFamily {
@@ -113,12 +148,7 @@ impl Database for Rocks {
             return false;
         }
 
-        let property = |name: &str| {
-            self.db
-                .property_int_value_cf(self.family(Family::Records), name)
-                .ok()
-                .flatten()
-        };
+        let property = |name| self.records_property(name);
         let is_last_memtable =
             property("rocksdb.num-immutable-mem-table") >= Some(u64::from(MEMTABLES - 1));
         let may_stall = is_last_memtable || property("rocksdb.actual-delayed-write-rate") > Some(0);
@@ -134,7 +164,12 @@ impl Database for Rocks {
         let families = FAMILIES.map(|family| self.family(family));
         let mut options = FlushOptions::default();
         options.set_wait(true);
-        self.db.flush_cfs_opt(&families, &options).map_err(failure)
+        self.db
+            .flush_cfs_opt(&families, &options)
+            .map_err(failure)?;
+
+        self.resize_memtables();
+        Ok(())
     }
 
     fn checkpoint(&self, dir: &Path) -> io::Result<()> {
@@ -239,7 +274,7 @@ fn database_options(options: EngineOptions) -> Options {
     database.create_if_missing(true);
     database.create_missing_column_families(true);
     database.set_atomic_flush(true);
-    database.set_db_write_buffer_size(2 * options.write_buffer_bytes);
+    database.set_db_write_buffer_size(2 * MEMTABLE_GROWTH_MAX * options.write_buffer_bytes);
 
     database.set_max_background_jobs(2);
     database.set_max_open_files(OPEN_TABLES_MAX);

@@ -121,3 +121,35 @@ fn a_damaged_table_is_reported_as_invalid_data() {
         assert_eq!(read.unwrap_err().kind(), io::ErrorKind::InvalidData);
     });
 }
+
+#[test]
+fn a_large_store_gets_larger_tables() {
+    const BUFFER_BYTES: usize = 128 << 10;
+    let dir = tempfile::tempdir().unwrap();
+    let options = EngineOptions {
+        write_buffer_bytes: BUFFER_BYTES,
+        ..OPTIONS
+    };
+    let engine = Engine::open(dir.path(), options).unwrap();
+
+    // A block holds one value, so none of them compresses.
+    let value: Vec<u8> = (0..BUFFER_BYTES / 8).map(|_| rand::random()).collect();
+    let mut keys = 0_u32..;
+    let mut write = |batches, values| {
+        for _ in 0..batches {
+            let mut batch = Batch::default();
+            for key in keys.by_ref().take(values) {
+                batch.put(Family::Records, &key.to_be_bytes(), &value);
+            }
+            engine.write(batch).unwrap();
+        }
+        engine.flush().unwrap();
+        files(dir.path())
+            .filter(|file| file.extension().is_some_and(|it| it == "sst"))
+            .count()
+    };
+
+    assert!(write(16, 1) > 1);
+    let tables = write(1, 2100);
+    assert_eq!(write(16, 1), tables + 1);
+}
