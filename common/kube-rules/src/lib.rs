@@ -5,6 +5,7 @@ pub mod annotations;
 pub mod backoff;
 pub mod certificates;
 pub mod csi;
+pub mod devices;
 pub mod errno;
 pub mod events;
 pub mod fencing;
