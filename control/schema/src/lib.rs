@@ -13,6 +13,7 @@
 )]
 
 pub use self::structural::cel;
+pub use self::structural::cel::device_selector;
 
 pub mod apply;
 #[cfg(any(test, feature = "fuzz"))]

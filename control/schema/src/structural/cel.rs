@@ -27,6 +27,8 @@ mod eval;
 
 mod functions;
 
+pub mod device_selector;
+
 use std::collections::HashMap;
 
 pub use self::budget::{Budget, Error};
@@ -58,7 +60,11 @@ impl<'s> Compiled<'s> {
     /// The worst-case cost of a validation rule whose `self` and `oldSelf` have the schema of
     /// `subject`.
     pub fn estimated_cost(&self, subject: Object<'s>) -> u64 {
-        cost::estimate(&self.program.root, &self.types, subject)
+        cost::estimate(
+            &self.program.root,
+            &self.types,
+            cost::Shape::Declared(subject),
+        )
     }
 }
 
@@ -70,6 +76,8 @@ pub enum Place {
     /// A MutatingAdmissionPolicy, which may build an `Object{…}` or a `JSONPatch{…}`. Both become
     /// maps.
     Mutation,
+    /// A selector of devices, which may use `cel.bind`.
+    DeviceSelector,
 }
 
 impl Program {
@@ -80,7 +88,8 @@ impl Program {
         variables: &[(&str, Type<'s>)],
         place: Place,
     ) -> Result<Compiled<'s>, CompileError> {
-        let root = parse::parse(text).map_err(|issue| CompileError::new(text, vec![issue]))?;
+        let root =
+            parse::parse(text, place).map_err(|issue| CompileError::new(text, vec![issue]))?;
         let variables = variables
             .iter()
             .map(|(name, type_)| ((*name).to_owned(), type_.clone()))

@@ -50,6 +50,11 @@ impl Budget {
         }
     }
 
+    /// What expressions may still cost.
+    pub fn left(&self) -> u64 {
+        self.left
+    }
+
     /// Whether no expression can run any more.
     pub fn is_spent(&self) -> bool {
         self.left == 0

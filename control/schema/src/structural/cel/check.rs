@@ -305,6 +305,7 @@ impl<'s> Check<'s> {
     ) -> Type<'s> {
         let target_type = self.node(target);
         let (key, value) = match (&target_type, macro_) {
+            (_, Macro::Bind) => (target_type.clone(), target_type.clone()),
             (Type::Optional(value), Macro::OptMap | Macro::OptFlatMap) => {
                 (Type::Dyn, value.as_ref().clone())
             }
@@ -371,7 +372,7 @@ impl<'s> Check<'s> {
                 target
             }
             Macro::OptMap => Type::optional(self.node(last)),
-            Macro::OptFlatMap => self.node(last),
+            Macro::OptFlatMap | Macro::Bind => self.node(last),
         }
     }
 }

@@ -20,6 +20,8 @@ pub enum List<'v> {
 pub enum Map<'v> {
     Json(&'v JsonMap<String, Json>, Option<&'v Schema>),
     Owned(Rc<BTreeMap<Key, Value<'v>>>),
+    /// Any other key reads as an empty map, but is not `in` it.
+    Domains(Rc<BTreeMap<Key, Value<'v>>>),
 }
 
 #[derive(Clone, Debug, PartialEq, Eq, PartialOrd, Ord)]
@@ -100,7 +102,7 @@ impl<'v> Map<'v> {
     pub(super) fn len(&self) -> usize {
         match self {
             Self::Json(map, _) => map.len(),
-            Self::Owned(map) => map.len(),
+            Self::Owned(map) | Self::Domains(map) => map.len(),
         }
     }
 
@@ -117,6 +119,17 @@ impl<'v> Map<'v> {
                 ))
             }
             Self::Owned(map) => map.get(&Key::new(key)?).cloned().map(Ok),
+            Self::Domains(map) => {
+                let domain = map.get(&Key::new(key)?).cloned();
+                Some(Ok(domain.unwrap_or_else(|| Value::map([]))))
+            }
+        }
+    }
+
+    pub(super) fn contains(&self, key: &Value<'v>) -> bool {
+        match self {
+            Self::Domains(map) => Key::new(key).is_some_and(|key| map.contains_key(&key)),
+            _ => self.get(key).is_some(),
         }
     }
 
@@ -135,7 +148,7 @@ impl<'v> Map<'v> {
                 .keys()
                 .map(|name| Value::String(Text::Borrowed(name)))
                 .collect(),
-            Self::Owned(map) => map.keys().map(Key::to_value).collect(),
+            Self::Owned(map) | Self::Domains(map) => map.keys().map(Key::to_value).collect(),
         }
     }
 }

@@ -10,11 +10,11 @@ mod shape;
 
 use std::collections::HashMap;
 
-use self::shape::Shape;
+pub(super) use self::shape::Shape;
 pub use self::shape::{Sizes, occurrences_max};
 use super::check::qualified;
 use super::syntax::{Expr, Literal, Macro, Node};
-use super::types::{Object, Type};
+use super::types::Type;
 
 const UNBOUNDED: u64 = u64::MAX;
 const NEW_LIST: u64 = 10;
@@ -26,11 +26,11 @@ const APPEND: u64 = NEW_LIST + 2;
 pub(super) fn estimate<'s>(
     root: &Node,
     types: &HashMap<usize, Type<'s>>,
-    subject: Object<'s>,
+    subject: Shape<'s>,
 ) -> u64 {
     Estimator {
         types,
-        subject: Shape::Declared(subject),
+        subject,
         variables: Vec::new(),
     }
     .node(root)
@@ -140,7 +140,10 @@ impl<'a, 's> Estimator<'a, 's> {
                 field,
                 is_optional: false,
             } => {
-                let is_charged = matches!(self.type_of(operand), Type::Map(_) | Type::Object(_));
+                let is_charged = matches!(
+                    self.type_of(operand),
+                    Type::Map(_) | Type::Object(_) | Type::Variables(_)
+                );
                 let operand = self.node(operand);
                 let origin = self.part(operand.origin, |shape| shape.field(field));
                 Estimate {
@@ -231,6 +234,7 @@ impl<'a, 's> Estimator<'a, 's> {
         step: impl FnOnce(Shape<'s>) -> Option<Shape<'s>>,
     ) -> Origin<'s> {
         match whole {
+            Origin::Computed if matches!(self.subject, Shape::Device) => Origin::Unknown,
             // Kubernetes mistakes any part of a computed value for `self`.
             Origin::Computed => Origin::Schema(self.subject),
             Origin::Schema(shape) => step(shape).map_or(Origin::Unknown, Origin::Schema),
@@ -270,7 +274,10 @@ impl<'a, 's> Estimator<'a, 's> {
         };
 
         let outer = self.variables.len();
-        let variables = self.loop_variables(type_, range, names.len());
+        let variables = match macro_ {
+            Macro::Bind => vec![Estimate { cost: 0, ..range }],
+            _ => self.loop_variables(type_, range, names.len()),
+        };
         let item_size = variables[0].size();
         self.variables
             .extend(names.iter().map(String::as_str).zip(variables));
@@ -293,6 +300,7 @@ impl<'a, 's> Estimator<'a, 's> {
         };
 
         match macro_ {
+            Macro::Bind => body.plus(range.cost).plus(NEW_LIST),
             Macro::All => test(3, 1),
             Macro::Exists => test(4, 1),
             Macro::ExistsOne => test(2, 2),

@@ -71,7 +71,19 @@ impl<'v> Run<'_, 'v> {
                 variables,
                 args,
             } => {
-                let target = self.node(target)?;
+                let target = match self.node(target) {
+                    // A binding is lazy: its error only counts if the result needs the variable.
+                    Err(error @ Error::Failed(_)) if *macro_ == Macro::Bind => {
+                        return self.without(&variables[0], &args[0]).map_err(|later| {
+                            if later == Error::OutOfBudget {
+                                later
+                            } else {
+                                error
+                            }
+                        });
+                    }
+                    target => target?,
+                };
                 self.macro_(*macro_, target, variables, args)
             }
         }
@@ -176,6 +188,9 @@ impl<'v> Run<'_, 'v> {
         names: &'v [String],
         args: &'v [Node],
     ) -> Evaluated<'v> {
+        if macro_ == Macro::Bind {
+            return self.with(names, vec![target], &args[0]);
+        }
         if let Macro::OptMap | Macro::OptFlatMap = macro_ {
             let Value::Optional(target) = target else {
                 return Err(no_overload());
@@ -302,6 +317,17 @@ impl<'v> Run<'_, 'v> {
             Value::Bool(flag) => Ok(flag),
             _ => Err(no_overload()),
         }
+    }
+
+    /// Evaluates `node` such that reading the variable fails.
+    fn without(&mut self, name: &str, node: &'v Node) -> Evaluated<'v> {
+        let mut variables = self.variables.clone();
+        variables.retain(|(known, _)| *known != name);
+        Run {
+            budget: self.budget,
+            variables,
+        }
+        .node(node)
     }
 
     /// Evaluates `node` with more variables.

@@ -1,5 +1,6 @@
 //! Parses an expression by precedence climbing.
 
+use super::Place;
 use super::issues::Issue;
 use super::lex::{Token, tokens};
 use super::syntax::{Expr, Literal, Macro, Node};
@@ -9,7 +10,7 @@ use crate::limits;
 const OPERAND: &str = "{'[', '{', '(', '.', '-', '!', 'true', 'false', 'null', NUM_FLOAT, NUM_INT, NUM_UINT, STRING, BYTES, \
                        IDENTIFIER}";
 
-pub(super) fn parse(text: &str) -> Result<Node, Issue> {
+pub(super) fn parse(text: &str, place: Place) -> Result<Node, Issue> {
     if text.len() > limits::CEL_EXPRESSION_SIZE_MAX {
         return Err(Issue::new(
             0,
@@ -24,6 +25,7 @@ pub(super) fn parse(text: &str) -> Result<Node, Issue> {
         tokens: tokens(text)?,
         next: 0,
         depth: 0,
+        place,
     };
     let node = parser.expression()?;
     match parser.peek() {
@@ -39,6 +41,7 @@ struct Parser {
     tokens: Vec<(usize, Token, String)>,
     next: usize,
     depth: usize,
+    place: Place,
 }
 
 type Parsed = Result<Node, Issue>;
@@ -261,7 +264,7 @@ impl Parser {
                 let paren = self.at();
                 node = if !is_optional && self.take("(") {
                     let args = self.arguments(")")?;
-                    method(node, field, args, paren)?
+                    method(node, field, args, paren, self.place)?
                 } else {
                     Node::new(
                         at,
@@ -444,8 +447,24 @@ impl Parser {
     }
 }
 
-fn method(target: Node, function: String, mut args: Vec<Node>, at: usize) -> Parsed {
-    let Some((macro_, variables)) = Macro::named(&function, args.len()) else {
+fn method(
+    mut target: Node,
+    function: String,
+    mut args: Vec<Node>,
+    at: usize,
+    place: Place,
+) -> Parsed {
+    let mut named = Macro::named(&function, args.len());
+    if place == Place::DeviceSelector
+        && matches!(&target.expr, Expr::Name(name) if name == "cel")
+        && function == "bind"
+        && args.len() == 3
+    {
+        target = args.remove(1);
+        named = Some((Macro::Bind, 1));
+    }
+
+    let Some((macro_, variables)) = named else {
         args.insert(0, target);
         return Ok(Node::new(
             at,

@@ -141,6 +141,8 @@ pub(super) enum Macro {
     SortBy,
     OptMap,
     OptFlatMap,
+    /// `cel.bind(name, target, result)`.
+    Bind,
 }
 
 impl Macro {

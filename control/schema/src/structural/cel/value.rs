@@ -211,7 +211,7 @@ impl<'v> Value<'v> {
                 Json::Array(items.iter().map(Value::to_json).collect::<Result<_, _>>()?)
             }
             Self::Map(Map::Json(map, _)) => Json::Object((*map).clone()),
-            Self::Map(Map::Owned(map)) => {
+            Self::Map(Map::Owned(map) | Map::Domains(map)) => {
                 let entry =
                     |(key, value): (&Key, &Value<'_>)| Ok((key.to_string(), value.to_json()?));
                 Json::Object(map.iter().map(entry).collect::<Result<_, Error>>()?)
@@ -249,7 +249,9 @@ impl<'v> Value<'v> {
             Self::List(List::Json(all, _)) => all.iter().try_for_each(|it| measure_json(it, left)),
             Self::Map(Map::Json(all, _)) => all.values().try_for_each(|it| measure_json(it, left)),
             Self::List(List::Owned(all)) => all.iter().try_for_each(|it| it.measure(left)),
-            Self::Map(Map::Owned(all)) => all.values().try_for_each(|it| it.measure(left)),
+            Self::Map(Map::Owned(all) | Map::Domains(all)) => {
+                all.values().try_for_each(|it| it.measure(left))
+            }
             Self::Optional(Some(value)) => value.measure(left),
             _ => Some(()),
         }

@@ -11,6 +11,10 @@ const REQUEST_SIZE_MAX: u64 = 3 << 20;
 const CONTENT_SIZE_MAX: u64 = REQUEST_SIZE_MAX - 2;
 const CHARACTER_SIZE_MAX: u64 = 4;
 const NAME_LENGTH_MAX: u64 = 253;
+const DEVICE_ENTRIES_MAX: u64 = 32;
+const DEVICE_DOMAIN_LENGTH_MAX: u64 = 63;
+const DEVICE_NAME_LENGTH_MAX: u64 = 32;
+const DEVICE_ATTRIBUTE_LENGTH_MAX: u64 = 64;
 
 /// The sizes that take long to compute. Each schema keeps its own, because every term of a rule may
 /// ask for them.
@@ -40,12 +44,22 @@ impl Sizes {
 }
 
 #[derive(Clone, Copy, Debug)]
-pub(super) enum Shape<'s> {
+pub(in crate::structural::cel) enum Shape<'s> {
     Declared(Object<'s>),
     /// The metadata of a resource, and what its schema says about them.
     Metadata(Option<&'s Schema>),
     /// A string that the schema does not declare, and its size.
     Text(u64),
+    /// The variable of a device selector.
+    Device,
+    /// Its attributes or capacities, by domain.
+    Domains {
+        are_attributes: bool,
+    },
+    /// Those of one domain, by name.
+    Domain {
+        are_attributes: bool,
+    },
 }
 
 impl<'s> Shape<'s> {
@@ -82,27 +96,45 @@ impl<'s> Shape<'s> {
                     declared.unwrap_or(limit).min(limit) * CHARACTER_SIZE_MAX,
                 ))
             }
-            (Self::Text(_), _) => None,
+            (Self::Device, "driver") => Some(Self::Text(DEVICE_DOMAIN_LENGTH_MAX)),
+            (Self::Device, name @ ("attributes" | "capacity")) => Some(Self::Domains {
+                are_attributes: name == "attributes",
+            }),
+            (Self::Domain { are_attributes }, _) if are_attributes => self.element(),
+            (Self::Text(_) | Self::Device | Self::Domains { .. } | Self::Domain { .. }, _) => None,
         }
     }
 
     /// A list's item or a map's value.
     pub(super) fn element(self) -> Option<Self> {
-        self.schema()
-            .and_then(|schema| schema.item().or(schema.additional_schema()))
-            .map(Self::of)
+        match self {
+            Self::Domains { are_attributes } => Some(Self::Domain { are_attributes }),
+            Self::Domain { are_attributes } if are_attributes => {
+                Some(Self::Text(DEVICE_ATTRIBUTE_LENGTH_MAX))
+            }
+            Self::Domain { .. } => Some(Self::Text(0)),
+            _ => self
+                .schema()
+                .and_then(|schema| schema.item().or(schema.additional_schema()))
+                .map(Self::of),
+        }
     }
 
     /// A schema cannot limit the keys of a map, so they are free.
     pub(super) fn key(self) -> Option<Self> {
-        self.schema()?.additional_schema().map(|_| Self::Text(0))
+        match self {
+            Self::Domains { .. } => Some(Self::Text(DEVICE_DOMAIN_LENGTH_MAX)),
+            Self::Domain { .. } => Some(Self::Text(DEVICE_NAME_LENGTH_MAX)),
+            _ => self.schema()?.additional_schema().map(|_| Self::Text(0)),
+        }
     }
 
     /// In bytes or items. Numbers and objects have no size.
     pub(super) fn size_max(self) -> u64 {
         let schema = match self {
             Self::Declared(object) => object.schema,
-            Self::Metadata(_) => return 0,
+            Self::Metadata(_) | Self::Device => return 0,
+            Self::Domains { .. } | Self::Domain { .. } => return DEVICE_ENTRIES_MAX,
             Self::Text(size) => return size,
         };
 

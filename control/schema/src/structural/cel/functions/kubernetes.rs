@@ -145,7 +145,7 @@ pub fn is_semver(text: &str) -> bool {
 }
 
 impl Semver {
-    fn parse(text: &str) -> Result<Self, String> {
+    pub(crate) fn parse(text: &str) -> Result<Self, String> {
         let (text, _build) = split_identifiers(text, '+')?;
         let (version, pre_release) = split_identifiers(text, '-')?;
         let mut numbers = [0; 3];

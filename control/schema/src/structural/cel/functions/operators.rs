@@ -27,7 +27,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
             Some(charge_comparison(a, b, budget).map(|()| Value::Bool(holds)))
         }
         ("@in", [item, Value::List(list)]) => Some(contains(list, item, budget).map(Value::Bool)),
-        ("@in", [key, Value::Map(map)]) => Some(Ok(Value::Bool(map.get(key).is_some()))),
+        ("@in", [key, Value::Map(map)]) => Some(Ok(Value::Bool(map.contains(key)))),
         ("_+_", [a, b]) => add(a, b, budget),
         ("_-_" | "_*_" | "_/_" | "_%_", [a, b]) => arithmetic(function, a, b),
         ("!_", [Value::Bool(flag)]) => Some(Ok(Value::Bool(!flag))),
