@@ -11,3 +11,8 @@ pub(crate) const RESTART_RULES_MAX: usize = 20;
 /// Files of a volume that are compared with each other. Further ones get no warning if their paths
 /// overlap.
 pub(crate) const COMPARED_FILES_MAX: usize = 256;
+
+/// Devices in the allocation of a ResourceClaim. Quotas charge as many for `allocationMode: All`.
+pub(crate) const CLAIM_DEVICES_MAX: usize = 32;
+/// Pods that use one ResourceClaim at a time. Further ones wait.
+pub(crate) const CLAIM_CONSUMERS_MAX: usize = 256;

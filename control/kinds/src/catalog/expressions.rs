@@ -12,14 +12,6 @@ pub(crate) struct Scope {
 }
 
 impl Scope {
-    /// Expressions that select devices.
-    pub(crate) fn device() -> Self {
-        Self {
-            variables: vec![("device", Type::Dyn)],
-            place: Place::Validation,
-        }
-    }
-
     /// Match conditions of webhooks, and all expressions of policies.
     pub(crate) fn admission() -> Self {
         let mut variables = ["object", "oldObject", "request", "namespaceObject"]

@@ -38,7 +38,7 @@ struct Expression {
 impl Programs {
     fn get(&self, text: &str, place: Place) -> Result<Arc<Expression>, String> {
         let known = match place {
-            Place::Validation => &self.validations,
+            Place::Validation | Place::DeviceSelector => &self.validations,
             Place::Mutation => &self.mutations,
         };
         if let Some(expression) = known.read().get(text) {

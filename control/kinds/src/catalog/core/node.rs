@@ -283,7 +283,7 @@ fn pod_blocks(spec: core_v1::NodeSpec<'_>, errors: &mut Vec<FieldError>) {
 }
 
 /// Whether the text is an address block, whose address may have more bits than the prefix.
-pub(super) fn is_cidr(text: &str) -> bool {
+pub(crate) fn is_cidr(text: &str) -> bool {
     let Some((address, length)) = text.split_once('/') else {
         return false;
     };

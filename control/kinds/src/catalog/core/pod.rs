@@ -107,6 +107,13 @@ impl Strategy for Pod {
         }
         if let Some(status) = json_fields::object_mut(new, "status") {
             json_fields::set_default_zero(status, "qosClass", old.status().qos_class());
+
+            // A node that does not know these fields must not take a pod's claims away.
+            for field in ["resourceClaimStatuses", "extendedResourceClaimStatus"] {
+                if status[field].is_null() {
+                    keep_field(status, old.status().json(), field);
+                }
+            }
         }
     }
 
@@ -178,7 +185,15 @@ impl Strategy for Pod {
         match subresource {
             "ephemeralcontainers" => ephemeral::validate_change(new, old),
             "resize" => resize::validate_change(new, old),
-            _ => validate::pod_status(new.status()),
+            _ => {
+                let mut errors = validate::pod_status(new.status());
+                errors.extend(crate::catalog::checks::introduced(
+                    validate::claim_statuses,
+                    new.json(),
+                    old.json(),
+                ));
+                errors
+            }
         }
     }
 

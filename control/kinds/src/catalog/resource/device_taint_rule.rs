@@ -5,11 +5,10 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::resource_v1;
 use serde_json::Value;
 
+use super::fields;
 use crate::catalog::json_fields::{drop_status, keep_field, set, set_default};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
-
-const EFFECTS: [&str; 3] = ["NoExecute", "NoSchedule", "None"];
 
 #[derive(Debug)]
 pub(crate) struct DeviceTaintRule;
@@ -17,14 +16,14 @@ pub(crate) struct DeviceTaintRule;
 impl Strategy for DeviceTaintRule {
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
         drop_status(object);
-        if let Some(taint) = object.pointer_mut("/spec/taint") {
-            set_default(taint, "timeAdded", ctx.now.as_str());
-        }
+        date_taint(object, ctx);
     }
 
     /// A new effect is a new taint.
     fn prepare_for_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
         keep_field(new, old, "status");
+        date_taint(new, ctx);
+
         let before = resource_v1::DeviceTaintRule::of(old).spec().taint();
         let after = resource_v1::DeviceTaintRule::of(new).spec().taint();
         if before.effect() != after.effect() && before.time_added() == after.time_added() {
@@ -40,43 +39,16 @@ impl Strategy for DeviceTaintRule {
         false
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let device_taint_rule = resource_v1::DeviceTaintRule::of(object);
-        let mut errors = Vec::new();
-        let taint = device_taint_rule.spec().taint();
-        let selector = device_taint_rule.spec().device_selector();
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        validate(object)
+    }
 
-        let subdomain: fn(&str) -> Option<String> = names::dns1123_subdomain;
-        for (field, name, rule) in [
-            ("driver", selector.driver(), subdomain),
-            ("pool", selector.pool(), subdomain),
-            ("device", selector.device(), names::dns1123_label),
-        ] {
-            let path = format!("spec.deviceSelector.{field}");
-            match name {
-                Some("") if field != "device" => errors.push(FieldError::required(path, "")),
-                Some(name) => checks::named(rule, name, path, &mut errors),
-                None => {}
-            }
-        }
+    fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
+        checks::introduced(validate, new, old)
+    }
 
-        checks::named(
-            names::qualified_name_errors,
-            taint.key(),
-            "spec.taint.key",
-            &mut errors,
-        );
-        checks::named(
-            names::label_value,
-            taint.value(),
-            "spec.taint.value",
-            &mut errors,
-        );
-        match taint.effect() {
-            "" => errors.push(FieldError::required("spec.taint.effect", "")),
-            effect => checks::one_of(effect, &EFFECTS, "spec.taint.effect", &mut errors),
-        }
-        errors
+    fn validate_subresource_update(&self, new: &Value, old: &Value, _: &str) -> Vec<FieldError> {
+        checks::introduced(validate, new, old)
     }
 
     fn columns(&self) -> &[Column] {
@@ -99,6 +71,37 @@ impl Strategy for DeviceTaintRule {
             age_cell(object, now),
         ]
     }
+}
+
+fn date_taint(rule: &mut Value, ctx: &Context) {
+    if let Some(taint) = rule.pointer_mut("/spec/taint") {
+        set_default(taint, "timeAdded", ctx.now.as_str());
+    }
+}
+
+fn validate(object: &Value) -> Vec<FieldError> {
+    let rule = resource_v1::DeviceTaintRule::of(object);
+    let mut errors = Vec::new();
+
+    let selector = rule.spec().device_selector();
+    if let Some(driver) = selector.driver() {
+        fields::driver_name(driver, "spec.deviceSelector.driver", &mut errors);
+    }
+    if let Some(pool) = selector.pool() {
+        fields::pool_name(pool, "spec.deviceSelector.pool", &mut errors);
+    }
+    if let Some(device) = selector.device() {
+        checks::named(
+            names::dns1123_label,
+            device,
+            "spec.deviceSelector.device",
+            &mut errors,
+        );
+    }
+
+    fields::taint(rule.spec().taint(), "spec.taint", &mut errors);
+    fields::conditions(rule.status().conditions(), "status.conditions", &mut errors);
+    errors
 }
 
 #[cfg(test)]

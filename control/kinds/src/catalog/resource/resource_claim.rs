@@ -3,20 +3,20 @@
 use std::collections::HashSet;
 
 use kontiki_rules::names;
-use kontiki_schema::cel::Type;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, resource_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::expressions::{self, Scope};
-use crate::catalog::json_fields::{items_mut, set_default_zero, text};
+use super::fields::{self, DRIVER_CONFIGS_MAX};
+use super::{claim_status, gated};
+use crate::catalog::json_fields::{drop_status, items_mut, keep_field, set_default_zero, text};
 use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, DEFAULT_COLUMNS, Strategy};
-use crate::catalog::{age_cell, checks, field_rules, name_cell, published};
+use crate::catalog::{age_cell, checks, metadata, name_cell, published};
 
 const REQUESTS_MAX: usize = 32;
-const SELECTORS_MAX: usize = 32;
-const EXPRESSION_SIZE_MAX: usize = 10 << 10;
+const SUBREQUESTS_MAX: usize = 8;
+const CLAIM_CONSTRAINTS_MAX: usize = 32;
 
 #[derive(Debug)]
 pub(crate) struct ResourceClaim {
@@ -25,19 +25,35 @@ pub(crate) struct ResourceClaim {
 
 impl Strategy for ResourceClaim {
     fn default(&self, object: &mut Value) {
+        if let Some(allocated) = object.pointer_mut("/status/allocation/devices") {
+            items_mut(allocated, "results").for_each(default_tolerations);
+        }
+
         let Some(devices) = object.pointer_mut(&format!("{}/devices", self.spec())) else {
             return;
         };
         for request in items_mut(devices, "requests") {
             if let Some(exactly) = request.get_mut("exactly") {
-                default_count(exactly);
+                default_request(exactly);
             }
-            items_mut(request, "firstAvailable").for_each(default_count);
+            items_mut(request, "firstAvailable").for_each(default_request);
         }
+    }
+
+    fn prepare_for_create(&self, object: &mut Value, _ctx: &Context) {
+        drop_status(object);
+        self.drop_gated(object, &Value::Null);
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        keep_field(new, old, "status");
+        self.drop_gated(new, old);
     }
 
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_all_but_status(new, old);
+        gated::drop_new(gated::OF_CLAIM_STATUS, new, old);
+        claim_status::drop_deallocated(new, old);
         if let Some(Value::Object(status)) = new.get_mut("status") {
             status.retain(|_, member| member.as_array().is_none_or(|list| !list.is_empty()));
         }
@@ -57,58 +73,52 @@ impl Strategy for ResourceClaim {
 
         let requests = devices.requests();
         let path = format!("{devices_path}.requests");
-        if requests.len() > REQUESTS_MAX {
-            errors.push(FieldError::too_many(
-                path.as_str(),
-                requests.len(),
-                REQUESTS_MAX,
-            ));
-        }
         let mut seen = HashSet::new();
-        for (index, request) in requests.iter().enumerate() {
-            self::request(request, &format!("{path}[{index}]"), &mut errors);
-            let name = request.name();
-            if !seen.insert(name) {
-                errors.push(FieldError::duplicate(
-                    format!("{path}[{index}]"),
-                    request.json(),
-                ));
+        for (request, path) in fields::bounded(requests, REQUESTS_MAX, &path, &mut errors) {
+            self::request(request, &path, &mut errors);
+            if !seen.insert(request.name()) {
+                errors.push(FieldError::duplicate(path, request.json()));
             }
         }
 
-        for (index, constraint) in devices.constraints().iter().enumerate() {
-            self::constraint(
-                constraint,
-                requests,
-                &format!("{devices_path}.constraints[{index}]"),
-                &mut errors,
-            );
+        let path = format!("{devices_path}.constraints");
+        for (constraint, path) in fields::bounded(
+            devices.constraints(),
+            CLAIM_CONSTRAINTS_MAX,
+            &path,
+            &mut errors,
+        ) {
+            self::constraint(constraint, requests, &path, &mut errors);
         }
-        for (index, config) in devices.config().iter().enumerate() {
-            let path = format!("{devices_path}.config[{index}]");
+
+        let path = format!("{devices_path}.config");
+        for (config, path) in
+            fields::bounded(devices.config(), DRIVER_CONFIGS_MAX, &path, &mut errors)
+        {
             request_names(config.requests(), requests, &path, &mut errors);
-            driver_config(config.opaque(), &path, &mut errors);
+            fields::driver_config(config.opaque(), &path, &mut errors);
         }
 
         if self.is_template {
-            let labels = resource_v1::ResourceClaimTemplate::of(object)
-                .spec()
-                .metadata()
-                .labels();
-            let path = "spec.metadata.labels";
-            field_rules::labels(labels, path, &mut errors);
+            let template = resource_v1::ResourceClaimTemplate::of(object).spec();
+            for mut error in metadata::validate_texts(template.metadata()) {
+                error.field.insert_str(0, "spec.");
+                errors.push(error);
+            }
         }
         errors
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        let mut errors = if self.is_template {
-            self.validate_create(new)
-        } else {
-            Vec::new()
-        };
-        errors.extend(checks::immutable(new, old, &["spec"]));
-        errors
+        let changed = checks::immutable(&self.defaulted(new), &self.defaulted(old), &["spec"]);
+        if self.is_template && !changed.is_empty() {
+            return [self.validate_create(new), changed].concat();
+        }
+        changed
+    }
+
+    fn validate_subresource_update(&self, new: &Value, old: &Value, _: &str) -> Vec<FieldError> {
+        claim_status::validate_change(new, &self.defaulted(old))
     }
 
     fn columns(&self) -> &[Column] {
@@ -129,6 +139,20 @@ impl Strategy for ResourceClaim {
 }
 
 impl ResourceClaim {
+    /// Earlier releases stored tolerations without their default operator.
+    fn defaulted(&self, object: &Value) -> Value {
+        let mut object = object.clone();
+        self.default(&mut object);
+        object
+    }
+
+    fn drop_gated(&self, new: &mut Value, old: &Value) {
+        if let Some(spec) = new.pointer_mut(self.spec()) {
+            let stored = old.pointer(self.spec()).unwrap_or(&Value::Null);
+            gated::drop_new(gated::OF_CLAIM_SPEC, spec, stored);
+        }
+    }
+
     fn spec(&self) -> &'static str {
         if self.is_template {
             "/spec/spec"
@@ -138,7 +162,14 @@ impl ResourceClaim {
     }
 }
 
-fn default_count(request: &mut Value) {
+fn default_tolerations(parent: &mut Value) {
+    for toleration in items_mut(parent, "tolerations") {
+        set_default_zero(toleration, "operator", "Equal");
+    }
+}
+
+fn default_request(request: &mut Value) {
+    default_tolerations(request);
     set_default_zero(request, "allocationMode", "ExactCount");
     if text(request, "/allocationMode") == "ExactCount" {
         set_default_zero(request, "count", 1);
@@ -169,8 +200,9 @@ fn request(request: resource_v1::DeviceRequest<'_>, path: &str, errors: &mut Vec
         ),
         (None, false) => {
             let mut seen = HashSet::new();
-            for (index, alternative) in alternatives.iter().enumerate() {
-                let path = format!("{path}.firstAvailable[{index}]");
+            let path = format!("{path}.firstAvailable");
+            for (alternative, path) in fields::bounded(alternatives, SUBREQUESTS_MAX, &path, errors)
+            {
                 checks::named(
                     names::dns1123_label,
                     alternative.name(),
@@ -212,74 +244,53 @@ fn constraint(
 
     for (field, value) in given {
         let path = format!("{path}.{field}");
-        let (domain, name) = value.split_once('/').unwrap_or(("", value));
-        checks::named(names::c_identifier, name, path.as_str(), errors);
-        if domain.is_empty() {
+        fields::attribute_name(value, &path, errors);
+        if !value.contains('/') {
             let detail = "a fully qualified name must be a domain and a name separated by a slash";
             errors.push(FieldError::invalid(path, &json!(value), detail));
-        } else {
-            checks::named(names::dns1123_subdomain, domain, path, errors);
         }
     }
 }
 
-/// Validates which requests something applies to: `a`, or the alternative `a/b`.
-fn request_names(
+/// Validates which requests the constraint or configuration at `path` applies to.
+pub(super) fn request_names(
     full_names: Items<'_, &str>,
     requests: Items<'_, resource_v1::DeviceRequest<'_>>,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    for (index, full_name) in full_names.iter().enumerate() {
-        let path = format!("{path}.requests[{index}]");
-        let (name, alternative) = full_name
-            .split_once('/')
-            .map_or((full_name, None), |(name, rest)| (name, Some(rest)));
-        for part in [Some(name), alternative].into_iter().flatten() {
-            checks::named(names::dns1123_label, part, path.as_str(), errors);
-        }
-
-        let request = requests.iter().find(|request| request.name() == name);
-        let is_known = request.is_some_and(|request| match alternative {
-            None => !name.is_empty(),
-            Some(name) => request
-                .first_available()
-                .iter()
-                .any(|other| other.name() == name),
-        });
-        if !is_known {
-            let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
-            errors.push(FieldError::invalid(path, &json!(full_name), detail));
-        }
+    let path = format!("{path}.requests");
+    for (full_name, path) in fields::bounded(full_names, REQUESTS_MAX, &path, errors) {
+        request_name(full_name, requests, &path, errors);
     }
+    fields::unique(full_names, &path, errors);
 }
 
-/// Validates what a driver is told.
-pub(super) fn driver_config(
-    opaque: resource_v1::OpaqueDeviceConfiguration<'_>,
+/// Validates a reference to the request `a`, or to its alternative `a/b`.
+pub(super) fn request_name(
+    full_name: &str,
+    requests: Items<'_, resource_v1::DeviceRequest<'_>>,
     path: &str,
     errors: &mut Vec<FieldError>,
 ) {
-    let path = format!("{path}.opaque");
-    if !opaque.is_present() {
-        errors.push(FieldError::required(path, ""));
-        return;
+    let (name, alternative) = full_name
+        .split_once('/')
+        .map_or((full_name, None), |(name, rest)| (name, Some(rest)));
+    for part in [Some(name), alternative].into_iter().flatten() {
+        checks::named(names::dns1123_label, part, path, errors);
     }
 
-    checks::required_name(
-        names::mixed_case_subdomain,
-        opaque.driver(),
-        format!("{path}.driver"),
-        errors,
-    );
-    match opaque.parameters() {
-        Value::Null => errors.push(FieldError::required(format!("{path}.parameters"), "")),
-        Value::Object(_) => {}
-        other => errors.push(FieldError::invalid(
-            format!("{path}.parameters"),
-            other,
-            "parameters must be a valid JSON object",
-        )),
+    let request = requests.iter().find(|request| request.name() == name);
+    let is_known = request.is_some_and(|request| match alternative {
+        None => !name.is_empty(),
+        Some(name) => request
+            .first_available()
+            .iter()
+            .any(|other| other.name() == name),
+    });
+    if !is_known {
+        let detail = "must be the name of a request in the claim or the name of a request and a subrequest separated by '/'";
+        errors.push(FieldError::invalid(path, &json!(full_name), detail));
     }
 }
 
@@ -291,7 +302,8 @@ fn devices(request: resource_v1::DeviceSubRequest<'_>, path: &str, errors: &mut 
         format!("{path}.deviceClassName"),
         errors,
     );
-    selectors(request.selectors(), &format!("{path}.selectors"), errors);
+    fields::selectors(request.selectors(), &format!("{path}.selectors"), errors);
+    fields::tolerations(request.tolerations(), path, errors);
 
     let count = request.count();
     let detail = match request.allocation_mode() {
@@ -313,31 +325,6 @@ fn devices(request: resource_v1::DeviceSubRequest<'_>, path: &str, errors: &mut 
         &json!(count),
         detail,
     ));
-}
-
-/// CEL expressions that select devices.
-pub(super) fn selectors(
-    selectors: Items<'_, resource_v1::DeviceSelector<'_>>,
-    path: &str,
-    errors: &mut Vec<FieldError>,
-) {
-    if selectors.len() > SELECTORS_MAX {
-        errors.push(FieldError::too_many(path, selectors.len(), SELECTORS_MAX));
-    }
-    for (index, selector) in selectors.iter().enumerate() {
-        let path = format!("{path}[{index}].cel");
-        if !selector.cel().is_present() {
-            errors.push(FieldError::required(path, ""));
-            continue;
-        }
-        let expression = selector.cel().expression();
-        let path = format!("{path}.expression");
-        if expression.len() > EXPRESSION_SIZE_MAX {
-            errors.push(FieldError::too_long(path, EXPRESSION_SIZE_MAX));
-        } else {
-            expressions::compiled(expression, &Scope::device(), &[Type::Bool], path, errors);
-        }
-    }
 }
 
 fn state(claim: resource_v1::ResourceClaim<'_>) -> &'static str {
@@ -410,7 +397,7 @@ mod tests {
             spec.devices.requests[0].firstAvailable[0].selectors[0].cel.expression: Invalid value: "device.": compilation failed: ERROR: <input>:1:8: Syntax error: mismatched input '<EOF>' expecting IDENTIFIER
              | device.
              | .......^
-            spec.devices.requests[0].firstAvailable[0].selectors[1].cel.expression: Invalid value: "1": must evaluate to bool but got int
+            spec.devices.requests[0].firstAvailable[0].selectors[1].cel.expression: Invalid value: "1": must evaluate to bool or the unknown type, not int
             spec.devices.constraints[0].requests[1]: Invalid value: "a/c": must be the name of a request in the claim or the name of a request and a subrequest separated by '/'
             spec.devices.constraints[0].requests[2]: Invalid value: "d": must be the name of a request in the claim or the name of a request and a subrequest separated by '/'
             spec.devices.constraints[0].matchAttribute: Invalid value: "numa": a fully qualified name must be a domain and a name separated by a slash

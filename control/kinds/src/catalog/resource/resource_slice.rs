@@ -1,25 +1,33 @@
 //! ResourceSlice: devices that a driver offers, usually on one node.
 
 use std::borrow::Cow;
-use std::collections::HashSet;
 
 use kontiki_rules::names;
-use kontiki_schema::cel::is_semver;
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::resource_v1;
 use serde_json::{Value, json};
 
+use super::{device, fields, gated};
 use crate::catalog::json_fields::{items_mut, set_default};
 use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
 
 const DEVICES_MAX: usize = 128;
+/// If any of them has taints or consumes counters.
+const ADVANCED_DEVICES_MAX: usize = 64;
+const COUNTER_SETS_MAX: usize = 8;
 
 #[derive(Debug)]
 pub(crate) struct ResourceSlice;
 
 impl Strategy for ResourceSlice {
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
-        let Some(spec) = object.get_mut("spec") else {
+        self.prepare_for_update(object, &Value::Null, ctx);
+    }
+
+    fn prepare_for_update(&self, new: &mut Value, old: &Value, ctx: &Context) {
+        gated::drop_new(gated::OF_SLICE, new, old);
+
+        let Some(spec) = new.get_mut("spec") else {
             return;
         };
         for device in items_mut(spec, "devices") {
@@ -29,80 +37,15 @@ impl Strategy for ResourceSlice {
         }
     }
 
-    fn validate(&self, object: &Value) -> Vec<FieldError> {
-        let mut errors = Vec::new();
-        let spec = resource_v1::ResourceSlice::of(object).spec();
-        checks::required_name(
-            names::dns1123_subdomain,
-            spec.driver(),
-            "spec.driver",
-            &mut errors,
-        );
-        if let Some(node) = spec.node_name() {
-            match node {
-                "" => {
-                    let detail = "must be either unset or set to a non-empty string";
-                    errors.push(FieldError::invalid("spec.nodeName", &json!(""), detail));
-                }
-                node => checks::named(names::dns1123_subdomain, node, "spec.nodeName", &mut errors),
-            }
-        }
-        pool(spec.pool(), &mut errors);
-
-        let places = [
-            !spec.node_name().unwrap_or_default().is_empty(),
-            spec.node_selector().is_present(),
-            spec.all_nodes().unwrap_or(false),
-            spec.per_device_node_selection().unwrap_or(false),
-        ];
-        let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
-        match places.into_iter().filter(|is_set| *is_set).count() {
-            0 => errors.push(FieldError::required("spec", detail)),
-            1 => {}
-            _ => errors.push(FieldError::invalid(
-                "spec",
-                &Value::Null,
-                &format!("{detail}, but multiple fields are set"),
-            )),
-        }
-
-        let devices = spec.devices();
-        if devices.len() > DEVICES_MAX {
-            errors.push(FieldError::too_many(
-                "spec.devices",
-                devices.len(),
-                DEVICES_MAX,
-            ));
-        }
-        let mut seen = HashSet::new();
-        for (index, device) in devices.iter().enumerate() {
-            let path = format!("spec.devices[{index}].name");
-            let name = device.name();
-            checks::named(names::dns1123_label, name, path.as_str(), &mut errors);
-            if !seen.insert(name) {
-                errors.push(FieldError::duplicate(
-                    format!("spec.devices[{index}]"),
-                    &json!(name),
-                ));
-            }
-
-            for (attribute, value) in device.attributes().iter() {
-                if let Some(version) = value.version().filter(|version| !is_semver(version)) {
-                    let path = format!("spec.devices[{index}].attributes[{attribute}].version");
-                    let detail = "must be a string compatible with semver.org spec 2.0.0";
-                    errors.push(FieldError::invalid(path, &json!(version), detail));
-                }
-            }
-        }
-        errors
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        validate(object)
     }
 
     fn validate_update(&self, new: &Value, old: &Value) -> Vec<FieldError> {
-        checks::immutable(
-            new,
-            old,
-            &["spec.driver", "spec.pool.name", "spec.nodeName"],
-        )
+        let immutable = ["spec.driver", "spec.pool.name", "spec.nodeName"];
+        let mut errors = checks::introduced(validate, new, old);
+        errors.extend(checks::immutable(new, old, &immutable));
+        errors
     }
 
     fn columns(&self) -> &[Column] {
@@ -136,15 +79,86 @@ impl Strategy for ResourceSlice {
     }
 }
 
-fn pool(pool: resource_v1::ResourcePool<'_>, errors: &mut Vec<FieldError>) {
-    match pool.name() {
-        "" => errors.push(FieldError::required("spec.pool.name", "")),
-        name => {
-            for part in name.split('/') {
-                checks::named(names::dns1123_subdomain, part, "spec.pool.name", errors);
-            }
-        }
+fn validate(object: &Value) -> Vec<FieldError> {
+    let spec = resource_v1::ResourceSlice::of(object).spec();
+    let mut errors = Vec::new();
+    fields::driver_name(spec.driver(), "spec.driver", &mut errors);
+    pool(spec.pool(), &mut errors);
+    nodes(spec, &mut errors);
+    devices(spec, &mut errors);
+    shared_counters(spec, &mut errors);
+    errors
+}
+
+fn nodes(spec: resource_v1::ResourceSliceSpec<'_>, errors: &mut Vec<FieldError>) {
+    let flags = [
+        ("allNodes", spec.all_nodes()),
+        ("perDeviceNodeSelection", spec.per_device_node_selection()),
+    ];
+    let given = device::node_selection(
+        spec.node_name(),
+        spec.node_selector(),
+        &flags,
+        "spec",
+        errors,
+    );
+    if given.len() != 1 {
+        let detail = "exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required";
+        errors.push(device::not_exactly_one(&given, "spec", detail));
     }
+
+    // The allocator joins the selectors of a claim's devices into one term.
+    let terms = spec.node_selector().node_selector_terms();
+    if terms.len() > 1 {
+        let detail = "must have exactly one node selector term";
+        errors.push(FieldError::invalid(
+            "spec.nodeSelector.nodeSelectorTerms",
+            terms.json(),
+            detail,
+        ));
+    }
+}
+
+fn devices(spec: resource_v1::ResourceSliceSpec<'_>, errors: &mut Vec<FieldError>) {
+    let devices = spec.devices();
+    let is_plain = devices
+        .iter()
+        .all(|it| it.taints().is_empty() && it.consumes_counters().is_empty());
+    let max = if is_plain {
+        DEVICES_MAX
+    } else {
+        ADVANCED_DEVICES_MAX
+    };
+
+    let selects_nodes = spec.per_device_node_selection() == Some(true);
+    for (device, path) in fields::bounded(devices, max, "spec.devices", errors) {
+        device::validate(device, selects_nodes, &path, errors);
+    }
+    fields::unique(devices.iter().map(|it| it.name()), "spec.devices", errors);
+}
+
+fn shared_counters(spec: resource_v1::ResourceSliceSpec<'_>, errors: &mut Vec<FieldError>) {
+    let sets = spec.shared_counters();
+    if !sets.is_empty() && !spec.devices().is_empty() {
+        let detail = "only one of `sharedCounters` or `devices` is allowed";
+        errors.push(FieldError::invalid("spec", &json!(""), detail));
+    }
+
+    let path = "spec.sharedCounters";
+    for (set, path) in fields::bounded(sets, COUNTER_SETS_MAX, path, errors) {
+        checks::required_name(
+            names::dns1123_label,
+            set.name(),
+            format!("{path}.name"),
+            errors,
+        );
+        device::counters(set.counters(), &path, errors);
+    }
+    fields::unique(sets.iter().map(|set| set.name()), path, errors);
+}
+
+fn pool(pool: resource_v1::ResourcePool<'_>, errors: &mut Vec<FieldError>) {
+    fields::pool_name(pool.name(), "spec.pool.name", errors);
 
     let count = pool.resource_slice_count();
     let generation = pool.generation();
@@ -181,7 +195,7 @@ mod tests {
             spec.driver: Required value
             spec.pool.name: Required value
             spec.pool.resourceSliceCount: Invalid value: 0: must be greater than zero
-            spec: Invalid value: null: exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set"#]]
+            spec: Invalid value: "{`nodeName`, `allNodes`}": exactly one of `nodeName`, `nodeSelector`, `allNodes`, `perDeviceNodeSelection` is required, but multiple fields are set"#]]
         .assert_eq(&invalid(kind, "{spec: {nodeName: n1, allNodes: true}}"));
     }
 }

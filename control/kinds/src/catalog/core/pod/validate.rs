@@ -13,6 +13,7 @@ use crate::catalog::scheduling::priority_class::PREEMPTION_POLICIES;
 use crate::catalog::{checks, json_fields};
 
 mod certificates;
+mod claims;
 mod containers;
 mod dns;
 mod environment;
@@ -26,6 +27,7 @@ mod resources;
 mod security;
 mod volumes;
 
+pub(crate) use claims::claim_statuses;
 pub(crate) use new_pods::new_pod_spec;
 pub(crate) use placement::{node_selector, tolerations};
 pub(crate) use volumes::volume_source;
@@ -138,6 +140,7 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
         &format!("{path}.resourceClaims"),
         errors,
     );
+    claims::of_containers(spec, path, errors);
     if let Some(class) = spec.runtime_class_name() {
         checks::named(
             names::dns1123_subdomain,
