@@ -1,6 +1,7 @@
 //! The admission chain, and the plugins that depend on authorization.
 
 mod certificate_signers;
+pub mod claim_access;
 pub mod node_restriction;
 mod owner_references;
 

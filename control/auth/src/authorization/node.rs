@@ -56,12 +56,21 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
                 "can only create podcertificaterequests, and list/watch them with spec.nodeName field selector",
             ),
         },
-        // A kubelet removes those of its drivers when it starts.
-        ("resource.k8s.io", "resourceslices", "")
-            if resource.verb == "deletecollection" && is_scoped(node, resource) =>
-        {
-            Decision::Allowed
+        ("resource.k8s.io", "resourceclaims", "") if resource.verb == "get" => {
+            authorize_read(node, resource, Referent::ResourceClaim, pods)
         }
+        // For a single slice, the API server looks up whose it is.
+        ("resource.k8s.io", "resourceslices", "") => match resource.verb {
+            // NodeRestriction checks the body.
+            "create" => Decision::Allowed,
+            "list" | "watch" | "deletecollection" if is_scoped(node, resource) => Decision::Allowed,
+            "list" | "watch" | "deletecollection" => denied(
+                "can only list/watch/deletecollection resourceslices with nodeName field selector",
+            ),
+            _ => denied(&format!(
+                "no relationship found between node '{node}' and this object"
+            )),
+        },
         ("storage.k8s.io", "csinodes", "") => match resource.verb {
             // The name is in the body, which NodeRestriction checks.
             "create" => Decision::Allowed,

@@ -24,6 +24,7 @@ const APPS: &[&str] = &["apps"];
 const BATCH: &[&str] = &["batch"];
 const CERTIFICATES: &[&str] = &["certificates.k8s.io"];
 const STORAGE: &[&str] = &["storage.k8s.io"];
+const DEVICES: &[&str] = &["resource.k8s.io"];
 const ANY: &[&str] = &["*"];
 const EVENTS: Row = ("create patch update", &["", "events.k8s.io"], "events");
 
@@ -270,6 +271,33 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         ],
     ),
     (
+        "resource-claim-controller",
+        &[
+            ("get list watch", CORE, "pods"),
+            ("update patch", CORE, "pods/status"),
+            (
+                "get list watch create update patch delete",
+                DEVICES,
+                "resourceclaims",
+            ),
+            (
+                "update patch",
+                DEVICES,
+                "resourceclaims/status resourceclaims/binding",
+            ),
+            EVENTS,
+        ],
+    ),
+    (
+        "device-taint-eviction-controller",
+        &[
+            ("get list watch delete", CORE, "pods"),
+            ("update patch", CORE, "pods/status"),
+            ("update patch", DEVICES, "devicetaintrules/status"),
+            EVENTS,
+        ],
+    ),
+    (
         "pvc-protection-controller",
         &[
             (
@@ -419,6 +447,22 @@ const ROLES: &[(&str, &[Row])] = &[
                 "get list watch update patch",
                 CORE,
                 "persistentvolumes persistentvolumeclaims",
+            ),
+            ("update", CORE, "pods/finalizers"),
+            (
+                "get list watch",
+                DEVICES,
+                "deviceclasses devicetaintrules resourceslices",
+            ),
+            (
+                "get list watch create update patch delete",
+                DEVICES,
+                "resourceclaims",
+            ),
+            (
+                "update patch",
+                DEVICES,
+                "resourceclaims/status resourceclaims/binding",
             ),
             EVENTS,
         ],

@@ -4,6 +4,7 @@ use std::any::Any;
 use std::fmt;
 use std::sync::{Arc, OnceLock};
 
+use kontiki_auth::admission::claim_access::ClaimAccess;
 use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
 use kontiki_auth::authentication::user;
 use kontiki_auth::authorization;
@@ -122,8 +123,11 @@ impl Admission {
             });
         }
 
-        self.run_plugins(&mut |plugin| plugin.validate(write, object, self))
-            .await?;
+        let verb = if options.is_patch { "patch" } else { "update" };
+        let validate = &mut |plugin: &dyn Plugin| plugin.validate(write, object, self);
+        self.run_plugins(&[&ClaimAccess { verb }], validate).await?;
+        self.run_plugins(&self.plugins.0, validate).await?;
+
         let phase = &self.wait_for_view().await?.validating;
         if options.is_admitted {
             Ok(())
@@ -163,17 +167,20 @@ impl Admission {
         write: &Attributes<'_>,
         object: &mut Value,
     ) -> Result<(), ApiError> {
-        self.run_plugins(&mut |plugin| plugin.mutate(write, object, self))
-            .await
+        self.run_plugins(&self.plugins.0, &mut |plugin| {
+            plugin.mutate(write, object, self)
+        })
+        .await
     }
 
     /// A plugin that refuses gets a second try with up-to-date caches: it may have missed an object
     /// that is only just created.
     async fn run_plugins(
         &self,
+        plugins: &[&dyn Plugin],
         run: &mut (dyn FnMut(&dyn Plugin) -> Result<(), ApiError> + Send),
     ) -> Result<(), ApiError> {
-        for plugin in &self.plugins.0 {
+        for plugin in plugins {
             if run(*plugin).is_ok() {
                 continue;
             }

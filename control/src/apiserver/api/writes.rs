@@ -33,6 +33,8 @@ pub(crate) struct WriteOptions {
     pub manager: String,
     /// The written object comes from [`apply::apply`], which has recorded its manager.
     pub is_apply: bool,
+    /// The request's verb is `patch`, as is that of an apply.
+    pub is_patch: bool,
     pub restoration: Option<Restoration>,
     /// Empty for the object itself.
     pub subresource: String,

@@ -3,6 +3,8 @@
 //! A question looks only at the node's pods in one namespace, and parses only those that mention
 //! the name. So nothing is kept per pod, and the size of the cluster does not matter.
 
+use std::collections::HashMap;
+
 use kontiki_kinds::catalog::core::pod::is_mirror;
 use kontiki_kinds::catalog::json_fields::text;
 use kontiki_schema::typed::core_v1;
@@ -18,6 +20,7 @@ pub enum Referent {
     /// A PersistentVolumeClaim.
     Claim,
     ServiceAccount,
+    ResourceClaim,
 }
 
 pub trait BoundPods {
@@ -31,9 +34,10 @@ pub trait BoundPods {
                 Referent::Pod => return pod == name,
                 // The claim of an ephemeral volume is named after its pod.
                 Referent::Claim => name.starts_with(pod) || mentions(json, name),
-                Referent::Secret | Referent::ConfigMap | Referent::ServiceAccount => {
-                    mentions(json, name)
-                }
+                Referent::Secret
+                | Referent::ConfigMap
+                | Referent::ServiceAccount
+                | Referent::ResourceClaim => mentions(json, name),
             };
             may_refer
                 && references(json)
@@ -113,7 +117,7 @@ pub fn first_reference(pod: &Value) -> Option<&'static str> {
     })
 }
 
-/// All objects named in a pod's spec.
+/// All objects named in a pod's spec, and the claims that were generated for it.
 fn named_by(pod: core_v1::Pod<'_>) -> Vec<(Referent, String)> {
     let mut found = Vec::new();
     let spec = pod.spec();
@@ -148,7 +152,26 @@ fn named_by(pod: core_v1::Pod<'_>) -> Vec<(Referent, String)> {
     for volume in spec.volumes() {
         volume_references(volume, pod.metadata().name(), &mut add);
     }
+    resource_claims(pod).for_each(|name| add(Referent::ResourceClaim, name));
     found
+}
+
+/// NodeRestriction keeps a node from changing these parts of the status.
+fn resource_claims(pod: core_v1::Pod<'_>) -> impl Iterator<Item = &str> {
+    let statuses = pod.status().resource_claim_statuses().iter();
+    let generated: HashMap<_, _> = statuses
+        .map(|status| (status.name(), status.resource_claim_name()))
+        .collect();
+
+    let entries = pod.spec().resource_claims().iter();
+    let extended = pod.status().extended_resource_claim_status();
+    entries
+        .filter_map(move |entry| {
+            entry
+                .resource_claim_name()
+                .or_else(|| *generated.get(entry.name())?)
+        })
+        .chain([extended.resource_claim_name()])
 }
 
 /// Paths of secret names in volumes.

@@ -48,6 +48,10 @@ fn pods() -> Pods {
     let mut pods = Pods(Vec::new());
     let mut add = |text: &str| pods.0.push(object(text));
     add(POD);
+    add("{metadata: {name: train, namespace: team}, spec: {nodeName: a,
+          resourceClaims: [{name: a, resourceClaimName: shared}, {name: b, resourceClaimTemplateName: template}]},
+          status: {resourceClaimStatuses: [{name: a, resourceClaimName: stray}, {name: b, resourceClaimName: train-b}],
+                   extendedResourceClaimStatus: {resourceClaimName: train-extended}}}");
     add(
         "{metadata: {name: db, namespace: team}, spec: {nodeName: b, serviceAccountName: keeper,
           volumes: [{name: s, secret: {secretName: of-b}}]}}",
@@ -217,7 +221,7 @@ fn agents_access_only_their_own_node_lease_and_pods() {
 }
 
 #[test]
-fn agents_list_pods_only_by_their_node_name() {
+fn agents_list_pods_and_slices_only_by_their_node_name() {
     for (selector, expected) in [
         ("spec.nodeName=a", "yes"),
         ("spec.nodeName=a,status.phase!=Failed", "yes"),
@@ -227,10 +231,15 @@ fn agents_list_pods_only_by_their_node_name() {
         ("status.phase=Running", "no"),
     ] {
         let fields = FieldSelector::parse(selector).unwrap();
-        for verb in ["list", "watch"] {
-            let resource = "pods";
+        for (verb, group, resource) in [
+            ("list", "", "pods"),
+            ("watch", "", "pods"),
+            ("list", "resource.k8s.io", "resourceslices"),
+            ("deletecollection", "resource.k8s.io", "resourceslices"),
+        ] {
             let request = ResourceRequest {
                 verb,
+                group,
                 resource,
                 fields: Some(&fields),
                 ..ResourceRequest::default()
@@ -241,6 +250,23 @@ fn agents_list_pods_only_by_their_node_name() {
                 "{verb} {selector}"
             );
         }
+    }
+}
+
+#[test]
+fn agents_only_get_the_resource_claims_of_their_pods() {
+    for (verb, place, expected) in [
+        ("get", "team:resourceclaims:shared", "yes"),
+        ("get", "team:resourceclaims:train-b", "yes"),
+        ("get", "team:resourceclaims:train-extended", "yes"),
+        ("get", "team:resourceclaims:stray", "later"),
+        ("get", "team:resourceclaims:template", "later"),
+        ("get", "other:resourceclaims:shared", "later"),
+        ("watch", "team:resourceclaims:shared", "no"),
+        ("patch", "team:resourceclaims/status:shared", "no"),
+    ] {
+        let place = format!("resource.k8s.io:{place}");
+        assert_eq!(answer(&on(verb, &place)), expected, "{verb} {place}");
     }
 }
 

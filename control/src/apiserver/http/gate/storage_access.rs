@@ -1,6 +1,6 @@
 //! What a node agent may read to mount the volumes of its pods: the PersistentVolumes of their
 //! claims, the Secrets that these name for nodes, the node's VolumeAttachments, and tokens for
-//! drivers.
+//! drivers. Its access to single ResourceSlices depends on the stored object in the same way.
 
 use std::sync::Arc;
 
@@ -8,7 +8,7 @@ use kontiki_auth::authorization::node::{BoundPods as _, Referent};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_kinds::catalog::{Claim, kind};
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed::{core_v1, storage_v1};
+use kontiki_schema::typed::{core_v1, resource_v1, storage_v1};
 use serde_json::Value;
 
 use super::Gate;
@@ -39,6 +39,12 @@ impl Gate {
                     .spec()
                     .node_name()
                     == node
+            }),
+            "resourceslices" => cache.get(name).is_some_and(|entry| {
+                resource_v1::ResourceSlice::of(&entry.object())
+                    .spec()
+                    .node_name()
+                    == Some(node)
             }),
             "persistentvolumes" => cache
                 .get(name)
@@ -103,18 +109,19 @@ impl Gate {
     ) -> Option<(&'a ResourceRequest<'a>, Arc<WatchCache>)> {
         let Attributes::Resource(
             read @ ResourceRequest {
-                verb: "get",
-                subresource: "",
-                ..
+                subresource: "", ..
             },
         ) = request
         else {
             return None;
         };
 
-        let deciding = match (read.group, read.resource) {
-            ("", "persistentvolumes" | "secrets") => core_kind("persistentvolumes"),
-            ("storage.k8s.io", "volumeattachments") => kind(read.group, read.resource),
+        let deciding = match (read.group, read.resource, read.verb) {
+            ("", "persistentvolumes" | "secrets", "get") => core_kind("persistentvolumes"),
+            ("storage.k8s.io", "volumeattachments", "get")
+            | ("resource.k8s.io", "resourceslices", "get" | "update" | "patch" | "delete") => {
+                kind(read.group, read.resource)
+            }
             _ => return None,
         };
         Some((read, self.api.cache(deciding)))

@@ -443,6 +443,7 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
         manager: manager(call)?,
         dry_run: dry_run(call)?,
         given,
+        is_patch: call.method == Method::PATCH,
         ..call.write_options(subresource)
     })
 }
