@@ -11,8 +11,10 @@ use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Map, Value, json};
 
 use super::{Attributes, Operation, Plugin, View};
+use crate::catalog::Kind;
 use crate::catalog::pod_resources::{Amounts, add, amounts};
 
+pub mod devices;
 mod ledger;
 mod scopes;
 mod usage;
@@ -36,10 +38,18 @@ impl Plugin for ResourceQuota {
         object: &Value,
         view: &dyn View,
     ) -> Result<(), ApiError> {
-        let mut present = Totals::default();
-        for other in view.list(&write.kind.group, &write.kind.resource, write.namespace) {
-            present.add(&Usage::of(write.kind, &other));
+        let measure = |kind: &Kind| {
+            let mut totals = Totals::default();
+            for other in view.list(&kind.group, &kind.resource, write.namespace) {
+                totals.add(&Usage::of(kind, &other));
+            }
+            totals
+        };
+        if devices::applies(write, object, view) {
+            devices::check(write, object, view, |kind| measure(kind))?;
         }
+
+        let present = measure(write.kind);
         check(write, object, &quotas(write, view), &present).map(drop)
     }
 }
@@ -161,14 +171,19 @@ pub fn status<'a>(
     let mut all = Amounts::new();
     for (group, resource) in kinds {
         if !limited(&hard, group, resource).is_empty() {
-            all.extend(used(
-                quota.json(),
-                &hard,
-                (group, resource),
-                &objects(group, resource),
-            ));
+            add(
+                &mut all,
+                &used(
+                    quota.json(),
+                    &hard,
+                    (group, resource),
+                    &objects(group, resource),
+                ),
+            );
         }
     }
+    devices::include_claims(quota.json(), &mut all, &objects);
+
     json!({"hard": quota.spec().hard().json(), "used": list(&all)})
 }
 

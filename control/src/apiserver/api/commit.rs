@@ -11,7 +11,7 @@
 
 use std::sync::Arc;
 
-use kontiki_kinds::admission::resource_quota::{self, Usage};
+use kontiki_kinds::admission::resource_quota::{self, Usage, devices};
 use kontiki_kinds::admission::{Attributes, ownership};
 use kontiki_kinds::catalog::{self, Claims, Context, Taken};
 use kontiki_kinds::verbs;
@@ -102,6 +102,12 @@ impl Api {
             return Some(of(""));
         }
 
+        // Claims compete with pods for extended resources, so both pass the fence of the pods.
+        if devices::applies(write, object, self.admission()) {
+            let pods = &catalog::kind("", "pods").storage_prefix;
+            return Some(self.inner.fences.of(pods, write.namespace?));
+        }
+
         let is_limited = resource_quota::applies(write, self.admission())
             && !resource_quota::keeps_scopes(write, object);
         if !strategy.allocates(object) {
@@ -167,7 +173,11 @@ impl Api {
             .admission
             .viewed(&kind.group, &kind.resource)
             .ok_or_else(ApiError::unknown_resource)?;
-        let others = ownership::reads(commit.write, requested);
+        let others = if devices::applies(commit.write, requested, self.admission()) {
+            devices::READS
+        } else {
+            ownership::reads(commit.write, requested)
+        };
         let mut turn = fence.enter().await;
         let mut is_retry = false;
 
@@ -234,6 +244,13 @@ impl Api {
         } = *commit;
         let strategy = &key.kind.strategy;
         let namespace = key.namespace.unwrap_or_default();
+
+        // Such a write leads its round, so nothing is reserved yet.
+        if devices::applies(write, requested, self.admission()) {
+            devices::check(write, requested, self.admission(), |kind| {
+                self.cache(kind).usage(namespace)
+            })?;
+        }
 
         let quotas = resource_quota::quotas(write, self.admission());
         let usage = if quotas.is_empty() {

@@ -34,7 +34,7 @@ impl Usage {
     pub fn is_constant(kind: &Kind) -> bool {
         !matches!(
             kind.resource.as_str(),
-            "pods" | "persistentvolumeclaims" | "services"
+            "pods" | "persistentvolumeclaims" | "resourceclaims" | "services"
         )
     }
 }

@@ -7,6 +7,7 @@ use kontiki_schema::status::qualified_resource;
 use kontiki_schema::typed::core_v1;
 use serde_json::Value;
 
+use super::devices;
 use crate::catalog::core::persistent_volume::class_name;
 use crate::catalog::pod_resources::{Amounts, Requirement, amounts, of_running_pod};
 
@@ -65,6 +66,7 @@ pub(super) fn concerns(name: &str, group: &str, resource: &str) -> bool {
             name,
             "services" | "services.nodeports" | "services.loadbalancers"
         ),
+        devices::CLAIMS => devices::concerns(name),
         ("", _) => COUNTED.contains(&resource) && name == resource,
         _ => false,
     }
@@ -90,6 +92,7 @@ pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts 
             usage.extend(storage(core_v1::PersistentVolumeClaim::of(object)))
         }
         ("", "services") => usage.extend(ports(core_v1::Service::of(object))),
+        devices::CLAIMS => usage.extend(devices::of_claim(object)),
         ("", _) if COUNTED.contains(&resource) => {
             usage.insert(resource.to_owned(), count(1));
         }
@@ -98,7 +101,7 @@ pub(crate) fn of_object(group: &str, resource: &str, object: &Value) -> Amounts 
     usage
 }
 
-fn count(number: usize) -> Quantity {
+pub(super) fn count(number: usize) -> Quantity {
     Quantity {
         nanos: i128::try_from(number)
             .unwrap_or(i128::MAX)
