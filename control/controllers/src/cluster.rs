@@ -23,6 +23,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::api::resource::v1::{
+    DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
+};
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
@@ -43,6 +46,7 @@ use self::heartbeats::Heartbeats;
 use self::scales::OwnerScale;
 use super::{ControllersConfig, limits};
 
+pub(crate) mod devices;
 #[cfg(test)]
 pub(crate) mod fixture;
 pub(crate) mod gateways;
@@ -102,6 +106,11 @@ pub struct Cluster {
     pub csi_drivers: ObjectCache<CSIDriver>,
     pub capacities: ObjectCache<CSIStorageCapacity>,
     pub attachments: ObjectCache<VolumeAttachment>,
+    pub device_classes: ObjectCache<DeviceClass>,
+    pub device_taint_rules: ObjectCache<DeviceTaintRule>,
+    pub resource_claims: ObjectCache<ResourceClaim>,
+    pub claim_templates: ObjectCache<ResourceClaimTemplate>,
+    pub resource_slices: ObjectCache<ResourceSlice>,
     pub jobs: ObjectCache<Job>,
     pub cron_jobs: ObjectCache<CronJob>,
     pub budgets: ObjectCache<PodDisruptionBudget>,
@@ -175,6 +184,11 @@ impl Cluster {
             csi_drivers: ObjectCache::default(),
             capacities: ObjectCache::new(kontiki_informers::capacity::index),
             attachments: ObjectCache::new(indexes::attachment),
+            device_classes: ObjectCache::default(),
+            device_taint_rules: ObjectCache::default(),
+            resource_claims: ObjectCache::new(devices::index_claim),
+            claim_templates: ObjectCache::default(),
+            resource_slices: ObjectCache::new(devices::index_slice),
             jobs: ObjectCache::new(indexes::job),
             cron_jobs: ObjectCache::default(),
             budgets: ObjectCache::new(indexes::budget),

@@ -67,6 +67,7 @@ mod cluster_role;
 mod cron_job;
 mod daemon_set;
 mod deployment;
+mod devices;
 mod disruption;
 mod endpoint_slices;
 mod endpoints;
@@ -361,6 +362,10 @@ fn controllers(config: &ControllersConfig) -> Vec<Box<dyn Controller>> {
         Box::new(node::NodeHealth),
         Box::new(node::StrandedReplicas::new(config)),
         Box::new(node::Evictions::new(config)),
+        Box::new(devices::ClaimGeneration),
+        Box::new(devices::Reservations::default()),
+        Box::new(devices::DeviceEvictions),
+        Box::new(devices::TaintRules::default()),
         Box::new(attach_detach::AttachDetach),
         Box::new(storage_protection::Protection::Claims),
         Box::new(storage_protection::Protection::Volumes),

@@ -140,3 +140,10 @@ pub const CONTROLLERS_SILENCE_MAX: Duration = Duration::from_secs(15);
 /// A CronJob whose last time is further in the future goes on from the present. Up to this, it
 /// waits, so that leaders whose clocks differ start no Job twice.
 pub(crate) const CRON_CLOCK_SKEW_MAX: Duration = Duration::from_secs(300);
+
+/// Claims that one reconcile creates for a pod. The next one goes on.
+pub(crate) const CLAIMS_PER_SYNC_MAX: usize = 8;
+/// What the API allows in a claim's `reservedFor`. Further pods wait for a free entry.
+pub(crate) const RESERVATIONS_MAX: usize = 256;
+/// Shortest interval between counts of the pods that a DeviceTaintRule has yet to evict.
+pub(crate) const TAINT_RULE_INTERVAL: Duration = Duration::from_secs(2);

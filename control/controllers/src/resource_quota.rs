@@ -35,6 +35,20 @@ impl Controller for Quotas {
         if let Changed::ResourceQuota(change) = changed {
             keys.push(change.object().key());
         }
+        // The claims of a class count for its extended resource.
+        if let Changed::DeviceClass(change) = changed {
+            let [old, new] = [&change.old, &change.new].map(|class| {
+                class
+                    .as_ref()?
+                    .spec
+                    .as_ref()?
+                    .extended_resource_name
+                    .as_ref()
+            });
+            if old != new {
+                keys.extend(cluster.quotas.iter().map(|quota| quota.key()));
+            }
+        }
         if let Some(namespace) = changed
             .created_or_deleted_in()
             .or_else(|| namespace_of_growth(changed))
@@ -120,6 +134,16 @@ fn objects(cluster: &Cluster, namespace: &str, group: &str, plural: &str) -> Vec
             .claims
             .in_namespace(namespace)
             .map(|claim| json!(claim))
+            .collect(),
+        ("resource.k8s.io", "resourceclaims") => cluster
+            .resource_claims
+            .in_namespace(namespace)
+            .map(|claim| json!(claim))
+            .collect(),
+        ("resource.k8s.io", "deviceclasses") => cluster
+            .device_classes
+            .iter()
+            .map(|class| json!(class))
             .collect(),
         _ => {
             let present = cluster

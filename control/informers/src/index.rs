@@ -50,6 +50,14 @@ pub enum Index {
     Released,
     /// Nodes with the taint of a failure.
     Failed,
+    /// The ResourceClaim of a pod that is bound to a node.
+    ResourceClaim(Key),
+    /// The ResourceClaimTemplate that a pod names.
+    ClaimTemplate(Key),
+    /// The driver and the pool of a ResourceSlice, or of a device that a claim has.
+    Pool(String, String),
+    /// The same for slices with a `NoExecute` taint.
+    TaintedPool(String, String),
 }
 
 impl Index {

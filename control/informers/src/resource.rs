@@ -4,7 +4,7 @@ use std::borrow::Cow;
 
 use k8s_openapi::api::{
     admissionregistration, apps, autoscaling, batch, certificates, coordination, core, discovery,
-    networking, policy, rbac, storage,
+    networking, policy, rbac, resource, storage,
 };
 use k8s_openapi::apiextensions_apiserver::pkg::apis::apiextensions;
 use k8s_openapi::kube_aggregator::pkg::apis::apiregistration;
@@ -61,6 +61,11 @@ impl Resource {
     pub const CSI_DRIVER: Self = Self::of::<storage::v1::CSIDriver>();
     pub const CSI_STORAGE_CAPACITY: Self = Self::of::<storage::v1::CSIStorageCapacity>();
     pub const VOLUME_ATTACHMENT: Self = Self::of::<storage::v1::VolumeAttachment>();
+    pub const DEVICE_CLASS: Self = Self::of::<resource::v1::DeviceClass>();
+    pub const DEVICE_TAINT_RULE: Self = Self::of::<resource::v1::DeviceTaintRule>();
+    pub const RESOURCE_CLAIM: Self = Self::of::<resource::v1::ResourceClaim>();
+    pub const RESOURCE_CLAIM_TEMPLATE: Self = Self::of::<resource::v1::ResourceClaimTemplate>();
+    pub const RESOURCE_SLICE: Self = Self::of::<resource::v1::ResourceSlice>();
     pub const SERVICE: Self = Self::of::<core::v1::Service>();
     pub const ENDPOINTS: Self = Self::of::<core::v1::Endpoints>();
     pub const ENDPOINT_SLICE: Self = Self::of::<discovery::v1::EndpointSlice>();

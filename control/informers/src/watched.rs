@@ -18,6 +18,9 @@ use k8s_openapi::api::discovery::v1::EndpointSlice;
 use k8s_openapi::api::networking::v1::{Ingress, IngressClass};
 use k8s_openapi::api::policy::v1::PodDisruptionBudget;
 use k8s_openapi::api::rbac::v1::ClusterRole;
+use k8s_openapi::api::resource::v1::{
+    DeviceClass, DeviceTaintRule, ResourceClaim, ResourceClaimTemplate, ResourceSlice,
+};
 use k8s_openapi::api::storage::v1::{
     CSIDriver, CSINode, CSIStorageCapacity, StorageClass, VolumeAttachment, VolumeAttributesClass,
 };
@@ -53,6 +56,11 @@ macro_rules! with_kinds {
             CSIDriver, csi_drivers, CSIDriver, Resource::CSI_DRIVER;
             CSIStorageCapacity, capacities, CSIStorageCapacity, Resource::CSI_STORAGE_CAPACITY;
             VolumeAttachment, attachments, VolumeAttachment, Resource::VOLUME_ATTACHMENT;
+            DeviceClass, device_classes, DeviceClass, Resource::DEVICE_CLASS;
+            DeviceTaintRule, device_taint_rules, DeviceTaintRule, Resource::DEVICE_TAINT_RULE;
+            ResourceClaim, resource_claims, ResourceClaim, Resource::RESOURCE_CLAIM;
+            ResourceClaimTemplate, claim_templates, ResourceClaimTemplate, Resource::RESOURCE_CLAIM_TEMPLATE;
+            ResourceSlice, resource_slices, ResourceSlice, Resource::RESOURCE_SLICE;
             Job, jobs, Job, Resource::JOB;
             CronJob, cron_jobs, CronJob, Resource::CRON_JOB;
             PodDisruptionBudget, budgets, PodDisruptionBudget, Resource::POD_DISRUPTION_BUDGET;

@@ -20,13 +20,14 @@ use kontiki_kinds::catalog::selector::LabelSelector;
 use serde_json::json;
 
 use super::services::SERVICE_NAME;
-use super::{jobs, nodes, services};
+use super::{devices, jobs, nodes, services};
 
 pub(super) fn pod(pod: &Pod) -> Vec<Index> {
     let mut indexes = vec![Index::owner(pod)];
     indexes.extend(Index::labels(pod));
     indexes.extend(pods::node_name(pod).map(|node| Index::Node(node.to_owned())));
     indexes.extend(volumes::claims_of(pod).map(|(_, claim)| Index::Claim(claim)));
+    indexes.extend(devices::index_pod(pod));
     indexes.extend(jobs::tracker(pod).map(Index::Tracked));
     indexes.extend((pods::is_finished(pod) && !pod.is_terminating()).then_some(Index::Finished));
     indexes.extend(services::has_host_ports(pod).then_some(Index::Exposed));

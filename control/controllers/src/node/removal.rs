@@ -3,7 +3,8 @@
 //! Upstream leaves this to an administrator, because the container may still be running on a
 //! partitioned node. For most pods it is safe here, because an agent that reconnects stops all pods
 //! that the API no longer has. Pods of a StatefulSet must never run twice, so they are removed only
-//! after their node has [fenced](kontiki_rules::fencing) them.
+//! after their node has [fenced](kontiki_rules::fencing) them. So are pods with a device that
+//! other nodes can reach, since their removal gives it to the next pod.
 
 use std::time::Duration;
 
@@ -18,6 +19,7 @@ use kontiki_rules::kubelet::is_kubelet;
 use kontiki_rules::taints::{DEFAULT_TOLERATION_S, no_execute, tolerates};
 
 use super::{OUT_OF_SERVICE, UNREACHABLE, failed_at};
+use crate::cluster::devices::has_remote_device;
 use crate::cluster::nodes::{ready_status, taints_of};
 use crate::cluster::{Cluster, NODE_LEASES};
 use crate::limits;
@@ -43,7 +45,8 @@ pub(super) fn removal_at(
         .iter()
         .find(|taint| taint.key == UNREACHABLE && taint.effect == "NoExecute")?;
 
-    let due = if pod.owners().iter().any(|owner| owner.kind == "StatefulSet") {
+    let is_stateful = pod.owners().iter().any(|owner| owner.kind == "StatefulSet");
+    let due = if is_stateful || has_remote_device(cluster, pod) {
         fenced_at(cluster, pod, node)?
     } else {
         let since = taint.time_added.as_ref().map_or(now, |time| time.0);
