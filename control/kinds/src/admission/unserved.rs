@@ -1,44 +1,13 @@
-//! Warns of kinds and fields that are stored, but that no controller or agent acts on yet.
+//! Warns of fields that are stored, but that no controller or agent acts on yet.
 //! `docs/reference/kubernetes.md` lists them as well.
 
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
-use super::{Attributes, Operation, Plugin, View};
+use super::{Attributes, Plugin, View};
 
-/// API group, resource, and what is missing.
-pub const UNSERVED: &[(&str, &str, &str)] = &[
-    (
-        "networking.k8s.io",
-        "servicecidrs",
-        "the range of Service addresses is fixed",
-    ),
-    (
-        "resource.k8s.io",
-        "deviceclasses",
-        "no device is allocated from it",
-    ),
-    (
-        "resource.k8s.io",
-        "devicetaintrules",
-        "no pod is evicted or kept away",
-    ),
-    (
-        "resource.k8s.io",
-        "resourceclaims",
-        "no device is allocated to it",
-    ),
-    (
-        "resource.k8s.io",
-        "resourceclaimtemplates",
-        "no claim is created from it",
-    ),
-    (
-        "resource.k8s.io",
-        "resourceslices",
-        "its devices are not allocated",
-    ),
-];
+/// Empty: every kind has its effect. Earlier releases exported it.
+pub const UNSERVED: &[(&str, &str, &str)] = &[];
 
 /// Kind, path of the field, and what is missing. Pods have their own list.
 const UNSERVED_FIELDS: &[(&str, &str, &str)] = &[
@@ -52,6 +21,21 @@ const UNSERVED_FIELDS: &[(&str, &str, &str)] = &[
         "Node",
         "spec.podPreemptionPolicy",
         "the scheduler does not read it",
+    ),
+    (
+        "PriorityLevelConfiguration",
+        "spec.exempt.lendablePercent",
+        "levels do not lend seats",
+    ),
+    (
+        "PriorityLevelConfiguration",
+        "spec.limited.borrowingLimitPercent",
+        "levels do not lend seats",
+    ),
+    (
+        "PriorityLevelConfiguration",
+        "spec.limited.lendablePercent",
+        "levels do not lend seats",
     ),
 ];
 
@@ -69,18 +53,6 @@ impl Plugin for Unserved {
         object: &Value,
         _view: &dyn View,
     ) -> Result<(), ApiError> {
-        let is_unserved = |(group, resource, _): &&(&str, &str, &str)| {
-            *group == write.kind.group && *resource == write.kind.resource
-        };
-        if write.operation == Operation::Create
-            && let Some((_, _, missing)) = UNSERVED.iter().find(is_unserved)
-        {
-            write.warnings.add(format!(
-                "{} {:?} has no effect yet: {missing}",
-                write.kind.kind, write.name
-            ));
-        }
-
         for (_, path, missing) in UNSERVED_FIELDS
             .iter()
             .filter(|(kind, ..)| *kind == write.kind.kind)
@@ -110,24 +82,23 @@ fn has(object: &Value, path: &str) -> bool {
 #[cfg(test)]
 mod tests {
     use super::*;
-    use crate::catalog::kind;
+    use crate::admission::test_cluster::{Cluster, warnings};
 
     const DOCUMENT: &str = include_str!("../../../../docs/reference/kubernetes.md");
 
     #[test]
-    fn no_kind_of_dynamic_resource_allocation_is_silent() {
-        for known in crate::catalog::kinds()
-            .iter()
-            .filter(|kind| kind.group == "resource.k8s.io")
-        {
-            assert!(
-                UNSERVED
-                    .iter()
-                    .any(|(_, resource, _)| *resource == known.resource),
-                "{}",
-                known.kind
-            );
-        }
+    fn a_level_that_would_lend_seats_gets_a_warning() {
+        let lending = |percent: u8| {
+            let level = format!("{{spec: {{limited: {{lendablePercent: {percent}}}}}}}");
+            warnings(
+                &Unserved,
+                &Cluster::default(),
+                "prioritylevelconfigurations",
+                &level,
+            )
+        };
+        assert_eq!(lending(0), "");
+        assert!(lending(50).starts_with("spec.limited.lendablePercent has no effect"));
     }
 
     #[test]
@@ -140,13 +111,6 @@ mod tests {
                 DOCUMENT.contains(&format!("`{}`", known.kind)),
                 "docs/reference/kubernetes.md does not mention {}",
                 known.kind
-            );
-        }
-        for (group, resource, missing) in UNSERVED {
-            let row = format!("| `{}` | {missing} |", kind(group, resource).kind);
-            assert!(
-                DOCUMENT.contains(&row),
-                "docs/reference/kubernetes.md lacks the row {row}"
             );
         }
         for (kind, field, missing) in UNSERVED_FIELDS {

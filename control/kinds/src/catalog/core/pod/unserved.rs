@@ -17,7 +17,6 @@ const NO_SELINUX: &str = "labels are not set";
 /// Message, field, and what is missing.
 const UNSERVED: &[(&str, &str, &str)] = &[
     ("PodSpec", "evictionResponders", "nothing asks them"),
-    ("PodSpec", "resourceClaims", "no device is allocated"),
     (
         "PodSpec",
         "schedulingGroup",
