@@ -68,7 +68,10 @@ pub(crate) fn rejection(
         let pool = pools.iter().find(|(page, _)| resource(**page) == *name);
         let capacity = pool.map_or(0, |(_, total)| *total);
         let requested = pod_total(spec, name);
-        let used = others().iter().filter_map(|other| Some(pod_total(other.spec.as_ref()?, name))).fold(0, u64::saturating_add);
+        let used = others()
+            .iter()
+            .filter_map(|other| Some(pod_total(other.spec.as_ref()?, name)))
+            .fold(0, u64::saturating_add);
         if pool.is_some() && requested.saturating_add(used) <= capacity {
             return None;
         }
@@ -79,7 +82,8 @@ pub(crate) fn rejection(
             _ => "OutOfhugepages",
         };
         let message = format!(
-            "Pod was rejected: Node didn't have enough resource: {name}, requested: {requested}, used: {used}, capacity: {capacity}"
+            "Pod was rejected: Node didn't have enough resource: {name}, \
+             requested: {requested}, used: {used}, capacity: {capacity}"
         );
         Some((reason, message))
     })
