@@ -108,7 +108,7 @@ pub fn run(
         }
 
         let devices = Devices::open(&files).map_err(|source| AgentError::Io {
-            what: files.device_record().display().to_string(),
+            what: "cannot read which pods hold devices".to_owned(),
             source,
         })?;
         let restored = recover(&runtime, files).await?;
@@ -340,6 +340,7 @@ impl Agent {
                 evictor.run(),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),
+                Box::pin(self.devices.claims.serve(&self.client, &config.node_name)),
                 Box::pin(self.devices.serve_pod_resources({
                     let pod_table = pod_table.clone();
                     move || pod_table.all()

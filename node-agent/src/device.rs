@@ -8,11 +8,14 @@
 //!
 //! An assignment is on disk before a container uses it, so no restart of agent or plugin gives a
 //! device to two pods.
+//!
+//! With `claims`, the scheduler chooses the devices instead, and they too arrive through `cdi`.
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 mod access;
 mod cdi;
+pub(crate) mod claims;
 mod inventory;
 mod messages;
 mod plugins;
@@ -20,25 +23,28 @@ mod pod_resources;
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 
-use k8s_openapi::api::core::v1::Pod;
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceStatus};
 use kube::ResourceExt as _;
 use parking_lot::Mutex;
+use serde::de::DeserializeOwned;
 use tokio::sync::watch;
 use tokio::task::AbortHandle;
 
 pub(crate) use self::access::Additions;
+use self::claims::Claims;
 pub(crate) use self::inventory::Count;
 use self::inventory::{Assignment, Chooser, Inventory, Plugin};
+use self::messages::{Access, CdiDevice};
 use self::plugins::VERSION;
 use crate::io::files::Files;
 use crate::io::grpc::CallError;
 use crate::io::{spawn_blocking, with_path};
 use crate::keyed_lock::KeyedLock;
 use crate::limits::DEVICE_WAIT_TIMEOUT;
-use crate::spec::StartFailure;
+use crate::spec::{StartFailure, spec_of};
 
 /// Why a plugin is refused, or a container cannot have its devices.
 #[derive(Debug, thiserror::Error)]
@@ -63,7 +69,25 @@ pub(crate) enum DeviceError {
     NoDeviceNode(String),
 }
 
+/// What a pod's status has to know of its devices.
+#[derive(Debug, Default)]
+pub(crate) struct PodDevices {
+    /// A claim may still be prepared for the pod.
+    pub holds_claims: bool,
+    /// `allocatedResourcesStatus`, by container.
+    pub health: BTreeMap<String, Vec<ResourceStatus>>,
+}
+
+impl PodDevices {
+    pub(crate) fn is_empty(&self) -> bool {
+        !self.holds_claims && self.health.is_empty()
+    }
+}
+
 pub struct Devices {
+    pub(crate) claims: Arc<Claims>,
+    /// Any [`PodDevices`] may have changed.
+    changed: watch::Sender<()>,
     /// Has the sockets of agent and plugins.
     sockets_dir: PathBuf,
     record: PathBuf,
@@ -82,12 +106,12 @@ impl Devices {
     /// # Errors
     /// If the record of a previous agent is unreadable.
     pub fn open(files: &Files) -> io::Result<Arc<Self>> {
-        let inventory: Inventory = match std::fs::read(files.device_record()) {
-            Err(error) if error.kind() == io::ErrorKind::NotFound => Inventory::default(),
-            bytes => serde_json::from_slice(&bytes?)?,
-        };
+        let inventory: Inventory = read_record(&files.device_record())?;
+        let changed = watch::Sender::new(());
 
         Ok(Arc::new(Self {
+            claims: Claims::open(files.claim_records(), changed.clone())?,
+            changed,
             sockets_dir: files.kubelet_dir().join("device-plugins"),
             record: files.device_record(),
             counts: watch::Sender::new(inventory.counts()),
@@ -101,6 +125,25 @@ impl Devices {
     /// By resource name.
     pub(crate) fn counts(&self) -> watch::Receiver<BTreeMap<String, Count>> {
         self.counts.subscribe()
+    }
+
+    /// Tells when to call [`Self::of_pod`] again.
+    pub(crate) fn changes(&self) -> watch::Receiver<()> {
+        self.changed.subscribe()
+    }
+
+    pub(crate) fn of_pod(&self, pod: &Pod) -> PodDevices {
+        let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+        let health = spec_of(pod).containers.iter().filter_map(|container| {
+            let mut statuses = self.inventory.borrow().health(uid, &container.name);
+            statuses.extend(self.claims.health(pod, container));
+            (!statuses.is_empty()).then(|| (container.name.clone(), statuses))
+        });
+
+        PodDevices {
+            holds_claims: self.claims.holds(uid),
+            health: health.collect(),
+        }
     }
 
     /// Reason and message, if a new pod cannot have its devices beside the `others`.
@@ -124,14 +167,14 @@ impl Devices {
     pub(crate) async fn prepare(
         &self,
         pod: &Pod,
-        container: &str,
+        container: &Container,
     ) -> Result<Additions, StartFailure> {
         let mut accesses = Vec::new();
         // All pods take resources in the same order, so two never wait for each other.
         let wanted = self.inventory.borrow().wanted_by(pod);
         for name in wanted {
             let (plugin, mut held) = Box::pin(self.assign(&name, pod)).await?;
-            let Some(Assignment { ids, access }) = held.remove(container) else {
+            let Some(Assignment { ids, access }) = held.remove(&container.name) else {
                 continue;
             };
             Box::pin(plugin.pre_start(ids))
@@ -140,17 +183,31 @@ impl Devices {
             accesses.push(access);
         }
 
+        for granted in self.claims.granted(pod, container) {
+            let ids = (granted.devices.into_iter()).flat_map(|(_, device)| device.cdi_ids);
+            accesses.push(Access {
+                cdi_devices: ids.map(|name| CdiDevice { name }).collect(),
+                ..Access::default()
+            });
+        }
+
         if accesses.is_empty() {
             return Ok(Additions::default());
         }
-        spawn_blocking(move || Additions::resolve(&accesses, &cdi::DIRECTORIES.map(PathBuf::from)))
+        let resolve = move || {
+            accesses.iter().try_for_each(make_missing_host_paths)?;
+            Additions::resolve(&accesses, &cdi::DIRECTORIES.map(PathBuf::from))
+        };
+        spawn_blocking(resolve)
             .await
             .unwrap_or_else(|error| Err(io::Error::other(error).into()))
             .map_err(|error| StartFailure::Create(error.to_string()))
     }
 
-    /// Frees the devices of a pod whose containers are gone.
+    /// Frees the devices of a pod whose containers are gone, and begins to unprepare its claims.
     pub(crate) async fn release(&self, pod_uid: &str) {
+        self.claims.release(pod_uid);
+
         let has_held = self.inventory.send_if_modified(|inventory| {
             inventory
                 .resources
@@ -177,6 +234,7 @@ impl Devices {
             .resources
             .values()
             .flat_map(|resource| resource.holders.keys().cloned())
+            .chain(self.claims.pods())
             .collect()
     }
 
@@ -247,17 +305,39 @@ impl Devices {
             self.counts
                 .send_if_modified(|counts| std::mem::replace(counts, new) != *counts);
         });
+        self.changed.send_replace(());
     }
 
     async fn save(&self) -> io::Result<()> {
         let _saving = self.saving.lock().await;
         let bytes = serde_json::to_vec(&*self.inventory.borrow())?;
-        let path = self.record.clone();
-        let write = move || {
-            kontiki_data_dir::durable::write(&path, &bytes).map_err(|error| with_path(&path, error))
-        };
-        spawn_blocking(write).await.map_err(io::Error::other)?
+        write_record(&self.record, bytes).await
     }
+}
+
+/// As containerd does.
+fn make_missing_host_paths(access: &Access) -> io::Result<()> {
+    let paths = (access.mounts.iter()).map(|mount| Path::new(&mount.host_path));
+    paths
+        .filter(|path| path.is_absolute() && !path.exists())
+        .try_for_each(|path| std::fs::create_dir_all(path).map_err(|error| with_path(path, error)))
+}
+
+fn read_record<T: DeserializeOwned + Default>(path: &Path) -> io::Result<T> {
+    match std::fs::read(path) {
+        Err(error) if error.kind() == io::ErrorKind::NotFound => Ok(T::default()),
+        bytes => bytes
+            .and_then(|bytes| Ok(serde_json::from_slice(&bytes)?))
+            .map_err(|error| with_path(path, error)),
+    }
+}
+
+async fn write_record(path: &Path, bytes: Vec<u8>) -> io::Result<()> {
+    let path = path.to_owned();
+    let write = move || {
+        kontiki_data_dir::durable::write(&path, &bytes).map_err(|error| with_path(&path, error))
+    };
+    spawn_blocking(write).await.map_err(io::Error::other)?
 }
 
 /// Reason and message, in a kubelet's words.

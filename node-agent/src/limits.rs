@@ -340,7 +340,7 @@ pub const TOKEN_LIFETIME_S: i64 = 3600;
 
 /// A call to a CSI driver fails after this, and is retried.
 pub const CSI_CALL_TIMEOUT: Duration = Duration::from_secs(120);
-/// A driver that takes longer to register is tried again after the others.
+/// A driver that takes longer to register is tried again.
 pub const CSI_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
 /// A pod whose volume is not attached by then gets an Event, and keeps waiting.
 pub const CSI_ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
@@ -364,6 +364,18 @@ pub const DEVICE_RETRY_DELAY: Duration = Duration::from_millis(100);
 /// The devices of a plugin that has stopped are unhealthy for this long, and then leave the Node's
 /// capacity.
 pub const DEVICE_PLUGIN_GRACE: Duration = Duration::from_secs(300);
+/// A call to a DRA driver fails after this, and is retried.
+pub(crate) const DRA_CALL_TIMEOUT: Duration = Duration::from_secs(45);
+/// Poll interval for whether a DRA driver still listens, and for expired reports of health.
+pub(crate) const DRA_POLL_INTERVAL: Duration = Duration::from_secs(5);
+/// A DRA driver that is away for longer loses its ResourceSlices. An update takes less.
+pub(crate) const DRA_WIPE_DELAY: Duration = Duration::from_secs(30);
+/// A device's health is unknown this long after its last report, unless that sets another time.
+pub(crate) const DRA_HEALTH_TIMEOUT: Duration = Duration::from_secs(30);
+/// Devices of one DRA driver with a report. The health of further ones is unknown.
+pub(crate) const DRA_HEALTH_DEVICES_MAX: usize = 16_384;
+/// The API's limit for the message of such a report. A longer one is cut.
+pub(crate) const DRA_HEALTH_MESSAGE_BYTES_MAX: usize = 1024;
 /// Connections to each `kubelet.sock`. Further ones wait.
 pub const DEVICE_REGISTRATIONS_MAX: usize = 256;
 /// Size of a request to a `kubelet.sock`. A larger one is refused.

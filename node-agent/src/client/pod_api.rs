@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, PodCertificateProjection, Secret,
     Service,
 };
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::jiff::Timestamp;
 use serde_json::Value;
 
@@ -24,6 +25,13 @@ pub trait PodApi: Send + Sync {
         name: &str,
     ) -> Result<Option<PersistentVolumeClaim>, ApiFailure>;
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure>;
+    async fn resource_claim(
+        &self,
+        _namespace: &str,
+        _name: &str,
+    ) -> Result<Option<ResourceClaim>, ApiFailure> {
+        Ok(None)
+    }
     /// The handler of a RuntimeClass.
     async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure>;
     /// Whether the pod still exists and is not being deleted.

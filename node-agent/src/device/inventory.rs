@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::PathBuf;
 
-use k8s_openapi::api::core::v1::{Container, Pod};
+use k8s_openapi::api::core::v1::{Container, Pod, ResourceHealth, ResourceStatus};
 use serde::{Deserialize, Serialize};
 
 use super::messages::{Access, Candidates, Options};
@@ -60,6 +60,18 @@ impl Inventory {
             .collect()
     }
 
+    /// Of the devices that a container holds.
+    pub(super) fn health(&self, pod_uid: &str, container: &str) -> Vec<ResourceStatus> {
+        let statuses = self.resources.iter().filter_map(|(name, resource)| {
+            let ids = &resource.holders.get(pod_uid)?.get(container)?.ids;
+            Some(ResourceStatus {
+                name: name.clone(),
+                resources: Some(ids.iter().map(|id| resource.health(id)).collect()),
+            })
+        });
+        statuses.collect()
+    }
+
     /// The resources of plugins that the pod asks for. Like a kubelet, the agent ignores other
     /// extended resources.
     pub(super) fn wanted_by(&self, pod: &Pod) -> Vec<String> {
@@ -107,6 +119,19 @@ impl Resource {
         devices
             .filter(|(_, is_healthy)| **is_healthy)
             .map(|(id, _)| id)
+    }
+
+    fn health(&self, id: &str) -> ResourceHealth {
+        let health = match (self.plugin.as_ref()).and_then(|plugin| plugin.devices.get(id)) {
+            Some(true) => "Healthy",
+            Some(false) => "Unhealthy",
+            None => "Unknown",
+        };
+        ResourceHealth {
+            resource_id: id.to_owned(),
+            health: Some(health.to_owned()),
+            message: None,
+        }
     }
 
     pub(super) fn free(&self) -> BTreeSet<String> {
@@ -164,8 +189,17 @@ pub(super) fn requests<'a>(pod: &'a Pod, resource: &str) -> Vec<(ContainerKind, 
     };
     let containers = pod.spec.iter().flat_map(containers_of);
     containers
+        .filter(|(_, container)| !is_from_claim(pod, &container.name, resource))
         .filter_map(|(kind, container)| Some((kind, container.name.as_str(), limit(container)?)))
         .collect()
+}
+
+/// Whether a DRA driver provides the resource, which a plugin may have done before.
+fn is_from_claim(pod: &Pod, container: &str, resource: &str) -> bool {
+    (pod.status.iter())
+        .flat_map(|status| &status.extended_resource_claim_status)
+        .flat_map(|claim| &claim.request_mappings)
+        .any(|mapping| mapping.container_name == container && mapping.resource_name == resource)
 }
 
 /// The most devices that the pod uses at one time.
@@ -289,6 +323,17 @@ mod tests {
             format!("{kept}>{}", chooser.take(kind, count, &preferred).concat())
         });
         assert_eq!(Vec::from_iter(taken), [">dc", "->c", "->d", "d>da"]);
+    }
+
+    #[test]
+    fn a_resource_from_a_claim_needs_no_plugin() {
+        let mappings = json!([{"containerName": "c", "resourceName": GPU}]);
+        let status = json!({"extendedResourceClaimStatus": {"requestMappings": mappings}});
+        let mut pod = pod("p", &[], 1);
+        pod.status = serde_json::from_value(status).unwrap();
+
+        assert_eq!(inventory("A", "").shortage(&pod, &[]), None);
+        assert!(inventory("a", "").wanted_by(&pod).is_empty());
     }
 
     #[test]

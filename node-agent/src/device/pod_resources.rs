@@ -11,7 +11,9 @@ use prost::Message;
 use tonic::Status;
 
 use super::Devices;
+use super::claims::{Claims, Granted};
 use super::inventory::Inventory;
+use super::messages::CdiDevice;
 use crate::io::grpc_server::{self, Call, Reply, unary};
 use crate::spec::{ContainerKind, containers_of, is_terminal, spec_of};
 
@@ -57,6 +59,32 @@ struct ContainerResources {
     name: String,
     #[prost(message, repeated, tag = "2")]
     devices: Vec<ContainerDevices>,
+    #[prost(message, repeated, tag = "5")]
+    claims: Vec<DynamicResource>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct DynamicResource {
+    #[prost(string, tag = "2")]
+    claim_name: String,
+    #[prost(string, tag = "3")]
+    claim_namespace: String,
+    #[prost(message, repeated, tag = "4")]
+    devices: Vec<ClaimResource>,
+}
+
+#[derive(Clone, PartialEq, Message)]
+struct ClaimResource {
+    #[prost(message, repeated, tag = "1")]
+    cdi_devices: Vec<CdiDevice>,
+    #[prost(string, tag = "2")]
+    driver: String,
+    #[prost(string, tag = "3")]
+    pool: String,
+    #[prost(string, tag = "4")]
+    name: String,
+    #[prost(string, optional, tag = "5")]
+    share_id: Option<String>,
 }
 
 #[derive(Clone, PartialEq, Message)]
@@ -79,7 +107,9 @@ impl Devices {
         let route = move |call| {
             let inventory = devices.inventory.borrow();
             let active = pods().into_iter().filter(|pod| !is_terminal(pod));
-            let pods = active.map(|pod| resources_of(&pod, &inventory)).collect();
+            let pods = active
+                .map(|pod| resources_of(&pod, &inventory, &devices.claims))
+                .collect();
             route(call, pods, allocatable(&inventory))
         };
 
@@ -121,7 +151,7 @@ fn get(
 }
 
 /// Leaves out init containers, whose devices later containers reuse.
-fn resources_of(pod: &Pod, inventory: &Inventory) -> PodResources {
+fn resources_of(pod: &Pod, inventory: &Inventory, claims: &Claims) -> PodResources {
     let uid = pod.uid().unwrap_or_default();
     let held_by = |container: &str| {
         let held = inventory.resources.iter().filter_map(|(name, resource)| {
@@ -136,11 +166,32 @@ fn resources_of(pod: &Pod, inventory: &Inventory) -> PodResources {
         .map(|(_, container)| ContainerResources {
             name: container.name.clone(),
             devices: held_by(&container.name),
+            claims: (claims.granted(pod, container).into_iter())
+                .map(|granted| dynamic_resource(pod, granted))
+                .collect(),
         });
     PodResources {
         name: pod.name_any(),
         namespace: pod.namespace().unwrap_or_default(),
         containers: containers.collect(),
+    }
+}
+
+fn dynamic_resource(pod: &Pod, granted: Granted) -> DynamicResource {
+    let devices = (granted.devices.into_iter()).map(|(driver, device)| ClaimResource {
+        cdi_devices: (device.cdi_ids.into_iter())
+            .map(|name| CdiDevice { name })
+            .collect(),
+        driver,
+        pool: device.pool,
+        name: device.name,
+        share_id: device.share_id,
+    });
+
+    DynamicResource {
+        claim_name: granted.claim_name,
+        claim_namespace: pod.namespace().unwrap_or_default(),
+        devices: devices.collect(),
     }
 }
 

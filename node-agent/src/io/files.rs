@@ -93,6 +93,11 @@ impl Files {
         self.data_dir.join("devices.json")
     }
 
+    /// Lists the ResourceClaims that may be prepared.
+    pub(crate) fn claim_records(&self) -> PathBuf {
+        self.data_dir.join("resource-claims.json")
+    }
+
     /// Parent of the mount points of NFS shares.
     pub fn shares_dir(&self) -> PathBuf {
         self.run_dir.join("shares")

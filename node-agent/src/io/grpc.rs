@@ -1,4 +1,4 @@
-//! Calls the gRPC services that CSI drivers and device plugins offer on Unix sockets.
+//! Calls the gRPC services that CSI drivers, DRA drivers and device plugins offer on Unix sockets.
 //!
 //! Each call has its own connection, because plugins restart.
 

@@ -6,6 +6,7 @@
 //! be called at any time. [`super::status::of`] derives the pod's status from this state.
 
 mod container;
+mod devices;
 mod input;
 mod invariants;
 mod resize;
@@ -29,6 +30,7 @@ use super::backoff::Retry;
 use super::restart::RestartPolicy;
 use super::termination::Termination;
 pub use crate::client::recorder::Note;
+use crate::device::PodDevices;
 use crate::eviction::Eviction;
 use crate::limits::GRACE_DEFAULT_S;
 use crate::spec::{ContainerKind, spec_of};
@@ -128,7 +130,7 @@ pub enum Verdict {
 pub enum Step {
     /// → `VolumesReady` | `VolumesFailed`
     PrepareVolumes,
-    /// → `SandboxReady` | `SandboxFailed`
+    /// Prepare the pod's claims first → `SandboxReady` | `SandboxFailed`
     CreateSandbox,
     /// → `ImageReady` | `ImageFailed`
     EnsureImage {
@@ -250,6 +252,8 @@ pub struct Machine {
     pub resizing: Resizing,
     /// Why the node has stopped the pod in favour of others.
     pub disruption: Option<String>,
+    /// The driver keeps it up to date.
+    pub(crate) devices: PodDevices,
     policy: RestartPolicy,
     stop_grace_s: i64,
     /// When the grace period of the whole pod ends.
@@ -288,6 +292,7 @@ impl Machine {
             finished: None,
             resizing: Resizing::of(spec),
             disruption: None,
+            devices: PodDevices::default(),
             stop_grace_s: spec
                 .termination_grace_period_seconds
                 .unwrap_or(GRACE_DEFAULT_S),

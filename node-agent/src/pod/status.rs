@@ -51,7 +51,7 @@ pub(crate) fn of(
     let some =
         |statuses: Vec<ContainerStatus>| Some(statuses).filter(|statuses| !statuses.is_empty());
 
-    let finished = machine.finished.as_ref();
+    let finished = machine.reported_end();
     let phase = phase(machine);
     PodStatus {
         observed_generation: machine.pod.metadata.generation,
@@ -90,7 +90,7 @@ pub(crate) fn of(
 }
 
 pub(crate) fn phase(machine: &Machine) -> Phase {
-    if let Some(finished) = &machine.finished {
+    if let Some(finished) = machine.reported_end() {
         return finished.phase;
     }
     let mut init = machine
@@ -413,7 +413,7 @@ fn container_status(
             .volume_mounts
             .as_ref()
             .map(|mounts| mounts.iter().map(mount_status).collect()),
-        ..ContainerStatus::default()
+        allocated_resources_status: machine.devices.health.get(&record.name).cloned(),
     }
 }
 

@@ -129,6 +129,13 @@ mod tests {
     }
 
     #[test]
+    fn the_names_of_claims_are_left_alone() {
+        let patch = patch(json!({}), json!({"resourceClaimStatuses": [{"name": "a"}]}));
+        assert_eq!(patch.get("resourceClaimStatuses"), None);
+        assert_eq!(patch.get("extendedResourceClaimStatus"), None);
+    }
+
+    #[test]
     fn what_is_over_is_deleted() {
         let stored = json!({
             "conditions": [{"type": "PodResizePending", "status": "True"}],

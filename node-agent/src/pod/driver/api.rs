@@ -17,6 +17,7 @@ use k8s_openapi::api::core::v1::{
     Secret, Service, ServiceAccount,
 };
 use k8s_openapi::api::node::v1::RuntimeClass;
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::jiff::Timestamp;
 use kube::api::{
     DeleteParams, ListParams, ObjectMeta, Patch, PatchParams, PostParams, Preconditions,
@@ -133,6 +134,17 @@ impl PodApi for KubeApi {
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
         Api::all(self.client.clone())
+            .get_opt(name)
+            .await
+            .map_err(failure)
+    }
+
+    async fn resource_claim(
+        &self,
+        namespace: &str,
+        name: &str,
+    ) -> Result<Option<ResourceClaim>, ApiFailure> {
+        Api::namespaced(self.client.clone(), namespace)
             .get_opt(name)
             .await
             .map_err(failure)

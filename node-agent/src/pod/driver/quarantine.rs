@@ -143,4 +143,5 @@ async fn stop(context: &Context, pod: &Pod, grace_s: i64) {
 
     sandbox::remove(context, &uid).await;
     context.devices.release(&uid).await;
+    context.devices.claims.released(&uid).await;
 }

@@ -155,7 +155,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
     let image = &start.image;
     let spec = spec_of(pod);
 
-    let mut devices = context.devices.prepare(pod, &container.name).await?;
+    let mut devices = context.devices.prepare(pod, container).await?;
     let mut mounts = std::mem::take(&mut devices.mounts);
     let defaults = [image.config.env.as_slice(), &devices.env].concat();
 

@@ -1,6 +1,7 @@
 //! Runs pod workers against a fake runtime, image store and API, and checks the order of their
 //! actions.
 
+mod claims;
 mod hooks;
 mod lists;
 mod volumes;
@@ -14,6 +15,7 @@ use async_trait::async_trait;
 use k8s_openapi::api::core::v1::{
     ConfigMap, PersistentVolume, PersistentVolumeClaim, Pod, Secret, Service,
 };
+use k8s_openapi::api::resource::v1::ResourceClaim;
 use k8s_openapi::jiff::Timestamp;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -115,6 +117,14 @@ impl PodApi for Fakes {
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
         Ok(self.volumes.lock().get(name).cloned())
+    }
+
+    async fn resource_claim(
+        &self,
+        _: &str,
+        name: &str,
+    ) -> Result<Option<ResourceClaim>, ApiFailure> {
+        Ok(Some(claims::allocated(name)))
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
@@ -315,6 +325,7 @@ impl Containers for Fakes {
 }
 
 struct Fixture {
+    context: Arc<Context>,
     fakes: Arc<Fakes>,
     inbox: mpsc::Sender<Message>,
     files: Files,
@@ -325,6 +336,13 @@ struct Fixture {
 fn pod(spec: Value) -> Pod {
     let meta = json!({"name": "p", "namespace": "ns", "uid": "u1"});
     serde_json::from_value(json!({"metadata": meta, "spec": spec})).unwrap()
+}
+
+fn client_without_server() -> kube::Client {
+    let no_server = tower::service_fn(async |_| {
+        Err::<http::Response<kube::client::Body>, _>("no CSI volumes here")
+    });
+    kube::Client::new(no_server, "ns")
 }
 
 fn context(fakes: &Arc<Fakes>, dir: &Path) -> Arc<Context> {
@@ -344,17 +362,9 @@ fn context(fakes: &Arc<Fakes>, dir: &Path) -> Arc<Context> {
             }
         }
     });
-    let no_server = tower::service_fn(async |_| {
-        Err::<http::Response<kube::client::Body>, _>("no CSI volumes here")
-    });
     Arc::new(Context {
-        csi: crate::volume::csi::Csi::open(
-            kube::Client::new(no_server, "ns"),
-            fakes.clone(),
-            "node",
-            &files,
-        )
-        .unwrap(),
+        csi: crate::volume::csi::Csi::open(client_without_server(), fakes.clone(), "node", &files)
+            .unwrap(),
         devices: crate::device::Devices::open(&files).unwrap(),
         api: fakes.clone(),
         images: fakes.clone(),
@@ -385,13 +395,19 @@ fn fixture_with(fakes: Fakes, spec: Value) -> Fixture {
     let (inbox, messages) = mpsc::channel(8);
     let pod = Arc::new(pod(spec));
     let now = Timestamp::now();
-    let worker = Worker::new(context, Machine::new(pod.clone(), now), messages, now);
+    let worker = Worker::new(
+        context.clone(),
+        Machine::new(pod.clone(), now),
+        messages,
+        now,
+    );
     let log = fakes.clone();
     tokio::spawn(async move {
         worker.run().await;
         log.push_log("worker ended");
     });
     Fixture {
+        context,
         fakes,
         inbox,
         files,

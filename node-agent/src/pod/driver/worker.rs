@@ -69,6 +69,7 @@ pub enum Message {
 enum Done {
     Input(Input),
     Image { container: usize, image: Box<Image> },
+    ClaimsFailed(String),
     Saved(Saved),
     Refreshed,
     Nothing,
@@ -134,8 +135,10 @@ impl Worker {
     }
 
     async fn drive(&mut self) {
+        let mut device_changes = self.context.devices.changes();
         loop {
             let now = Timestamp::now();
+            self.machine.devices = self.context.devices.of_pod(&self.machine.pod);
             let next = self.machine.next(now);
             let timer = next.wake;
             for step in next.steps {
@@ -163,6 +166,7 @@ impl Worker {
                 Some((container, attempt, verdict)) = self.probes.next() => {
                     self.handle(Input::Probed { container, attempt, verdict }, Timestamp::now());
                 }
+                Ok(()) = device_changes.changed(), if !self.machine.devices.is_empty() => {}
                 () = tokio::time::sleep(wake) => self.refresh(),
             }
         }
@@ -288,6 +292,7 @@ impl Worker {
                     now,
                 );
             }
+            Done::ClaimsFailed(error) => self.machine.on_claims_failed(&error, now),
             Done::Saved(saved) => {
                 let outcome = self.status_sync.complete(saved, now);
                 if outcome.is_gone {
@@ -355,7 +360,11 @@ impl Worker {
             && (self.machine.ending == Some(Ending::Gone) || self.status_sync.is_up_to_date())
         {
             for step in std::mem::take(&mut self.deferred) {
-                self.spawn(step);
+                match step {
+                    // The cluster would give its devices to others.
+                    Step::Delete if self.machine.devices.holds_claims => self.deferred.push(step),
+                    step => self.spawn(step),
+                }
             }
         }
     }
@@ -388,14 +397,7 @@ impl Worker {
                     }
                 })
             }
-            Step::CreateSandbox => input(async move {
-                match sandbox::create(&context, &pod).await {
-                    Ok(ips) => Input::SandboxReady { ips },
-                    Err(error) => Input::SandboxFailed {
-                        message: error.to_string(),
-                    },
-                }
-            }),
+            Step::CreateSandbox => self.create_sandbox(),
             Step::EnsureImage { container } => self.ensure_image(container),
             Step::Start { container, attempt } => self.start(container, attempt),
             Step::Resize { containers } => self.resize(uid, &containers),
@@ -460,6 +462,26 @@ impl Worker {
             }),
         };
         self.in_flight.push(work);
+    }
+
+    fn create_sandbox(&self) -> BoxFuture<'static, Done> {
+        let context = self.context.clone();
+        let pod = self.machine.pod.clone();
+        let has_run = (self.machine.containers.iter()).any(|record| record.attempt.is_some());
+
+        Box::pin(async move {
+            let preparing = context.devices.claims.prepare(&*context.api, &pod, has_run);
+            if let Err(error) = preparing.await {
+                return Done::ClaimsFailed(error.to_string());
+            }
+
+            Done::Input(match sandbox::create(&context, &pod).await {
+                Ok(ips) => Input::SandboxReady { ips },
+                Err(error) => Input::SandboxFailed {
+                    message: error.to_string(),
+                },
+            })
+        })
     }
 
     fn ensure_image(&self, container: usize) -> BoxFuture<'static, Done> {

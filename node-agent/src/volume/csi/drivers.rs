@@ -1,30 +1,31 @@
 //! Finds the CSI drivers of this node, calls them, and announces them to the cluster.
 //!
 //! A driver's registrar listens on a socket in `plugins_registry`, and tells the driver's name and
-//! its own socket. Some device plugins register this way too.
+//! its own socket. DRA drivers and some device plugins register this way too.
 
-#![allow(
-    clippy::disallowed_methods,
-    reason = "reads the clock and uses the disk"
-)]
+#![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::os::unix::fs::{FileTypeExt as _, MetadataExt as _};
 use std::path::{Path, PathBuf};
 use std::sync::Arc;
+use std::time::Duration;
 
+use futures::stream::{FuturesUnordered, StreamExt as _};
 use k8s_openapi::api::core::v1::Node;
 use kube::api::{Patch, PatchParams, Request};
 use kube::{Api, ResourceExt as _};
 use prost::Message;
 use serde_json::json;
-use tokio::time::{Instant, timeout};
+use tokio::sync::Notify;
+use tokio::time::{MissedTickBehavior, interval, timeout};
 
 use super::messages::{Capabilities, Feature, NodeInfo, PluginInfo, RegistrationStatus};
 use super::{Csi, CsiError};
 use crate::client::outage::warn_unless_outage;
 use crate::client::recorder::{Note, Recorder};
 use crate::device::Devices;
+use crate::device::claims::Registration;
 use crate::io::grpc::{self, CallError};
 use crate::limits::{
     API_RETRY_MAX, CSI_ANNOUNCE_INTERVAL, CSI_CALL_TIMEOUT, CSI_POLL_INTERVAL,
@@ -37,6 +38,13 @@ const NODE: &str = "/csi.v1.Node";
 
 /// Path and change time of a registrar's socket. A restarted registrar creates a new one.
 pub(super) type Registrar = (PathBuf, i64, i64);
+
+/// A plugin that has registered.
+enum Plugin {
+    Csi(Arc<Driver>),
+    Device,
+    Dra { _registration: Registration },
+}
 
 pub(super) struct Driver {
     name: String,
@@ -115,67 +123,106 @@ impl Csi {
             }
         }
 
-        let mut announce_at = Some(Instant::now());
-        let mut registered = BTreeSet::new();
-        let mut errors = BTreeMap::new();
+        let changed = Notify::new();
+        tokio::join!(
+            self.keep_registering(recorder, devices, &changed),
+            self.keep_announcing(recorder, &changed)
+        );
+    }
+
+    /// Plugins register concurrently, so that one that hangs delays no other.
+    async fn keep_registering(
+        &self,
+        recorder: &Recorder,
+        devices: &Arc<Devices>,
+        changed: &Notify,
+    ) {
+        let attempt = |registrar: Registrar| async move {
+            let registering = self.contained(recorder, register(&registrar.0, devices));
+            let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
+            let result = result.unwrap_or(Err(CsiError::RegistrationTimeout));
+            (registrar, result.map_err(|error| error.to_string()))
+        };
+        let mut polls = interval(CSI_POLL_INTERVAL);
+        polls.set_missed_tick_behavior(MissedTickBehavior::Delay);
+
+        let mut is_starting = true;
+        let mut is_changed = true;
+        let mut attempts = FuturesUnordered::new();
+        let mut pending = BTreeSet::new();
+        let mut results: BTreeMap<Registrar, Result<Plugin, String>> = BTreeMap::new();
         loop {
-            let present = registrars(&self.kubelet_dir.join("plugins_registry"));
-            let gone = self
-                .drivers
-                .lock()
-                .extract_if(.., |registrar, _| !present.contains(registrar))
-                .count();
-            errors.retain(|registrar, _| present.contains(registrar));
-            registered.retain(|registrar| present.contains(registrar));
-
-            let mut is_changed = gone > 0;
-            for registrar in &present {
-                if registered.contains(registrar) {
-                    continue;
+            tokio::select! {
+                _ = polls.tick() => {
+                    let present = registrars(&self.kubelet_dir.join("plugins_registry"));
+                    results.retain(|registrar, _| present.contains(registrar));
+                    for registrar in present {
+                        let is_due = results.get(&registrar).is_none_or(Result::is_err);
+                        if is_due && pending.insert(registrar.clone()) {
+                            attempts.push(attempt(registrar));
+                        }
+                    }
                 }
-
-                let registering = self.contained(recorder, self.register(registrar, devices));
-                let result = timeout(CSI_REGISTRATION_TIMEOUT, registering).await;
-                let result = result.unwrap_or(Err(CsiError::RegistrationTimeout));
-                match result.map_err(|error| error.to_string()) {
-                    Ok(()) => is_changed |= registered.insert(registrar.clone()),
+                Some((registrar, result)) = attempts.next() => {
                     // An error that lasts is logged once.
-                    Err(error) if errors.get(registrar) == Some(&error) => {}
-                    Err(error) => {
-                        tracing::warn!(socket = %registrar.0.display(), error, "cannot register a plugin, retrying");
-                        errors.insert(registrar.clone(), error);
+                    if let Err(error) = &result
+                        && !matches!(results.get(&registrar), Some(Err(last)) if last == error)
+                    {
+                        let socket = registrar.0.display();
+                        tracing::warn!(%socket, error, "cannot register a plugin, retrying");
                     }
+                    pending.remove(&registrar);
+                    results.insert(registrar, result);
                 }
             }
 
-            if is_changed || announce_at.is_some_and(|at| at <= Instant::now()) {
-                announce_at = match self
-                    .contained(recorder, self.announce())
-                    .await
-                    .and(self.report_in_use().await)
-                {
-                    Ok(()) => (!present.is_empty()).then(|| Instant::now() + CSI_ANNOUNCE_INTERVAL),
-                    Err(error) => {
-                        warn_unless_outage!(
-                            error = error.to_string(),
-                            "cannot announce the CSI drivers, retrying"
-                        );
-                        Some(Instant::now() + API_RETRY_MAX)
-                    }
-                };
+            // The first announcement waits for all drivers, or a restart would withdraw some.
+            is_changed |= self.set_drivers(&results);
+            is_starting &= pending.iter().any(|new| !results.contains_key(new));
+            if !is_starting && std::mem::take(&mut is_changed) {
+                changed.notify_one();
             }
+        }
+    }
 
-            tokio::time::sleep(CSI_POLL_INTERVAL).await;
+    /// Takes the CSI drivers among these plugins. Returns whether they have changed.
+    fn set_drivers(&self, plugins: &BTreeMap<Registrar, Result<Plugin, String>>) -> bool {
+        let new = (plugins.iter()).filter_map(|(registrar, plugin)| match plugin {
+            Ok(Plugin::Csi(driver)) => Some((registrar.clone(), driver.clone())),
+            Ok(Plugin::Device | Plugin::Dra { .. }) | Err(_) => None,
+        });
+
+        let mut drivers = self.drivers.lock();
+        let old = std::mem::replace(&mut *drivers, new.collect());
+        old.keys().ne(drivers.keys())
+    }
+
+    async fn keep_announcing(&self, recorder: &Recorder, changed: &Notify) {
+        changed.notified().await;
+        loop {
+            let announced = self.contained(recorder, self.announce()).await;
+            let delay = match announced.and(self.report_in_use().await) {
+                Ok(()) if self.drivers.lock().is_empty() => Duration::MAX,
+                Ok(()) => CSI_ANNOUNCE_INTERVAL,
+                Err(error) => {
+                    warn_unless_outage!(
+                        error = error.to_string(),
+                        "cannot announce the CSI drivers, retrying"
+                    );
+                    API_RETRY_MAX
+                }
+            };
+            let _ = timeout(delay, changed.notified()).await;
         }
     }
 
     /// A driver may answer anything. A panic over that is an error like any other, and an Event
     /// about the Node.
-    async fn contained(
+    async fn contained<T>(
         &self,
         recorder: &Recorder,
-        work: impl Future<Output = Result<(), CsiError>>,
-    ) -> Result<(), CsiError> {
+        work: impl Future<Output = Result<T, CsiError>>,
+    ) -> Result<T, CsiError> {
         contain_async(work).await.unwrap_or_else(|panic| {
             let message = format!("CSI drivers: {panic}");
             let note = Note {
@@ -187,48 +234,6 @@ impl Csi {
             recorder.record_node(&self.node_name, note);
             Err(panic.into())
         })
-    }
-
-    async fn register(
-        &self,
-        registrar: &Registrar,
-        devices: &Arc<Devices>,
-    ) -> Result<(), CsiError> {
-        let socket = &registrar.0;
-        let plugin: PluginInfo = call(socket, REGISTRATION, "GetInfo", ()).await?;
-        let endpoint = if plugin.endpoint.is_empty() {
-            socket.clone()
-        } else {
-            plugin.endpoint.clone().into()
-        };
-
-        let driver = if plugin.kind == "DevicePlugin" {
-            devices
-                .add_plugin(&plugin.name, endpoint, &plugin.supported_versions)
-                .await
-                .map(|()| None)
-                .map_err(CsiError::from)
-        } else {
-            Driver::connect(endpoint, plugin).await.map(Some)
-        };
-
-        // The registrar is told of a failure too.
-        let error = driver.as_ref().err().map(ToString::to_string);
-        let status = RegistrationStatus {
-            plugin_registered: driver.is_ok(),
-            error: error.unwrap_or_default(),
-        };
-        let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
-
-        let driver = driver?;
-        let () = notified?;
-        if let Some(driver) = driver {
-            tracing::info!(driver = driver.name, "registered a CSI driver");
-            self.drivers
-                .lock()
-                .insert(registrar.clone(), Arc::new(driver));
-        }
-        Ok(())
     }
 
     /// Writes the CSINode, after the labels that it refers to.
@@ -290,6 +295,52 @@ impl Csi {
             other => other,
         };
         applied.map(drop).map_err(CsiError::from)
+    }
+}
+
+async fn register(socket: &Path, devices: &Arc<Devices>) -> Result<Plugin, CsiError> {
+    let info: PluginInfo = call(socket, REGISTRATION, "GetInfo", ()).await?;
+    let endpoint = if info.endpoint.is_empty() {
+        socket.to_owned()
+    } else {
+        info.endpoint.clone().into()
+    };
+    let plugin = accept(info, endpoint, devices).await;
+
+    // The registrar is told of a failure too.
+    let error = plugin.as_ref().err().map(ToString::to_string);
+    let status = RegistrationStatus {
+        plugin_registered: plugin.is_ok(),
+        error: error.unwrap_or_default(),
+    };
+    let notified = call(socket, REGISTRATION, "NotifyRegistrationStatus", status).await;
+
+    let plugin = plugin?;
+    let () = notified?;
+    if let Plugin::Csi(driver) = &plugin {
+        tracing::info!(driver = driver.name, "registered a CSI driver");
+    }
+    Ok(plugin)
+}
+
+async fn accept(
+    info: PluginInfo,
+    endpoint: PathBuf,
+    devices: &Arc<Devices>,
+) -> Result<Plugin, CsiError> {
+    let versions = &info.supported_versions;
+    match info.kind.as_str() {
+        "DevicePlugin" => {
+            devices.add_plugin(&info.name, endpoint, versions).await?;
+            Ok(Plugin::Device)
+        }
+        "DRAPlugin" => match (devices.claims.drivers).register(&info.name, endpoint, versions) {
+            Some(_registration) => Ok(Plugin::Dra { _registration }),
+            None => Err(CsiError::UnsupportedPlugin(info.kind, versions.clone())),
+        },
+        _ => Ok(Plugin::Csi(Arc::new(
+            Driver::connect(endpoint, info).await?,
+        ))),
     }
 }
 

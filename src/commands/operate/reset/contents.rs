@@ -64,6 +64,7 @@ const OF_AGENT: &[&str] = &[
     "kubelet",
     "logs",
     "pods",
+    "resource-claims.json",
     "scratch",
     "volumes",
 ];
