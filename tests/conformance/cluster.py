@@ -33,7 +33,7 @@ def start(kontiki: Path, tools: Path, scratch: Path, logs: Path, cgroup: str) ->
     """`tools` has the directories `bin` and `registry`. They and `scratch` appear below SHARED."""
     shell(f"""
         mount -t tmpfs tmpfs /run
-        mkdir -p {SHARED}/tools {SHARED}/disks /run/kontiki
+        mkdir -p {SHARED}/tools {SHARED}/disks /run/kontiki /run/cdi
         mount --bind {shlex.quote(str(tools))} {SHARED}/tools
         mount --bind {shlex.quote(str(scratch))} {SHARED}/disks
         ip link set lo up
@@ -110,7 +110,7 @@ def boot(name: str, logs: Path, setup: str, command: list) -> None:
     script = f"""
         hostname {name}
         {setup}
-        for directory in /tmp /var/log /run/kontiki; do mount -t tmpfs tmpfs $directory; done
+        for directory in /tmp /var/log /run/kontiki /run/cdi; do mount -t tmpfs tmpfs $directory; done
         mount -o remount,bind,ro /
         mount --make-rshared /
         "$@" &

@@ -14,6 +14,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 import debian
+from upstream import PROXY, build_plugins
 
 MEDIA_TYPE = "application/vnd.oci.image."
 PATH = "PATH=/usr/local/sbin:/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin"
@@ -107,6 +108,8 @@ class Registry:
         self.known = re.findall(
             r'Config\{[\w.]+, "([^"]+)", "([^"]+)"\}', (upstream / "test/utils/image/manifest.go").read_text()
         )
+        for manifest in (upstream / "test/e2e/testing-manifests").rglob("*.yaml"):
+            self.known += re.findall(r"/(hostpathplugin|sample-device-plugin):(v?[\d.]+)", manifest.read_text())
 
     def blob(self, kind: str, content: bytes) -> dict:
         (self.root / "blobs" / digest(content)).write_bytes(content)
@@ -119,7 +122,7 @@ class Registry:
 
     def image(self, name: str, layers: list[Layer], **settings) -> None:
         """Adds the image under each tag that the suite uses. The label makes their digests differ."""
-        tags = [tag for known, tag in self.known if known == name]
+        tags = {tag for known, tag in self.known if known == name}
         assert tags, f"the suite has no image {name}"
         (self.root / "tags" / name).mkdir(parents=True)
         for tag in tags:
@@ -145,10 +148,11 @@ def digest(content: bytes) -> str:
 
 def build(home: Path, upstream: Path) -> None:
     """Fills `home/registry`, unless this version of the file has done so."""
-    done, recipe = home / "registry/done", digest(Path(__file__).read_bytes())
+    done, recipe = home / "registry/done", digest(Path(__file__).read_bytes() + PROXY.read_bytes())
     if done.exists() and done.read_text() == recipe:
         return
     print("==> building stand-ins for the suite's images", flush=True)
+    build_plugins(home)
     shutil.rmtree(done.parent, ignore_errors=True)
     with tempfile.TemporaryDirectory() as scratch:
         add_all(Registry(done.parent, upstream), Path(scratch), home / "bin", upstream / "test/images")
@@ -168,9 +172,8 @@ def add_all(registry: Registry, scratch: Path, programs: Path, sources: Path) ->
     registry.image("pause", [program("pause", "pause")], Entrypoint=["/pause"], User="65535:65535")
     registry.image("nonroot", [base], Cmd=["sh"], User="1234")
     registry.image("nonewprivs", [base, program("nonewprivs", "usr/local/bin/nnp", 0o6755)], Cmd=["nnp"])
-    registry.image(
-        "sample-apiserver", [base, program("sample-apiserver", "sample-apiserver")], Entrypoint=["/sample-apiserver"]
-    )
+    for name in ["hostpathplugin", "sample-apiserver", "sample-device-plugin"]:
+        registry.image(name, [base, program(name, name)], Entrypoint=[f"/{name}"])
     registry.image("busybox", [base, registry.layer(packages("bash", "bash").write("usr/bin/sh", SHELL))], Cmd=["sh"])
     etcd = packages("etcd", "etcd-server").link("usr/local/bin/etcd", "/usr/bin/etcd")
     registry.image("etcd", [base, registry.layer(etcd)], Cmd=["etcd"])

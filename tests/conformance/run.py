@@ -22,6 +22,9 @@ CONFORMANCE = "Conformance"
 BEYOND = (
     "(sig-api-machinery || sig-apps || sig-auth || sig-cli || sig-node) && !Conformance && !DRA && Feature: isEmpty"
 )
+DRA = "DRA && Feature: isSubsetOf DynamicResourceAllocation"
+# Upstream does not serve these versions by default either.
+NEEDS_BETA_API = "with v1beta[12] API"
 NEEDS_PROVIDER = r"\[Provider:"
 # These restart a Guaranteed pod's container, and then expect a negative OOM score, which only CAP_SYS_RESOURCE can set.
 NEEDS_SYS_RESOURCE = (
@@ -38,7 +41,9 @@ PARALLEL_SPECS = 14
 def main() -> None:
     parser = argparse.ArgumentParser(prog="cargo xtask conformance", description=__doc__.split(".")[0])
     parser.add_argument("focus", nargs="?", default="", help="a regular expression that selects specs by name")
-    parser.add_argument("--beyond", action="store_true", help="run the further specs of five groups instead")
+    other = parser.add_mutually_exclusive_group()
+    other.add_argument("--beyond", action="store_true", help="run the further specs of five groups instead")
+    other.add_argument("--dra", action="store_true", help="run the specs of dynamic resource allocation instead")
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--out", type=Path, required=True, help="the directory for reports and logs")
     parser.add_argument("--cache", type=Path, required=True, help=argparse.SUPPRESS)
@@ -86,8 +91,10 @@ def run_suite(options: argparse.Namespace) -> None:
     registries = cluster.SHARED / "registries.yaml"
     registries.write_text("".join(f"{name}Registry: localhost:{services.REGISTRY_PORT}\n" for name in REGISTRIES))
     programs = cluster.SHARED / "tools/bin"
-    labels = BEYOND if options.beyond else CONFORMANCE
+    labels = BEYOND if options.beyond else DRA if options.dra else CONFORMANCE
     selection = [f"--label-filter={labels}", f"--focus={options.focus or '.'}"]
+    if options.dra:
+        selection.append(f"--skip={NEEDS_BETA_API}")
     if options.beyond:
         selection.append(f"--skip={NEEDS_PROVIDER}")
         if not has_capability(CAP_SYS_RESOURCE):
@@ -104,7 +111,9 @@ def run_suite(options: argparse.Namespace) -> None:
         *reports,
     ]
     suite = ["--provider=skeleton", f"--kubeconfig={cluster.KUBECONFIG}", f"--kubectl-path={programs}/kubectl"]
-    suite += ["--kubelet-root-dir=/var/lib/kontiki/node-agent"]
+    # Drivers register in the kubelet's directory, which is the default. Other specs look for the files of pods.
+    if not options.dra:
+        suite.append("--kubelet-root-dir=/var/lib/kontiki/node-agent")
     with (options.out / "suite.log").open("w") as log:
         subprocess.run(
             [*ginkgo, programs / "e2e.test", "--", *suite, "--disable-log-dump"],

@@ -15,6 +15,7 @@ PROGRAMS = [
     f"{MODULE}/test/images/agnhost",
     f"{MODULE}/test/images/nonewprivs",
 ]
+PROXY = Path(__file__).resolve().with_name("hostpathplugin.go")
 # Skipping optimisation halves the build. The programs run in images without a C library of their own.
 COMPILER_FLAGS = [
     "-mod=mod",
@@ -46,6 +47,12 @@ def build(home: Path) -> None:
     go(module, "test", "-c", "-vet=off", *flags, "-o", programs / "e2e.test", f"{MODULE}/test/e2e")
     subprocess.run(["gcc", "-static", "-o", programs / "pause", upstream / "build/pause/linux/pause.c"], check=True)
     done.touch()
+
+
+def build_plugins(home: Path) -> None:
+    """Adds the programs that the specs of dynamic resource allocation run on nodes. Call `build` first."""
+    for source in [f"{MODULE}/test/images/sample-device-plugin", str(PROXY)]:
+        go(home / "module", "build", *COMPILER_FLAGS, linker_flags(), "-o", home / "bin", source)
 
 
 def dependent_module(upstream: dict) -> str:

@@ -86,7 +86,8 @@ cargo xtask <command>
                    this tree's
   s3-test  save and restore backups through SeaweedFS from conda-forge; takes a program other than this tree's
   conformance      run Kubernetes' conformance suite, or the specs whose names match a regular expression; with
-                   --beyond, further specs of five groups; with --program, against that program (needs Go)
+                   --beyond, further specs of five groups; with --dra, those of dynamic resource allocation; with
+                   --program, against that program (needs Go)
   simulate run the store in its simulator for a minute, or for --minutes M; --seed N replays one run with its timeline,
            and --planted shows that it finds planted bugs; with --controllers first, controllers and scheduler instead
   model-check      run spin on the model of Raft in which followers commit, and show that it finds planted bugs

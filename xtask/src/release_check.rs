@@ -41,6 +41,11 @@ const SUITES: &[Suite] = &[
         "conformance --beyond --program RELEASE",
         PROGRAM,
     ),
+    suite(
+        "conformance-dra",
+        "conformance --dra --program RELEASE",
+        PROGRAM,
+    ),
     suite("aarch64-test", "aarch64-test", PROGRAM),
     suite("drill", "drill", PROGRAM),
     suite("soak", "soak --program RELEASE", PROGRAM),
