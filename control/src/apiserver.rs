@@ -22,6 +22,7 @@ mod openapi;
 pub(crate) mod pace;
 mod review_webhook;
 pub mod revocation;
+pub(crate) mod service_cidrs;
 pub(crate) mod token_webhook;
 mod watch_cache;
 

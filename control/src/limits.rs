@@ -231,6 +231,11 @@ pub const RETRY_AFTER_S_MAX: u64 = 30;
 pub(crate) const BACKGROUND_PAUSE: Duration = Duration::from_millis(100);
 /// The longest wait before a failed pass is repeated.
 pub(crate) const BACKGROUND_RETRY_MAX: Duration = Duration::from_secs(10);
+/// A deleted ServiceCIDR stays this long for allocations in flight. A Service that commits later
+/// keeps its address without a range.
+pub(crate) const SERVICE_CIDR_GRACE: Duration = Duration::from_secs(1);
+/// Concurrent writes of the loop that lists cluster IPs as IPAddresses. Further ones wait.
+pub(crate) const IP_ADDRESS_WRITES_AT_ONCE: usize = 16;
 
 /// How long a node agent may take to tell its resource usage. Then its node and pods are left out.
 pub const USAGE_TIMEOUT: Duration = Duration::from_secs(5);

@@ -37,7 +37,7 @@ use crate::apiserver::http::{Access, HttpServer, JoinConfig};
 use crate::apiserver::pace::Announcer;
 use crate::apiserver::token_webhook::TokenWebhookClient;
 use crate::apiserver::{
-    authorizers, bootstrap, compaction, definitions, fairness, migration, revocation,
+    authorizers, bootstrap, compaction, definitions, fairness, migration, revocation, service_cidrs,
 };
 use crate::local_member::LocalMember;
 use crate::rotation::Follower;
@@ -415,6 +415,8 @@ impl Startup {
             tasks.spawn_essential("default flow schemas", defaults);
             let migrations = migration::run(api.clone(), leadership(), self.shutdown());
             tasks.spawn_essential("storage migrations", migrations);
+            let cidrs = service_cidrs::run(api.clone(), leadership(), self.shutdown());
+            tasks.spawn_essential("ServiceCIDRs and IPAddresses", cidrs);
         }
     }
 

@@ -52,6 +52,7 @@ pub mod json_fields;
 pub mod label_selector;
 mod pod_network;
 mod scale;
+pub mod service_ranges;
 
 pub(crate) mod metadata;
 pub(crate) mod pod_resources;

@@ -7,6 +7,7 @@
 
 mod admission;
 mod caches;
+pub(super) mod cluster_ips;
 mod commit;
 mod definitions;
 mod dynamic;

@@ -239,7 +239,7 @@ async fn create_dns_service(api: &Api) -> Result<(), ApiError> {
 }
 
 /// Publishes the range of cluster IPs.
-async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
+pub(super) async fn create_service_cidr(api: &Api) -> Result<(), ApiError> {
     let kind = kind("networking.k8s.io", "servicecidrs");
     let cidrs: Vec<_> = api
         .ranges()

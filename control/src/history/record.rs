@@ -57,12 +57,14 @@ impl Pool {
     }
 }
 
-/// Heartbeats, Events and computed endpoints stay out, and so do the objects that every cluster
-/// starts with.
+/// Heartbeats, Events, computed endpoints and IPAddresses stay out, and so do the objects that
+/// every cluster starts with.
 pub(crate) fn is_recorded(kind: &Kind, verb: Verb, user: &str) -> bool {
     match (kind.group.as_str(), kind.resource.as_str()) {
         ("coordination.k8s.io", _) | ("" | "events.k8s.io", "events") => false,
         ("", "endpoints") | ("discovery.k8s.io", "endpointslices") => !is_component(user),
+        ("networking.k8s.io", "ipaddresses") => user != APISERVER,
+        ("networking.k8s.io", "servicecidrs") if verb == Verb::Updated => user != APISERVER,
         _ => verb != Verb::Created || user != APISERVER,
     }
 }

@@ -19,6 +19,7 @@ mod kubelets;
 mod migration;
 mod panics;
 mod revocation;
+mod service_cidrs;
 mod services;
 mod support;
 mod trust;

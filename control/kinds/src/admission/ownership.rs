@@ -37,7 +37,12 @@ pub fn reads(write: &Attributes<'_>, object: &Value) -> &'static [(&'static str,
     {
         &[(NETWORKING, "ingressclasses")]
     } else if write.is("", "services") && is_changed("/spec") && has_addresses() {
-        &[("", "nodes"), ("", "namespaces"), ("", "endpoints")]
+        &[
+            ("", "nodes"),
+            ("", "namespaces"),
+            ("", "endpoints"),
+            (NETWORKING, "servicecidrs"),
+        ]
     } else {
         &[]
     }

@@ -82,6 +82,26 @@ impl Claims {
             .map(|(_, holder)| holder)
     }
 
+    /// Each with its holder.
+    pub fn cluster_ips(&self) -> impl Iterator<Item = (IpAddr, &Arc<str>)> {
+        self.starting_at(Claim::ClusterIp([0; 4].into()))
+            .map_while(|(claim, holder)| match claim {
+                Claim::ClusterIp(address) => Some((*address, holder)),
+                _ => None,
+            })
+    }
+
+    /// The lowest address of a node in this network.
+    pub fn node_address_in(&self, network: Network) -> Option<IpAddr> {
+        match self
+            .starting_at(Claim::NodeAddress(network.first()))
+            .next()?
+        {
+            (Claim::NodeAddress(address), _) if network.contains(*address) => Some(*address),
+            _ => None,
+        }
+    }
+
     /// In ascending order; all of them for `None`.
     pub(super) fn pod_ranges(&self, from: Option<Network>) -> impl Iterator<Item = Network> {
         self.starting_at(Claim::PodRange(from.unwrap_or(Network::ipv4([0; 4], 0))))

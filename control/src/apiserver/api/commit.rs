@@ -13,6 +13,7 @@ use std::sync::Arc;
 
 use kontiki_kinds::admission::resource_quota::{self, Usage, devices};
 use kontiki_kinds::admission::{Attributes, ownership};
+use kontiki_kinds::catalog::service_ranges::ClusterIps;
 use kontiki_kinds::catalog::{self, Claims, Context, Taken};
 use kontiki_kinds::verbs;
 use kontiki_schema::status::ApiError;
@@ -20,6 +21,7 @@ use kontiki_schema::typed::metadata;
 use serde_json::Value;
 use tokio::time::Instant;
 
+use super::cluster_ips::{self, follows_cidrs};
 use super::fence::{Fence, Reserved};
 use super::recorder::Transaction;
 use super::{Api, ObjectKey, WriteOptions, core_kind};
@@ -62,6 +64,13 @@ impl Api {
         let Commit { key, write, .. } = commit;
         verbs::check_storable(key.kind, &object, write.old)?;
 
+        if follows_cidrs(write) {
+            self.wait_for_ranges().await?;
+        } else if write.is(cluster_ips::GROUP, "servicecidrs") {
+            self.wait_for_ranges().await?;
+            write.warnings.extend(self.range_conflict(&object));
+        }
+
         // Whether a quota applies decides about the fence.
         self.cache(core_kind("resourcequotas")).wait_ready().await?;
         let outcome = match self.fence(&commit, &mut object) {
@@ -94,7 +103,7 @@ impl Api {
 
     /// The fence of a write that competes with others. Otherwise the object is ready to be stored.
     fn fence(&self, commit: &Commit<'_>, object: &mut Value) -> Option<&Fence> {
-        let Commit { write, ctx, .. } = *commit;
+        let write = commit.write;
         let strategy = &write.kind.strategy;
         let of = |namespace| self.inner.fences.of(&write.kind.storage_prefix, namespace);
 
@@ -131,8 +140,8 @@ impl Api {
                 own: None,
             };
 
-            if strategy
-                .allocate_around(&mut allocated, nothing, &self.inner.ranges, ctx)
+            if self
+                .allocate(commit, &mut allocated, nothing, self.cluster_ips(write))
                 .is_ok()
                 && strategy
                     .claims(&allocated)
@@ -214,7 +223,14 @@ impl Api {
             cache.wait_for(latest).await?;
             let revision = cache.revision();
 
-            let object = self.decide(commit, requested, &cache, &mut round.reserved)?;
+            let object = match self.decide(commit, requested, &cache, &mut round.reserved) {
+                // Its ServiceCIDR may have just been created.
+                Err(_) if follows_cidrs(commit.write) => {
+                    self.refresh_ranges(latest).await?;
+                    self.decide(commit, requested, &cache, &mut round.reserved)?
+                }
+                decided => decided?,
+            };
             let taken = Precondition::TakeFence {
                 key: fence.key.clone(),
                 revision,
@@ -239,9 +255,7 @@ impl Api {
         cache: &Arc<WatchCache>,
         reserved: &mut Reserved,
     ) -> Result<Value, ApiError> {
-        let Commit {
-            key, write, ctx, ..
-        } = *commit;
+        let Commit { key, write, .. } = *commit;
         let strategy = &key.kind.strategy;
         let namespace = key.namespace.unwrap_or_default();
 
@@ -269,13 +283,14 @@ impl Api {
         if strategy.allocates(&object) {
             // An update may keep what the object already holds.
             let own = write.old.map(|_| key.cache_key());
+            let cluster_ips = self.cluster_ips(write);
             cache.indexed(|stored: &Claims| {
                 let taken = Taken {
                     stored,
                     pending: &reserved.claims,
                     own: own.as_deref(),
                 };
-                strategy.allocate_around(&mut object, taken, &self.inner.ranges, ctx)
+                self.allocate(commit, &mut object, taken, cluster_ips)
             })?;
         }
 
@@ -283,6 +298,21 @@ impl Api {
             reserved.add(namespace, strategy.claims(&object), usage);
         }
         Ok(object)
+    }
+
+    /// Reads no cache, because the caller may hold the lock of one.
+    fn allocate(
+        &self,
+        commit: &Commit<'_>,
+        object: &mut Value,
+        taken: Taken<'_>,
+        cluster_ips: Option<ClusterIps>,
+    ) -> Result<(), ApiError> {
+        let strategy = &commit.key.kind.strategy;
+        match cluster_ips {
+            Some(available) => available.allocate(object, taken, self.ranges(), commit.ctx),
+            None => strategy.allocate_around(object, taken, self.ranges(), commit.ctx),
+        }
     }
 
     /// The precondition that the object's Job has the version that the request names, if any.

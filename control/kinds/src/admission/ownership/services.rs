@@ -14,7 +14,7 @@ use serde_json::Value;
 
 use crate::admission::{Attributes, View};
 use crate::catalog::core::service::external_ips;
-use crate::catalog::{Claim, Ranges};
+use crate::catalog::{Claim, Ranges, service_ranges};
 
 /// Number and protocol.
 type Port<'a> = (i64, &'a str);
@@ -110,17 +110,25 @@ pub(super) fn refusal(
         "an administrator can list it in the namespace's annotation {SHARED_ADDRESSES_ANNOTATION}"
     );
 
+    let cidrs = view.list_shared(super::NETWORKING, "servicecidrs", None);
+    let ready = cidrs.iter().filter(|cidr| service_ranges::is_ready(cidr));
+    let of_services: Vec<_> = ready
+        .flat_map(|cidr| service_ranges::networks(cidr))
+        .chain(ranges.services.iter())
+        .collect();
+
     for address in &added.only_new.addresses {
         let is_of_pods = ranges
             .pods
             .iter()
             .flat_map(|pods| pods.0.iter())
             .any(|network| network.contains(*address));
+        // A cluster IP may outlive its range.
         if is_of_pods
-            || ranges
-                .services
-                .iter()
-                .any(|network| network.contains(*address))
+            || of_services.iter().any(|network| network.contains(*address))
+            || !view
+                .holders("", "services", &[Claim::ClusterIp(*address)])
+                .is_empty()
         {
             return Some(format!(
                 "the external IP {address} is in the cluster's range for pods or Services"

@@ -8,13 +8,14 @@ use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{keep_field, or_none};
+use crate::catalog::service_ranges::ClusterIps;
 use crate::catalog::{AGE_COLUMN, Claim, Column, Context, NAME_COLUMN, Ranges, Strategy, Taken};
 use crate::catalog::{age_cell, checks, json_fields, name_cell};
 
 mod allocate;
 mod validate;
 
-pub(crate) use allocate::external_ips;
+pub(crate) use allocate::{allocate, external_ips};
 
 static COLUMNS: [Column; 7] = [
     NAME_COLUMN,
@@ -169,7 +170,11 @@ impl Strategy for Service {
         ranges: &Ranges,
         ctx: &Context,
     ) -> Result<(), ApiError> {
-        allocate::allocate(object, taken, ranges, ctx)
+        let available = ClusterIps {
+            open: ranges.services.iter().collect(),
+            ..ClusterIps::default()
+        };
+        available.allocate(object, taken, ranges, ctx)
     }
 
     fn hide_allocated(&self, object: &mut Value, requested: &Value, ranges: &Ranges) {

@@ -7,13 +7,14 @@
 use std::collections::{HashMap, HashSet};
 use std::net::IpAddr;
 
-use kontiki_rules::network::Network;
+use kontiki_rules::network::{Family, Network};
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::core_v1;
 use serde_json::{Value, json};
 
 use super::{is_external, is_only_a_name, needs_cluster_ip, needs_node_port};
 use crate::catalog::json_fields::{self, integer};
+use crate::catalog::service_ranges::{ClusterIps, probe, seed};
 use crate::catalog::{Claim, Context, Ranges, Taken};
 
 pub(super) fn claims(service: core_v1::Service<'_>) -> Vec<Claim> {
@@ -48,10 +49,11 @@ pub(crate) fn external_ips(service: core_v1::Service<'_>) -> impl Iterator<Item 
 
 /// Allocates missing addresses and ports, and rejects requested ones that are taken or out of
 /// range.
-pub(super) fn allocate(
+pub(crate) fn allocate(
     service: &mut Value,
     taken: Taken<'_>,
     ranges: &Ranges,
+    available: &ClusterIps,
     ctx: &Context,
 ) -> Result<(), ApiError> {
     let mut errors = Vec::new();
@@ -72,7 +74,7 @@ pub(super) fn allocate(
         }
     } else if needs_cluster_ip(spec) {
         match networks(spec, ranges) {
-            Ok(networks) => cluster_ips(service, taken, &networks, ctx, &mut errors)?,
+            Ok(networks) => cluster_ips(service, taken, &networks, available, ctx, &mut errors)?,
             Err(refusals) => errors = refusals,
         }
     }
@@ -104,7 +106,7 @@ pub(super) fn hide_cluster_ips(
         if let Some(network) = ranges
             .services
             .iter()
-            .find(|network| network.offset(*address).is_some())
+            .find(|network| network.family() == Family::of(*address))
         {
             *address = network.nth(0);
         }
@@ -134,7 +136,7 @@ fn single_stack_error(spec: core_v1::ServiceSpec<'_>) -> Option<FieldError> {
     ))
 }
 
-/// The networks in which the Service has an address, the primary one first.
+/// The default network of each family in which the Service has an address, the primary one first.
 fn networks(
     spec: core_v1::ServiceSpec<'_>,
     ranges: &Ranges,
@@ -185,6 +187,7 @@ fn cluster_ips(
     service: &mut Value,
     taken: Taken<'_>,
     networks: &[Network],
+    available: &ClusterIps,
     ctx: &Context,
     errors: &mut Vec<FieldError>,
 ) -> Result<(), ApiError> {
@@ -203,20 +206,10 @@ fn cluster_ips(
         return Ok(());
     }
 
-    let is_used = |address: &IpAddr| taken.contains(&Claim::ClusterIp(*address));
     let mut addresses = cluster_ips_of(core_v1::Service::of(service));
     for (index, wanted) in addresses.iter().enumerate() {
-        let network = networks[index % networks.len()];
-        let reason = if !network
-            .offset(*wanted)
-            .is_some_and(|offset| (1..network.size() - 1).contains(&offset))
-        {
-            format!(
-                "the provided IP ({wanted}) is not in the valid range. The range of valid IPs is {network}"
-            )
-        } else if is_used(wanted) {
-            "provided IP is already allocated".to_owned()
-        } else {
+        let family = networks[index % networks.len()].family();
+        let Some(reason) = available.refusal(*wanted, family, taken) else {
             continue;
         };
         let detail = format!("failed to allocate IP {wanted}: {reason}");
@@ -228,14 +221,7 @@ fn cluster_ips(
     }
 
     for network in networks.iter().skip(addresses.len()) {
-        let size = u64::try_from(network.size()).unwrap_or(u64::MAX);
-        // The low end of the range is used last, like upstream, because people choose static
-        // addresses from it.
-        let reserved = (size / 16).clamp(16, 256).min(size - 1);
-        let offsets = probe(seed(&ctx.uid), reserved, size - 1).chain(1..reserved);
-        let free = offsets
-            .map(|offset| network.nth(offset.into()))
-            .find(|address| !is_used(address));
+        let free = available.free(network.family(), taken, &ctx.uid);
         addresses.push(free.ok_or_else(|| {
             let name = core_v1::Service::of(service).metadata().name();
             ApiError::internal(format!(
@@ -369,20 +355,6 @@ fn node_ports_of(spec: core_v1::ServiceSpec<'_>) -> impl Iterator<Item = i64> {
     ports
         .chain([spec.health_check_node_port()])
         .filter(|number| *number != 0)
-}
-
-/// Iterates over `first..end` once, starting at a position that depends on the seed.
-fn probe(seed: u64, first: u64, end: u64) -> impl Iterator<Item = u64> {
-    let size = end.saturating_sub(first);
-    let start = if size == 0 { 0 } else { seed % size };
-    (0..size).map(move |step| first + (start + step) % size)
-}
-
-/// FNV-1a.
-fn seed(uid: &str) -> u64 {
-    uid.bytes().fold(0xcbf2_9ce4_8422_2325, |hash, byte| {
-        (hash ^ u64::from(byte)).wrapping_mul(0x0100_0000_01b3)
-    })
 }
 
 /// Derives `clusterIPs` from `clusterIP`, or the other way round.
