@@ -57,7 +57,7 @@ use crate::node::eviction::driver::Evictor;
 use crate::node::lease::NodeLease;
 use crate::node::reporter::{NetworkReports, NodeReporter};
 use crate::node::usage::driver::UsageMonitor;
-use crate::node::{holder, reporter};
+use crate::node::{holder, reporter, volume_sizes};
 use crate::pod::driver::api::KubeApi;
 use crate::pod::driver::context::Context;
 use crate::pod::driver::pod_table::PodTable;
@@ -338,6 +338,7 @@ impl Agent {
                 Box::pin(reporting),
                 reporter.keep_probing_disk(),
                 evictor.run(),
+                Box::pin(volume_sizes::follow(&self.client, &context, &recorder)),
                 Box::pin(context.csi.follow_drivers(&recorder, &self.devices)),
                 Box::pin(self.devices.serve()),
                 Box::pin(self.devices.claims.serve(&self.client, &config.node_name)),

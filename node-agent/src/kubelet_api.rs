@@ -296,7 +296,11 @@ fn tls(access: &ClusterAccess) -> Result<ServerConfig, String> {
 
 /// Deletes a persistent volume of the built-in provisioner.
 async fn remove_volume(State(served): State<Served>, Path(name): Path<String>) -> Response {
-    let removed = crate::io::spawn_blocking(move || served.files.remove_persistent(&name)).await;
+    let removed = crate::io::spawn_blocking(move || {
+        crate::volume::quota::release(&served.files.persistent_dir(), &name)?;
+        served.files.remove_persistent(&name)
+    })
+    .await;
     match removed.map_err(std::io::Error::other).flatten() {
         Ok(()) => axum::Json(
             serde_json::json!({"kind": "Status", "apiVersion": "v1", "status": "Success"}),

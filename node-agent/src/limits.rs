@@ -177,6 +177,12 @@ pub const EVICTION_QUEUE_LEN: usize = 16;
 pub const EVICTION_GRACE_S: i64 = 1;
 /// After measuring what pods have on disk, the agent pauses for this many times as long.
 pub const DISK_MEASURING_PAUSE: i32 = 20;
+/// Interval between checks of a local volume's size.
+pub(crate) const VOLUME_CHECK_INTERVAL: Duration = Duration::from_secs(60);
+/// The same while the volume is full, or its pod is starting.
+pub(crate) const VOLUME_RECHECK_INTERVAL: Duration = Duration::from_secs(10);
+/// After walking local volumes, the agent uses the results for this many times as long.
+pub(crate) const VOLUME_MEASURING_PAUSE: u32 = 100;
 /// Directories in directories when measuring, each of which needs two descriptors. A deeper tree
 /// counts as infinitely large: only an attacker makes one.
 pub const MEASURED_DEPTH_MAX: usize = 128;

@@ -7,3 +7,4 @@ pub(crate) mod holder;
 pub(crate) mod lease;
 pub(crate) mod reporter;
 pub(crate) mod usage;
+pub(crate) mod volume_sizes;

@@ -41,8 +41,8 @@ pub use disk_stall::DiskStall;
 pub use error::{RuntimeError, Stage, StartError};
 pub use network::{Cni, ImpairedNetwork, Impairment, Netlink, Partition, announce, hold_address};
 pub use shim::shim_main;
-pub(crate) use sys::is_clock_synchronised;
 pub use sys::{
     freeze_filesystem, thaw_filesystem, unshare_mounts_of_thread, unshare_network_of_thread,
     unshare_process,
 };
+pub(crate) use sys::{is_clock_synchronised, project};

@@ -13,3 +13,4 @@ pub(crate) mod kubelet_dir;
 pub(crate) mod mount_points;
 pub(crate) mod nfs;
 pub mod plan;
+pub mod quota;

@@ -18,6 +18,8 @@ mod files;
 mod huge_pages;
 #[path = "pods/nfs.rs"]
 mod nfs;
+#[path = "pods/quota.rs"]
+mod quota;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -51,6 +53,8 @@ struct Api {
     status: Mutex<Value>,
     notes: Mutex<Vec<String>>,
     is_deleted: Mutex<bool>,
+    /// Replaces the NFS share behind the claim.
+    volume: Option<PersistentVolume>,
     /// Replaces the color in the ConfigMap.
     color: Mutex<Option<&'static str>>,
 }
@@ -81,7 +85,7 @@ impl PodApi for Api {
     }
 
     async fn volume(&self, name: &str) -> Result<Option<PersistentVolume>, ApiFailure> {
-        Ok((name == "share").then(nfs::volume))
+        Ok((name == "share").then(|| self.volume.clone().unwrap_or_else(nfs::volume)))
     }
 
     async fn runtime_handler(&self, class: &str) -> Result<String, ApiFailure> {
@@ -171,12 +175,16 @@ struct Run {
     files: Files,
 }
 
-fn run(mut node: Node, spec: Value) -> Run {
+fn run(node: Node, spec: Value) -> Run {
+    run_with(Api::default(), node, spec)
+}
+
+fn run_with(api: Api, mut node: Node, spec: Value) -> Run {
     let pod = json!({"metadata": {"name": "command-demo", "namespace": "default", "uid": "uid-1"}, "spec": spec});
     let pod: Arc<Pod> = Arc::new(serde_json::from_value(pod).unwrap());
     let files = Files::new(node.directory.join("data"), node.config.run_dir.clone());
     std::fs::create_dir_all(files.scratch_dir()).unwrap();
-    let api = Arc::new(Api::default());
+    let api = Arc::new(api);
     let (pod_rules, mut own_pods, _) = PodRules::new();
     // There are no policies.
     tokio::spawn(async move {

@@ -104,6 +104,7 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
             Path::new(guest::BUSYBOX),
             |root| {
                 guest::add_program(root, &parser, "sbin/apparmor_parser")?;
+                guest::add_program(root, Path::new("/sbin/mke2fs"), "sbin/mke2fs")?;
                 guest::fill_suites(root, &programs, &arguments)
             },
         )?;

@@ -1,5 +1,6 @@
-//! Why a claim has no volume.
+//! Why a claim has no volume, or no room in it.
 
+use kontiki_rules::volumes::VOLUME_FULL;
 use kontiki_schema::typed::{core_v1, storage_v1};
 use serde_json::Value;
 
@@ -12,7 +13,20 @@ const BINDING_MAX_S: i64 = 10;
 
 pub(super) fn findings(snapshot: &Snapshot) -> impl Iterator<Item = Finding> {
     let claims = snapshot.all("PersistentVolumeClaim");
-    claims.filter_map(|claim| Some(trouble(snapshot, claim)?.at(name_of(claim))))
+    claims.filter_map(|claim| {
+        let trouble = trouble(snapshot, claim).or_else(|| full(claim))?;
+        Some(trouble.at(name_of(claim)))
+    })
+}
+
+fn full(claim: &Value) -> Option<Trouble> {
+    let conditions = core_v1::PersistentVolumeClaim::of(claim)
+        .status()
+        .conditions();
+    let full = conditions
+        .iter()
+        .find(|it| it.type_() == VOLUME_FULL && it.status() == "True")?;
+    Some(Trouble::new(Cause::Quota, full.message()))
 }
 
 pub(super) fn used_by(pod: core_v1::Pod<'_>) -> impl Iterator<Item = &str> {

@@ -140,3 +140,18 @@ fn neither_an_unrelated_change_nor_a_later_one_is_blamed() {
     let commands = Vec::from_iter(diagnosis.findings().filter_map(Finding::undo_command));
     assert_eq!(commands, ["kontiki undo -n shop pods/web --before 1"]);
 }
+
+#[test]
+fn a_bound_claim_is_reported_only_while_it_is_full() {
+    let claim = |condition: &str| {
+        let conditions = json!([{"type": condition, "status": "True", "message": "No room"}]);
+        object(
+            "PersistentVolumeClaim",
+            json!({}),
+            json!({"phase": "Bound", "conditions": conditions}),
+        )
+    };
+
+    assert_eq!(sentences(&[claim("VolumeFull")]), ["No room."]);
+    assert!(sentences(&[claim("Resizing")]).is_empty());
+}

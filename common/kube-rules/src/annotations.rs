@@ -10,6 +10,9 @@ pub const RENEW_SECONDS: &str = "kontiki/renew-seconds";
 pub const UNFENCED: &str = "kontiki/unfenced";
 /// On a local PersistentVolume: a pod has run with it, so a missing directory means lost data.
 pub const VOLUME_USED: &str = "kontiki/used";
+/// On a local PersistentVolume, which gets it from its StorageClass: if `true`, the capacity is a
+/// hard limit where the file system has project quotas.
+pub const ENFORCE_SIZE: &str = "kontiki/enforce-size";
 /// On a Node: where the directories of persistent volumes go.
 pub const VOLUME_DIRECTORY: &str = "kontiki/volume-directory";
 /// On a Node: the network of its link, on which it accepts packets for its pods. Empty if the link

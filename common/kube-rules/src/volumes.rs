@@ -2,6 +2,9 @@
 
 use k8s_openapi::api::core::v1::Pod;
 
+/// The condition of a claim whose local volume has reached its limit, or has grown past its size.
+pub const VOLUME_FULL: &str = "VolumeFull";
+
 /// Whether a container of the pod has been started, which happens only after all its volumes are
 /// there.
 pub fn has_run(pod: &Pod) -> bool {

@@ -21,6 +21,7 @@ use kontiki_kinds::catalog::networking::ingress_class;
 use kontiki_kinds::catalog::scheduling::priority_class;
 use kontiki_kinds::catalog::storage::storage_class;
 use kontiki_kinds::catalog::{Context, Kind, Ranges, Target, User, kind};
+use kontiki_rules::annotations::ENFORCE_SIZE;
 use kontiki_rules::backoff::Backoff;
 use kontiki_rules::ingress;
 use kontiki_rules::parts::{Disabled, Part};
@@ -175,8 +176,10 @@ async fn create_storage_class(api: &Api) -> Result<(), ApiError> {
         return Ok(());
     }
 
+    let annotations = json!({storage_class::DEFAULT_ANNOTATION: "true", ENFORCE_SIZE: "true"});
     let class = json!({
-        "metadata": {"name": "local-path", "annotations": {storage_class::DEFAULT_ANNOTATION: "true"}},
+        "metadata": {"name": "local-path", "annotations": annotations},
+        "allowVolumeExpansion": true,
         "provisioner": LOCAL_PROVISIONER,
         "reclaimPolicy": "Delete",
         "volumeBindingMode": "WaitForFirstConsumer",

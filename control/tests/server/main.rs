@@ -23,6 +23,7 @@ mod service_cidrs;
 mod services;
 mod support;
 mod trust;
+mod volume_sizes;
 mod webhooks;
 mod websockets;
 mod writes;

@@ -13,6 +13,7 @@ mod mount;
 mod namespace;
 mod packet;
 mod process;
+pub(crate) mod project;
 mod socket;
 mod trace;
 

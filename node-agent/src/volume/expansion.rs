@@ -52,6 +52,11 @@ pub(crate) fn capacity_bytes(claim: &PersistentVolumeClaim) -> i64 {
     )
 }
 
+/// The capacity of a volume.
+pub(crate) fn size_bytes(volume: &PersistentVolume) -> u64 {
+    bytes(volume.spec.as_ref().and_then(|spec| spec.capacity.as_ref())).unsigned_abs()
+}
+
 /// `known_bytes` is the size that the volume had when this node last mounted or expanded it.
 pub(crate) fn due(
     claim: &PersistentVolumeClaim,

@@ -34,6 +34,8 @@ const LATE_MODULES: &[&str] = &[
     "nft_reject_ipv6",
     "nfsd",
     "nfsv4",
+    "loop",
+    "quota_v2",
     "sctp",
     "vxlan",
     "wireguard",

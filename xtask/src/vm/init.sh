@@ -33,6 +33,8 @@ rmdir /run/modprobe
 exit $code
 END
 chmod +x /sbin/modprobe
+# Without udev, there is no device file whose use would load it.
+modprobe loop
 
 # systemd hands down memory and pids, not cpu; a service sits in a slice, where processes and controllers exclude each other.
 cgroups=/sys/fs/cgroup

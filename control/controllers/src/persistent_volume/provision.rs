@@ -11,6 +11,7 @@ use kontiki_informers::action::Action;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::{object, volumes};
+use kontiki_rules::annotations::ENFORCE_SIZE;
 use serde_json::{Value, json};
 
 use super::volume::DELETION_FINALIZER;
@@ -158,7 +159,7 @@ fn create(
     let on_node =
         json!({"matchExpressions": [{"key": HOSTNAME, "operator": "In", "values": [host]}]});
 
-    let object = json!({
+    let mut object = json!({
         "apiVersion": "v1",
         "kind": "PersistentVolume",
         "metadata": {
@@ -181,6 +182,9 @@ fn create(
             "volumeMode": "Filesystem",
         },
     });
+    if let Some(choice) = class.annotation(ENFORCE_SIZE) {
+        object["metadata"]["annotations"][ENFORCE_SIZE] = choice.into();
+    }
 
     let failure = format!(
         "Error creating provisioned PV object for claim {}: ",

@@ -55,7 +55,7 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
     match volumes::volume_name(claim) {
         Some(name) if name == volume.name() => {
             let step = set_phase(volume, "Bound", "").or_else(|| note_use(cluster, volume, key));
-            step.map_or_else(Plan::nothing, Plan::one)
+            step.map_or_else(|| expand(volume, claim), Plan::one)
         }
         // The claim got another volume, so nobody needs this one.
         Some(_)
@@ -68,6 +68,23 @@ pub(crate) fn sync(cluster: &Cluster, volume: &PersistentVolume, attempt: &Attem
         None if volumes::has_volume_mode(volume, claim) => Plan::nothing(),
         None => report_mode(volume, claim),
     }
+}
+
+/// Grows a local volume to its claim's request. The node then raises the limit, and the capacity of
+/// the claim.
+fn expand(volume: &PersistentVolume, claim: &PersistentVolumeClaim) -> Plan {
+    if !is_local(volume) || volumes::requested_size(claim) <= volumes::capacity(volume) {
+        return Plan::nothing();
+    }
+
+    let spec = claim.spec.as_ref();
+    let size = spec.and_then(|spec| spec.resources.as_ref()?.requests.as_ref()?.get("storage"));
+    let change = json!({"spec": {"capacity": {"storage": size}}});
+    let message = "The node finishes the expansion while a pod uses the claim".to_owned();
+
+    let mut plan = Plan::one(patch(volume, None, change));
+    plan.then([claim_event(claim, false, "FileSystemResizeRequired", message).into()]);
+    plan
 }
 
 /// Whether the node's agent may still create the volume's directory.

@@ -75,7 +75,7 @@ pub(crate) fn add(files: &Files, pod: &Pod, used: PodUse) -> PodUse {
 }
 
 /// What is in a directory beneath a trusted one. Nothing if it does not exist.
-fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
+pub(crate) fn measure(parent: &Path, beneath: &Path) -> io::Result<DiskUse> {
     let top = match Directory::open(parent).and_then(|parent| parent.enter(beneath)) {
         Ok(top) => top,
         Err(error) if error.kind() == io::ErrorKind::NotFound => return Ok(DiskUse::default()),

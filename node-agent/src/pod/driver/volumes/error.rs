@@ -32,6 +32,8 @@ pub(crate) enum SetUpError {
         "the volume's directory {0} does not exist. Restore it, or create it to start without data"
     )]
     NoDirectory(PathBuf),
+    #[error("cannot limit the volume's size: {0}")]
+    Quota(io::Error),
     #[error("cannot find the device of volume {0:?}: {1}")]
     NoDevice(String, io::Error),
     #[error("failed to fetch token: {0}")]

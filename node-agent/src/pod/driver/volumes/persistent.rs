@@ -12,7 +12,7 @@ use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, ClaimError, Source};
 use crate::volume::csi::{Access, CsiVolume, Mounted};
 use crate::volume::nfs::{self, Share};
-use crate::volume::{disk, kubelet_dir};
+use crate::volume::{disk, kubelet_dir, quota};
 
 /// Whether the pod has a local PersistentVolume, which ties it to this node.
 pub(crate) async fn has_local(context: &Context, pod: &Pod) -> Result<bool, ClaimError> {
@@ -83,12 +83,14 @@ pub(super) async fn prepare(
     is_read_only: bool,
 ) -> Result<(), SetUpError> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
+    let mut limit_bytes = None;
     let (mut source, name, is_block) = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
         (Some((name, _)), _) => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let Bound { volume, source, .. } = bound(context, pod, volume, &name)
                 .await
                 .map_err(|error| SetUpError::Claim(namespace.to_owned(), name, error))?;
+            limit_bytes = quota::limit_bytes(&volume);
             (source, volume.name_any(), claim::is_block(&volume))
         }
         (None, Some(source)) => (
@@ -124,6 +126,10 @@ pub(super) async fn prepare(
             let own = context.files.persistent_dir();
             let is_new = is_new && !has_run(pod);
             let make = move || match disk::make_persistent(&path, &own, is_new) {
+                Ok(()) if path.parent() == Some(&own) => {
+                    quota::apply(&path, limit_bytes).map_err(SetUpError::Quota)?;
+                    Ok(path)
+                }
                 Ok(()) => Ok(path),
                 Err(error) if error.kind() == ErrorKind::NotFound => {
                     Err(SetUpError::NoDirectory(path))
