@@ -33,8 +33,16 @@ pub fn claim_name<'a>(pod: &'a Pod, entry: &'a PodResourceClaim) -> ClaimName<'a
         return ClaimName::Shared(name);
     }
 
-    let mut statuses = (pod.status.iter()).flat_map(|s| s.resource_claim_statuses.iter().flatten());
-    match statuses.find(|status| status.name == entry.name) {
+    let statuses = (pod.status.as_ref())
+        .and_then(|status| status.resource_claim_statuses.as_deref())
+        .unwrap_or_default();
+    // The controller sorts them, which keeps a pod with thousands from taking quadratic time.
+    let status = match statuses.binary_search_by_key(&&entry.name, |status| &status.name) {
+        Ok(position) => statuses.get(position),
+        Err(_) => statuses.iter().find(|status| status.name == entry.name),
+    };
+
+    match status {
         Some(status) => (status.resource_claim_name.as_deref())
             .map_or(ClaimName::Unneeded, ClaimName::Generated),
         None => ClaimName::Pending,
