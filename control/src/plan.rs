@@ -378,6 +378,12 @@ async fn copy_cluster(
         return Ok(());
     }
 
+    // Only extended resources depend on them, so a user without the right gets all the rest.
+    let classes = list(client, &Resource::DEVICE_CLASS.path("")).await;
+    for class in classes.unwrap_or_default() {
+        sandbox.put(&Resource::DEVICE_CLASS, class);
+    }
+
     for resource in sandbox::consulted() {
         for object in list(client, &resource.path("")).await? {
             sandbox.put(&resource, object);

@@ -50,7 +50,7 @@ pub enum Index {
     Released,
     /// Nodes with the taint of a failure.
     Failed,
-    /// The ResourceClaim of a pod that is bound to a node.
+    /// The ResourceClaim of a bound pod, or in the scheduler, of a pending one.
     ResourceClaim(Key),
     /// The ResourceClaimTemplate that a pod names.
     ClaimTemplate(Key),

@@ -27,15 +27,18 @@ pub enum Decision {
 /// Selects a node for the pod. `tie` picks one of that many equally good nodes; it should be
 /// random, so that concurrent schedulers do not all choose the same one.
 pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usize) -> Decision {
+    match Incoming::of(pod, view) {
+        Ok(mut incoming) => select(&mut incoming, tie),
+        Err(why) => Decision::Unschedulable {
+            message: no_nodes_available(view.node_count(), &why),
+        },
+    }
+}
+
+pub(crate) fn select(incoming: &mut Incoming<'_>, tie: &mut dyn FnMut(usize) -> usize) -> Decision {
+    let view = incoming.view;
+    let pod = incoming.info.pod;
     let nodes = view.node_count();
-    let mut incoming = match Incoming::of(pod, view) {
-        Ok(incoming) => incoming,
-        Err(why) => {
-            return Decision::Unschedulable {
-                message: no_nodes_available(nodes, &why),
-            };
-        }
-    };
 
     // A nominated or required node needs no search.
     let nominated = view.nomination(&pod.key());
@@ -76,6 +79,9 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
         }
     }
 
+    if let Some(message) = incoming.device_error() {
+        return Decision::Unschedulable { message };
+    }
     if candidates.is_empty() {
         excluded
             .into_iter()
@@ -87,7 +93,7 @@ pub fn schedule(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usi
     }
 
     // Score, and break ties at random.
-    let scores = scores(&incoming, &candidates);
+    let scores = scores(incoming, &candidates);
     let best = scores.iter().copied().max().unwrap_or(0);
     let winners: Vec<&Candidate<'_>> = candidates
         .iter()
@@ -178,7 +184,7 @@ pub(super) fn message(nodes: usize, refusals: &BTreeMap<Cow<'static, str>, usize
     no_nodes_available(nodes, &reasons.join(", "))
 }
 
-fn no_nodes_available(nodes: usize, why: &str) -> String {
+pub(crate) fn no_nodes_available(nodes: usize, why: &str) -> String {
     if nodes == 0 {
         return "no nodes available to schedule pods".into();
     }

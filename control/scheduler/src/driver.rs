@@ -32,6 +32,7 @@ use tokio::task::JoinSet;
 use tokio_util::sync::CancellationToken;
 
 use super::decide::{Decision, schedule};
+use super::epoch::Epoch;
 use super::metrics::{self, Outcome};
 use super::preempt::{Preemption, preempt};
 use super::profile::Profiles;
@@ -41,14 +42,20 @@ use super::{NAME, limits};
 use crate::view::volumes::Progress;
 
 mod changes;
+mod devices;
 mod panics;
 mod preemption;
+
+/// The reason of the condition `PodScheduled` if no node fits.
+const UNSCHEDULABLE: &str = "Unschedulable";
 
 /// A completed request.
 enum Done {
     Bound {
         pod: Arc<Pod>,
         node: String,
+        /// Only for a pod with devices.
+        epoch: Option<Epoch>,
         result: Result<(), Failure>,
     },
     StatusWritten {
@@ -56,6 +63,7 @@ enum Done {
         result: Result<(), Failure>,
     },
     Evicted(preemption::Evicted),
+    Devices(Box<devices::Completed>),
     /// The pod's volumes are being bound by the controllers. The responses are objects as written.
     VolumesRequested {
         pod: Arc<Pod>,
@@ -83,8 +91,9 @@ pub(super) struct Driver {
     running: JoinSet<Done>,
     /// The number of bindings in flight.
     binding: usize,
-    /// Pods whose volumes are being bound, with their nodes.
+    /// Pods whose volumes or devices are being bound, with their nodes.
     waiting: BTreeMap<Key, (Arc<Pod>, String)>,
+    allocator: devices::Allocator,
 }
 
 impl Driver {
@@ -102,13 +111,14 @@ impl Driver {
             events,
             clock,
             tie,
-            pods: ObjectCache::default(),
+            pods: ObjectCache::new(devices::index),
             nodes: ObjectCache::default(),
             view,
             queue: PendingQueue::default(),
             running: JoinSet::new(),
             binding: 0,
             waiting: BTreeMap::new(),
+            allocator: devices::Allocator::default(),
         }
     }
 
@@ -158,7 +168,16 @@ impl Driver {
 
     fn complete(&mut self, done: Done) {
         match done {
-            Done::Bound { pod, node, result } => self.bound(&pod, &node, result),
+            Done::Bound {
+                pod,
+                node,
+                epoch,
+                result,
+            } => {
+                self.check_epoch(epoch, &result);
+                self.bound(&pod, &node, result);
+            }
+            Done::Devices(completed) => self.devices_completed(*completed),
             Done::StatusWritten { pod, result } => self.status_written(&pod, result),
             Done::Evicted(evicted) => self.evicted(evicted),
             Done::VolumesRequested { pod, node, result } => {
@@ -213,6 +232,10 @@ impl Driver {
     }
 
     fn decide_on(&mut self, pod: Arc<Pod>) {
+        if self.needs_devices(&pod) {
+            return self.decide_with_devices(pod);
+        }
+
         let started = self.clock.now();
         let decision = schedule(&self.view, &pod, &mut self.tie);
         metrics::ALGORITHM.observe([], self.clock.now().duration_since(started).as_secs_f64());
@@ -221,7 +244,7 @@ impl Driver {
             Decision::Bind { node } => self.request_volumes(pod, node),
             Decision::Unschedulable { message } => match self.view.storage.missing_claim(&pod) {
                 Some(claim) => self.read_claim(pod, &claim, message),
-                None => self.mark_unschedulable(&pod, message, self.queue.cycle()),
+                None => self.mark_unschedulable(&pod, UNSCHEDULABLE, message, self.queue.cycle()),
             },
         }
     }
@@ -260,7 +283,7 @@ impl Driver {
             }
             // It may have been created since.
             None if self.view.storage.missing_claim(pod).is_none() => self.queue.again(&pod.key()),
-            None => self.mark_unschedulable(pod, message, cycle),
+            None => self.mark_unschedulable(pod, UNSCHEDULABLE, message, cycle),
         }
     }
 
@@ -282,8 +305,7 @@ impl Driver {
         }
     }
 
-    /// Has the controllers bind the claims that wait for the pod, and then binds the pod.
-    fn request_volumes(&mut self, pod: Arc<Pod>, node: String) {
+    fn assume_on(&mut self, pod: &Arc<Pod>, node: &str) {
         if self
             .view
             .nomination(&pod.key())
@@ -293,7 +315,12 @@ impl Driver {
             self.queue.cluster_changed(self.clock.now());
         }
 
-        self.view.place(&pod, &node);
+        self.view.place(pod, node);
+    }
+
+    /// Has the controllers bind the claims that wait for the pod, and then binds the pod.
+    fn request_volumes(&mut self, pod: Arc<Pod>, node: String) {
+        self.assume_on(&pod, &node);
         let writes = self
             .view
             .node(&node)
@@ -350,12 +377,16 @@ impl Driver {
 
     fn bind_when_complete(&mut self, pod: Arc<Pod>, node: String) {
         let found = self.view.node(&node);
-        match found.map_or(Progress::Undone, |found| {
-            self.view.storage.progress(&pod, found)
-        }) {
-            Progress::Bound => self.bind(pod, node),
-            Progress::Pending => drop(self.waiting.insert(pod.key(), (pod, node))),
-            Progress::Undone => self.retry(&pod),
+        let progress = found.map(|found| {
+            (
+                self.view.storage.progress(&pod, found),
+                self.device_progress(&pod, found),
+            )
+        });
+        match progress {
+            Some((Progress::Bound, Progress::Bound)) => self.bind(pod, node),
+            None | Some((Progress::Undone, _) | (_, Progress::Undone)) => self.retry(&pod),
+            Some(_) => drop(self.waiting.insert(pod.key(), (pod, node))),
         }
     }
 
@@ -378,9 +409,11 @@ impl Driver {
         let client = self.client.clone();
         let clock = self.clock;
         let attempt = self.queue.attempt(&pod.key());
+        let epoch = devices::claim_keys(&pod).next().and(self.allocator.epoch);
 
         self.running.spawn(async move {
             let path = format!("{}/binding", object::target(&Resource::POD, pod.as_ref()).path());
+            let path = epoch.map(|epoch| epoch.guard(&path)).unwrap_or(path);
             // With the uid, a pod that was recreated under the same name is not bound by mistake.
             let body = json!({
                 "apiVersion": "v1",
@@ -391,7 +424,7 @@ impl Driver {
             let result = send(&client, Method::POST, &path, Some(&body), JSON).await.map(|_| ());
             let outcome = if result.is_ok() { Outcome::Scheduled } else { Outcome::Error };
             metrics::attempted(&pod, attempt, outcome, clock.now());
-            Done::Bound { pod, node, result }
+            Done::Bound { pod, node, epoch, result }
         });
     }
 
@@ -427,7 +460,13 @@ impl Driver {
 
     /// Makes room for the pod by preemption, or puts it aside until the cluster changes. Reports
     /// why it is pending.
-    fn mark_unschedulable(&mut self, pod: &Arc<Pod>, mut message: String, cycle: u64) {
+    fn mark_unschedulable(
+        &mut self,
+        pod: &Arc<Pod>,
+        reason: &str,
+        mut message: String,
+        cycle: u64,
+    ) {
         let now = self.clock.now();
         let preemption = preempt(&self.view, pod, &mut self.tie);
         metrics::PREEMPTIONS.add([], 1.0);
@@ -438,7 +477,7 @@ impl Driver {
             self.clock.now(),
         );
 
-        if self.view.node_count() > 0 {
+        if self.view.node_count() > 0 && reason == UNSCHEDULABLE {
             message = format!("{message} {}", preemption.message());
         }
 
@@ -456,7 +495,9 @@ impl Driver {
                     self.queue.cluster_changed(now);
                 }
                 // Its claims are the obstacle, so a change of nodes or other pods cannot help.
-                if self.view.storage.of_pod(pod, |_| false).is_err() {
+                if self.view.storage.of_pod(pod, |_| false).is_err()
+                    || self.device_obstacle(pod).is_some()
+                {
                     self.queue.incomplete(&pod.key(), now);
                 } else {
                     self.queue.unschedulable(&pod.key(), cycle, now);
@@ -478,7 +519,7 @@ impl Driver {
         let condition = PodCondition {
             type_: "PodScheduled".into(),
             status: "False".into(),
-            reason: Some("Unschedulable".into()),
+            reason: Some(reason.into()),
             message: Some(message),
             observed_generation: pod.metadata.generation,
             ..PodCondition::default()

@@ -5,6 +5,7 @@ use std::fmt;
 use k8s_openapi::api::core::v1::{Node, Pod, Taint};
 use kontiki_informers::object::Object;
 use kontiki_informers::pods;
+use kontiki_rules::devices;
 use kontiki_rules::quantity::{Format, Quantity};
 use kontiki_rules::text::escaped;
 
@@ -13,7 +14,7 @@ use super::incoming::Incoming;
 use super::profile::scheduler_name;
 use super::score::scores;
 use super::view::{Candidate, ClusterView};
-use super::{NAME, filter};
+use super::{NAME, filter, limits};
 use crate::refusal::Refusal;
 
 #[derive(Clone, Debug, PartialEq, Eq)]
@@ -80,16 +81,29 @@ pub fn explain(view: &mut ClusterView, pod: &Pod) -> Explanation {
         }
     };
 
+    if let Some(demand) = &incoming.devices {
+        demand.reserve.set(limits::LONG_SEARCH_STEPS);
+    } else if devices::entries(&pod).next().is_some() && !view.devices.is_listed() {
+        summary += "\nIts ResourceClaims are left out: you may not list all claims and devices.";
+    }
+
     let mut candidates = Vec::new();
     let mut refused = Vec::new();
     for found in view.nodes() {
         match incoming.refusal(found) {
             None => candidates.push(found),
             Some(refusal) => {
-                let reasons = reasons(&incoming.info, found, refusal);
+                let reasons = reasons(&incoming, found, refusal);
                 refused.push((found.view.name.clone(), Verdict::Refused { reasons }));
             }
         }
+    }
+
+    if let Some(error) = incoming.device_error() {
+        summary += &format!(
+            "\nNo node is used until this is fixed: {}.",
+            escaped(&error)
+        );
     }
 
     let scores = scores(&incoming, &candidates);
@@ -144,11 +158,18 @@ fn summary(pod: &Pod) -> String {
 }
 
 /// The scheduler's reasons, with what the node lacks.
-fn reasons(info: &PodInfo<'_>, found: Candidate<'_>, refusal: Refusal) -> Vec<String> {
+fn reasons(incoming: &Incoming<'_>, found: Candidate<'_>, refusal: Refusal) -> Vec<String> {
+    let info = &incoming.info;
     let details = details(info, found);
     if !details.is_empty() && filter::refusal(info, found).is_some() {
         return details;
     }
+    if let Some(demand) = &incoming.devices
+        && let Some(why) = demand.explanation(found.node, &found.view.allocatable)
+    {
+        return vec![why];
+    }
+
     let plain = |reason: &str| reason.strip_prefix("node(s) ").unwrap_or(reason).to_owned();
     refusal.reasons.iter().map(|reason| plain(reason)).collect()
 }
@@ -171,12 +192,7 @@ fn details(info: &PodInfo<'_>, found: Candidate<'_>) -> Vec<String> {
     }));
     details.extend(missing_labels(info.pod, found.node));
 
-    for (resource, amount) in info
-        .request
-        .amounts
-        .iter()
-        .filter(|(_, amount)| *amount > 0)
-    {
+    for (resource, amount) in info.needs(found.view) {
         let has = found.view.allocatable.get(resource);
         let free = has - found.view.requested.get(resource);
         if amount > free {

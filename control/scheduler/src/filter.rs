@@ -4,6 +4,7 @@ use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
 use kontiki_informers::object::Object;
 use kontiki_rules::taints::tolerates;
 
+use super::devices::extended;
 use super::resources::Request;
 use super::selection::Selection;
 use super::view::node::{HostPort, NodeView, host_ports};
@@ -17,16 +18,32 @@ pub(crate) struct PodInfo<'a> {
     pub request: Request,
     pub selection: Selection<'a>,
     ports: Vec<HostPort>,
+    /// The extended resources that a DeviceClass provides.
+    provided: Vec<String>,
 }
 
 impl<'a> PodInfo<'a> {
     pub(crate) fn of(pod: &'a Pod, view: &'a ClusterView) -> Self {
+        let request = Request::of(pod);
+        let provided = extended::provided(&request.amounts, &view.devices)
+            .map(|(name, _)| name.to_owned())
+            .collect();
+
         Self {
             pod,
-            request: Request::of(pod),
+            request,
+            provided,
             selection: Selection::of(pod, view),
             ports: host_ports(pod),
         }
+    }
+
+    /// What the pod needs of the node's allocatable resources. DRA supplies the rest.
+    pub(crate) fn needs(&self, node: &NodeView) -> impl Iterator<Item = (&str, i64)> {
+        self.request.amounts.iter().filter(|(name, amount)| {
+            let is_provided = self.provided.iter().any(|provided| provided == name);
+            *amount > 0 && !(is_provided && node.allocatable.get(name) == 0)
+        })
     }
 }
 
@@ -121,12 +138,7 @@ fn shortages(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
         refusal.reasons.push("Too many pods".into());
     }
 
-    for (name, amount) in info
-        .request
-        .amounts
-        .iter()
-        .filter(|(_, amount)| *amount > 0)
-    {
+    for (name, amount) in info.needs(view) {
         let has = view.allocatable.get(name);
         if amount > has - view.requested.get(name) {
             refusal.reasons.push(format!("Insufficient {name}").into());

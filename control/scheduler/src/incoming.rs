@@ -5,6 +5,7 @@ use std::sync::Arc;
 use k8s_openapi::api::core::v1::Pod;
 use kontiki_informers::object::Object;
 
+use super::devices::Demand;
 use super::filter;
 use super::filter::PodInfo;
 use super::neighbours::pod_affinity::InterPodAffinity;
@@ -24,6 +25,7 @@ pub(crate) struct Incoming<'a> {
     claim_conflicts: i64,
     spread: Spread<'a>,
     pub pod_affinity: InterPodAffinity<'a>,
+    pub devices: Option<Demand<'a>>,
 }
 
 impl<'a> Incoming<'a> {
@@ -37,6 +39,8 @@ impl<'a> Incoming<'a> {
         let claim_conflicts = uses.sum::<usize>() as i64;
 
         let info = PodInfo::of(pod, view);
+        let devices = Demand::of(pod, &info.request.amounts, &view.devices)
+            .map_err(|obstacle| obstacle.message)?;
         let spread = Spread::of(&info, view);
         let pod_affinity = InterPodAffinity::of(pod, view);
         Ok(Self {
@@ -46,6 +50,7 @@ impl<'a> Incoming<'a> {
             claim_conflicts,
             spread,
             pod_affinity,
+            devices,
         })
     }
 
@@ -92,7 +97,7 @@ impl<'a> Incoming<'a> {
         refusal.or_else(|| self.check(found, changed))
     }
 
-    fn check(&self, found: Candidate<'_>, changed: &NodeView) -> Option<Refusal> {
+    fn check(&self, found: Candidate<'a>, changed: &NodeView) -> Option<Refusal> {
         filter::refusal(
             &self.info,
             Candidate {
@@ -104,6 +109,16 @@ impl<'a> Incoming<'a> {
         .or_else(|| self.view.storage.refusal(&self.volumes, found.node))
         .or_else(|| self.spread.refusal(found.id))
         .or_else(|| self.pod_affinity.refusal(found.id))
+        .or_else(|| {
+            self.devices
+                .as_ref()?
+                .refusal(found.node, &changed.allocatable)
+        })
+    }
+
+    /// A mistake in the pod's claims that the filter has met. It keeps the pod from all nodes.
+    pub(crate) fn device_error(&self) -> Option<String> {
+        self.devices.as_ref()?.findings.borrow().error.clone()
     }
 
     /// Counts a pod on the node as one more (1) or one less (-1).

@@ -12,6 +12,7 @@ use kontiki_informers::untyped::Untyped;
 use kube::Client;
 use kube::api::{Api, ListParams};
 
+use super::devices::Inventory;
 use super::view::ClusterView;
 
 /// # Errors
@@ -75,6 +76,8 @@ pub fn read_cluster(client: &Client) -> BoxFuture<'_, kube::Result<ClusterView>>
             fill(&mut view.storage.capacities, capacities);
         }
 
+        view.devices = read_devices(client).await.unwrap_or_default();
+
         for pod in list::<Pod>(client, &Resource::POD).await? {
             view.update(&pod, false);
         }
@@ -99,6 +102,25 @@ pub fn read_pod<'a>(
     })
 }
 
+async fn read_devices(client: &Client) -> kube::Result<Inventory> {
+    let mut devices = Inventory::default();
+    fill(
+        &mut devices.classes,
+        list(client, &Resource::DEVICE_CLASS).await?,
+    );
+    fill(
+        &mut devices.taint_rules,
+        list(client, &Resource::DEVICE_TAINT_RULE).await?,
+    );
+    for event in listing(list(client, &Resource::RESOURCE_SLICE).await?) {
+        devices.feed_slice(event);
+    }
+    for event in listing(list(client, &Resource::RESOURCE_CLAIM).await?) {
+        devices.feed_claim(event);
+    }
+    Ok(devices)
+}
+
 async fn list<K: kube::Resource + Codec>(
     client: &Client,
     kind: &Resource,
@@ -116,9 +138,15 @@ async fn list<K: kube::Resource + Codec>(
 }
 
 fn fill<K: Object>(cache: &mut ObjectCache<K>, objects: Vec<Arc<K>>) {
-    cache.feed(WatchEvent::Init);
-    for object in objects {
-        cache.feed(WatchEvent::InitApply(object));
+    for event in listing(objects) {
+        cache.feed(event);
     }
-    cache.feed(WatchEvent::InitDone);
+}
+
+fn listing<K>(objects: Vec<Arc<K>>) -> impl Iterator<Item = WatchEvent<K>> {
+    let objects = objects.into_iter().map(WatchEvent::InitApply);
+    [WatchEvent::Init]
+        .into_iter()
+        .chain(objects)
+        .chain([WatchEvent::InitDone])
 }

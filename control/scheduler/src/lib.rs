@@ -21,7 +21,9 @@ use tokio::sync::mpsc;
 use tokio_util::sync::CancellationToken;
 
 pub mod decide;
+pub mod devices;
 mod driver;
+pub mod epoch;
 pub mod explain;
 pub mod filter;
 mod incoming;

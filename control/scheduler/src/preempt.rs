@@ -112,6 +112,9 @@ pub fn preempt(view: &ClusterView, pod: &Pod, tie: &mut dyn FnMut(usize) -> usiz
         }
     }
 
+    if incoming.device_error().is_some() {
+        choices.clear();
+    }
     match choices.into_iter().min_by_key(Choice::cost) {
         Some(choice) => {
             let victims = choice

@@ -34,6 +34,7 @@ pub enum Score {
     NodeResourcesFit,
     NodeResourcesBalancedAllocation,
     ImageLocality,
+    DynamicResources,
 }
 
 /// How `NodeResourcesFit` scores a node.
@@ -218,6 +219,7 @@ impl Default for Profile {
             (Score::NodeResourcesFit, 1),
             (Score::NodeResourcesBalancedAllocation, 1),
             (Score::ImageLocality, 1),
+            (Score::DynamicResources, 2),
         ];
         Self {
             weights: weights.into(),

@@ -96,13 +96,8 @@ impl PendingQueue {
             && entry.uid == uid
         {
             entry.priority = priority;
-            if is_changed
-                && matches!(
-                    entry.state,
-                    State::Unschedulable { .. } | State::Incomplete { .. }
-                )
-            {
-                self.activate(key, now);
+            if is_changed {
+                self.wake(key, now);
             }
             return;
         }
@@ -240,6 +235,18 @@ impl PendingQueue {
         self.transition(key, |_| State::Incomplete {
             until: now + limits::UNSCHEDULABLE_RETRY,
         });
+    }
+
+    /// Retries a pod after its backoff, because it or one of its claims has changed.
+    pub(crate) fn wake(&mut self, key: &Key, now: Timestamp) {
+        if self.unschedulable.contains(key) || self.incomplete.contains(key) {
+            self.activate(key, now);
+        }
+    }
+
+    /// Retries a pod at that time, whatever changes before.
+    pub(crate) fn defer(&mut self, key: &Key, until: Timestamp) {
+        self.transition(key, |_| State::BackingOff { until });
     }
 
     /// Retries the pods that wait for claims, if `is_affected`.

@@ -38,6 +38,10 @@ pub(crate) fn scores(incoming: &Incoming<'_>, candidates: &[Candidate<'_>]) -> V
             Score::NodeResourcesFit => each(&|found| fit(info, found.view, &profile.strategy)),
             Score::NodeResourcesBalancedAllocation => each(&|found| balance(info, found.view)),
             Score::ImageLocality => image_locality(incoming, candidates),
+            Score::DynamicResources => match &incoming.devices {
+                Some(demand) => normalized(each(&|found| demand.score(&found.view.name))).collect(),
+                None => continue,
+            },
         };
         for (total, score) in totals.iter_mut().zip(scores) {
             *total += i64::from(*weight) * score;

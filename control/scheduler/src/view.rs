@@ -21,6 +21,7 @@ use self::register::{Register, Registered, Shared};
 use self::terms::{PodLabels, Rule, Term};
 use self::topology::Topology;
 use self::volumes::Storage;
+use super::devices::Inventory;
 use super::profile::Profiles;
 use super::resources::Request;
 use super::{limits, resources};
@@ -71,6 +72,7 @@ pub struct ClusterView {
     nominated: BTreeMap<String, BTreeMap<Key, PlacedPod>>,
     pub budgets: ObjectCache<PodDisruptionBudget>,
     pub storage: Storage,
+    pub devices: Inventory,
     pub images: Images,
     pub profiles: Profiles,
     /// How many pods on nodes have each priority.
@@ -80,7 +82,7 @@ pub struct ClusterView {
 }
 
 impl ClusterView {
-    /// Whether all objects but pods and nodes are known.
+    /// Whether all objects but pods, nodes and devices are known.
     pub fn is_listed(&self) -> bool {
         self.storage.is_listed()
             && self.namespaces.is_listed()

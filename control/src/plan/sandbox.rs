@@ -303,6 +303,7 @@ fn show(view: &mut ClusterView, watched: Watched) {
         Watched::PodDisruptionBudget(event) => drop(view.budgets.feed(event)),
         Watched::PersistentVolumeClaim(event) => drop(view.storage.claims.feed(event)),
         Watched::PersistentVolume(event) => drop(view.storage.volumes.feed(event)),
+        Watched::DeviceClass(event) => drop(view.devices.classes.feed(event)),
         Watched::CSINode(event) => drop(view.storage.csi_nodes.feed(event)),
         Watched::StorageClass(WatchEvent::Apply(class)) => {
             // No provisioner runs here, so a claim that waits for one would keep its pod from every

@@ -1,6 +1,7 @@
 //! End-to-end tests of the controllers and the scheduler, with a real etcd, the real API server and
 //! fake nodes.
 
+mod devices;
 mod fake_node;
 mod policies;
 mod test_cluster;

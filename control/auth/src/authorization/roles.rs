@@ -526,6 +526,13 @@ pub(crate) static BUILT_IN: LazyLock<Policy> = LazyLock::new(|| {
         .filter(|(name, _)| name != NODE_ROLE)
         .for_each(|(_, rules)| rules.push(discovery.clone()));
 
+    // By name: other Leases elect leaders, and keep nodes alive.
+    if let Some((_, of_scheduler)) = roles.iter_mut().find(|(name, _)| name == SCHEDULER) {
+        let mut lease = rules(&[("create patch", &["coordination.k8s.io"], "leases")]);
+        lease[0].resource_names = Some(words("kontiki-device-allocator"));
+        of_scheduler.append(&mut lease);
+    }
+
     let mut bindings: Vec<Binding> = [CONTROLLER_MANAGER, SCHEDULER]
         .map(|user| bind(Subject::User(user.to_owned()), user.to_owned()))
         .into();
@@ -789,6 +796,7 @@ mod tests {
             ),
             (SCHEDULER, "create", ":a:pods/binding:p", true),
             (SCHEDULER, "get", ":a:secrets:s", false),
+            (SCHEDULER, "patch", "coordination.k8s.io:a:leases:l", false),
             (SCHEDULER, "patch", ":a:persistentvolumeclaims:c", true),
             (CONTROLLER_MANAGER, "watch", "x.io::widgets:", true),
             (CONTROLLER_MANAGER, "patch", ":a:pods:p", false),

@@ -30,7 +30,7 @@ use crate::limits;
 pub(crate) struct Subscribers {
     /// Receives all events.
     pub controllers: mpsc::Sender<Watched>,
-    /// Receives events of pods, nodes, namespaces, the owners of pods, and storage.
+    /// Receives events of pods, nodes, namespaces, the owners of pods, storage and devices.
     pub scheduler: mpsc::Sender<Watched>,
     /// For [`super::measure`].
     pub autoscalers: mpsc::Sender<WatchEvent<HorizontalPodAutoscaler>>,
@@ -55,6 +55,10 @@ impl Subscribers {
                 | Watched::CSINode(_)
                 | Watched::CSIDriver(_)
                 | Watched::CSIStorageCapacity(_)
+                | Watched::DeviceClass(_)
+                | Watched::DeviceTaintRule(_)
+                | Watched::ResourceClaim(_)
+                | Watched::ResourceSlice(_)
         );
 
         if is_for_scheduler && self.scheduler.send(watched.clone()).await.is_err() {

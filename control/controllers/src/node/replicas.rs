@@ -15,6 +15,7 @@ use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::Key;
 use kontiki_informers::volumes;
+use kontiki_rules::devices;
 use kontiki_rules::taints::tolerates;
 use kontiki_scheduler::decide::{Decision, schedule};
 use kontiki_scheduler::profile::Profiles;
@@ -193,7 +194,8 @@ impl<'a> Replica<'a> {
             .any(|toleration| tolerates(toleration, taint));
         let is_plain = has_default_toleration(pod, taint)
             && !has_chosen
-            && volumes::claims_of(pod).next().is_none();
+            && volumes::claims_of(pod).next().is_none()
+            && devices::claim_names(pod).next().is_none();
         (is_plain && !pods::is_finished(pod)).then_some(replica)
     }
 

@@ -79,7 +79,7 @@ impl Driver {
                     self.queue.claims_changed(|_| true);
                 }
             }
-            _ => {}
+            other => self.feed_devices(other),
         }
     }
 
@@ -119,6 +119,7 @@ impl Driver {
 
         if is_deleted || !is_ours(pod, &self.view.profiles) {
             self.queue.remove(&key);
+            self.allocator.long_searches.remove(&key);
             if self.waiting.remove(&key).is_some() && pods::node_name(pod).is_none() {
                 self.view.displace(&key);
             }
@@ -126,8 +127,11 @@ impl Driver {
         }
 
         let priority = crate::view::priority(pod);
-        let is_changed =
-            change.old.as_ref().is_some_and(|old| old.spec != pod.spec) || is_relabelled(change);
+        let differs = |old: &Arc<Pod>| {
+            old.spec != pod.spec
+                || change.alters(|pod| pod.status.as_ref()?.resource_claim_statuses.as_ref())
+        };
+        let is_changed = change.old.as_ref().is_some_and(differs) || is_relabelled(change);
         self.queue.add(&key, pod.uid(), priority, is_changed, now);
     }
 

@@ -16,6 +16,7 @@ use kontiki_kinds::admission::{Attributes, ownership};
 use kontiki_kinds::catalog::service_ranges::ClusterIps;
 use kontiki_kinds::catalog::{self, Claims, Context, Taken};
 use kontiki_kinds::verbs;
+use kontiki_scheduler::epoch;
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::metadata;
 use serde_json::Value;
@@ -336,24 +337,34 @@ impl Api {
             commit.key.namespace,
             owner.name(),
         );
+        self.require_version(job, version, is_retry).await.map(Some)
+    }
+
+    async fn require_version(
+        &self,
+        key: ObjectKey<'_>,
+        version: i64,
+        is_retry: bool,
+    ) -> Result<Precondition, ApiError> {
         // The store does not say which precondition has failed.
-        if is_retry && self.read(job).await?.1 != version {
+        if is_retry && self.read(key).await?.1 != version {
+            let why = "the object has been modified";
             return Err(ApiError::conflict(
-                "batch",
-                "jobs",
-                job.name,
-                "the object has been modified",
+                &key.kind.group,
+                &key.kind.resource,
+                key.name,
+                why,
             ));
         }
 
-        Ok(Some(Precondition::At {
-            key: job.storage_key().into(),
+        Ok(Precondition::At {
+            key: key.storage_key().into(),
             mod_revision: version,
-        }))
+        })
     }
 
-    /// One transaction. `None` if the namespace, the Job, the fence or the encryption keys have
-    /// changed.
+    /// One transaction. `None` if the namespace, the Job, the epoch, the fence or the encryption
+    /// keys have changed.
     async fn attempt(
         &self,
         commit: &Commit<'_>,
@@ -373,6 +384,11 @@ impl Api {
         if expected == 0 {
             preconditions.extend(self.require_namespace(key, is_retry).await?);
             preconditions.extend(self.require_job(commit, object, is_retry).await?);
+        }
+        if let Some(version) = options.allocator_epoch {
+            let leases = catalog::kind("coordination.k8s.io", "leases");
+            let lease = ObjectKey::new(leases, Some(epoch::LEASE_NAMESPACE), epoch::LEASE);
+            preconditions.push(self.require_version(lease, version, is_retry).await?);
         }
 
         if write.dry_run {

@@ -42,6 +42,8 @@ pub(crate) struct WriteOptions {
     pub dry_run: bool,
     /// See [`kontiki_controllers::io::JOB_VERSION`].
     pub job_version: Option<i64>,
+    /// See [`kontiki_scheduler::epoch`].
+    pub allocator_epoch: Option<i64>,
     /// What the query says besides, for policies and webhooks: `fieldManager` and
     /// `fieldValidation`.
     pub given: Value,

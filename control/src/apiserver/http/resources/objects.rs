@@ -11,6 +11,7 @@ use kontiki_kinds::catalog::{Context, Kind, Target, metrics};
 use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number, oldest_revision};
 use kontiki_kinds::verbs::table::Include;
 use kontiki_kinds::verbs::{DeleteOptions, check_uid, set_meta};
+use kontiki_scheduler::epoch;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed;
 use serde_json::{Value, json};
@@ -136,7 +137,7 @@ impl Resources {
         let (object, warnings) = body::object(&call.headers, kind, &raw, validation)?;
         call.warnings.extend(warnings);
         let options = WriteOptions {
-            job_version: job_version(&call)?,
+            job_version: required_version(&call, JOB_VERSION)?,
             ..options
         };
 
@@ -444,13 +445,14 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
         dry_run: dry_run(call)?,
         given,
         is_patch: call.method == Method::PATCH,
+        allocator_epoch: required_version(call, epoch::PARAMETER)?,
         ..call.write_options(subresource)
     })
 }
 
-fn job_version(call: &Call) -> Result<Option<i64>, ApiError> {
-    let version = call.query.param(JOB_VERSION).map(str::parse).transpose();
-    version.map_err(|_| ApiError::bad_request(format!("{JOB_VERSION} must be a number")))
+fn required_version(call: &Call, name: &str) -> Result<Option<i64>, ApiError> {
+    let version = call.query.param(name).map(str::parse).transpose();
+    version.map_err(|_| ApiError::bad_request(format!("{name} must be a number")))
 }
 
 /// Watch options. Legacy `/watch/` paths may pin the watch to one object, `name`.

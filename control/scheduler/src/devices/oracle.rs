@@ -1,0 +1,187 @@
+//! Compares allocations with those of upstream's allocator, whose answers are recorded. This asks it
+//! about many more clusters, and records the first ones again:
+//!
+//! ```text
+//! cargo test -p kontiki-scheduler -- --ignored upstream_itself
+//! ```
+
+mod generate;
+
+use std::io::{BufRead, BufReader, Write};
+use std::process::{Command, Stdio};
+use std::sync::Arc;
+
+use k8s_openapi::api::resource::v1::{AllocationResult, ResourceClaim};
+use kontiki_informers::cache::WatchEvent;
+use kontiki_informers::codec::Codec;
+use kontiki_informers::resource::Key;
+use kontiki_schema::device_selector::{DeviceSelector, SelectorError};
+use serde_json::{Value, json};
+
+use self::generate::{Dice, exactly, on_one_slice};
+use super::inventory::Inventory;
+use super::search::{Miss, search};
+use super::{allocation, requests};
+use crate::limits;
+
+const RECORDED_CLUSTERS: u64 = 200;
+const ASKED_CLUSTERS: u64 = 1_000;
+/// One after the other, so that later pods find devices in use.
+const PODS_PER_CLUSTER: usize = 4;
+
+fn objects<K: Codec>(list: &Value) -> impl Iterator<Item = Arc<K>> {
+    (list.as_array().unwrap().iter()).map(|object| Arc::new(K::from_value(object).unwrap()))
+}
+
+fn allocate(question: &Value, mut steps: u64) -> Result<Vec<AllocationResult>, Miss> {
+    let mut inventory = Inventory::default();
+    for class in objects(&question["classes"]) {
+        inventory.classes.feed(WatchEvent::Apply(class));
+    }
+    for slice in objects(&question["slices"]) {
+        inventory.feed_slice(WatchEvent::Apply(slice));
+    }
+    let held = json!({"devices": {"results": question["held"]}});
+    inventory.assume(&Key::new("", "held"), serde_json::from_value(held).unwrap());
+
+    let claims: Vec<Arc<ResourceClaim>> = objects(&question["claims"]).collect();
+    let requests: Vec<_> = (claims.iter())
+        .flat_map(|claim| requests::of_claim(claim, &inventory).unwrap())
+        .collect();
+    let requests: Vec<_> = requests.iter().collect();
+    let node = Codec::from_value(&question["node"]).unwrap();
+
+    let picks = search(&requests, &node, &inventory, &mut steps)?;
+    Ok((claims.iter())
+        .map(|claim| allocation::of(claim, &requests, &picks, "node", || "share".into()))
+        .collect())
+}
+
+fn answer(question: &Value) -> Value {
+    match question["selector"].as_str().map(DeviceSelector::validate) {
+        Some(Err(SelectorError::Invalid(_))) => return "invalid".into(),
+        Some(Err(SelectorError::TooCostly)) => return "costly".into(),
+        _ => {}
+    }
+
+    match allocate(question, u32::MAX.into()) {
+        Ok(allocations) => json!(allocations),
+        Err(Miss::Shortage(_) | Miss::Conflict) => "none".into(),
+        Err(Miss::InvalidPool(_)) => "invalid-pool".into(),
+        Err(Miss::Error(_)) => "error".into(),
+        Err(Miss::Exhausted) => "exhausted".into(),
+    }
+}
+
+/// A word, or a hash of the allocations.
+fn digest(answer: &Value) -> String {
+    if let Some(word) = answer.as_str() {
+        return word.to_owned();
+    }
+
+    let mut answer = answer.clone();
+    answer.sort_all_objects();
+    let hash = (answer.to_string().bytes()).fold(0_u32, |hash, byte| {
+        hash.wrapping_mul(16_777_619) ^ u32::from(byte)
+    });
+    format!("{hash:08x}")
+}
+
+/// Returns upstream's digests, in a line for each selector and each cluster.
+fn compare(clusters: u64, mut upstream: impl FnMut(&Value) -> Value) -> Vec<String> {
+    let mut lines = Vec::new();
+    let mut differences = Vec::new();
+    for selector in include_str!("../../oracle/selectors.txt").lines() {
+        let question = generate::selection(selector);
+        let [ours, theirs] = [answer(&question), upstream(&question)].map(|one| digest(&one));
+        if ours != theirs {
+            differences.push(format!("{selector}: {ours}, upstream {theirs}"));
+        }
+        lines.push(theirs);
+    }
+
+    for seed in 0..clusters {
+        let mut dice = Dice(seed);
+        let mut question = dice.cluster();
+        let mut digests = Vec::new();
+
+        for _ in 0..PODS_PER_CLUSTER {
+            question["claims"] = dice.claims().into();
+            let ours = answer(&question);
+            let theirs = upstream(&question);
+
+            // Forward checking ends a hopeless search before it comes to upstream's error.
+            let is_cut_short = theirs == "error" && (ours == "none" || ours == "invalid-pool");
+            if digest(&ours) != digest(&theirs) && !is_cut_short {
+                differences.push(format!(
+                    "seed {seed}: {ours}\nupstream: {theirs}\n{question}"
+                ));
+            }
+            digests.push(digest(&theirs));
+
+            for allocation in ours.as_array().into_iter().flatten() {
+                let results = allocation["devices"]["results"].as_array().unwrap();
+                question["held"]
+                    .as_array_mut()
+                    .unwrap()
+                    .extend_from_slice(results);
+            }
+        }
+        lines.push(digests.join(" "));
+    }
+
+    assert!(differences.is_empty(), "{}", differences.join("\n"));
+    lines
+}
+
+#[test]
+fn allocations_are_those_that_upstream_has_made() {
+    let mut recorded = include_str!("../../oracle/answers.txt").split_whitespace();
+    compare(RECORDED_CLUSTERS, |_| recorded.next().unwrap().into());
+    assert_eq!(recorded.next(), None);
+}
+
+#[test]
+#[ignore = "builds upstream's allocator, and rewrites the recording"]
+fn allocations_are_those_of_upstream_itself() {
+    let mut go = Command::new("go")
+        .args(["run", "-C", "oracle", "."])
+        .stdin(Stdio::piped())
+        .stdout(Stdio::piped())
+        .spawn()
+        .unwrap();
+    let mut input = go.stdin.take().unwrap();
+    let mut output = BufReader::new(go.stdout.take().unwrap()).lines();
+
+    let mut lines = compare(ASKED_CLUSTERS, move |question| {
+        input.write_all(format!("{question}\n").as_bytes()).unwrap();
+        serde_json::from_str(&output.next().unwrap().unwrap()).unwrap()
+    });
+    go.wait().unwrap();
+
+    lines.truncate(lines.len() - (ASKED_CLUSTERS - RECORDED_CLUSTERS) as usize);
+    std::fs::write("oracle/answers.txt", lines.join("\n") + "\n").unwrap();
+}
+
+#[test]
+fn a_hopeless_search_ends_early_or_within_its_steps() {
+    let devices: Vec<Value> = (0..124).map(|index| json!({"name": format!("d{index}"), "attributes": {"numa": {"int": index % 4}}})).collect();
+    let miss = |devices, wanted| {
+        allocate(&on_one_slice(devices, &wanted), limits::LONG_SEARCH_STEPS).unwrap_err()
+    };
+
+    let too_many = json!({"requests": [exactly("r", 32)]});
+    assert_eq!(miss(&devices[..31], too_many.clone()), Miss::Shortage(0));
+
+    let mut aligned = too_many;
+    aligned["constraints"] = json!([{"matchAttribute": "a.example/numa"}]);
+    assert_eq!(miss(&devices, aligned), Miss::Conflict);
+
+    let pigeons: Vec<Value> = (0..32)
+        .map(|index| exactly(&format!("r{index}"), 1))
+        .collect();
+    assert_eq!(
+        miss(&devices[..31], json!({"requests": pigeons})),
+        Miss::Exhausted
+    );
+}
