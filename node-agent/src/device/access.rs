@@ -144,7 +144,14 @@ impl Additions {
         for entry in self.overrides {
             let name = entry.split('=').next();
             plan.env.retain(|other| other.split('=').next() != name);
-            plan.env.push(entry);
+
+            // runc appends the default `HOME` after all others, which upstream's specs rely on.
+            let ends_in_home = plan
+                .env
+                .last()
+                .is_some_and(|last| last.starts_with("HOME="));
+            plan.env
+                .insert(plan.env.len() - usize::from(ends_in_home), entry);
         }
 
         plan.devices = self.nodes;
