@@ -84,3 +84,15 @@ fn check_and_status_tell_the_truth_wherever_they_run() {
     let said = await_words(third, "kontiki status", &["no longer a member"]);
     assert!(!said.contains("no API server"), "{said}");
 }
+
+#[test]
+fn check_finds_the_agent_that_has_run_in_the_directory_of_kontiki_up() {
+    let dir = tempfile::tempdir().unwrap();
+    let mut network = Network::enter().unwrap();
+    let machine = Machine::boot(&mut network, dir.path(), "machine");
+    machine.succeed("mkdir -p /run/up/server /run/up/node-agent/pods");
+
+    let line = "unshare --mount sh -c 'mount -t tmpfs tmpfs /sys/fs && mkdir /sys/fs/selinux && \
+                echo 1 > /sys/fs/selinux/enforce && kontiki check --data-dir /run/up'";
+    await_words(&machine, line, &["warning: SELinux is enforcing"]);
+}

@@ -37,7 +37,7 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             .flatten()
             .any(|pid| Some(pid.as_raw_pid()) == holder)
     };
-    let machine = examine_running(&data_dir, &arguments.bridge, &is_own_port);
+    let machine = examine_running(&directories.agent, &arguments.bridge, &is_own_port);
     for (subject, findings) in &machine {
         print(subject, findings, "ok");
     }
