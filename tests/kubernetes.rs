@@ -24,6 +24,7 @@ mod outside_services;
 mod plan;
 mod pods;
 mod server_flags;
+mod service_cidrs;
 mod services;
 mod several_servers;
 mod stock_kubelet;

@@ -1,5 +1,7 @@
 //! Device plugins on a whole cluster: kubectl, a server, a node agent and a plugin.
 
+mod claims;
+mod driver;
 pub(super) mod plugin;
 
 use std::os::unix::net::UnixStream;
@@ -107,6 +109,7 @@ fn each_device_of_a_plugin_has_one_pod() {
 
     drop(plugin);
     await_counts(&kubectl, "0/3");
+    kubectl.await_field("pod/second", "..health", "Unhealthy");
     await_rejection(&kubectl, "without-plugin", "no healthy devices present");
     let plugin = start_plugin();
     await_counts(&kubectl, "2/3");

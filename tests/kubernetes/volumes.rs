@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::process::Command;
 
 use crate::support::dev::{Dev, TIMEOUT};
-use crate::support::{Kubectl, succeed, text, wait_for};
+use crate::support::{KONTIKI, Kubectl, succeed, text, wait_for};
 
 /// A StatefulSet whose pods append a line to a file on their own volume when they start.
 const DATABASE: &str = r#"
@@ -97,6 +97,64 @@ spec:
         command: [sh, -c, "touch /uploads/$HOSTNAME; until [ $(ls /uploads | wc -l) = 4 ]; do sleep 0.1; done"]
         volumeMounts: [{name: uploads, mountPath: /uploads}, {name: models, mountPath: /models}]
 "#;
+
+/// A pod that writes more than its claim asks for.
+const HOARDER: &str = r#"
+apiVersion: v1
+kind: PersistentVolumeClaim
+metadata: {name: small}
+spec: {accessModes: [ReadWriteOnce], resources: {requests: {storage: 1Mi}}}
+---
+apiVersion: v1
+kind: Pod
+metadata: {name: hoarder}
+spec:
+  volumes: [{name: data, persistentVolumeClaim: {claimName: small}}]
+  initContainers:
+  - name: fill
+    image: busybox
+    command: [sh, -c, "dd if=/dev/urandom of=/data/file bs=4k count=512; true"]
+    volumeMounts: [{name: data, mountPath: /data}]
+  containers: [{name: c, image: busybox, command: [sleep, "1000"]}]
+"#;
+
+#[test]
+fn a_full_volume_is_reported_until_it_is_expanded() {
+    let mut dev = Dev::start(1, 1);
+    let kubectl = dev.kubectl();
+    let status = || {
+        let mut status = Command::new(KONTIKI);
+        status
+            .args(["status", "--kubeconfig"])
+            .arg(dev.kubeconfig());
+        text(&status.output().unwrap().stdout)
+    };
+
+    kubectl.file("apply", HOARDER);
+    kubectl.await_field("pvc/small", ".status.conditions[*].type", "VolumeFull");
+    kubectl.await_field(
+        "pv",
+        ".items[0].metadata.annotations.kontiki/enforce-size",
+        "true",
+    );
+
+    let message = kubectl.field("pvc/small", ".status.conditions[0].message");
+    let report = status();
+    assert!(
+        report.contains(&format!("default/small: {message}")),
+        "{report}"
+    );
+    wait_for("the Event", TIMEOUT, || {
+        let events = kubectl.run(&["events", "--for=pvc/small", "--types=Warning"]);
+        events.contains("raise the claim's request").then_some(())
+    });
+
+    let larger = r#"{"spec": {"resources": {"requests": {"storage": "4Mi"}}}}"#;
+    kubectl.run(&["patch", "pvc/small", "-p", larger]);
+    kubectl.await_field("pvc/small", ".status.capacity.storage", "4Mi");
+    assert_eq!(kubectl.field("pvc/small", ".status.conditions[*].type"), "");
+    dev.stop();
+}
 
 #[test]
 fn a_database_keeps_its_data() {

@@ -135,6 +135,8 @@ const SAMPLED: &[&str] = &[
     "e2e store::tls::",
     // All that guards stored data and acknowledged writes.
     "e2e compatibility::",
+    "e2e kubernetes::devices::a_cdi_",
+    "e2e kubernetes::devices::claims::claims_outlast_",
     "e2e kubernetes::history::",
     "e2e kubernetes::several_servers::an_apply_",
     "e2e kubernetes::storm::",

@@ -27,10 +27,10 @@ pub const RESOURCE: &str = "example.com/widget";
 
 /// Fields 1 to 3 as texts: `RegisterRequest`, `Device`, `DeviceSpec`, `Mount` and `CDIDevice`.
 #[derive(Clone, PartialEq, Message)]
-struct Texts(
-    #[prost(string, tag = "1")] String,
-    #[prost(string, tag = "2")] String,
-    #[prost(string, tag = "3")] String,
+pub(super) struct Texts(
+    #[prost(string, tag = "1")] pub String,
+    #[prost(string, tag = "2")] pub String,
+    #[prost(string, tag = "3")] pub String,
 );
 
 #[derive(Clone, PartialEq, Message)]
@@ -44,7 +44,7 @@ struct Ids(#[prost(string, repeated, tag = "1")] Vec<String>);
 
 /// Most requests and responses are a list in field 1.
 #[derive(Clone, PartialEq, Message)]
-struct List(#[prost(bytes = "vec", repeated, tag = "1")] Vec<Vec<u8>>);
+pub(super) struct List(#[prost(bytes = "vec", repeated, tag = "1")] pub Vec<Vec<u8>>);
 
 #[derive(Clone, PartialEq, Message)]
 struct Allocated {
@@ -58,7 +58,7 @@ struct Allocated {
     cdi_devices: Vec<Texts>,
 }
 
-fn texts(first: &str, second: &str, third: &str) -> Texts {
+pub(super) fn texts(first: &str, second: &str, third: &str) -> Texts {
     Texts(first.to_owned(), second.to_owned(), third.to_owned())
 }
 
@@ -80,11 +80,7 @@ impl Plugin {
     /// Registers with the agent whose sockets are in `dir`. Containers get the file `library` as
     /// `/opt/library`.
     pub fn start(dir: &Path, library: &Path, devices: &[(&'static str, &'static str)]) -> Self {
-        let runtime = tokio::runtime::Builder::new_multi_thread()
-            .worker_threads(1)
-            .enable_all()
-            .build()
-            .unwrap();
+        let runtime = runtime();
         let (devices, library) = (
             watch::Sender::new(devices.to_vec()),
             library.display().to_string(),
@@ -96,9 +92,10 @@ impl Plugin {
         });
         runtime.block_on(async {
             let _ = std::fs::remove_file(dir.join("widget.sock"));
+            let state = state.clone();
             tokio::spawn(serve(
                 UnixListener::bind(dir.join("widget.sock")).unwrap(),
-                state.clone(),
+                move |path, body| state.respond(path, body),
             ));
             let agent =
                 Endpoint::from_shared(format!("unix://{}/kubelet.sock", dir.display())).unwrap();
@@ -129,10 +126,25 @@ impl Plugin {
     }
 }
 
-async fn serve(listener: UnixListener, state: Arc<State>) {
+pub(super) fn runtime() -> Runtime {
+    tokio::runtime::Builder::new_multi_thread()
+        .worker_threads(1)
+        .enable_all()
+        .build()
+        .unwrap()
+}
+
+/// The encoded messages of a response.
+pub(super) type Messages = BoxStream<'static, Vec<u8>>;
+
+/// Serves gRPC. `handle` takes a call's path and message.
+pub(super) async fn serve(
+    listener: UnixListener,
+    handle: impl Fn(&str, &[u8]) -> Messages + Clone + Send + 'static,
+) {
     while let Ok((connection, _)) = listener.accept().await {
-        let state = state.clone();
-        let service = service_fn(move |request| respond(state.clone(), request));
+        let handle = handle.clone();
+        let service = service_fn(move |request| respond(handle.clone(), request));
         tokio::spawn(
             http2::Builder::new(TokioExecutor::new())
                 .serve_connection(TokioIo::new(connection), service),
@@ -143,32 +155,13 @@ async fn serve(listener: UnixListener, state: Arc<State>) {
 type Body = StreamBody<BoxStream<'static, Result<Frame<Bytes>, Infallible>>>;
 
 async fn respond(
-    state: Arc<State>,
+    handle: impl Fn(&str, &[u8]) -> Messages,
     request: Request<Incoming>,
 ) -> Result<Response<Body>, hyper::Error> {
-    let method = request
-        .uri()
-        .path()
-        .strip_prefix("/v1beta1.DevicePlugin/")
-        .unwrap()
-        .to_owned();
-    let body = request.into_body().collect().await?.to_bytes();
-    let messages = if method == "ListAndWatch" {
-        let list = |devices: Vec<(&'static str, &'static str)>| {
-            List(
-                devices
-                    .iter()
-                    .map(|(id, health)| texts(id, health, "").encode_to_vec())
-                    .collect(),
-            )
-            .encode_to_vec()
-        };
-        WatchStream::new(state.devices.subscribe())
-            .map(list)
-            .boxed()
-    } else {
-        stream::iter([state.call(&method, &body[5..])]).boxed()
-    };
+    let (head, body) = request.into_parts();
+    let body = body.collect().await?.to_bytes();
+    let messages = handle(head.uri.path(), &body[5..]);
+
     let frame = |message: Vec<u8>| {
         let length = u32::try_from(message.len()).unwrap().to_be_bytes();
         Ok(Frame::data([&[0][..], &length, &message].concat().into()))
@@ -185,6 +178,24 @@ async fn respond(
 }
 
 impl State {
+    fn respond(&self, path: &str, request: &[u8]) -> Messages {
+        let method = path.strip_prefix("/v1beta1.DevicePlugin/").unwrap();
+        if method != "ListAndWatch" {
+            return stream::iter([self.call(method, request)]).boxed();
+        }
+
+        let list = |devices: Vec<(&'static str, &'static str)>| {
+            List(
+                devices
+                    .iter()
+                    .map(|(id, health)| texts(id, health, "").encode_to_vec())
+                    .collect(),
+            )
+            .encode_to_vec()
+        };
+        WatchStream::new(self.devices.subscribe()).map(list).boxed()
+    }
+
     fn call(&self, method: &str, request: &[u8]) -> Vec<u8> {
         let ids = || {
             Ids::decode(&*List::decode(request).unwrap().0[0])
@@ -218,7 +229,10 @@ impl State {
         }
         Allocated {
             envs: [("WIDGETS".to_owned(), ids.join(","))].into(),
-            mounts: vec![texts("/opt/library", &self.library, "")],
+            mounts: vec![
+                texts("/opt/library", &self.library, ""),
+                texts("/opt/cache", &format!("{}.missing", self.library), ""),
+            ],
             devices: vec![texts("/dev/widget", "/dev/kmsg", "rw")],
             cdi_devices: Vec::new(),
         }
