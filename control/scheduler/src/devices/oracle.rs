@@ -2,7 +2,7 @@
 //! about many more clusters, and records the first ones again:
 //!
 //! ```text
-//! cargo test -p kontiki-scheduler -- --ignored upstream_itself
+//! KONTIKI_ASK_UPSTREAM=1 cargo test -p kontiki-scheduler oracle
 //! ```
 
 mod generate;
@@ -136,14 +136,16 @@ fn compare(clusters: u64, mut upstream: impl FnMut(&Value) -> Value) -> Vec<Stri
 
 #[test]
 fn allocations_are_those_that_upstream_has_made() {
+    if std::env::var_os("KONTIKI_ASK_UPSTREAM").is_some() {
+        return compare_live_and_record();
+    }
+
     let mut recorded = include_str!("../../oracle/answers.txt").split_whitespace();
     compare(RECORDED_CLUSTERS, |_| recorded.next().unwrap().into());
     assert_eq!(recorded.next(), None);
 }
 
-#[test]
-#[ignore = "builds upstream's allocator, and rewrites the recording"]
-fn allocations_are_those_of_upstream_itself() {
+fn compare_live_and_record() {
     let mut go = Command::new("go")
         .args(["run", "-C", "oracle", "."])
         .stdin(Stdio::piped())
