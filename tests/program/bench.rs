@@ -208,7 +208,7 @@ fn a_cluster_is_measured_by_its_kubeconfig_and_left_as_it_was() {
     let dev = Dev::start(1, 0);
     let (kubectl, kubeconfig) = (dev.kubectl(), dev.kubeconfig().to_str().unwrap());
     let kinds = "namespaces,nodes,leases,pods,validatingwebhookconfigurations,validatingadmissionpolicies,\
-                 validatingadmissionpolicybindings";
+                 validatingadmissionpolicybindings,deviceclasses,resourceslices,resourceclaims";
     let ours = || {
         let all = kubectl.run(&[
             "get",
@@ -233,14 +233,18 @@ fn a_cluster_is_measured_by_its_kubeconfig_and_left_as_it_was() {
         "--pids",
         &pid,
     ];
-    let results = bench(&[&sizes[..], &["admission", "growth"], &common].concat());
+    let results = bench(&[&sizes[..], &["admission", "growth", "devices"], &common].concat());
     let runs = results["runs"].as_array().unwrap();
     assert!(
-        runs.len() == 3 && runs.iter().all(|run| run["errors"] == 0),
+        runs.len() == 4 && runs.iter().all(|run| run["errors"] == 0),
         "{results:#}"
     );
     let last = runs[2]["results"].as_array().unwrap().last().unwrap();
     assert_eq!(last["what"], "time per pod against the first size");
+    assert_eq!(
+        runs[3]["results"][0]["what"],
+        "run 2 pods on 1 nodes, with claims"
+    );
     assert_eq!(ours(), 0);
 
     let results = bench(

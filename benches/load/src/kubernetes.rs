@@ -11,6 +11,7 @@ mod api;
 mod clean_up;
 mod client;
 mod cluster;
+mod devices;
 mod driver;
 mod nodes;
 mod oci_runtimes;

@@ -12,6 +12,7 @@ use serde::Deserialize;
 use super::admission::{BINDINGS, POLICIES, WEBHOOKS};
 use super::api::DEFINITIONS;
 use super::client::{Client, Verb, WAIT_TIMEOUT, is_not_found};
+use super::devices::{CLASSES, SLICES, claims_path};
 use super::nodes::{LEASES, NODES};
 use super::turn::concurrently;
 
@@ -98,6 +99,8 @@ async fn pass(client: &Client, selector: &str) -> Result<Count> {
         NAMESPACES,
         NODES,
         LEASES,
+        SLICES,
+        CLASSES,
         DEFINITIONS,
     ] {
         pages.push(delete_page(client, path, Some(selector)).await);
@@ -111,6 +114,7 @@ async fn pass(client: &Client, selector: &str) -> Result<Count> {
             format!("/apis/apps/v1/namespaces/{name}/replicasets"),
             format!("{NAMESPACES}/{name}/services"),
             format!("{NAMESPACES}/{name}/pods"),
+            claims_path(&name),
             format!("{NAMESPACES}/{name}/configmaps"),
         ] {
             pages.push(delete_page(client, &path, None).await);
@@ -152,7 +156,7 @@ async fn list(client: &Client, path: &str, selector: Option<&str>) -> Result<Vec
         .exchange::<List>(Verb::ListMetadata, &path, Bytes::new())
         .await
     {
-        // An older cluster has no admission policies.
+        // An older cluster has no admission policies or devices.
         Err(error) if is_not_found(&error) => None,
         list => list?.items,
     };

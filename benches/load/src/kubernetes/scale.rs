@@ -12,6 +12,7 @@ use super::admission::{self, Admission};
 use super::agents::{Agents, watch_as_agents, watch_routes};
 use super::api::{self, Numbered, simulated_pod, unscheduled_pod};
 use super::client::Verb;
+use super::devices;
 use super::nodes::{Fleet, Nodes};
 use super::results::Figure;
 use super::turn::{CLIENTS, Shrink, Turn, concurrently};
@@ -33,6 +34,9 @@ pub(crate) enum Load {
     Watchers,
     /// Start the Deployments at every size, and compare the time per pod
     Growth,
+    /// Start the Deployments at the first size with a ResourceClaim for each pod, and devices on
+    /// each node
+    Devices,
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -84,7 +88,7 @@ impl Options {
             heartbeat: self.heartbeat,
         };
         Ok(match load {
-            Load::Deployments | Load::Admission => vec![fleet(0)],
+            Load::Deployments | Load::Admission | Load::Devices => vec![fleet(0)],
             Load::Nodes | Load::Watchers => vec![fleet(nodes - 1)],
             Load::Growth => (0..nodes).map(fleet).collect(),
         })
@@ -106,6 +110,7 @@ pub(crate) async fn run(
         Load::Nodes => nodes(turn, fleet).await,
         Load::Watchers => watchers(turn, fleet).await,
         Load::Growth => growth(turn, fleet, options).await,
+        Load::Devices => claims(turn, fleet, options).await,
     }
 }
 
@@ -126,7 +131,7 @@ async fn deployments(
     watch_routes(turn, &mut nodes, options.routing_nodes).await?;
     turn.settle().await?;
     let before = turn.reading()?;
-    deploy(turn, pods).await?;
+    deploy(turn, pods, &pod_spec(turn)).await?;
     agents.until_running(pods, 1).await?;
     turn.report_time(
         format!("run {pods} pods on {node_count} nodes{variant}"),
@@ -179,7 +184,7 @@ async fn growth(turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> 
     watch_routes(turn, &mut nodes, options.routing_nodes).await?;
     turn.settle().await?;
     let before = turn.reading()?;
-    deploy(turn, pods).await?;
+    deploy(turn, pods, &pod_spec(turn)).await?;
     agents.until_running(pods, 1).await?;
     turn.report_time(
         format!("run {pods} pods on {node_count} nodes"),
@@ -195,15 +200,47 @@ async fn growth(turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> 
     nodes.shared.check()
 }
 
+/// Times the same steps as the first line of [`deployments`].
+async fn claims(turn: &Turn<'_>, fleet: Fleet, options: &Options) -> Result<()> {
+    let skip = || {
+        let cluster = turn.cluster.name();
+        eprintln!("skipping the load devices: {cluster} has no dynamic resource allocation");
+        Ok(())
+    };
+    if !devices::is_served(turn).await? {
+        return skip();
+    }
+
+    let pods = fleet.pods;
+    let mut nodes = Nodes::ready(turn, fleet).await?;
+    devices::install(turn, &nodes.names, pods).await?;
+    let agents = Agents::start(turn, &mut nodes, options.watch_per_node).await?;
+    watch_routes(turn, &mut nodes, options.routing_nodes).await?;
+    turn.settle().await?;
+
+    let before = turn.reading()?;
+    deploy(turn, pods, &devices::with_claim(pod_spec(turn))).await?;
+    agents.until_running(pods, 1).await?;
+    if !devices::has_claims(turn).await? {
+        return skip();
+    }
+
+    let what = format!("run {pods} pods on {} nodes, with claims", fleet.nodes);
+    turn.report_time(what, pods, &before)?;
+
+    devices::verify(turn, pods).await?;
+    nodes.shared.check()
+}
+
 /// Creates Deployments with this many pods in all, and a Service for each.
-async fn deploy(turn: &Turn<'_>, pods: u32) -> Result<()> {
+async fn deploy(turn: &Turn<'_>, pods: u32, spec: &Value) -> Result<()> {
     concurrently("creating Deployments", pods.div_ceil(REPLICAS), async |number| {
         let name = format!("app-{number}");
         let ports = json!([{"port": 80, "targetPort": 8080}]);
         let service = json!({"metadata": {"name": name}, "spec": {"selector": {"app": name}, "ports": ports}});
         turn.client.create(&turn.path("services"), &service).await?;
         let replicas = REPLICAS.min(pods - number * REPLICAS);
-        turn.client.create(&deployments_path(turn), &deployment(turn, &name, replicas)).await
+        turn.client.create(&deployments_path(turn), &deployment(&name, replicas, spec)).await
     })
     .await
 }
@@ -212,10 +249,14 @@ fn deployments_path(turn: &Turn<'_>) -> String {
     format!("/apis/apps/v1/namespaces/{}/deployments", turn.name)
 }
 
-fn deployment(turn: &Turn<'_>, name: &str, replicas: u32) -> Value {
-    let mut spec = simulated_pod(turn, name)["spec"].take();
+fn pod_spec(turn: &Turn<'_>) -> Value {
+    let mut spec = simulated_pod(turn, "app")["spec"].take();
     // So that a pod goes only when its node has confirmed.
     spec["terminationGracePeriodSeconds"] = 30.into();
+    spec
+}
+
+fn deployment(name: &str, replicas: u32, spec: &Value) -> Value {
     let template = json!({"metadata": {"labels": {"app": name, "version": "1"}}, "spec": spec});
     json!({
         "metadata": {"name": name},
