@@ -2,6 +2,7 @@
 
 mod claims;
 mod driver;
+mod failover;
 pub(super) mod plugin;
 
 use std::os::unix::net::UnixStream;

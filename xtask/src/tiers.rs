@@ -137,6 +137,7 @@ const SAMPLED: &[&str] = &[
     "e2e compatibility::",
     "e2e kubernetes::devices::a_cdi_",
     "e2e kubernetes::devices::claims::claims_outlast_",
+    "e2e kubernetes::devices::failover::",
     "e2e kubernetes::history::",
     "e2e kubernetes::several_servers::an_apply_",
     "e2e kubernetes::storm::",
