@@ -165,6 +165,8 @@ fn create(cluster: &Cluster, pod: &Pod, entry: &PodResourceClaim) -> Step {
             "labels": metadata.labels,
             "annotations": annotations,
             "ownerReferences": [owner],
+            // Saves the scheduler a write before the allocation.
+            "finalizers": [devices::FINALIZER],
         },
         "spec": template.spec,
     });

@@ -95,10 +95,24 @@ fn a_pod_gets_one_claim_once_its_template_exists() {
     assert_eq!(writes, [format!("create ResourceClaim {}", claim.name())]);
     assert_eq!(writes, of_other_leader);
     assert_eq!(claim.label("a"), Some("b"));
+    assert!(claim.has_finalizer(FINALIZER));
     assert_eq!(
         simulation.get(&Resource::POD, &key).unwrap()["status"]["resourceClaimStatuses"],
         json!([{"name": "gpu", "resourceClaimName": claim.name()}])
     );
+}
+
+#[test]
+fn the_finalizer_does_not_hold_a_claim_that_was_never_allocated() {
+    let mut pending = claim(json!({}));
+    pending["status"] = json!({});
+    assert_eq!(
+        settled([pending.clone()])["metadata"]["finalizers"],
+        json!([FINALIZER])
+    );
+
+    pending["metadata"]["deletionTimestamp"] = json!(stamp(0));
+    assert!(settled([pending])["metadata"]["finalizers"][0].is_null());
 }
 
 #[test]
