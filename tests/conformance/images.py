@@ -180,6 +180,8 @@ def add_all(registry: Registry, scratch: Path, programs: Path, sources: Path) ->
     nginx = packages("nginx", "nginx").write("etc/nginx/nginx.conf", NGINX_CONFIG)
     nginx.write("usr/share/nginx/html/index.html", "<title>Welcome to nginx!</title>\n")
     registry.image("nginx", [base, registry.layer(nginx)], Cmd=["nginx", "-g", "daemon off;"], StopSignal="SIGQUIT")
+    loader = packages("apparmor", "apparmor").copy("loader", programs / "apparmor-loader")
+    registry.image("apparmor-loader", [base, registry.layer(loader)], Entrypoint=["/loader", "-v=2"])
 
     tools = packages("tools", *TOOLS).link("usr/bin/nc", "nc.openbsd").link("usr/local/bin/iperf", "/usr/bin/iperf")
     with_tools = [base, registry.layer(tools)]

@@ -10,6 +10,7 @@ import tempfile
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
+import apparmor
 import cluster
 import images
 import score
@@ -26,6 +27,7 @@ DRA = "DRA && Feature: isSubsetOf DynamicResourceAllocation"
 # Upstream does not serve these versions by default either.
 NEEDS_BETA_API = "with v1beta[12] API"
 NEEDS_PROVIDER = r"\[Provider:"
+NEEDS_APPARMOR = "AppArmor load AppArmor profiles"
 # These restart a Guaranteed pod's container, and then expect a negative OOM score, which only CAP_SYS_RESOURCE can set.
 NEEDS_SYS_RESOURCE = (
     r"PLR guaranteed qos.*\] (cpu restart resizing (only pod-level )?cpu|mem restart resizing ((only pod-level )?mem|cpu &)"
@@ -67,7 +69,10 @@ def prepare_and_run(options: argparse.Namespace) -> bool:
     print(f"==> running the suite; its progress is in {options.out}/suite.log", flush=True)
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     isolate = ["unshare", "--net", "--mount", "--pid", "--fork", "--kill-child", "--mount-proc"]
-    with tempfile.TemporaryDirectory(prefix="kontiki-conformance-", dir="/var/tmp") as scratch:
+    with (
+        apparmor.unloading_profiles(),
+        tempfile.TemporaryDirectory(prefix="kontiki-conformance-", dir="/var/tmp") as scratch,
+    ):
         try:
             subprocess.run([*isolate, sys.executable, "-B", *sys.argv, f"--inside={scratch}"], check=False)
         except KeyboardInterrupt:
@@ -100,6 +105,9 @@ def run_suite(options: argparse.Namespace) -> None:
         if not has_capability(CAP_SYS_RESOURCE):
             print("==> leaving out the specs that need CAP_SYS_RESOURCE, which root lacks on this machine", flush=True)
             selection.append(f"--skip={NEEDS_SYS_RESOURCE}")
+        if not apparmor.is_enabled():
+            print("==> leaving out the specs that need AppArmor, which this machine's kernel lacks", flush=True)
+            selection.append(f"--skip={NEEDS_APPARMOR}")
     reports = [f"--output-dir={options.out}", "--json-report=report.json", "--junit-report=junit.xml"]
     ginkgo = [
         "ginkgo",
@@ -114,6 +122,9 @@ def run_suite(options: argparse.Namespace) -> None:
     # Drivers register in the kubelet's directory, which is the default. Other specs look for the files of pods.
     if not options.dra:
         suite.append("--kubelet-root-dir=/var/lib/kontiki/node-agent")
+    # The AppArmor specs skip themselves on the default, Debian. No other selected spec tells the two apart.
+    if options.beyond:
+        suite.append("--node-os-distro=ubuntu")
     with (options.out / "suite.log").open("w") as log:
         subprocess.run(
             [*ginkgo, programs / "e2e.test", "--", *suite, "--disable-log-dump"],

@@ -50,8 +50,9 @@ def build(home: Path) -> None:
 
 
 def build_plugins(home: Path) -> None:
-    """Adds the programs that the specs of dynamic resource allocation run on nodes. Call `build` first."""
-    for source in [f"{MODULE}/test/images/sample-device-plugin", str(PROXY)]:
+    """Adds the programs that the specs of AppArmor and dynamic resource allocation run. Call `build` first."""
+    images = f"{MODULE}/test/images"
+    for source in [f"{images}/apparmor-loader", f"{images}/sample-device-plugin", str(PROXY)]:
         go(home / "module", "build", *COMPILER_FLAGS, linker_flags(), "-o", home / "bin", source)
 
 
