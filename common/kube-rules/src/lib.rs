@@ -2,6 +2,7 @@
 
 pub mod affinity;
 pub mod annotations;
+pub mod attachment;
 pub mod backoff;
 pub mod certificates;
 pub mod csi;

@@ -1,14 +1,14 @@
-//! The attach-detach controller: keeps a VolumeAttachment for each node whose pods need a CSI
-//! volume.
+//! The attach-detach controller: keeps a VolumeAttachment for each node whose pods need an
+//! [`Attachable`] volume.
 //!
-//! The driver's attacher does the work. A volume stays attached until the node no longer lists it
+//! A driver's attacher does the work. A volume stays attached until the node no longer lists it
 //! in `volumesInUse`, because a pod may be finished or gone before its volume is unmounted. Keys
 //! are PersistentVolumes, and the nodes of kubelets, which mount a volume only once their status
 //! lists it as attached.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{CSIPersistentVolumeSource, Node, PersistentVolume, Pod};
+use k8s_openapi::api::core::v1::{Node, PersistentVolume, Pod};
 use k8s_openapi::api::storage::v1::VolumeAttachment;
 use k8s_openapi::jiff::Timestamp;
 use kontiki_informers::action::Action;
@@ -16,7 +16,8 @@ use kontiki_informers::cache::Index;
 use kontiki_informers::object::Object;
 use kontiki_informers::resource::{Key, Resource};
 use kontiki_informers::{object, volumes};
-use kontiki_rules::csi::{attachment_name, unique_name};
+use kontiki_rules::attachment::{Attachable, IN_TREE_ATTACHER, unique_name};
+use kontiki_rules::csi::attachment_name;
 use kontiki_rules::events::EventRecord;
 use kontiki_rules::kubelet::is_kubelet;
 use serde_json::json;
@@ -79,11 +80,7 @@ impl Controller for AttachDetach {
         let Some(volume) = cluster.volumes.get(key) else {
             return plan;
         };
-        let Some((spec, source)) = volume
-            .spec
-            .as_ref()
-            .and_then(|spec| Some((spec, spec.csi.as_ref()?)))
-        else {
+        let (Some(spec), Some(source)) = (&volume.spec, &Attachable::of(volume)) else {
             return plan;
         };
 
@@ -95,6 +92,7 @@ impl Controller for AttachDetach {
             is_attached = true;
             let node = attachment.spec.node_name.as_str();
             if wanted.remove(node).is_some() || attachment.is_terminating() {
+                steps.extend(confirm(attachment));
                 continue;
             }
             let node = cluster.nodes.get(&Key::cluster(node));
@@ -105,7 +103,7 @@ impl Controller for AttachDetach {
             }
         }
 
-        let driver = cluster.csi_drivers.get(&Key::cluster(&source.driver));
+        let driver = cluster.csi_drivers.get(&Key::cluster(&source.attacher));
         // A driver without a CSIDriver object needs attaching too.
         if driver.is_none_or(|driver| driver.spec.attach_required != Some(false)) {
             let is_shared = spec
@@ -144,14 +142,8 @@ fn report(cluster: &Cluster, name: &str) -> Option<Action> {
                 .status
                 .as_ref()
                 .filter(|status| status.attached && !attachment.is_terminating())?;
-            let source = cluster
-                .volumes
-                .get(&volume_of(attachment)?)?
-                .spec
-                .as_ref()?
-                .csi
-                .as_ref()?;
-            Some(unique_name(&source.driver, &source.volume_handle))
+            let source = Attachable::of(cluster.volumes.get(&volume_of(attachment)?)?)?;
+            Some(unique_name(&source.attacher, &source.handle))
         });
     let attached: BTreeSet<_> = attached.collect();
 
@@ -196,11 +188,7 @@ fn users<'a>(cluster: &'a Cluster, volume: &PersistentVolume) -> BTreeMap<&'a st
 }
 
 /// `None` while a healthy node has the volume mounted.
-fn detachable_at(
-    node: &Node,
-    source: &CSIPersistentVolumeSource,
-    now: Timestamp,
-) -> Option<Timestamp> {
+fn detachable_at(node: &Node, source: &Attachable, now: Timestamp) -> Option<Timestamp> {
     let in_use = node
         .status
         .as_ref()
@@ -211,7 +199,7 @@ fn detachable_at(
         .iter()
         .flat_map(|spec| spec.taints.iter().flatten())
         .any(|taint| taint.key == OUT_OF_SERVICE);
-    if is_shut_down || !in_use.contains(&unique_name(&source.driver, &source.volume_handle)) {
+    if is_shut_down || !in_use.contains(&unique_name(&source.attacher, &source.handle)) {
         return Some(now);
     }
 
@@ -222,12 +210,12 @@ fn detachable_at(
     ))
 }
 
-fn attach(volume: &Key, source: &CSIPersistentVolumeSource, node: &str) -> Step {
+fn attach(volume: &Key, source: &Attachable, node: &str) -> Step {
     let object = json!({
         "apiVersion": "storage.k8s.io/v1",
         "kind": "VolumeAttachment",
-        "metadata": {"name": attachment_name(&source.driver, &source.volume_handle, node)},
-        "spec": {"attacher": source.driver, "nodeName": node, "source": {"persistentVolumeName": volume.name}},
+        "metadata": {"name": attachment_name(&source.attacher, &source.handle, node)},
+        "spec": {"attacher": source.attacher, "nodeName": node, "source": {"persistentVolumeName": volume.name}},
     });
     Action::Create {
         resource: Resource::VOLUME_ATTACHMENT,
@@ -235,6 +223,28 @@ fn attach(volume: &Key, source: &CSIPersistentVolumeSource, node: &str) -> Step 
         object,
     }
     .into()
+}
+
+/// Stands in for the attacher that in-tree volumes lack.
+fn confirm(attachment: &VolumeAttachment) -> Option<Step> {
+    let is_attached = attachment
+        .status
+        .as_ref()
+        .is_some_and(|status| status.attached);
+    if is_attached || attachment.spec.attacher != IN_TREE_ATTACHER {
+        return None;
+    }
+
+    let patch = json!({"status": {"attached": true}});
+    Some(
+        object::patch(
+            &Resource::VOLUME_ATTACHMENT,
+            attachment,
+            Some("status"),
+            patch,
+        )
+        .into(),
+    )
 }
 
 fn detach(attachment: &VolumeAttachment) -> Step {
@@ -268,20 +278,32 @@ mod tests {
     /// What happens to a volume that is attached to the node `old`, when its pod has moved to
     /// another one.
     fn after_a_move(mode: &str, old: Value) -> Vec<&'static str> {
+        let csi = json!({"driver": "d", "volumeHandle": "h"});
+        with_a_pod_on("new", ("csi", &csi), mode, old)
+    }
+
+    fn with_a_pod_on(
+        node: &str,
+        (kind, source): (&str, &Value),
+        mode: &str,
+        old: Value,
+    ) -> Vec<&'static str> {
+        let attacher = if kind == "csi" { "d" } else { IN_TREE_ATTACHER };
         let claim = json!({"namespace": "a", "name": "c"});
         let cluster = Cluster::default().with([
             json!({"kind": "Node", "metadata": {"name": "old"}, "spec": {"taints": old["taints"]}, "status": old}),
             json!({"kind": "PersistentVolumeClaim", "metadata": claim, "spec": {"volumeName": "v"}}),
             json!({"kind": "PersistentVolume", "metadata": {"name": "v"},
-                   "spec": {"claimRef": claim, "accessModes": [mode], "csi": {"driver": "d", "volumeHandle": "h"}}}),
+                   "spec": {"claimRef": claim, "accessModes": [mode], kind: source}}),
             json!({"kind": "VolumeAttachment", "metadata": {"name": "x"},
-                   "spec": {"attacher": "d", "nodeName": "old", "source": {"persistentVolumeName": "v"}}}),
+                   "spec": {"attacher": attacher, "nodeName": "old", "source": {"persistentVolumeName": "v"}}}),
             json!({"kind": "Pod", "metadata": {"namespace": "a", "name": "p"},
-                   "spec": {"nodeName": "new", "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}}),
+                   "spec": {"nodeName": node, "volumes": [{"name": "v", "persistentVolumeClaim": {"claimName": "c"}}]}}),
         ]);
         let name = |action: &Action| match action {
             Action::Create { .. } => "attach",
             Action::Delete { .. } => "detach",
+            Action::Patch { .. } => "confirm",
             _ => "refuse",
         };
         AttachDetach
@@ -289,6 +311,33 @@ mod tests {
             .actions()
             .map(name)
             .collect()
+    }
+
+    #[test]
+    fn in_tree_volumes_need_no_attacher_and_are_on_one_node_at_a_time() {
+        for (kind, source, name) in [
+            (
+                "iscsi",
+                json!({"targetPortal": "a:1", "iqn": "q", "lun": 2}),
+                "kubernetes.io/iscsi/a:1:q:2",
+            ),
+            (
+                "fc",
+                json!({"targetWWNs": ["a", "b"], "lun": 2}),
+                "kubernetes.io/fc/[a b]:2",
+            ),
+            ("fc", json!({"wwids": ["a"]}), "kubernetes.io/fc/[a]"),
+            ("flexVolume", json!({"driver": "a/b"}), "a/b/v"),
+        ] {
+            let on = |node, old| with_a_pod_on(node, (kind, &source), "ReadWriteOnce", old);
+
+            assert_eq!(on("old", json!({})), ["confirm"]);
+            assert_eq!(on("new", json!({"volumesInUse": [name]})), ["refuse"]);
+            assert_eq!(on("new", json!({})), ["detach", "refuse"]);
+        }
+
+        let csi = json!({"driver": "d", "volumeHandle": "h"});
+        assert!(with_a_pod_on("old", ("csi", &csi), "ReadWriteOnce", json!({})).is_empty());
     }
 
     #[test]

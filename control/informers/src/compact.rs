@@ -28,9 +28,11 @@ fn trim_pod(pod: &mut Pod) {
             .for_each(trim_container);
 
         if let Some(volumes) = &mut spec.volumes {
-            // Only the volumes that stand for a claim are read from the cache.
+            // Only claims, and the disks that the scheduler keeps apart, are read from the cache.
             volumes.retain(|volume| {
-                volume.persistent_volume_claim.is_some() || volume.ephemeral.is_some()
+                volume.persistent_volume_claim.is_some()
+                    || volume.ephemeral.is_some()
+                    || volume.iscsi.is_some()
             });
         }
     }

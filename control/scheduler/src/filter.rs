@@ -1,6 +1,8 @@
 //! The scheduler's filters, with upstream's order and messages.
 
-use k8s_openapi::api::core::v1::{Node, Pod, Taint, Toleration};
+use std::collections::BTreeMap;
+
+use k8s_openapi::api::core::v1::{ISCSIVolumeSource, Node, Pod, Taint, Toleration};
 use kontiki_informers::object::Object;
 use kontiki_rules::taints::tolerates;
 
@@ -18,6 +20,8 @@ pub(crate) struct PodInfo<'a> {
     pub request: Request,
     pub selection: Selection<'a>,
     ports: Vec<HostPort>,
+    /// Whether the pod only reads, by the IQN of each inline iSCSI volume.
+    iscsi_targets: BTreeMap<&'a str, bool>,
     /// The extended resources that a DeviceClass provides.
     provided: Vec<String>,
 }
@@ -29,12 +33,18 @@ impl<'a> PodInfo<'a> {
             .map(|(name, _)| name.to_owned())
             .collect();
 
+        let mut iscsi_targets = BTreeMap::new();
+        for disk in iscsi_disks(pod) {
+            *iscsi_targets.entry(disk.iqn.as_str()).or_insert(true) &= disk.read_only == Some(true);
+        }
+
         Self {
             pod,
             request,
             provided,
             selection: Selection::of(pod, view),
             ports: host_ports(pod),
+            iscsi_targets,
         }
     }
 
@@ -47,7 +57,7 @@ impl<'a> PodInfo<'a> {
     }
 }
 
-/// Why the pod cannot run on the node, apart from its volumes and other pods.
+/// Why the pod cannot run on the node, apart from its claims and other pods.
 pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusal> {
     let Candidate { node, view, .. } = found;
     let spec = info.pod.spec.as_ref()?;
@@ -91,7 +101,30 @@ pub(crate) fn refusal(info: &PodInfo<'_>, found: Candidate<'_>) -> Option<Refusa
         ));
     }
 
-    shortages(info, view)
+    shortages(info, view).or_else(|| disk_conflict(info, view))
+}
+
+/// Pods on one node share an iSCSI target only if all of them just read, whatever their LUNs.
+fn disk_conflict(info: &PodInfo<'_>, view: &NodeView) -> Option<Refusal> {
+    if info.iscsi_targets.is_empty() {
+        return None;
+    }
+
+    let conflicts = |disk: &ISCSIVolumeSource| {
+        let wanted = info.iscsi_targets.get(disk.iqn.as_str());
+        wanted.is_some_and(|&only_reads| !only_reads || disk.read_only != Some(true))
+    };
+    view.pods()
+        .flat_map(|placed| iscsi_disks(&placed.pod))
+        .any(conflicts)
+        .then(|| Refusal::for_now("node(s) had no available disk"))
+}
+
+fn iscsi_disks(pod: &Pod) -> impl Iterator<Item = &ISCSIVolumeSource> {
+    pod.spec
+        .iter()
+        .flat_map(|spec| spec.volumes.iter().flatten())
+        .filter_map(|volume| volume.iscsi.as_ref())
 }
 
 fn tolerations(pod: &Pod) -> impl Iterator<Item = &Toleration> {

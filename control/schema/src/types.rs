@@ -229,7 +229,7 @@ impl<'a> TypeRef<'a> {
     /// Removes the fields of a built-in kind that Go leaves out, such as `readOnly: false` and
     /// `env: []`. Otherwise an object would change whenever a Go client writes it back. For the
     /// same reason it canonicalises quantities, which earlier releases have stored as they were
-    /// written.
+    /// written, and sets `iscsiInterface`, which they have stored without its default.
     pub fn omit_empty(self, value: &mut Value) {
         let (Some(message), Some(object)) = (self.message(), value.as_object_mut()) else {
             return;
@@ -251,6 +251,12 @@ impl<'a> TypeRef<'a> {
                 (Element::Quantity, _) => {
                     if let Ok(text) = quantity::canonical(value) {
                         *value = text.into();
+                    }
+                }
+                (Element::Message(_), _) if name == "iscsi" && value.is_object() => {
+                    let interface = &mut value["iscsiInterface"];
+                    if interface.is_null() || *interface == "" {
+                        *interface = "default".into();
                     }
                 }
                 _ => {}

@@ -332,6 +332,44 @@ async fn a_node_reads_only_the_secrets_and_volumes_of_its_pods() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_reads_the_secrets_of_its_iscsi_and_flex_volumes() {
+    let nodes = TwoNodes::start().await;
+    let admin = nodes.world.admin(0).await;
+    let iscsi = json!({"targetPortal": "127.0.0.1", "iqn": "iqn.2001-04.com.example:a", "lun": 0});
+
+    for (field, source) in [("iscsi", iscsi), ("flexVolume", json!({"driver": "a/b"}))] {
+        // No Secret exists, so a read that is allowed ends with 404.
+        for (case, claim, namespace, in_default, in_system) in [
+            ("implied", Some("mine"), "", 404, 403),
+            ("explicit", Some("mine"), "kube-system", 403, 404),
+            ("foreign", Some("theirs"), "", 403, 403),
+            ("unbound", None, "default", 403, 403),
+        ] {
+            let name = format!("{}-{case}", field.to_lowercase());
+            let mut spec =
+                json!({"accessModes": ["ReadWriteOnce"], "capacity": {"storage": "1Gi"}});
+            spec[field] = source.clone();
+            spec[field]["secretRef"] = json!({"namespace": namespace, "name": name});
+            if let Some(claim) = claim {
+                spec["claimRef"] = json!({"namespace": "default", "name": claim});
+            }
+            let volume = json!({"metadata": {"name": name}, "spec": spec});
+            create(&admin, "/api/v1/persistentvolumes", volume).await;
+
+            let default = format!("secrets/{name}");
+            let system = format!("/api/v1/namespaces/kube-system/secrets/{name}");
+            let requests = [
+                (in_default, "GET", default.as_str(), NONE),
+                (in_system, "GET", system.as_str(), NONE),
+                (403, "DELETE", default.as_str(), NONE),
+            ];
+            nodes.assert_codes(&requests).await;
+        }
+    }
+    nodes.world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_gets_tokens_only_for_its_pods() {
     let nodes = TwoNodes::start().await;
     let mine = || token_request(&nodes.mine);

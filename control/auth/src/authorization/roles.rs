@@ -257,6 +257,8 @@ const CONTROLLERS: &[(&str, &[Row])] = &[
         "attachdetach-controller",
         &[
             ("get create delete", STORAGE, "volumeattachments"),
+            // In-tree volumes have no attacher that would.
+            ("patch", STORAGE, "volumeattachments/status"),
             ("patch", CORE, "nodes/status"),
             EVENTS,
         ],

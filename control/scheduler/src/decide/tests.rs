@@ -115,6 +115,33 @@ fn each_filter_reports_its_reason() {
 }
 
 #[test]
+fn only_readers_share_an_iscsi_target_on_a_node() {
+    let cached = |name: &str, iqn: &str, read_only: bool| {
+        let iscsi = json!({"targetPortal": "p", "iqn": iqn, "lun": 0, "readOnly": read_only});
+        let spec = json!({"spec": {"volumes": [{"name": "v", "iscsi": iscsi}]}});
+        kontiki_informers::compact::compact(Pod::clone(&pod(name, spec)))
+    };
+    let refused = "0/1 nodes are available: 1 node(s) had no available disk.";
+
+    for (holder_reads, iqn, reads, expected) in [
+        (false, "a", false, refused),
+        (false, "a", true, refused),
+        (true, "a", false, refused),
+        (true, "a", true, "n"),
+        (false, "b", false, "n"),
+    ] {
+        let mut view = view([node("n", json!({}))]);
+        let holder = cached("holder", "a", holder_reads);
+        let waiting = cached("waiting", iqn, reads);
+        view.place(&holder, "n");
+        assert_eq!(decided(&view, &waiting), expected);
+
+        assert!(view.update(&holder, true), "waiting pods are retried");
+        assert_eq!(decided(&view, &waiting), "n");
+    }
+}
+
+#[test]
 fn reasons_are_counted_and_sorted() {
     let nodes = [
         node("a", json!({"status": {"allocatable": {"cpu": "1"}}})),

@@ -106,21 +106,34 @@ impl Strategy for PersistentVolume {
         if let Some(source) = spec.get_mut("hostPath").filter(|source| source.is_object()) {
             set_default(source, "type", "");
         }
+        if let Some(source) = spec.get_mut("iscsi") {
+            set_default_zero(source, "iscsiInterface", "default");
+        }
     }
 
     fn claims(&self, object: &Value) -> Vec<Claim> {
-        let csi = core_v1::PersistentVolume::of(object).spec().csi();
+        let spec = core_v1::PersistentVolume::of(object).spec();
+        let csi = spec.csi();
+        let of_claim = spec.claim_ref().namespace();
+
+        // Each with the namespace that applies if it names none.
         let secrets = [
-            csi.node_stage_secret_ref(),
-            csi.node_publish_secret_ref(),
-            csi.node_expand_secret_ref(),
+            (csi.node_stage_secret_ref(), ""),
+            (csi.node_publish_secret_ref(), ""),
+            (csi.node_expand_secret_ref(), ""),
+            (spec.iscsi().secret_ref(), of_claim),
+            (spec.flex_volume().secret_ref(), of_claim),
         ];
-        let named = secrets
-            .into_iter()
-            .filter(|secret| !secret.namespace().is_empty() && !secret.name().is_empty());
-        named
-            .map(|secret| Claim::Secret(format!("{}/{}", secret.namespace(), secret.name()).into()))
-            .collect()
+        let named = secrets.into_iter().filter_map(|(secret, fallback)| {
+            let namespace = match secret.namespace() {
+                "" => fallback,
+                given => given,
+            };
+            let name = secret.name();
+            (!namespace.is_empty() && !name.is_empty())
+                .then(|| Claim::Secret(format!("{namespace}/{name}").into()))
+        });
+        named.collect()
     }
 
     fn prepare_for_create(&self, object: &mut Value, ctx: &Context) {
@@ -182,7 +195,7 @@ impl Strategy for PersistentVolume {
             }
         }
 
-        source(spec, &mut errors);
+        source(core_v1::PersistentVolume::of(object), &mut errors);
         for (field, name) in [
             ("storageClassName", spec.storage_class_name()),
             (
@@ -369,7 +382,8 @@ fn capacity(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError
     }
 }
 
-fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>) {
+fn source(volume: core_v1::PersistentVolume<'_>, errors: &mut Vec<FieldError>) {
+    let spec = volume.spec();
     let mut sources = entries(spec.json(), "")
         .filter(|(name, source)| !COMMON_FIELDS.contains(&name.as_str()) && source.is_object());
     let Some((name, source)) = sources.next() else {
@@ -379,7 +393,8 @@ fn source(spec: core_v1::PersistentVolumeSpec<'_>, errors: &mut Vec<FieldError>)
 
     let path = format!("spec.{name}");
     match name.as_str() {
-        "hostPath" | "nfs" => {
+        "iscsi" => pod::validate::persistent_iscsi(volume, errors),
+        "hostPath" | "nfs" | "fc" | "flexVolume" => {
             pod::validate::volume_source(name, core_v1::Volume::of(spec.json()), &path, errors)
         }
         "csi" => {

@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use crate::catalog::json_fields::keep_field;
 use crate::catalog::{Column, Context, Strategy, json_fields};
 
-mod apparmor;
+pub(crate) mod apparmor;
 pub mod binding;
 pub(crate) mod defaults;
 mod ephemeral;

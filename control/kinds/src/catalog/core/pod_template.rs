@@ -106,6 +106,10 @@ pub(crate) fn not_selected(template: core_v1::PodTemplateSpec<'_>) -> FieldError
 
 /// Returns the warnings about the template at `path`.
 pub(crate) fn warnings(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Vec<String> {
+    let annotations = pod::apparmor::annotations(core_v1::Pod::of(template.json()))
+        .into_iter()
+        .map(|error| format!("{path}.{}: {}", error.field, error.message));
+
     let spec = template.spec();
     let path = format!("{path}.spec");
     let refusals = pod::validate::new_pod_spec(spec, &path).into_iter();
@@ -116,6 +120,7 @@ pub(crate) fn warnings(template: core_v1::PodTemplateSpec<'_>, path: &str) -> Ve
         )
     });
     refusals
+        .chain(annotations)
         .chain(pod::warnings::pod_spec(spec, &path))
         .collect()
 }

@@ -1,14 +1,81 @@
-//! Keeps a pod's AppArmor annotations as they were admitted.
+//! Validates a pod's AppArmor annotations, and keeps them as they were admitted.
 //!
 //! Nodes read them at each start of a container, and pod security does not check an update of
 //! metadata.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::core_v1;
+use serde_json::json;
 
 const PREFIX: &str = "container.apparmor.security.beta.kubernetes.io/";
+
+/// A stored template may break the rules, and its pods must still be replaced. So the pods of
+/// controllers are exempt, and templates get warnings.
+pub(super) fn new_pod(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
+    let mut owners = pod.metadata().owner_references().iter();
+    if owners.any(|owner| owner.controller() == Some(true)) {
+        return Vec::new();
+    }
+    annotations(pod)
+}
+
+/// Each annotation must name a container and a profile, and agree with the container's field.
+pub(crate) fn annotations(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
+    let all = pod.metadata().annotations().iter();
+    let mut profiles: BTreeMap<_, _> = all
+        .filter_map(|(key, profile)| Some((key.strip_prefix(PREFIX)?, profile)))
+        .collect();
+    let invalid = |name: &str, value: &str, detail: &str| {
+        let path = format!("metadata.annotations[{PREFIX}{name}]");
+        FieldError::invalid(path, &json!(value), detail)
+    };
+
+    let mut errors = Vec::new();
+    for (&name, &profile) in &profiles {
+        if !matches!(profile, "" | "runtime/default" | "unconfined")
+            && !profile.starts_with("localhost/")
+        {
+            let detail = format!("invalid AppArmor profile name: {profile:?}");
+            errors.push(invalid(name, profile, &detail));
+        }
+    }
+
+    for (list, containers) in [
+        ("initContainers", pod.spec().init_containers()),
+        ("containers", pod.spec().containers()),
+    ] {
+        for (index, container) in containers.iter().enumerate() {
+            if let Some(profile) = profiles.remove(container.name()) {
+                let path = format!("spec.{list}[{index}]");
+                errors.extend(mismatch(profile, container, &path));
+            }
+        }
+    }
+
+    for name in profiles.into_keys() {
+        errors.push(invalid(name, name, "container not found"));
+    }
+    errors
+}
+
+fn mismatch(annotation: &str, container: core_v1::Container<'_>, path: &str) -> Option<FieldError> {
+    let profile = container.security_context().app_armor_profile();
+    let local = annotation.strip_prefix("localhost/");
+    let (field, what) = match profile.type_() {
+        "Unconfined" if annotation != "unconfined" => ("type", "type"),
+        "RuntimeDefault" if annotation != "runtime/default" => ("type", "type"),
+        "Localhost" if local.is_none() => ("type", "type"),
+        "Localhost" if local != profile.localhost_profile() => ("localhostProfile", "profile"),
+        _ => return None,
+    };
+
+    Some(FieldError::forbidden(
+        format!("{path}.securityContext.appArmorProfile.{field}"),
+        &format!("apparmor {what} in annotation and field must match"),
+    ))
+}
 
 pub(super) fn changes<'a>(new: core_v1::Pod<'a>, old: core_v1::Pod<'a>) -> Vec<FieldError> {
     let new = new.metadata().annotations();
@@ -27,4 +94,40 @@ pub(super) fn changes<'a>(new: core_v1::Pod<'a>, old: core_v1::Pod<'a>) -> Vec<F
         FieldError::forbidden(format!("metadata.annotations[{key}]"), detail)
     };
     changed.into_iter().map(error).collect()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::catalog::{Target, kind};
+
+    #[test]
+    fn bad_annotations_are_refused_only_in_new_pods_without_a_controller() {
+        let pods = &kind("", "pods").strategy;
+        let templates = &kind("", "podtemplates").strategy;
+        let context = json!({"appArmorProfile": {"type": "Localhost", "localhostProfile": "a"}});
+        let annotated = |name: &str, profile: &str| {
+            let key = format!("{PREFIX}{name}");
+            json!({
+                "metadata": {"annotations": {key: profile}},
+                "spec": {"containers": [{"name": "c", "securityContext": context}]},
+            })
+        };
+        assert_eq!(pods.validate_create(&annotated("c", "localhost/a")), []);
+
+        for (name, profile, expected) in [
+            ("other", "unconfined", "container not found"),
+            ("c", "strict", "invalid AppArmor profile name"),
+            ("c", "unconfined", "apparmor type in annotation"),
+            ("c", "localhost/b", "apparmor profile in annotation"),
+        ] {
+            let mut pod = annotated(name, profile);
+            assert!(pods.validate_create(&pod)[0].message.contains(expected));
+            assert!(templates.warnings(&json!({"template": pod}))[0].contains(expected));
+            assert_eq!(pods.validate_change(&pod, &pod, Target::Main), []);
+
+            pod["metadata"]["ownerReferences"] = json!([{"controller": true}]);
+            assert_eq!(pods.validate_create(&pod), []);
+        }
+    }
 }

@@ -136,6 +136,9 @@ fn volume(volume: &mut Value) {
     if let Some(source) = volume.get_mut("hostPath").filter(|s| s.is_object()) {
         set_default(source, "type", "");
     }
+    if let Some(source) = volume.get_mut("iscsi") {
+        set_default_zero(source, "iscsiInterface", "default");
+    }
     claims_and_images(volume);
 
     if let Some(source) = volume.get_mut("downwardAPI") {

@@ -25,11 +25,13 @@ mod placement;
 mod probes;
 mod resources;
 mod security;
+mod volume_plugins;
 mod volumes;
 
 pub(crate) use claims::claim_statuses;
 pub(crate) use new_pods::new_pod_spec;
 pub(crate) use placement::{node_selector, tolerations};
+pub(crate) use volume_plugins::persistent_iscsi;
 pub(crate) use volumes::volume_source;
 
 const UPDATE_RULE: &str = "pod updates may not change fields other than `spec.containers[*].image`,\
@@ -164,6 +166,8 @@ pub(crate) fn pod_spec(spec: core_v1::PodSpec<'_>, path: &str, errors: &mut Vec<
 /// Validates what only has to hold for new pods.
 pub(crate) fn pod_create(pod: core_v1::Pod<'_>) -> Vec<FieldError> {
     let mut errors = new_pod_spec(pod.spec(), "spec");
+    errors.extend(super::apparmor::new_pod(pod));
+
     if !pod.spec().node_name().is_empty() && !pod.spec().scheduling_gates().is_empty() {
         let detail = "cannot be set until all schedulingGates have been cleared";
         errors.push(FieldError::forbidden("spec.nodeName", detail));

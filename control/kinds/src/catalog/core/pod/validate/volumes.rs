@@ -8,7 +8,7 @@ use kontiki_schema::status::{FieldError, truncated};
 use kontiki_schema::typed::{Items, core_v1};
 use serde_json::json;
 
-use super::{certificates, environment};
+use super::{certificates, environment, volume_plugins};
 use crate::catalog::core::persistent_volume_claim as claim;
 use crate::catalog::field_rules::{no_backsteps, required};
 use crate::catalog::{checks, json_fields};
@@ -76,15 +76,18 @@ fn source(volume: core_v1::Volume<'_>, path: &str, errors: &mut Vec<FieldError>)
         .flatten()
         .filter(|(key, value)| *key != "name" && !value.is_null());
     for (extra, (kind, _)) in sources.enumerate() {
-        let path = format!("{path}.{kind}");
+        let field = format!("{path}.{kind}");
         if extra > 0 {
             errors.push(FieldError::forbidden(
-                path,
+                field,
                 "may not specify more than 1 volume type",
             ));
             continue;
         }
-        volume_source(kind, volume, &path, errors);
+        match kind.as_str() {
+            "iscsi" => volume_plugins::inline_iscsi(volume, path, errors),
+            _ => volume_source(kind, volume, &field, errors),
+        }
     }
 }
 
@@ -136,6 +139,8 @@ pub(crate) fn volume_source(
             format_args!("{path}.claimName"),
             errors,
         ),
+        "fc" => volume_plugins::fc(volume.fc(), path, errors),
+        "flexVolume" => volume_plugins::flex_volume(volume.flex_volume(), path, errors),
         "nfs" => {
             let exported = volume.nfs().path();
             required(volume.nfs().server(), format_args!("{path}.server"), errors);
