@@ -14,3 +14,4 @@ pub(crate) mod mount_points;
 pub(crate) mod nfs;
 pub mod plan;
 pub mod quota;
+pub(crate) mod read_only;

@@ -4,9 +4,9 @@
 //! status. [`super::status_patch`] sends the result.
 
 use k8s_openapi::api::core::v1::{
-    ContainerState, ContainerStateRunning, ContainerStateTerminated, ContainerStateWaiting,
-    ContainerStatus, HostIP, PodCondition, PodIP, PodStatus, ResourceRequirements, VolumeMount,
-    VolumeMountStatus,
+    Container, ContainerState, ContainerStateRunning, ContainerStateTerminated,
+    ContainerStateWaiting, ContainerStatus, HostIP, PodCondition, PodIP, PodSpec, PodStatus,
+    ResourceRequirements, VolumeMount, VolumeMountStatus,
 };
 use k8s_openapi::apimachinery::pkg::apis::meta::v1::Time;
 use k8s_openapi::jiff::Timestamp;
@@ -16,6 +16,7 @@ use super::termination::Termination;
 use crate::limits::POD_TERMINATION_MESSAGES_BYTES_MAX;
 use crate::spec::ContainerKind;
 use crate::spec::resources::{qos_class, reported_total};
+use crate::volume::read_only;
 
 /// Prefix of container ids in the API.
 pub(crate) const ID_SCHEME: &str = "kontiki://";
@@ -409,20 +410,26 @@ fn container_status(
             .as_ref()
             .and_then(|lifecycle| lifecycle.stop_signal.clone()),
         user: record.user.clone(),
-        volume_mounts: spec
-            .volume_mounts
-            .as_ref()
-            .map(|mounts| mounts.iter().map(mount_status).collect()),
+        volume_mounts: spec.volume_mounts.as_ref().map(|mounts| {
+            mounts
+                .iter()
+                .map(|mount| mount_status(machine.spec(), spec, mount))
+                .collect()
+        }),
         allocated_resources_status: machine.devices.health.get(&record.name).cloned(),
     }
 }
 
-fn mount_status(mount: &VolumeMount) -> VolumeMountStatus {
+fn mount_status(pod: &PodSpec, container: &Container, mount: &VolumeMount) -> VolumeMountStatus {
+    let mode = |is_recursive| if is_recursive { "Enabled" } else { "Disabled" };
+
     VolumeMountStatus {
         name: mount.name.clone(),
         mount_path: mount.mount_path.clone(),
         read_only: mount.read_only,
-        recursive_read_only: (mount.read_only == Some(true)).then(|| "Enabled".to_owned()),
+        recursive_read_only: read_only::is_recursive(pod, container, mount)
+            .map(mode)
+            .map(str::to_owned),
         ..VolumeMountStatus::default()
     }
 }

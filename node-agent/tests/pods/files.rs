@@ -84,3 +84,38 @@ fn the_bytes_of_a_secret_reach_variables_and_arguments() {
         assert_eq!(run.log("c").trim(), "6772fc6e".repeat(4));
     });
 }
+
+#[test]
+fn read_only_is_recursive_unless_a_privileged_container_has_not_asked() {
+    on_a_node(|node| async move {
+        let cases = [
+            ("a", false, json!(null), "ro\nro\n", "Enabled"),
+            ("b", false, json!("Disabled"), "ro\nro\n", "Enabled"),
+            ("c", true, json!(null), "ro\nrw\n", "Disabled"),
+            ("d", true, json!("IfPossible"), "ro\nro\n", "Enabled"),
+            ("e", true, json!("Enabled"), "ro\nro\n", "Enabled"),
+        ];
+        let script = "for path in /v /v/pts; do grep \" $path \" /proc/mounts | tail -1 | cut -d' ' -f4 | cut -c-2; done";
+        let containers = cases.each_ref().map(|(name, privileged, mode, ..)| {
+            json!({"name": name, "image": "busybox:1", "command": ["sh", "-c", script],
+                   "securityContext": {"privileged": privileged},
+                   "volumeMounts": [{"name": "v", "mountPath": "/v/", "readOnly": true, "recursiveReadOnly": mode}]})
+        });
+        let volumes = json!([{"name": "v", "hostPath": {"path": "/dev"}}]);
+
+        let run = run(
+            node,
+            json!({"restartPolicy": "Never", "volumes": volumes, "containers": containers}),
+        );
+        run.until_phase("Succeeded").await;
+
+        let statuses = run.api.status.lock()["containerStatuses"].clone();
+        for (index, (name, .., modes, reported)) in cases.into_iter().enumerate() {
+            assert_eq!(run.log(name), modes, "{name}");
+            assert_eq!(
+                statuses[index]["volumeMounts"][0]["recursiveReadOnly"],
+                reported
+            );
+        }
+    });
+}

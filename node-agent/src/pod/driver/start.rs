@@ -42,7 +42,7 @@ use crate::spec::{
     StartFailure, apparmor, container_path, environment, huge_pages, name_resolution, resources,
     security, spec_of,
 };
-use crate::volume::{mount_points, plan};
+use crate::volume::{mount_points, plan, read_only};
 
 /// Annotation of a plan: the image as the spec named it.
 pub(crate) const IMAGE: &str = "image";
@@ -254,6 +254,7 @@ async fn plan(context: &Arc<Context>, start: &Start) -> Result<ContainerPlan, St
 
     let mut plan = assemble(context, start, &privileges, argv, env, mounts);
     plan.set_apparmor(apparmor::profile(pod, container));
+    plan.set_writable_submounts(&read_only::writable_submounts(spec, container));
     plan.set_huge_pages(&huge_pages::container_limits(
         spec,
         container,

@@ -68,6 +68,7 @@ pub(super) fn mounts(
     };
     let flags = nosuid | if is_nodev { libc::MOUNT_ATTR_NODEV } else { 0 };
 
+    let writable_submounts = plan.writable_submounts();
     let mut prepared = Vec::new();
     for (index, mount) in plan.mounts.iter().enumerate() {
         let target = target(&mount.destination)?;
@@ -82,9 +83,20 @@ pub(super) fn mounts(
             .scratch_dir
             .join(&plan.id)
             .join(format!("volume-{index}"));
+        let is_top_only = writable_submounts.contains(&mount.destination);
+        let is_all_read_only = mount.read_only && !is_top_only;
         let tree = check_propagation(mount, plan.privileged)
             .and_then(|()| source_tree(&mount.source, &scratch, pod_mounts))
-            .and_then(|tree| set_volume_attributes(tree, flags, mount.read_only, mount.propagation))
+            .and_then(|tree| {
+                set_volume_attributes(tree, flags, is_all_read_only, mount.propagation)
+            })
+            .and_then(|tree| {
+                if is_top_only {
+                    make_top_read_only(tree)
+                } else {
+                    Ok(tree)
+                }
+            })
             .map_err(|error| StartError::io(Stage::Mount, describe_mount(mount), &error))?;
         prepared.push(prepared_mount(tree, target)?);
     }
@@ -418,6 +430,16 @@ fn set_volume_attributes(
         },
     )?;
     Ok(tree)
+}
+
+fn make_top_read_only(tree: OwnedFd) -> io::Result<OwnedFd> {
+    let attributes = MountAttributes {
+        set: libc::MOUNT_ATTR_RDONLY,
+        clear: 0,
+        propagation: 0,
+        recursive: false,
+    };
+    set_mount_attributes(tree.as_fd(), attributes).map(|()| tree)
 }
 
 fn make_termination_log(path: &Path) -> io::Result<()> {

@@ -14,6 +14,7 @@ const HOOKS: &str = "kontiki/hooks";
 const HUGE_PAGES: &str = "kontiki/huge-pages";
 const HUGE_PAGE_VOLUMES: &str = "kontiki/huge-page-volumes";
 const PORT_MAPPINGS: &str = "kontiki/port-mappings";
+const WRITABLE_SUBMOUNTS: &str = "kontiki/writable-submounts";
 
 /// By direction. A sandbox has them as its pod does, and only CNI plugins act on them.
 pub(crate) const BANDWIDTH_ANNOTATIONS: [(&str, &str); 2] = [
@@ -105,6 +106,15 @@ impl ContainerPlan {
 
     pub(crate) fn set_huge_pages(&mut self, limits: &[HugePages]) {
         write(&mut self.annotations, HUGE_PAGES, limits);
+    }
+
+    /// The destinations of the mounts whose `read_only` is not recursive.
+    pub(crate) fn writable_submounts(&self) -> Vec<PathBuf> {
+        read(&self.annotations, WRITABLE_SUBMOUNTS)
+    }
+
+    pub(crate) fn set_writable_submounts(&mut self, destinations: &[PathBuf]) {
+        write(&mut self.annotations, WRITABLE_SUBMOUNTS, destinations);
     }
 
     pub(crate) fn hooks(&self) -> Vec<Hook> {
