@@ -67,7 +67,7 @@ use crate::runtime::{ContainerState, RecoveredPod, Runtime, RuntimeConfig, Runti
 use crate::spec::name_resolution::NodeNames;
 use crate::supervision::essential;
 use crate::volume::csi::Csi;
-use crate::volume::{kubelet_dir, nfs};
+use crate::volume::{csi, kubelet_dir, nfs};
 
 /// Runs the agent until `shutdown`; pods keep running unless the whole machine shuts down. Fails
 /// only if the machine or the configuration prevents a start, if the cluster revokes the node's
@@ -186,6 +186,11 @@ pub async fn remove_pods(config: &AgentConfig) -> Result<(), AgentError> {
             what: format!("cannot unmount a share of pod {uid}"),
             source,
         })?;
+    }
+
+    // Storage that is away must not keep a node from being reset.
+    if let Err(error) = Box::pin(csi::release_in_tree(&files)).await {
+        tracing::warn!(%error, "cannot release all iSCSI, Fibre Channel and FlexVolume volumes");
     }
 
     runtime.tear_down().await?;

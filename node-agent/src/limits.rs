@@ -344,7 +344,7 @@ pub const MANIFEST_POLL_INTERVAL: Duration = Duration::from_secs(2);
 /// Lifetime of a service account token, unless a pod or a driver specifies one.
 pub const TOKEN_LIFETIME_S: i64 = 3600;
 
-/// A call to a CSI driver fails after this, and is retried.
+/// A call to a CSI or FlexVolume driver, or to `iscsiadm`, fails after this, and is retried.
 pub const CSI_CALL_TIMEOUT: Duration = Duration::from_secs(120);
 /// A driver that takes longer to register is tried again.
 pub const CSI_REGISTRATION_TIMEOUT: Duration = Duration::from_secs(30);
@@ -354,6 +354,13 @@ pub const CSI_ATTACH_TIMEOUT: Duration = Duration::from_secs(15);
 pub const CSI_POLL_INTERVAL: Duration = Duration::from_millis(500);
 /// Drivers and volumes in use are announced again, in case the Node was recreated.
 pub const CSI_ANNOUNCE_INTERVAL: Duration = Duration::from_secs(60);
+
+/// How long a scan may take to bring up a LUN's disk, and `multipathd` to join its paths.
+pub const SCSI_DISK_TIMEOUT: Duration = Duration::from_secs(10);
+/// An iSCSI volume with more portals is not mounted.
+pub const ISCSI_PORTALS_MAX: usize = 32;
+/// `mkfs` or `fsck` of a volume is killed after this, and is retried.
+pub const DISK_FORMAT_TIMEOUT: Duration = Duration::from_secs(3600);
 
 /// Mounting an NFS share fails after this, and is retried. The pod's deletion waits for it.
 pub const NFS_MOUNT_TIMEOUT: Duration = Duration::from_secs(30);

@@ -2,16 +2,18 @@
 //!
 //! [`plan`] and [`claim`] decide what a volume holds, [`expansion`] when it grows; they are pure. A pod's driver prepares and
 //! refreshes volumes, through [`disk`] for directories of this machine, [`nfs`] for shares, and
-//! [`csi`] for the volumes of storage drivers.
+//! [`csi`] for the volumes of storage drivers and of [`in_tree`] plugins.
 
 pub(crate) mod certificates;
 pub(crate) mod claim;
 pub mod csi;
 pub mod disk;
 pub(crate) mod expansion;
+pub(crate) mod in_tree;
 pub(crate) mod kubelet_dir;
 pub(crate) mod mount_points;
 pub(crate) mod nfs;
 pub mod plan;
+mod program;
 pub mod quota;
 pub(crate) mod read_only;

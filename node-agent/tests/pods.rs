@@ -12,6 +12,8 @@ mod support;
 
 #[path = "pods/apparmor.rs"]
 mod apparmor;
+#[path = "pods/disks.rs"]
+mod disks;
 #[path = "pods/files.rs"]
 mod files;
 #[path = "pods/huge_pages.rs"]
@@ -71,6 +73,10 @@ impl PodApi for Api {
     }
 
     async fn secret(&self, _: &str, name: &str) -> Result<Option<Secret>, ApiFailure> {
+        if let Some(password) = name.strip_prefix("chap-") {
+            return Ok(Some(disks::chap_secret(password)));
+        }
+
         // The second one is Latin-1.
         let secret = json!({"data": {"password": "c2VzYW1l", "green": "Z3L8bg=="}});
         Ok((name == "keys").then(|| serde_json::from_value(secret).unwrap()))

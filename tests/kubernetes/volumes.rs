@@ -1,5 +1,7 @@
 //! Persistent volumes on a whole cluster: kubectl, a server, two node agents.
 
+mod flex;
+
 use std::path::PathBuf;
 use std::process::Command;
 

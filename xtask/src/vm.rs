@@ -7,6 +7,7 @@
 pub mod guest;
 pub mod kernel;
 pub mod machine;
+mod tools;
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -15,6 +16,7 @@ use std::thread;
 
 use self::kernel::Kernel;
 use self::machine::{Architecture, Machine};
+use self::tools::Tools;
 use crate::process::{Failure, cache, output, step};
 use crate::programs::{self, Program};
 use crate::setup;
@@ -90,7 +92,7 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
         build()?.into_iter().partition(|program| program.is_test);
     step(&format!("virtual machines: Linux {}", kernel.version));
     let scratch = Scratch::new(&cache().join("vm"))?;
-    let parser = apparmor_parser()?;
+    let tools = Tools::unpack()?;
 
     let run_suite = |suite: &Program| {
         let Some(arguments) = tests.arguments(&suite.name) else {
@@ -103,8 +105,7 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
             kernel,
             Path::new(guest::BUSYBOX),
             |root| {
-                guest::add_program(root, &parser, "sbin/apparmor_parser")?;
-                guest::add_program(root, Path::new("/sbin/mke2fs"), "sbin/mke2fs")?;
+                tools.add_to(root, kernel)?;
                 guest::fill_suites(root, &programs, &arguments)
             },
         )?;
@@ -145,20 +146,6 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
     } else {
         Err(Failure::new(failures.join("\n")))
     }
-}
-
-/// Unpacks it once. To install the package would load its profiles on this machine.
-fn apparmor_parser() -> Result<PathBuf, Failure> {
-    let package = cache().join("vm/apparmor");
-    let paths =
-        ["sbin", "usr/sbin"].map(|directory| package.join(directory).join("apparmor_parser"));
-    if !paths.iter().any(|path| path.exists()) {
-        setup::update_package_lists()?;
-        setup::unpack_package("apparmor", &package)?;
-    }
-
-    let found = paths.into_iter().find(|path| path.exists());
-    found.ok_or_else(|| Failure::new("the package apparmor has no apparmor_parser"))
 }
 
 /// Builds the agent's suites and the shim that they start.

@@ -6,6 +6,7 @@ use k8s_openapi::api::core::v1::{PersistentVolume, PersistentVolumeClaim, Pod, V
 use kontiki_rules::annotations::VOLUME_USED;
 
 use super::csi::CsiVolume;
+use super::in_tree::InTreeVolume;
 use super::nfs::Share;
 use crate::client::pod_api::ApiFailure;
 use crate::spec::{containers_of, spec_of};
@@ -56,6 +57,7 @@ pub(crate) enum Source {
     },
     Csi(Box<CsiVolume>),
     Nfs(Share),
+    InTree(Box<InTreeVolume>),
 }
 
 /// The name of the claim that backs a volume, and whether the volume is read-only.
@@ -156,7 +158,12 @@ pub(crate) fn source(
     let name = volume.metadata.name.clone().unwrap_or_default();
     let spec = volume.spec.clone().unwrap_or_default();
     // Anyone can name a volume in a claim. The volume's own reference decides.
-    if spec.claim_ref.and_then(|reference| reference.uid) != claim.metadata.uid {
+    if spec
+        .claim_ref
+        .as_ref()
+        .and_then(|reference| reference.uid.clone())
+        != claim.metadata.uid
+    {
         return Err(ClaimError::Misbound(name));
     }
 
@@ -166,8 +173,10 @@ pub(crate) fn source(
             what,
         })
     };
-    if is_block(volume) && spec.csi.is_none() && spec.local.is_none() {
-        return unsupported("volumeMode Block with a source other than csi and local");
+    let has_device =
+        spec.csi.is_some() || spec.local.is_some() || spec.iscsi.is_some() || spec.fc.is_some();
+    if is_block(volume) && !has_device {
+        return unsupported("volumeMode Block with a source other than csi, iscsi, fc and local");
     }
 
     if let Some(source) = spec.csi {
@@ -182,17 +191,26 @@ pub(crate) fn source(
         })));
     }
 
+    // As in Kubernetes, the older annotation overrides `spec.mountOptions`.
+    let annotated = volume
+        .metadata
+        .annotations
+        .as_ref()
+        .and_then(|all| all.get(MOUNT_OPTIONS));
+    let options = annotated
+        .map(std::slice::from_ref)
+        .or(spec.mount_options.as_deref())
+        .unwrap_or_default();
+
+    if let Some(mut in_tree) = InTreeVolume::persistent(&name, &spec) {
+        if spec.flex_volume.is_some() && !options.is_empty() {
+            return unsupported("mount options");
+        }
+        in_tree.set_mount_options(options);
+        return Ok(Source::InTree(Box::new(in_tree)));
+    }
     if let Some(source) = spec.nfs {
-        // As in Kubernetes, the older annotation overrides `spec.mountOptions`.
-        let annotated = volume
-            .metadata
-            .annotations
-            .as_ref()
-            .and_then(|all| all.get(MOUNT_OPTIONS));
-        let options = annotated
-            .map(std::slice::from_ref)
-            .or(spec.mount_options.as_deref());
-        return Ok(Source::Nfs(Share::new(source, options.unwrap_or_default())));
+        return Ok(Source::Nfs(Share::new(source, options)));
     }
 
     if !is_block(volume) && spec.mount_options.iter().flatten().next().is_some() {
@@ -215,7 +233,7 @@ pub(crate) fn source(
             path: host.path.into(),
             type_: host.type_.unwrap_or_default(),
         }),
-        (None, None) => unsupported("a source other than csi, nfs, local and hostPath"),
+        (None, None) => unsupported("a type that Kubernetes has retired"),
     }
 }
 
@@ -326,13 +344,10 @@ mod tests {
             })
         );
         let table = [
-            (
-                json!({"fc": {"lun": 0}}),
-                "a source other than csi, nfs, local and hostPath",
-            ),
+            (json!({"flocker": {}}), "a type that Kubernetes has retired"),
             (
                 json!({"hostPath": {"path": "/x"}, "volumeMode": "Block"}),
-                "volumeMode Block with a source other than csi and local",
+                "volumeMode Block with a source other than csi, iscsi, fc and local",
             ),
             (
                 json!({"local": {"path": "/x"}, "mountOptions": ["ro"]}),

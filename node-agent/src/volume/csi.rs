@@ -1,4 +1,4 @@
-//! Mounts volumes through the node service of CSI drivers.
+//! Mounts volumes through the node service of CSI drivers, or through an in-tree plugin.
 //!
 //! A volume is recorded on disk, reported as in use, attached by the control plane, staged for the
 //! node, and published for the pod. Unmounting goes the other way. Every step is idempotent, so a
@@ -15,6 +15,7 @@
 mod drivers;
 mod error;
 mod expansion;
+mod in_tree;
 mod messages;
 mod records;
 mod volume;
@@ -27,7 +28,8 @@ use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{Node, Pod, SecretReference};
 use k8s_openapi::api::storage::v1::{CSIDriver, CSIDriverSpec, VolumeAttachment};
-use kontiki_rules::csi::{attachment_name, hash, unique_name};
+use kontiki_rules::attachment::unique_name;
+use kontiki_rules::csi::{attachment_name, hash};
 use kube::api::{Patch, PatchParams};
 use kube::{Api, Client, ResourceExt as _};
 use parking_lot::Mutex;
@@ -35,6 +37,7 @@ use serde_json::json;
 
 use self::drivers::{Driver, Registrar};
 pub(crate) use self::error::CsiError;
+pub(crate) use self::in_tree::release_in_tree;
 use self::messages::{Feature, PublishRequest, StageRequest, Texts, UnmountRequest};
 use self::records::{Record, Records};
 pub(crate) use self::volume::Access;
@@ -59,6 +62,8 @@ pub struct Csi {
     volumes: KeyedLock<String>,
     /// Keeps an older list of volumes in use from overwriting a newer one.
     reporting: tokio::sync::Mutex<()>,
+    /// Wakes the task that announces the drivers and the volumes in use.
+    announcement_due: tokio::sync::Notify,
 }
 
 pub struct Mounted {
@@ -85,6 +90,7 @@ impl Csi {
             records: Arc::new(Records::open(files.csi_records())?),
             volumes: KeyedLock::default(),
             reporting: tokio::sync::Mutex::default(),
+            announcement_due: tokio::sync::Notify::new(),
         })
     }
 
@@ -127,10 +133,7 @@ impl Csi {
         };
         self.add_tokens(pod, &spec, &mut publish).await?;
 
-        let _volume = self
-            .volumes
-            .lock(unique_name(&record.driver, &record.handle))
-            .await;
+        let _volume = self.volumes.lock(record.lock_key()).await;
         // Recorded first, so that a crash in any later step still leads to an unmount.
         self.save(&record, true).await?;
         if record.needs_attachment {
@@ -187,21 +190,16 @@ impl Csi {
 
     async fn unpublish(&self, pod_uid: &str) -> Result<(), CsiError> {
         for record in self.records.find(|record| record.pod_uid == pod_uid) {
-            let _volume = self
-                .volumes
-                .lock(unique_name(&record.driver, &record.handle))
-                .await;
-            self.unmount_at(&record, "NodeUnpublishVolume", &record.target)
-                .await?;
-
-            let is_last = self
-                .records
-                .find(|other| other.staging == record.staging)
-                .len()
-                == 1;
-            if is_last && let Some(staging) = &record.staging {
-                self.unmount_at(&record, "NodeUnstageVolume", staging)
+            let _volume = self.volumes.lock(record.lock_key()).await;
+            if let Some(plugin) = &record.plugin {
+                Box::pin(in_tree::release(plugin, &record, &self.records)).await?;
+            } else {
+                self.unmount_at(&record, "NodeUnpublishVolume", &record.target)
                     .await?;
+                if let Some(staging) = self.records.sole_staging(&record) {
+                    self.unmount_at(&record, "NodeUnstageVolume", staging)
+                        .await?;
+                }
             }
 
             self.save(&record, false).await?;
@@ -213,6 +211,7 @@ impl Csi {
                     error = error.to_string(),
                     "cannot report that a volume is unmounted"
                 );
+                self.announcement_due.notify_one();
             }
         }
         Ok(())
@@ -271,6 +270,7 @@ impl Csi {
                 .then(|| self.kubelet_dir.join(staging)),
             needs_attachment: !volume.is_inline && spec.attach_required != Some(false),
             needs_republish: spec.requires_republish == Some(true),
+            plugin: None,
             pod_uid,
         }
     }

@@ -15,17 +15,16 @@ mod share;
 use std::io;
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
-use std::process::Stdio;
 use std::time::Duration;
 
 use rustix::io::Errno;
 use rustix::mount::UnmountFlags;
-use rustix::process::{Pid, Signal, kill_process_group};
 use tokio::process::Command;
-use tokio::time::{Instant, timeout, timeout_at};
+use tokio::time::{Instant, timeout};
 
 use self::share::INSTALL;
 pub(crate) use self::share::Share;
+use super::program::{self, ProgramError};
 use crate::io::directory::{component, is_mounted};
 use crate::io::files::Files;
 use crate::io::with_path;
@@ -162,39 +161,10 @@ async fn detach(target: PathBuf, time_limit: Duration) -> io::Result<()> {
     }
 }
 
-/// The error is what the program has written. At the deadline, it is killed with its helper.
 async fn run(command: &mut Command, deadline: Instant) -> Result<(), String> {
-    let program = command.as_std().get_program().display().to_string();
-    let failed = |error| format!("cannot run {program}: {error}");
-    command
-        .stdin(Stdio::null())
-        .stdout(Stdio::null())
-        .stderr(Stdio::piped())
-        .process_group(0)
-        .kill_on_drop(true);
-
-    let child = command.spawn().map_err(failed)?;
-    let group = child.id().and_then(|id| Pid::from_raw(id.cast_signed()));
-    let mut output = std::pin::pin!(child.wait_with_output());
-    let Ok(output) = timeout_at(deadline, &mut output).await else {
-        let _ = group.map(|group| kill_process_group(group, Signal::KILL));
-        return Err("the server does not respond".to_owned());
-    };
-
-    let output = output.map_err(failed)?;
-    if output.status.success() {
-        return Ok(());
+    match program::run(command, deadline.saturating_duration_since(Instant::now())).await {
+        Ok(_) => Ok(()),
+        Err(ProgramError::Timeout(_)) => Err("the server does not respond".to_owned()),
+        Err(error) => Err(error.to_string()),
     }
-    let errors = String::from_utf8_lossy(&output.stderr);
-    let errors = errors
-        .trim_end()
-        .trim_end_matches('.')
-        .split_whitespace()
-        .collect::<Vec<_>>()
-        .join(" ");
-    Err(if errors.is_empty() {
-        format!("{program}: {}", output.status)
-    } else {
-        errors
-    })
 }

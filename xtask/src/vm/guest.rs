@@ -1,6 +1,5 @@
 //! Builds the virtual machine's initramfs, and the disk with the suites.
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::io::Write as _;
 use std::os::unix::fs::PermissionsExt as _;
@@ -42,6 +41,8 @@ const LATE_MODULES: &[&str] = &[
 ];
 
 pub const BUSYBOX: &str = "/bin/busybox";
+/// Debian's directory for libraries, below `lib`.
+const LIBRARIES: &str = "x86_64-linux-gnu";
 const EARLY_INIT: &str = include_str!("early-init.sh");
 const INIT: &str = include_str!("init.sh");
 
@@ -109,9 +110,7 @@ fn fill_system(root: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failu
     write(&root.join("etc/group"), "root:x:0:\n", 0o644)?;
     write(&root.join("etc/hosts"), "127.0.0.1 localhost\n", 0o644)?;
 
-    for module in kernel.modules(LATE_MODULES)? {
-        install(&module, &root.join(kernel.installed_path(&module)))?;
-    }
+    add_modules(root, kernel, LATE_MODULES)?;
     // TLS clients fail without any root certificates.
     let authorities = Path::new("/etc/ssl/certs/ca-certificates.crt");
     if authorities.is_file() {
@@ -122,7 +121,6 @@ fn fill_system(root: &Path, kernel: &Kernel, busybox: &Path) -> Result<(), Failu
 }
 
 pub fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Result<(), Failure> {
-    let mut libraries = BTreeSet::new();
     for suite in suites {
         // Suites expect the shim at the path where cargo has built it.
         let place = match suite.is_test {
@@ -136,33 +134,43 @@ pub fn fill_suites(root: &Path, suites: &[&Program], arguments: &[String]) -> Re
                 .arg("-o")
                 .args([&place, &suite.path]),
         )?;
-        libraries.extend(libraries_of(&suite.path)?);
+        add_libraries(root, &suite.path, Path::new("/"))?;
     }
 
-    for library in &libraries {
-        install(library, &below(root, library))?;
-    }
     write(&root.join("suites/arguments"), &arguments.join("\n"), 0o644)
 }
 
-/// Copies a program to `path` below the root, with its libraries.
-pub fn add_program(root: &Path, program: &Path, path: &str) -> Result<(), Failure> {
-    for library in libraries_of(program)? {
-        install(&library, &below(root, &library))?;
+pub fn add_modules(root: &Path, kernel: &Kernel, names: &[&str]) -> Result<(), Failure> {
+    for module in kernel.modules(names)? {
+        install(&module, &root.join(kernel.installed_path(&module)))?;
     }
-    install(program, &root.join(path))
+    Ok(())
 }
 
-/// The shared libraries of a program, and the dynamic loader.
-fn libraries_of(program: &Path) -> Result<Vec<PathBuf>, Failure> {
-    let listing = output(Command::new("ldd").arg(program))?;
+/// Copies a program's shared libraries and the dynamic loader, from the packages that are unpacked
+/// in `packages` or else from this machine.
+pub fn add_libraries(root: &Path, program: &Path, packages: &Path) -> Result<(), Failure> {
+    let search = format!(
+        "{0}/lib/{LIBRARIES}:{0}/usr/lib/{LIBRARIES}",
+        packages.display()
+    );
+    let listing = output(
+        Command::new("ldd")
+            .arg(program)
+            .env("LD_LIBRARY_PATH", search),
+    )?;
+
     // `libc.so.6 => /lib/x86_64-linux-gnu/libc.so.6 (0x…)` or `/lib64/ld-linux-x86-64.so.2 (0x…)`
     let path = |line: &str| {
         line.split_whitespace()
             .find(|word| word.starts_with('/'))
             .map(PathBuf::from)
     };
-    Ok(listing.lines().filter_map(path).collect())
+    for library in listing.lines().filter_map(path) {
+        let installed = library.strip_prefix(packages).unwrap_or(&library);
+        install(&library, &below(root, installed))?;
+    }
+    Ok(())
 }
 
 fn below(root: &Path, path: &Path) -> PathBuf {

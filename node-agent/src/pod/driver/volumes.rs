@@ -222,10 +222,7 @@ pub(crate) async fn unmount(context: &Context, uid: &str) {
         Box::pin(nfs::unmount(&context.files, uid))
     })
     .await;
-    retry("unmount a CSI volume", || {
-        Box::pin(context.csi.unmount(uid))
-    })
-    .await;
+    retry("unmount a volume", || Box::pin(context.csi.unmount(uid))).await;
 }
 
 /// Locates a volume of the pod on the node.

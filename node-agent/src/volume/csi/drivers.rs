@@ -202,7 +202,7 @@ impl Csi {
         loop {
             let announced = self.contained(recorder, self.announce()).await;
             let delay = match announced.and(self.report_in_use().await) {
-                Ok(()) if self.drivers.lock().is_empty() => Duration::MAX,
+                Ok(()) if self.drivers.lock().is_empty() && self.pods().is_empty() => Duration::MAX,
                 Ok(()) => CSI_ANNOUNCE_INTERVAL,
                 Err(error) => {
                     warn_unless_outage!(
@@ -212,7 +212,10 @@ impl Csi {
                     API_RETRY_MAX
                 }
             };
-            let _ = timeout(delay, changed.notified()).await;
+            tokio::select! {
+                _ = timeout(delay, changed.notified()) => {}
+                () = self.announcement_due.notified() => {}
+            }
         }
     }
 

@@ -7,6 +7,7 @@ use crate::client::pod_api::{ApiFailure, failure};
 use crate::device::DeviceError;
 use crate::io::grpc::CallError;
 use crate::supervision::Panic;
+use crate::volume::in_tree::InTreeError;
 
 #[derive(Debug, thiserror::Error)]
 pub(crate) enum CsiError {
@@ -16,6 +17,8 @@ pub(crate) enum CsiError {
     Call(#[from] CallError),
     #[error(transparent)]
     Io(#[from] io::Error),
+    #[error(transparent)]
+    InTree(#[from] InTreeError),
     #[error(transparent)]
     Panic(#[from] Panic),
     #[error(transparent)]

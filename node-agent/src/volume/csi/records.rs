@@ -3,11 +3,14 @@
 
 #![allow(clippy::disallowed_methods, reason = "uses the disk")]
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use kontiki_rules::attachment::unique_name;
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+
+use crate::volume::in_tree::Plugin;
 
 /// One pod's use of a volume.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -21,6 +24,17 @@ pub(super) struct Record {
     pub(super) staging: Option<PathBuf>,
     pub(super) needs_attachment: bool,
     pub(super) needs_republish: bool,
+    /// Takes the place of a driver.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub(super) plugin: Option<Plugin>,
+}
+
+impl Record {
+    /// Calls with the same key run one at a time.
+    pub(super) fn lock_key(&self) -> String {
+        let shared = self.plugin.as_ref().and_then(Plugin::shared_target);
+        shared.map_or_else(|| unique_name(&self.driver, &self.handle), str::to_owned)
+    }
 }
 
 pub(super) struct Records {
@@ -50,6 +64,12 @@ impl Records {
             .filter(|record| matches(record))
             .cloned()
             .collect()
+    }
+
+    /// The record's staging path, unless another pod uses it.
+    pub(super) fn sole_staging<'a>(&self, record: &'a Record) -> Option<&'a Path> {
+        let users = self.find(|other| other.staging == record.staging);
+        record.staging.as_deref().filter(|_| users.len() == 1)
     }
 
     /// Adds or removes the record of a mount point. Blocks until the change is durable.

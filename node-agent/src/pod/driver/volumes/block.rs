@@ -33,8 +33,12 @@ pub(super) async fn prepare(
     let path = match source {
         Source::Local { path, .. } => path,
         Source::Csi(csi) => context.csi.publish(pod, &csi, Access::Block).await?.path,
+        Source::InTree(volume) => {
+            let published = context.csi.publish_in_tree(pod, &volume, Access::Block);
+            Box::pin(published).await?.path
+        }
         Source::HostPath { .. } | Source::Nfs(_) => {
-            unreachable!("invariant: only local and CSI volumes are accepted as block volumes")
+            unreachable!("invariant: directories are refused as block volumes")
         }
     };
 

@@ -1,4 +1,4 @@
-//! Volumes outside the pod's directory: those of claims, NFS shares, and those of CSI drivers.
+//! Volumes outside the pod's directory: those of claims, and inline ones on shares and disks.
 
 use std::io::ErrorKind;
 
@@ -11,6 +11,7 @@ use crate::io::{spawn_blocking, with_path};
 use crate::pod::driver::context::Context;
 use crate::volume::claim::{self, ClaimError, Source};
 use crate::volume::csi::{Access, CsiVolume, Mounted};
+use crate::volume::in_tree::InTreeVolume;
 use crate::volume::nfs::{self, Share};
 use crate::volume::{disk, kubelet_dir, quota};
 
@@ -69,7 +70,10 @@ pub(super) fn linked(pod: &Pod, volume: &Volume) -> Option<bool> {
         .csi
         .as_ref()
         .map(|csi| csi.read_only)
-        .or(volume.nfs.as_ref().map(|nfs| nfs.read_only));
+        .or(volume.nfs.as_ref().map(|nfs| nfs.read_only))
+        .or(volume.iscsi.as_ref().map(|iscsi| iscsi.read_only))
+        .or(volume.fc.as_ref().map(|fc| fc.read_only))
+        .or(volume.flex_volume.as_ref().map(|flex| flex.read_only));
     inline
         .map(|read_only| read_only == Some(true))
         .or_else(|| Some(claim::claim_of(pod, volume)?.1))
@@ -84,8 +88,8 @@ pub(super) async fn prepare(
 ) -> Result<(), SetUpError> {
     let uid = pod.metadata.uid.as_deref().unwrap_or_default();
     let mut limit_bytes = None;
-    let (mut source, name, is_block) = match (claim::claim_of(pod, volume), volume.nfs.clone()) {
-        (Some((name, _)), _) => {
+    let (mut source, name, is_block) = match claim::claim_of(pod, volume) {
+        Some((name, _)) => {
             let namespace = pod.metadata.namespace.as_deref().unwrap_or_default();
             let Bound { volume, source, .. } = bound(context, pod, volume, &name)
                 .await
@@ -93,16 +97,7 @@ pub(super) async fn prepare(
             limit_bytes = quota::limit_bytes(&volume);
             (source, volume.name_any(), claim::is_block(&volume))
         }
-        (None, Some(source)) => (
-            Source::Nfs(Share::new(source, &[])),
-            volume.name.clone(),
-            false,
-        ),
-        (None, None) => {
-            let inline =
-                CsiVolume::inline(pod, &volume.name, volume.csi.clone().unwrap_or_default());
-            (Source::Csi(Box::new(inline)), volume.name.clone(), false)
-        }
+        None => (inline(pod, volume), volume.name.clone(), false),
     };
 
     if let Source::Csi(csi) = &mut source {
@@ -145,6 +140,15 @@ pub(super) async fn prepare(
             let path = nfs::mount(&context.files, uid, &volume.name, &share).await?;
             (path, None)
         }
+        Source::InTree(mut volume) => {
+            volume.is_read_only |= is_read_only;
+            let access = Access::Mount {
+                group: fs_group(pod),
+            };
+            let published = context.csi.publish_in_tree(pod, &volume, access);
+            let Mounted { path, group } = Box::pin(published).await?;
+            (path, group)
+        }
         Source::Csi(csi) => {
             let group = fs_group(pod);
             let access = Access::Mount { group };
@@ -184,4 +188,16 @@ pub(super) async fn prepare(
     })
     .await??;
     Ok(())
+}
+
+fn inline(pod: &Pod, volume: &Volume) -> Source {
+    if let Some(source) = volume.nfs.clone() {
+        return Source::Nfs(Share::new(source, &[]));
+    }
+    if let Some(in_tree) = InTreeVolume::inline(&pod.namespace().unwrap_or_default(), volume) {
+        return Source::InTree(Box::new(in_tree));
+    }
+
+    let source = volume.csi.clone().unwrap_or_default();
+    Source::Csi(Box::new(CsiVolume::inline(pod, &volume.name, source)))
 }

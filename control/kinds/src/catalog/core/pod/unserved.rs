@@ -9,7 +9,6 @@ use serde_json::Value;
 use crate::catalog::json_fields::is_set;
 use crate::limits;
 
-const NO_VOLUME: &str = "volumes of this type are not mounted, and the pod does not start";
 const RETIRED: &str = "Kubernetes has retired the driver of this type, and the pod does not start";
 const NO_OWNER: &str = "the files belong to root";
 const NO_SELINUX: &str = "labels are not set";
@@ -45,13 +44,10 @@ const UNSERVED: &[(&str, &str, &str)] = &[
     ("Volume", "azureFile", RETIRED),
     ("Volume", "cephfs", RETIRED),
     ("Volume", "cinder", RETIRED),
-    ("Volume", "fc", NO_VOLUME),
-    ("Volume", "flexVolume", NO_VOLUME),
     ("Volume", "flocker", RETIRED),
     ("Volume", "gcePersistentDisk", RETIRED),
     ("Volume", "gitRepo", RETIRED),
     ("Volume", "glusterfs", RETIRED),
-    ("Volume", "iscsi", NO_VOLUME),
     ("Volume", "photonPersistentDisk", RETIRED),
     ("Volume", "portworxVolume", RETIRED),
     ("Volume", "quobyte", RETIRED),

@@ -170,7 +170,7 @@ mod tests {
     fn parts_without_effect_are_reported() {
         let pod = object(
             "{spec: {hostAliases: [{ip: 1.1.1.1}, {ip: 1.1.1.1}], imagePullSecrets: [{name: a}, {name: a}, {}],
-              topologySpreadConstraints: [{topologyKey: zone}], volumes: [{name: a, fc: {lun: 1}}, {name: b, emptyDir: {}}], containers: [
+              topologySpreadConstraints: [{topologyKey: zone}], volumes: [{name: a, flocker: {datasetName: a}}, {name: b, emptyDir: {}}], containers: [
               {env: [{name: A, value: a}, {name: A, value: $(A)b}, {name: A, value: c}], ports: [{containerPort: 1}, {containerPort: 2}]},
               {ports: [{containerPort: 1}, {containerPort: 2, hostPort: 3}]}]}}",
         );
@@ -182,7 +182,7 @@ mod tests {
             spec.containers[0].env[2]: hides previous definition of "A", which may be dropped when using apply
             spec.containers[1].ports[0]: duplicate port definition with spec.containers[0].ports[0]
             spec.containers[1].ports[1]: overlapping port definition with spec.containers[0].ports[1]
-            spec.volumes[0].fc has no effect yet: volumes of this type are not mounted, and the pod does not start"#]]
+            spec.volumes[0].flocker has no effect yet: Kubernetes has retired the driver of this type, and the pod does not start"#]]
         .assert_eq(&kind("", "pods").strategy.warnings(&pod).join("\n"));
     }
 }

@@ -1,0 +1,170 @@
+//! Formats, checks and mounts the file system of a disk. Only a disk that is readable, unused and
+//! has no signature of any kind is formatted.
+
+use std::io::{self, ErrorKind, Read as _};
+use std::os::unix::fs::DirBuilderExt as _;
+use std::path::Path;
+
+use rustix::fs::StatVfsMountFlags;
+use tokio::process::Command;
+
+use super::{InTreeError, InTreeVolume, Request, scsi};
+use crate::io::directory::is_mounted;
+use crate::io::{spawn_blocking, with_path};
+use crate::limits::{CSI_CALL_TIMEOUT, DISK_FORMAT_TIMEOUT};
+use crate::volume::program::{self, ProgramError};
+
+const DEFAULT_TYPE: &str = "ext4";
+/// The exit code of `blkid` without a signature, but also if it cannot read.
+const NOTHING_FOUND: i32 = 2;
+/// A bit in the exit code of `fsck`.
+const ERRORS_LEFT: i32 = 4;
+/// Covers the superblocks of all common file systems.
+const PROBED_BYTES: u64 = 1 << 20;
+
+/// Mounts the device for the node.
+pub(super) async fn stage(device: &Path, request: &Request<'_>) -> Result<(), InTreeError> {
+    let volume = request.volume;
+    // Any pod may name one of the node's own disks.
+    scsi::check_unused(device).await?;
+    let fs_type = prepare(device, volume).await?;
+
+    let mut mount = Command::new("mount");
+    // With `-w`, it does not fall back to read-only.
+    mount.args([
+        if volume.is_read_only { "-r" } else { "-w" },
+        "-t",
+        &fs_type,
+    ]);
+    if !volume.mount_options.is_empty() {
+        mount.args(["-o", &volume.mount_options.join(",")]);
+    }
+
+    make_mount_point(request.staging)?;
+    program::run(mount.args([device, request.staging]), CSI_CALL_TIMEOUT).await?;
+    Ok(())
+}
+
+/// Shows the staged file system to a pod.
+pub(super) async fn bind(request: &Request<'_>) -> Result<(), InTreeError> {
+    let staging = request.staging;
+    // A pod must never write to the bare mount point.
+    if !is_mounted(staging) {
+        return Err(with_path(staging, io::Error::other("nothing was mounted")).into());
+    }
+
+    // A pod that only reads may have come first.
+    let flags = rustix::fs::statvfs(staging)
+        .map_err(io::Error::from)?
+        .f_flag;
+    if flags.contains(StatVfsMountFlags::RDONLY) && !request.volume.is_read_only {
+        let mut remount = Command::new("mount");
+        program::run(
+            remount.args(["-o", "remount,rw"]).arg(staging),
+            CSI_CALL_TIMEOUT,
+        )
+        .await?;
+    }
+
+    make_mount_point(request.target)?;
+    rustix::mount::mount_bind(staging, request.target)
+        .map_err(|error| with_path(request.target, error.into()).into())
+}
+
+/// Not lazily: the disk may go to another node next.
+pub(super) async fn unmount(path: &Path) -> Result<(), InTreeError> {
+    if is_mounted(path) {
+        program::run(Command::new("umount").arg(path), CSI_CALL_TIMEOUT).await?;
+    }
+
+    // This also drops the copies of the mount in other namespaces.
+    match std::fs::remove_dir(path) {
+        // Files that a driver has left are not ours to delete, and must not hold up the pod.
+        Err(error) if error.kind() == ErrorKind::ResourceBusy => Err(with_path(path, error).into()),
+        _ => Ok(()),
+    }
+}
+
+pub(super) fn make_mount_point(path: &Path) -> io::Result<()> {
+    let created = std::fs::DirBuilder::new()
+        .recursive(true)
+        .mode(0o750)
+        .create(path);
+    created.map_err(|error| with_path(path, error))
+}
+
+/// Returns the type of the file system.
+async fn prepare(device: &Path, volume: &InTreeVolume) -> Result<String, InTreeError> {
+    let wanted = volume.fs_type.as_deref().unwrap_or(DEFAULT_TYPE);
+    // It becomes part of a program's name.
+    if !wanted.bytes().all(|byte| byte.is_ascii_alphanumeric()) {
+        return Err(InTreeError::Invalid("fsType"));
+    }
+
+    let is_ext = |name: &str| name.starts_with("ext");
+    match probe(device).await? {
+        Some(found) if found != wanted && !(is_ext(&found) && is_ext(wanted)) => {
+            return Err(InTreeError::Occupied(
+                device.to_owned(),
+                found,
+                wanted.to_owned(),
+            ));
+        }
+        Some(_) if volume.is_read_only => {}
+        Some(_) => repair(device).await?,
+        None if volume.is_read_only => return Err(InTreeError::Unformatted(device.to_owned())),
+        None => {
+            let mut mkfs = Command::new(format!("mkfs.{wanted}"));
+            if is_ext(wanted) {
+                // A whole disk, with no blocks reserved for root.
+                mkfs.args(["-F", "-m0"]);
+            }
+            program::run(mkfs.arg(device), DISK_FORMAT_TIMEOUT).await?;
+        }
+    }
+    Ok(wanted.to_owned())
+}
+
+/// What the disk contains, or `None` if it is blank.
+async fn probe(device: &Path) -> Result<Option<String>, InTreeError> {
+    // While it is open, the kernel keeps these pages for `blkid`, even if the disk goes away.
+    let path = device.to_owned();
+    let read = move || {
+        let mut start = std::fs::File::open(path)?.take(PROBED_BYTES);
+        io::copy(&mut start, &mut io::sink()).map(|_| start)
+    };
+    let _open = spawn_blocking(read)
+        .await?
+        .map_err(|error| with_path(device, error))?;
+
+    let mut blkid = Command::new("blkid");
+    blkid.args(["-p", "-o", "export"]).arg(device);
+    let tags = match program::run(&mut blkid, CSI_CALL_TIMEOUT).await {
+        Err(error) if error.exit_code() == Some(NOTHING_FOUND) => return Ok(None),
+        tags => tags?,
+    };
+
+    let tag = |name| tags.lines().find_map(|line| line.strip_prefix(name));
+    let found = tag("PTTYPE=").map(|_| "a partition table").or(tag("TYPE="));
+    Ok(Some(found.unwrap_or("unknown data").to_owned()))
+}
+
+/// As with a kubelet, a node without `fsck` mounts the disk unchecked.
+async fn repair(device: &Path) -> Result<(), InTreeError> {
+    match program::run(
+        Command::new("fsck").arg("-a").arg(device),
+        DISK_FORMAT_TIMEOUT,
+    )
+    .await
+    {
+        Err(error @ ProgramError::Timeout(_)) => Err(error.into()),
+        Err(error)
+            if error
+                .exit_code()
+                .is_some_and(|code| code & ERRORS_LEFT != 0) =>
+        {
+            Err(InTreeError::Damaged(device.to_owned(), error))
+        }
+        _ => Ok(()),
+    }
+}
