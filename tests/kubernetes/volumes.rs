@@ -146,10 +146,7 @@ fn a_full_volume_is_reported_until_it_is_expanded() {
         report.contains(&format!("default/small: {message}")),
         "{report}"
     );
-    wait_for("the Event", TIMEOUT, || {
-        let events = kubectl.run(&["events", "--for=pvc/small", "--types=Warning"]);
-        events.contains("raise the claim's request").then_some(())
-    });
+    await_warning(&kubectl, "small", "raise the claim's request");
 
     let larger = r#"{"spec": {"resources": {"requests": {"storage": "4Mi"}}}}"#;
     kubectl.run(&["patch", "pvc/small", "-p", larger]);
@@ -265,6 +262,15 @@ fn pods_that_share_claims_share_a_node(kubectl: &Kubectl) {
     );
     wait_for("the claim's Event", TIMEOUT, || {
         kubectl.run(&events).contains(&expected).then_some(())
+    });
+}
+
+fn await_warning(kubectl: &Kubectl, name: &str, message: &str) {
+    let selector = format!("--field-selector=involvedObject.name={name},type=Warning");
+    wait_for(message, TIMEOUT, || {
+        // Unlike a table, this prints no complaint while there are none.
+        let events = kubectl.run(&["get", "events", &selector, "-ojsonpath={.items[*].message}"]);
+        events.contains(message).then_some(())
     });
 }
 

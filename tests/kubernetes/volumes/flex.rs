@@ -5,9 +5,9 @@ use std::os::unix::fs::PermissionsExt as _;
 
 use serde_json::{Value, json};
 
-use super::await_logs;
-use crate::support::dev::{Dev, TIMEOUT};
-use crate::support::{Kubectl, wait_for};
+use super::{await_logs, await_warning};
+use crate::support::Kubectl;
+use crate::support::dev::Dev;
 
 /// Its disk is a directory. It leaves the pod's mount to the node.
 const DRIVER: &str = r#"#!/bin/sh -e
@@ -122,11 +122,4 @@ fn start(kubectl: &Kubectl, name: &str, node: &str, volume: &Value) {
         },
     });
     kubectl.file("create", &pod.to_string());
-}
-
-fn await_warning(kubectl: &Kubectl, pod: &str, text: &str) {
-    wait_for(text, TIMEOUT, || {
-        let events = kubectl.run(&["events", &format!("--for=pod/{pod}"), "--types=Warning"]);
-        events.contains(text).then_some(())
-    });
 }
