@@ -108,9 +108,14 @@ impl Csi {
 pub(crate) async fn release_in_tree(files: &Files) -> Result<(), CsiError> {
     let records = Records::open(files.csi_records())?;
     for record in records.find(|_| true) {
-        if let Some(plugin) = &record.plugin {
-            release(plugin, &record, &records).await?;
-            records.set(record, false)?;
+        let Some(plugin) = &record.plugin else {
+            continue;
+        };
+
+        // One target that is away must not keep the volumes of the others mounted.
+        match release(plugin, &record, &records).await {
+            Ok(()) => records.set(record, false)?,
+            Err(error) => tracing::warn!(%error, volume = record.handle, "cannot release a volume"),
         }
     }
     Ok(())
