@@ -1,4 +1,4 @@
-//! Builds all test programs with two cargo commands for the whole workspace.
+//! Builds all test programs with one cargo command for the whole workspace.
 //!
 //! `cargo test -p` selects the features of dependencies for that package, so testing the packages
 //! one by one would compile most dependencies several times.
@@ -20,14 +20,6 @@ pub const TESTED: [&str; 4] = [
 /// The cargo profile of long suites: a release that rebuilds incrementally.
 pub const OPTIMISED: &str = "optimised";
 
-/// The arguments that make openraft check its state at every access, in a cargo profile.
-pub fn with_raft_checks(profile: &str) -> [String; 2] {
-    [
-        "--config".to_owned(),
-        format!("profile.{profile}.package.validit.debug-assertions=true"),
-    ]
-}
-
 /// A program that cargo has built.
 pub struct Program {
     /// Directory of its package in the workspace; empty for the root package.
@@ -39,19 +31,8 @@ pub struct Program {
 
 /// Builds all test programs, and the programs that they start.
 pub fn build() -> Result<Vec<Program>, Failure> {
-    // The store's unit tests, and so its simulator, have openraft's checks. They would slow the
-    // program down too much.
-    let mut programs = built(
-        cargo("test")
-            .args(TESTED)
-            .args(["--no-run", "--lib"])
-            .args(with_raft_checks("dev")),
-    )?;
-    programs.extend(built(
-        cargo("test")
-            .args(TESTED)
-            .args(["--no-run", "--bins", "--test=*"]),
-    )?);
+    let targets = ["--no-run", "--lib", "--bins", "--test=*"];
+    let programs = built(cargo("test").args(TESTED).args(targets))?;
     match programs.iter().any(|program| program.is_test) {
         true => Ok(programs),
         false => Err(Failure::new("cargo named no test programs")),

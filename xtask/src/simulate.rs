@@ -38,7 +38,13 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
         &format!("--package=kontiki-{part}"),
         "--lib",
     ]);
-    test.args(programs::with_raft_checks(programs::OPTIMISED));
+
+    // With these assertions, openraft checks its whole state at every access.
+    test.arg("--config").arg(format!(
+        "profile.{}.package.validit.debug-assertions=true",
+        programs::OPTIMISED
+    ));
+
     run(test
         .args(["--", "--exact", name, "--nocapture"])
         .env("KONTIKI_SIMULATE", arguments))
