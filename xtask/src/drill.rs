@@ -30,7 +30,7 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     };
 
     let gaps = std::env::temp_dir().join(format!("xtask-drill-{}", std::process::id()));
-    let mut selection = Selection::prepare(|title| title.starts_with(TEST))?
+    let mut selection = Selection::matching(&[TEST])?
         .with_variable(variable, program.path)
         .with_variable("KONTIKI_DRILL_GAPS", gaps.clone());
     if let Some(steps) = options.steps {

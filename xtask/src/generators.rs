@@ -44,7 +44,7 @@ fn run(tests: &str, seed: u64, minutes: u64) -> Result<(), Failure> {
     // A test that times out cannot name its seed.
     step(&format!("starting from seed {seed}"));
 
-    Selection::prepare(|title| title.starts_with(tests))?
+    Selection::matching(&[tests])?
         .with_variable("KONTIKI_SEED", seed.to_string().into())
         .with_variable("KONTIKI_MINUTES", minutes.to_string().into())
         .run()

@@ -1,11 +1,15 @@
-//! Builds all test programs with one cargo command for the whole workspace.
+//! Builds the test programs: all with one cargo command, or those that a filter can match.
 //!
 //! `cargo test -p` selects the features of dependencies for that package, so testing the packages
 //! one by one would compile most dependencies several times.
 
+mod names;
+mod targets;
+
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
+use self::names::Names;
 use crate::process::{Failure, cargo, output, step, workspace};
 
 /// The packages with tests. The others would turn on features of shared dependencies, so that the
@@ -29,6 +33,13 @@ pub struct Program {
     pub is_test: bool,
 }
 
+impl Program {
+    /// `PACKAGE/PROGRAM`, with which the titles of its tests start.
+    pub fn label(&self) -> String {
+        label(&self.package, &self.name)
+    }
+}
+
 /// Builds all test programs, and the programs that they start.
 pub fn build() -> Result<Vec<Program>, Failure> {
     let targets = ["--no-run", "--lib", "--bins", "--test=*"];
@@ -36,6 +47,48 @@ pub fn build() -> Result<Vec<Program>, Failure> {
     match programs.iter().any(|program| program.is_test) {
         true => Ok(programs),
         false => Err(Failure::new("cargo named no test programs")),
+    }
+}
+
+/// Like [`build`], but only the test programs in whose titles one of the filters can occur.
+pub fn build_matching(filters: &[&str]) -> Result<Vec<Program>, Failure> {
+    let mut programs = Vec::new();
+    for arguments in targets::arguments(&matching(filters)?) {
+        programs.extend(built(cargo("test").arg("--no-run").args(arguments))?);
+    }
+    Ok(programs)
+}
+
+fn matching(filters: &[&str]) -> Result<Vec<targets::Target>, Failure> {
+    let mut matching = Vec::new();
+    for target in targets::all()? {
+        let names = Names::read(&target.root)?;
+        if filters
+            .iter()
+            .any(|filter| names.can_match(&target.label, filter))
+        {
+            matching.push(target);
+        }
+    }
+    Ok(matching)
+}
+
+/// Fails if [`build_matching`] would miss the test with one of these titles.
+pub fn check_filters_find(titles: &[&str]) -> Result<(), Failure> {
+    let mut missed = titles.to_vec();
+    for target in targets::all()? {
+        let names = Names::read(&target.root)?;
+        let start = format!("{} ", target.label);
+        missed
+            .retain(|title| !(title.starts_with(&start) && names.can_match(&target.label, title)));
+    }
+
+    if missed.is_empty() {
+        Ok(())
+    } else {
+        Err(Failure::new(format!(
+            "xtask/src/programs/names.rs: a filter would not find {missed:?}"
+        )))
     }
 }
 
@@ -81,25 +134,67 @@ pub fn named_or_release(rest: &[String], command: &str) -> Result<PathBuf, Failu
     }
 }
 
-/// Reads a line of cargo's JSON. A parser would be xtask's only dependency, and paths and names
-/// contain no escapes.
+/// Reads a line of cargo's JSON.
 fn program(line: &str) -> Option<Program> {
-    let text = |line: &str, key: &str| {
-        let start = line.find(&format!("\"{key}\":\""))? + key.len() + 4;
-        Some(line[start..].split('"').next()?.to_owned())
-    };
-
     let target = &line[line.find("\"target\":")?..];
     let profile = &line[line.find("\"profile\":")?..];
-    let manifest = PathBuf::from(text(line, "manifest_path")?);
     Some(Program {
-        package: manifest
-            .parent()?
-            .strip_prefix(workspace())
-            .unwrap_or(Path::new(""))
-            .to_owned(),
-        name: text(target, "name")?,
-        path: text(line, "executable")?.into(),
+        package: package_of(Path::new(&field(line, "manifest_path")?))?,
+        name: field(target, "name")?,
+        path: field(line, "executable")?.into(),
         is_test: profile.contains("\"test\":true"),
     })
+}
+
+/// The first string with this key in cargo's JSON. A parser would be xtask's only dependency, and
+/// paths and names contain no escapes.
+fn field(json: &str, key: &str) -> Option<String> {
+    let (_, rest) = json.split_once(&format!("\"{key}\":\""))?;
+    Some(rest.split('"').next()?.to_owned())
+}
+
+fn package_of(manifest: &Path) -> Option<PathBuf> {
+    let package = manifest.parent()?.strip_prefix(workspace());
+    Some(package.unwrap_or(Path::new("")).to_owned())
+}
+
+fn label(package: &Path, name: &str) -> String {
+    package.join(name).display().to_string()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn arguments(filters: &[&str]) -> Vec<Vec<String>> {
+        let targets = matching(filters).unwrap_or_else(|failure| panic!("{failure}"));
+        targets::arguments(&targets)
+    }
+
+    #[test]
+    fn a_filter_builds_one_suite_with_the_features_of_the_workspace() {
+        let expected = [&["--test=e2e"], &TESTED[..]].concat();
+
+        assert_eq!(arguments(&["e2e store::tls::"]), [expected]);
+    }
+
+    #[test]
+    fn a_filter_builds_one_library_with_the_features_of_the_program() {
+        let commands = arguments(&["an_open_loop_charges_a_stall"]);
+
+        let [command] = &commands[..] else {
+            panic!("{commands:?}");
+        };
+        assert!(command[0].contains("#kontiki-bench@"), "{command:?}");
+        assert_eq!(command[1..], ["--package=kontiki", "--lib"]);
+    }
+
+    #[test]
+    fn a_test_that_no_filter_would_find_is_named() {
+        let found = "xtask/xtask programs::tests::a_test_that_no_filter_would_find_is_named";
+        let generated = "xtask/xtask programs::tests::generated_by_a_macro";
+
+        let failure = check_filters_find(&[found, generated]).unwrap_err();
+        assert!(failure.to_string().ends_with(&format!("[{generated:?}]")));
+    }
 }

@@ -13,7 +13,7 @@ use std::process::Command;
 use std::sync::{Arc, Mutex};
 
 use crate::process::{Failure, output};
-use crate::programs::{self, Program};
+use crate::programs::Program;
 use crate::tiers;
 use report::Outcome;
 
@@ -33,10 +33,9 @@ pub struct Test {
     pub title: String,
 }
 
-/// Builds all tests. The end-to-end tests come first, so that the many short ones fill the gaps at
-/// the end.
-pub fn list() -> Result<Vec<Test>, Failure> {
-    let mut programs = programs::build()?;
+/// Asks the programs for their tests. The end-to-end tests come first, so that the many short ones
+/// fill the gaps at the end.
+pub fn list(mut programs: Vec<Program>) -> Result<Vec<Test>, Failure> {
     programs.sort_by_key(|program| program.name != END_TO_END);
 
     let mut tests = Vec::new();
@@ -50,7 +49,7 @@ pub fn list() -> Result<Vec<Test>, Failure> {
             .lines()
             .filter_map(|line| line.strip_suffix(": test"))
         {
-            let title = format!("{} {name}", program.package.join(&program.name).display());
+            let title = format!("{} {name}", program.label());
             tests.push(Test {
                 program: program.clone(),
                 name: name.to_owned(),

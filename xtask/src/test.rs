@@ -9,7 +9,7 @@ use crate::process::{Failure, on_path, step};
 use crate::runner::report::{Report, is_ci};
 use crate::runner::{self, Test};
 use crate::verdict::Verdict;
-use crate::{aarch64, dist, etcd, pinned, setup, suites, tiers, vm, web_view};
+use crate::{aarch64, dist, etcd, pinned, programs, setup, suites, tiers, vm, web_view};
 
 /// Tests that are built and have what they need.
 pub struct Selection {
@@ -20,8 +20,9 @@ pub struct Selection {
 
 /// `cargo xtask test [--all] [FILTER…]`
 pub fn command(arguments: &[String]) -> Result<(), Failure> {
-    let filters: Vec<_> = arguments
+    let filters: Vec<&str> = arguments
         .iter()
+        .map(String::as_str)
         .filter(|argument| *argument != "--all")
         .collect();
     let is_all = filters.len() < arguments.len();
@@ -32,9 +33,7 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
     let report = match (filters.is_empty(), is_all) {
         (true, true) => Everything::prepare()?.run(),
         (true, false) => quick_tier()?,
-        (false, _) => {
-            Selection::prepare(|title| filters.iter().any(|filter| title.contains(*filter)))?.run()
-        }
+        (false, _) => Selection::matching(&filters)?.run(),
     };
     report.close()
 }
@@ -140,9 +139,10 @@ fn check_packages_and_aarch64(report: &mut Report) {
 fn build() -> Result<Vec<Test>, Failure> {
     setup::ensure(setup::TESTS)?;
     step("building the tests");
-    let tests = runner::list()?;
+    let tests = runner::list(programs::build()?)?;
 
     tiers::check(&titles(&tests))?;
+    programs::check_filters_find(&titles(&tests))?;
     Ok(tests)
 }
 
@@ -151,7 +151,17 @@ fn titles(tests: &[Test]) -> Vec<&str> {
 }
 
 impl Selection {
-    pub fn prepare(is_wanted: impl Fn(&str) -> bool) -> Result<Self, Failure> {
+    /// Selects the tests whose titles contain one of the filters, and builds no other programs.
+    pub fn matching(filters: &[&str]) -> Result<Self, Failure> {
+        setup::ensure(setup::TESTS)?;
+        step("building the tests that can match");
+        let mut tests = runner::list(programs::build_matching(filters)?)?;
+
+        tests.retain(|test| filters.iter().any(|filter| test.title.contains(filter)));
+        Self::of(tests)
+    }
+
+    fn prepare(is_wanted: impl Fn(&str) -> bool) -> Result<Self, Failure> {
         let mut tests = build()?;
         tests.retain(|test| is_wanted(&test.title));
         Self::of(tests)

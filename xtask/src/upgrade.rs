@@ -18,7 +18,7 @@ pub fn test(arguments: &[String]) -> Result<(), Failure> {
     };
     let previous = release::resolve(previous)?;
 
-    let selection = Selection::prepare(|title| title.starts_with(TEST))?;
+    let selection = Selection::matching(&[TEST])?;
     selection
         .with_variable("KONTIKI_PREVIOUS", previous.path)
         .run()
