@@ -1,4 +1,4 @@
-"""What Kubernetes did in the stories that CI replays. In recorded.jsonl, a line has the changes of one step."""
+"""What Kubernetes did in the stories that a test replays. In recorded.jsonl, a line has the changes of one step."""
 
 import json
 import sys

@@ -1,8 +1,8 @@
 //! Compiles for aarch64 on another machine.
 //!
-//! CI only checks the node agent, which has all the code that depends on the architecture: tables
-//! of system calls, the calls themselves, and their types. The other crates would take minutes, and
-//! a cross compiler for RocksDB.
+//! `cargo xtask aarch64` only checks the node agent, which has all the code that depends on the
+//! architecture: tables of system calls, the calls themselves, and their types. The other crates
+//! would take minutes, and a cross compiler for RocksDB.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;

@@ -1,4 +1,5 @@
-//! What CI runs, cheapest checks first.
+//! What CI runs, cheapest checks first: the lints, README's two commands, and the slow tests that
+//! guard credentials and stored data. Everything else is left to [`crate::release_check`].
 
 use std::process::Command;
 
@@ -7,8 +8,8 @@ use crate::process::{
     Failure, cache, cargo, entries, in_background, on_path, output, run, step, timed, workspace,
 };
 use crate::runner::report::is_ci;
-use crate::test::Sample;
-use crate::{demo, layers, model, pinned, setup, suites, web_view};
+use crate::test::Selection;
+use crate::{demo, layers, pinned, setup, suites, tiers, web_view};
 
 /// The oldest version that reads deny.toml.
 const CARGO_DENY_VERSION: &str = ">=0.19";
@@ -45,15 +46,14 @@ const SHELL_SCRIPTS: [&str; 9] = [
 ];
 
 pub fn run_all() -> Result<(), Failure> {
-    setup::ensure(setup::ALL)?;
+    setup::ensure(setup::TESTS)?;
     check_sources()?;
-    model::sample()?;
 
-    let sample = Sample::prepare()?;
+    let tests = Selection::prepare(tiers::runs_in_ci)?;
     let (report, documented) = std::thread::scope(|scope| {
         let documentation = scope.spawn(documentation);
         (
-            sample.run(),
+            tests.run(),
             documentation.join().expect("running cargo does not panic"),
         )
     });

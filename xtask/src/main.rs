@@ -107,7 +107,8 @@ cargo xtask <command>
   layers   check that the modules of no crate form a cycle
   limits   rewrite docs/reference/limits.md from the constants in the code
   lint     check format, lints, generated files, licences and documentation
-  ci       what CI runs: `lint`, the quick tests, a sample of each slow suite, and the demonstration
+  ci       what CI runs: `lint`, the quick tests, the slow ones that guard credentials and stored data, and the
+           demonstration
   release-check [--list | NAME…]  run every suite that a release needs, or the named ones, except those that have
                    passed with the same sources, and print a table
   public-items     check that the crates' public items of the latest release still exist

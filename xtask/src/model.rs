@@ -36,7 +36,6 @@ const fn change(before: u8, after: u8) -> Bounds {
     }
 }
 
-/// The first of each list is CI's sample.
 const SAFE: &[Bounds] = &[
     three_voters(3, 2),
     three_voters(3, 3),
@@ -81,17 +80,9 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
     if !rest.is_empty() {
         return Err(Failure::new("usage: cargo xtask model-check"));
     }
-    check(SAFE, PLANTED)
-}
-
-pub fn sample() -> Result<(), Failure> {
-    check(&SAFE[..1], &PLANTED[..1])
-}
-
-fn check(safe: &[Bounds], planted: &[(&str, Bounds)]) -> Result<(), Failure> {
     setup::ensure(setup::MODEL)?;
 
-    for (bug, bounds) in planted {
+    for (bug, bounds) in PLANTED {
         let report = search(*bounds, bug)?;
         // spin reports an index out of bounds as an assertion too.
         if !report.contains("assertion violated") || report.contains("invalid array index") {
@@ -100,7 +91,7 @@ fn check(safe: &[Bounds], planted: &[(&str, Bounds)]) -> Result<(), Failure> {
         step(&format!("spin finds {bug}"));
     }
 
-    for bounds in safe {
+    for bounds in SAFE {
         let report = search(*bounds, "0")?;
         let is_complete = !report.contains("not completed") && !report.contains("too small");
         if !is_complete || !report.contains("errors: 0") {

@@ -193,6 +193,15 @@ mod tests {
         assert_eq!(listed, names);
     }
 
+    /// `test --all` has the whole slow tier, the packages, aarch64 and the virtual machine.
+    #[test]
+    fn a_release_gets_what_ci_leaves_out() {
+        for command in ["test --all", "model-check"] {
+            let is_run = SUITES.iter().any(|suite| suite.command == command);
+            assert!(is_run, "no suite runs {command}");
+        }
+    }
+
     #[test]
     fn each_suite_is_a_command_and_each_test_command_a_suite() {
         let commands: Vec<&str> = crate::USAGE

@@ -1,12 +1,11 @@
 //! `cargo xtask test`: selects tests, prepares only what they need, and runs them.
 
-use std::collections::BTreeSet;
 use std::path::PathBuf;
 
 use crate::clients::{self, Clients};
 use crate::passed::{self, Check};
 use crate::process::{Failure, on_path, step};
-use crate::runner::report::{Report, is_ci};
+use crate::runner::report::Report;
 use crate::runner::{self, Test};
 use crate::verdict::Verdict;
 use crate::{aarch64, dist, etcd, pinned, programs, setup, suites, tiers, vm, web_view};
@@ -32,54 +31,10 @@ pub fn command(arguments: &[String]) -> Result<(), Failure> {
 
     let report = match (filters.is_empty(), is_all) {
         (true, true) => Everything::prepare()?.run(),
-        (true, false) => quick_tier()?,
+        (true, false) => Selection::prepare(tiers::is_quick)?.run(),
         (false, _) => Selection::matching(&filters)?.run(),
     };
     report.close()
-}
-
-fn quick_tier() -> Result<Report, Failure> {
-    let mut report = Selection::prepare(tiers::is_quick)?.run();
-
-    // These skips would be failures otherwise.
-    let skipped = report.left_to_vm();
-    if is_ci() && !skipped.is_empty() {
-        report.run(tiers::VM_TEST, || {
-            vm::test_where_possible(vm::Tests::Titled(&skipped))
-        });
-    }
-    Ok(report)
-}
-
-/// What CI runs: like [`Everything`], with only a [sample](tiers::sample) of each slow suite.
-pub struct Sample(Selection);
-
-impl Sample {
-    pub fn prepare() -> Result<Self, Failure> {
-        let mut tests = build()?;
-
-        let sample = tiers::sample(&titles(&tests));
-        let sample: BTreeSet<String> = sample.into_iter().map(str::to_owned).collect();
-        tests.retain(|test| sample.contains(&test.title));
-
-        Selection::of(tests).map(Self)
-    }
-
-    pub fn run(self) -> Report {
-        let in_vm = tiers::vm_sample(&titles(&self.0.tests));
-        let mut in_vm: Vec<String> = in_vm.into_iter().map(str::to_owned).collect();
-
-        let mut report = self.0.run();
-        check_packages_and_aarch64(&mut report);
-
-        in_vm.extend(report.left_to_vm());
-        // A record of its own, because a sample does not vouch for the whole suite.
-        let check = Check::new("vm-sample", passed::NODE_AGENT);
-        report.run(tiers::VM_TEST, || {
-            check.run(|| vm::test_where_possible(vm::Tests::Titled(&in_vm)))
-        });
-        report
-    }
 }
 
 /// Both tiers, and the checks on other systems. Long checks that have [`passed`] with the same
@@ -118,22 +73,17 @@ impl Everything {
                 .unwrap_or_else(|failure| eprintln!("xtask: warning: {failure}"));
         }
 
-        check_packages_and_aarch64(&mut report);
-        let check = Check::new(tiers::VM_TEST, passed::NODE_AGENT);
+        report.run("packages", || {
+            Check::new("packages", passed::PROGRAM).run(dist::test)
+        });
+        report.run("aarch64", || {
+            Check::new("aarch64", passed::NODE_AGENT).run(aarch64::check)
+        });
         report.run(tiers::VM_TEST, || {
-            check.run(|| vm::test_where_possible(vm::Tests::Matching(&[])))
+            Check::new(tiers::VM_TEST, passed::NODE_AGENT).run(vm::test_where_possible)
         });
         report
     }
-}
-
-fn check_packages_and_aarch64(report: &mut Report) {
-    report.run("packages", || {
-        Check::new("packages", passed::PROGRAM).run(dist::test)
-    });
-    report.run("aarch64", || {
-        Check::new("aarch64", passed::NODE_AGENT).run(aarch64::check)
-    });
 }
 
 fn build() -> Result<Vec<Test>, Failure> {
@@ -161,7 +111,8 @@ impl Selection {
         Self::of(tests)
     }
 
-    fn prepare(is_wanted: impl Fn(&str) -> bool) -> Result<Self, Failure> {
+    /// Builds all tests, and selects by title.
+    pub fn prepare(is_wanted: impl Fn(&str) -> bool) -> Result<Self, Failure> {
         let mut tests = build()?;
         tests.retain(|test| is_wanted(&test.title));
         Self::of(tests)

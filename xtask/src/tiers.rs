@@ -1,10 +1,9 @@
-//! Says which tests are slow, which of those CI runs, and which need root or the whole machine.
+//! Says which tests are slow, which of those CI runs, and which need root, the whole machine or
+//! the virtual one.
 //!
 //! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for
 //! kills, watch guarantees, recorded answers, escapes, one whole cluster and the unit tests.
 //! Patterns are starts of titles, as the runner prints them.
-
-use std::collections::{BTreeMap, BTreeSet};
 
 use crate::process::Failure;
 
@@ -25,7 +24,7 @@ pub const CURRENT_ETCD: &str = "e2e store::conformance::etcd_3_7::";
 
 /// Tests that need Java.
 pub const JAVA: &str = "e2e clients::java::";
-/// Tests of etcd's Go client: the one that CI runs, and that of all releases.
+/// Tests of etcd's Go client: the one that `test --all` runs, and that of all releases.
 pub const ETCD_GO_SAMPLE: &str = "e2e clients::etcd_go::release_";
 pub const ETCD_GO: &str = "e2e clients::etcd_go::every_release_";
 /// Tests that need Patroni and PostgreSQL.
@@ -39,7 +38,7 @@ pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
 /// Tests of neither tier: they run when a command or a filter names them.
 const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET];
 
-/// Each pattern is a suite, of which CI runs a [`sample`].
+/// The slow tier. `release-check` runs all of it, and CI only the [`GUARDS`].
 const SLOW: &[&str] = &[
     // Third-party clients.
     ETCD_CLIENT,
@@ -114,8 +113,8 @@ const SLOW: &[&str] = &[
     "store/kontiki_store simulation::",
 ];
 
-/// Slow tests that CI runs. Of a suite without any here, it runs the first test by name.
-const SAMPLED: &[&str] = &[
+/// Slow tests that CI runs.
+const GUARDS: &[&str] = &[
     // All that guards credentials and trust.
     CERTIFICATES,
     IDENTITIES,
@@ -142,8 +141,8 @@ const SAMPLED: &[&str] = &[
     "e2e kubernetes::several_servers::an_apply_",
     "e2e kubernetes::storm::",
     "e2e kubernetes::unreadable::",
+    "e2e kubernetes::undo::a_deleted_namespace_",
     "e2e kubernetes::volumes::",
-    "e2e operations::",
     "e2e program::bench::verification_",
     "e2e store::etcd_process::",
     "e2e store::kube_pattern::",
@@ -152,19 +151,27 @@ const SAMPLED: &[&str] = &[
     "e2e store::restart::",
     "e2e store::rolling_restart::",
     "e2e store::snapshots::",
+    "e2e store::stalls::a_leader_that_stalled_",
     "store/kontiki_store ",
-    // The broadest test of its suite.
-    "control/controllers/kontiki_controllers extremes::no_valid_object_",
-    "control/kinds/kontiki_kinds catalog::tests::malformed::malformed_",
-    "e2e kubernetes::node::lifecycle::",
-    "e2e kubernetes::pods::pods_behave_",
-    "e2e kubernetes::workloads::workloads_roll_",
 ];
 
-/// Tests that CI always repeats in the virtual machine: cgroup v2 has its own code for them.
-const SAMPLED_IN_VM: &[&str] = &[
-    "node-agent/escapes devices::",
-    "node-agent/runtime limits::",
+/// Tests that need what many kernels lack. `vm-test` runs them on one that has it all, and allows no
+/// skip there. So CI lets these tests skip, and no others.
+const LEFT_TO_VM: &[&str] = &[
+    // cgroup v2.
+    "node-agent/runtime limits::a_complete_machine_",
+    "node-agent/runtime limits::an_oom_kill_ends_",
+    "node-agent/runtime nested_cgroups::",
+    // Optional parts of the kernel.
+    "node-agent/escapes system_calls::programs_of_32_bits_",
+    "node-agent/pod_network wireguard_",
+    "node-agent/pods apparmor::",
+    "node-agent/pods nfs::shares_",
+    "node-agent/pods quota::",
+    "node-agent/runtime services::sctp_",
+    // SCSI devices and reserved huge pages.
+    "node-agent/pods disks::",
+    "node-agent/pods huge_pages::a_container_",
 ];
 
 /// Tests that measure time.
@@ -206,39 +213,12 @@ const ROOT: &[&str] = &[
     "node-agent/runtime ",
 ];
 
-/// The titles that CI runs: the quick tier, and at least one test of each slow suite.
-pub fn sample<'a>(titles: &[&'a str]) -> BTreeSet<&'a str> {
-    let is_listed = |title: &&str| is_quick(title) || matches_any(SAMPLED, title);
-    let mut sample: BTreeSet<&str> = titles.iter().copied().filter(is_listed).collect();
-
-    for suite in SLOW {
-        if !sample.iter().any(|title| title.starts_with(suite)) {
-            sample.extend(titles.iter().filter(|title| title.starts_with(suite)).min());
-        }
-    }
-    sample
+pub fn runs_in_ci(title: &str) -> bool {
+    is_quick(title) || matches_any(GUARDS, title)
 }
 
-/// The titles that CI repeats in the virtual machine: [`SAMPLED_IN_VM`], and the first test by name
-/// of each top module in the node agent's suites.
-pub fn vm_sample<'a>(titles: &[&'a str]) -> BTreeSet<&'a str> {
-    let mut firsts = BTreeMap::new();
-    for &title in titles
-        .iter()
-        .filter(|title| title.starts_with("node-agent/"))
-    {
-        let end = title.find("::").or_else(|| title.find(' '));
-        let module = &title[..end.expect("a title names a program and a test")];
-
-        let first = firsts.entry(module).or_insert(title);
-        *first = title.min(first);
-    }
-
-    let listed = titles
-        .iter()
-        .copied()
-        .filter(|title| matches_any(SAMPLED_IN_VM, title));
-    listed.chain(firsts.into_values()).collect()
+pub fn is_left_to_vm(title: &str) -> bool {
+    matches_any(LEFT_TO_VM, title)
 }
 
 fn matches_any(patterns: &[&str], title: &str) -> bool {
@@ -280,8 +260,8 @@ pub fn check(titles: &[&str]) -> Result<(), Failure> {
     let is_stale = |pattern: &&&str| !titles.iter().any(|title| title.starts_with(**pattern));
     let stale: Vec<_> = SLOW
         .iter()
-        .chain(SAMPLED)
-        .chain(SAMPLED_IN_VM)
+        .chain(GUARDS)
+        .chain(LEFT_TO_VM)
         .chain(ALONE)
         .chain(ON_REQUEST)
         .chain(ROOT)
@@ -304,54 +284,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_sample_has_quick_and_listed_tests_and_the_first_of_other_suites() {
-        let left_out = [
+    fn ci_runs_the_quick_tier_and_the_guards() {
+        for title in [
+            "control/server trust::a",
+            "e2e kubernetes::clients::go::identities::a",
+            "e2e store::quota::a",
+        ] {
+            assert!(runs_in_ci(title), "{title}");
+        }
+
+        for title in [
             "e2e clients::patroni::a",
             "e2e kubernetes::clients::go::a",
-            "e2e store::large_store::b",
-        ];
-        let sampled = [
-            "control/server trust::a",
-            "control/server trust::b",
-            "e2e kubernetes::clients::go::identities::a",
+            "e2e operations::drill::a",
             "e2e store::large_store::a",
-            "e2e store::quota::a",
-            "e2e store::quota::b",
-        ];
-
-        let titles = [&left_out[..], &sampled].concat();
-        assert_eq!(sample(&titles), sampled.into());
-    }
-
-    #[test]
-    fn the_sample_does_without_the_long_build_of_the_clients() {
-        for title in sample(&[SLOW, SAMPLED, ON_REQUEST].concat()) {
-            assert!(!needs_all_clients(title), "{title}");
+        ] {
+            assert!(!runs_in_ci(title), "{title}");
         }
     }
 
     #[test]
-    fn the_virtual_machine_gets_a_test_of_each_of_the_agents_modules() {
-        let left_out = [
-            "e2e store::a",
-            "node-agent/pods b",
-            "node-agent/pods nfs::b",
-        ];
-        let sampled = [
-            "node-agent/pods a",
-            "node-agent/pods nfs::a",
-            "node-agent/runtime a",
-            "node-agent/runtime limits::a",
-            "node-agent/runtime limits::b",
-        ];
+    fn ci_builds_no_third_party_client() {
+        let patterns = [SLOW, GUARDS, ON_REQUEST].concat();
+        for title in patterns.into_iter().filter(|title| runs_in_ci(title)) {
+            let is_comparison = matches_any(&[CERTIFICATES, IDENTITIES], title);
+            assert!(is_comparison || !has_third_party_client(title), "{title}");
+        }
+    }
 
-        let titles = [&left_out[..], &sampled].concat();
-        assert_eq!(vm_sample(&titles), sampled.into());
+    #[test]
+    fn only_the_agents_tests_are_left_to_the_virtual_machine() {
+        for pattern in LEFT_TO_VM {
+            assert!(pattern.starts_with("node-agent/"), "{pattern}");
+        }
     }
 
     #[test]
     fn a_pattern_without_a_test_is_named() {
-        let mut titles = [SLOW, SAMPLED, SAMPLED_IN_VM, ALONE, ON_REQUEST, ROOT].concat();
+        let mut titles = [SLOW, GUARDS, LEFT_TO_VM, ALONE, ON_REQUEST, ROOT].concat();
         assert!(check(&titles).is_ok());
         titles.retain(|title| *title != PYTHON);
         assert!(check(&titles).is_err_and(|failure| failure.to_string().contains(PYTHON)));

@@ -24,34 +24,6 @@ use crate::verdict::Verdict;
 
 const SHIM: &str = "kontiki-shim";
 
-/// Which of the agent's tests run.
-#[derive(Clone, Copy)]
-pub enum Tests<'a> {
-    /// Every suite gets these arguments.
-    Matching(&'a [String]),
-    /// Those with these titles, as the runner prints them.
-    Titled(&'a [String]),
-}
-
-impl Tests<'_> {
-    /// `None` if the suite has none of the tests: without a name, it would run all of its own.
-    fn arguments(self, suite: &str) -> Option<Vec<String>> {
-        let titles = match self {
-            Self::Matching(arguments) => return Some(arguments.to_vec()),
-            Self::Titled(titles) => titles,
-        };
-
-        let prefix = format!("node-agent/{suite} ");
-        let mut names = titles
-            .iter()
-            .filter_map(|title| title.strip_prefix(&prefix))
-            .peekable();
-        names.peek()?;
-
-        Some(names.chain(["--exact"]).map(str::to_owned).collect())
-    }
-}
-
 /// `cargo xtask vm-test [--kernel DIR] [arguments of the test programs]`
 pub fn test(rest: &[String]) -> Result<(), Failure> {
     let (kernel, rest) = match rest {
@@ -69,12 +41,12 @@ pub fn test(rest: &[String]) -> Result<(), Failure> {
         Some(directory) => Kernel::in_directory(&directory)?,
         None => Kernel::of_debian_12()?,
     };
-    run(&kernel, Tests::Matching(rest))
+    run(&kernel, rest)
 }
 
 /// Like [`test()`], but skips machines whose package sources have no such kernel (Ubuntu, other
 /// Debian releases).
-pub fn test_where_possible(tests: Tests) -> Result<Verdict, Failure> {
+pub fn test_where_possible() -> Result<Verdict, Failure> {
     if std::env::consts::ARCH != "x86_64" {
         return Ok(Verdict::Skipped("it needs an x86-64 machine".to_owned()));
     }
@@ -83,11 +55,11 @@ pub fn test_where_possible(tests: Tests) -> Result<Verdict, Failure> {
         Err(failure) => return Ok(Verdict::Skipped(failure.to_string())),
     };
     setup::ensure(setup::VM)?;
-    run(&kernel, tests).map(|()| Verdict::Passed)
+    run(&kernel, &[]).map(|()| Verdict::Passed)
 }
 
 /// Each suite gets a machine of its own, so that emulated ones use all cores.
-fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
+fn run(kernel: &Kernel, arguments: &[String]) -> Result<(), Failure> {
     let (suites, shims): (Vec<_>, Vec<_>) =
         build()?.into_iter().partition(|program| program.is_test);
     step(&format!("virtual machines: Linux {}", kernel.version));
@@ -95,10 +67,6 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
     let tools = Tools::unpack()?;
 
     let run_suite = |suite: &Program| {
-        let Some(arguments) = tests.arguments(&suite.name) else {
-            return Ok(());
-        };
-
         let programs: Vec<_> = shims.iter().chain([suite]).collect();
         let guest = guest::make(
             &scratch.0.join(&suite.name),
@@ -106,7 +74,7 @@ fn run(kernel: &Kernel, tests: Tests) -> Result<(), Failure> {
             Path::new(guest::BUSYBOX),
             |root| {
                 tools.add_to(root, kernel)?;
-                guest::fill_suites(root, &programs, &arguments)
+                guest::fill_suites(root, &programs, arguments)
             },
         )?;
         machine::run(&Machine {
@@ -189,29 +157,4 @@ impl Drop for Scratch {
 /// Runs a command that must succeed, without its output.
 pub(super) fn quietly(command: &mut Command) -> Result<(), Failure> {
     output(command).map(drop)
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-    use crate::runner::report::Report;
-
-    #[test]
-    fn a_test_that_this_kernel_skips_is_named_to_its_suite_only() {
-        let mut report = Report::default();
-        for (title, reason) in [
-            (
-                "node-agent/pods nfs::a",
-                "`cargo xtask vm-test` runs this test",
-            ),
-            ("node-agent/images b", "it needs root"),
-        ] {
-            report.run(title, || Ok(Verdict::Skipped(reason.to_owned())));
-        }
-
-        let titles = report.left_to_vm();
-        let tests = Tests::Titled(&titles);
-        assert_eq!(tests.arguments("pods").unwrap(), ["nfs::a", "--exact"]);
-        assert_eq!(tests.arguments("images"), None);
-    }
 }

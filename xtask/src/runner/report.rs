@@ -4,9 +4,9 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use crate::passed;
 use crate::process::Failure;
 use crate::verdict::Verdict;
+use crate::{passed, tiers};
 
 const SLOWEST_SHOWN: usize = 10;
 /// Faster tests that pass are only counted.
@@ -48,7 +48,7 @@ fn panic_in(output: &str) -> String {
         .collect::<String>()
 }
 
-/// In CI, nothing may be skipped.
+/// In CI, only a test that the virtual machine runs may be skipped.
 pub fn is_ci() -> bool {
     std::env::var("CI").is_ok_and(|ci| ci == "true")
 }
@@ -82,17 +82,6 @@ impl Report {
             .all(|outcome| outcome.verdict == Verdict::Passed)
     }
 
-    /// The titles of the tests that this kernel has left to the virtual machine.
-    pub fn left_to_vm(&self) -> Vec<String> {
-        let is_left = |outcome: &&Outcome| match &outcome.verdict {
-            Verdict::Skipped(reason) => reason.contains(crate::tiers::VM_TEST),
-            _ => false,
-        };
-
-        let left = self.0.iter().filter(is_left);
-        left.map(|outcome| outcome.title.clone()).collect()
-    }
-
     /// Prints the summary, and fails if a test has.
     pub fn close(self) -> Result<(), Failure> {
         let (summary, failed) = self.summary(is_ci());
@@ -117,11 +106,13 @@ impl Report {
         let vm = self
             .0
             .iter()
-            .find(|outcome| outcome.title == crate::tiers::VM_TEST);
+            .find(|outcome| outcome.title == tiers::VM_TEST);
         let vm_has_passed =
             vm.is_some_and(|vm| matches!(vm.verdict, Verdict::Passed | Verdict::Unchanged));
-        let may_skip =
-            |reason: &str| !is_ci || (vm_has_passed && reason.contains(crate::tiers::VM_TEST));
+        let may_skip = |title: &str, reason: &str| {
+            let runs_in_vm = vm_has_passed || tiers::is_left_to_vm(title);
+            !is_ci || (runs_in_vm && reason.contains(tiers::VM_TEST))
+        };
 
         let mut left_out = Vec::new();
         let mut skipped = Vec::new();
@@ -130,7 +121,7 @@ impl Report {
             match verdict {
                 Verdict::Passed => {}
                 Verdict::Unchanged => left_out.push(title.as_str()),
-                Verdict::Skipped(reason) if may_skip(reason) => {
+                Verdict::Skipped(reason) if may_skip(title, reason) => {
                     skipped.push(format!("skipped {title}: {reason}\n"))
                 }
                 Verdict::Skipped(reason) => {
@@ -185,7 +176,22 @@ mod tests {
     }
 
     #[test]
-    fn in_ci_a_skip_fails_unless_the_virtual_machine_has_run_the_test() {
+    fn in_ci_a_listed_test_may_skip_only_for_what_the_virtual_machine_has() {
+        let failures = |title: &str, reason: &str| {
+            let mut report = Report::default();
+            report.run(title, || Ok(Verdict::Skipped(reason.to_owned())));
+            report.summary(true).1
+        };
+        let listed = "node-agent/runtime services::sctp_a";
+        let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
+
+        assert_eq!(failures(listed, in_vm), 0);
+        assert_eq!(failures(listed, "it needs root"), 1);
+        assert_eq!(failures("node-agent/runtime services::a", in_vm), 1);
+    }
+
+    #[test]
+    fn in_ci_any_other_skip_fails_unless_the_virtual_machine_has_run_the_test() {
         let in_vm = "no SCTP; `cargo xtask vm-test` runs this test";
         assert_eq!(
             last_line(false, ("a", Verdict::Passed), "no Go"),
@@ -196,21 +202,18 @@ mod tests {
             "1 passed, 1 failed, 0 skipped"
         );
         assert_eq!(
-            last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), "no Go"),
+            last_line(true, (tiers::VM_TEST, Verdict::Passed), "no Go"),
             "1 passed, 1 failed, 0 skipped"
         );
         assert_eq!(
-            last_line(true, (crate::tiers::VM_TEST, Verdict::Passed), in_vm),
+            last_line(true, (tiers::VM_TEST, Verdict::Passed), in_vm),
             "1 passed, 0 failed, 1 skipped"
         );
         assert_eq!(
-            last_line(true, (crate::tiers::VM_TEST, Verdict::Unchanged), in_vm),
+            last_line(true, (tiers::VM_TEST, Verdict::Unchanged), in_vm),
             "0 passed, 0 failed, 1 skipped"
         );
-        let no_vm = (
-            crate::tiers::VM_TEST,
-            Verdict::Skipped("no kernel".to_owned()),
-        );
+        let no_vm = (tiers::VM_TEST, Verdict::Skipped("no kernel".to_owned()));
         assert_eq!(
             last_line(true, no_vm, in_vm),
             "0 passed, 2 failed, 0 skipped"
