@@ -1,11 +1,10 @@
 //! Runs a load against a server, in a closed or an open loop.
 
-use std::time::Instant;
-
 use anyhow::{Context, Result, bail, ensure};
 use rustix::process::Signal;
 use tokio::task::JoinSet;
 
+use crate::clock::{Clock, RealClock};
 use crate::connection::RETRY_PAUSE;
 use crate::load::{Kind, Load};
 use crate::measure::{self, Latency, Meter, Sample, histogram, micros};
@@ -181,7 +180,7 @@ async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan
         let pace = plan
             .rate
             .map(|rate| Pace::of(rate, count, number as u32, window.begin));
-        tasks.spawn(one_client(client, window, pace));
+        tasks.spawn(one_client(client, window, pace, RealClock));
     }
 
     let mut all = Tally::over((window.from, window.until));
@@ -191,91 +190,125 @@ async fn run_clients<O: Operate>(clients: impl ExactSizeIterator<Item = O>, plan
     all
 }
 
-async fn one_client<O: Operate>(mut client: O, window: Window, mut pace: Option<Pace>) -> Tally {
+async fn one_client(
+    mut client: impl Operate,
+    window: Window,
+    mut pace: Option<Pace>,
+    clock: impl Clock,
+) -> Tally {
     let mut tally = Tally::default();
     loop {
         // An open loop measures from when the request was due, so that a stall counts for every
         // request that it delays.
         let start = match &mut pace {
-            Some(pace) => pace.due().await,
-            None => Instant::now(),
+            Some(pace) => pace.due(&clock).await,
+            None => clock.now(),
         };
         if start >= window.until {
             return tally;
         }
 
         let outcome = client.operate().await;
+        let end = clock.now();
         let failed = outcome.is_err();
-        tally.note(&window, start, outcome);
+        if window.counts(start) {
+            tally.count_between(start, end, outcome);
+        }
+
         if failed {
             // An open loop would go on with all that fell due during an outage that outlasts the
             // run.
-            if Instant::now() >= window.until {
+            if end >= window.until {
                 return tally;
             }
-            tokio::time::sleep(RETRY_PAUSE).await;
+            clock.sleep_until(end + RETRY_PAUSE).await;
         }
     }
 }
 
 #[cfg(test)]
 mod tests {
-    use std::time::Duration;
+    use std::sync::Arc;
+    use std::time::{Duration, Instant};
 
+    use parking_lot::Mutex;
     use tonic::Status;
 
     use super::*;
 
-    struct Stalls(u32);
+    /// A clock that stands still, except that a sleep moves it to the deadline at once.
+    #[derive(Clone)]
+    struct PausedClock(Arc<Mutex<Instant>>);
 
-    impl Operate for Stalls {
+    impl Clock for PausedClock {
+        fn now(&self) -> Instant {
+            *self.0.lock()
+        }
+
+        async fn sleep_until(&self, deadline: Instant) {
+            let mut now = self.0.lock();
+            *now = deadline.max(*now);
+        }
+    }
+
+    /// A client whose first operation takes 100 ms, and each later one 1 ms.
+    struct StallsOnce {
+        clock: PausedClock,
+        has_stalled: bool,
+    }
+
+    impl Operate for StallsOnce {
         async fn operate(&mut self) -> Result<(), Status> {
-            self.0 += 1;
-            let length = if self.0 == 1 { 100 } else { 1 };
-            tokio::time::sleep(Duration::from_millis(length)).await;
+            let length = Duration::from_millis(if self.has_stalled { 1 } else { 100 });
+            self.has_stalled = true;
+
+            self.clock.sleep_until(self.clock.now() + length).await;
             Ok(())
         }
     }
 
-    #[tokio::test]
-    async fn an_open_loop_charges_a_stall_to_every_operation_due_during_it() {
+    /// Runs [`StallsOnce`], and returns the latencies in milliseconds, longest first.
+    async fn latencies_ms(warm_up_ms: u64, duration_ms: u64, rate: Option<u32>) -> Vec<u64> {
         let plan = Plan {
-            duration: Duration::from_millis(400),
-            warm_up: Duration::ZERO,
-            rate: Some(100),
+            duration: Duration::from_millis(duration_ms),
+            warm_up: Duration::from_millis(warm_up_ms),
+            rate,
             clients: None,
             value_bytes: 0,
             keys: 0,
         };
-        let tally = run_clients([Stalls(0)].into_iter(), &plan).await;
-        // Ten were due during the stall of 100 ms; a closed loop would have one slow operation.
-        let slow = tally
-            .latency
-            .iter_recorded()
-            .filter(|value| value.value_iterated_to() > 20_000);
-        let slow: u64 = slow.map(|value| value.count_since_last_iteration()).sum();
-        assert!((5..=15).contains(&slow), "{slow} of {}", tally.operations);
-        assert!(
-            (30..=40).contains(&tally.operations),
-            "{}",
-            tally.operations
-        );
+        let begin = Instant::now();
+        let clock = PausedClock(Arc::new(Mutex::new(begin)));
+        let client = StallsOnce {
+            clock: clock.clone(),
+            has_stalled: false,
+        };
+
+        let pace = rate.map(|rate| Pace::of(rate, 1, 0, begin));
+        let tally = one_client(client, Window::starting_at(begin, &plan), pace, clock).await;
+
+        let mut latencies = Vec::new();
+        for value in tally.latency.iter_recorded() {
+            let count = value.count_at_value() as usize;
+            latencies.extend(vec![value.value_iterated_to() / 1000; count]);
+        }
+        latencies.reverse();
+        latencies
+    }
+
+    #[tokio::test]
+    async fn an_open_loop_charges_a_stall_to_every_operation_due_during_it() {
+        let latencies = latencies_ms(0, 400, Some(100)).await;
+
+        // An operation is due every 10 ms and takes 1 ms, so the backlog shrinks by 9 ms with each.
+        // A closed loop would have one slow operation.
+        let (delayed, punctual) = latencies.split_at(11);
+        assert_eq!(delayed, [100, 91, 82, 73, 64, 55, 46, 37, 28, 19, 10]);
+        assert_eq!(punctual, [1; 29]);
     }
 
     #[tokio::test]
     async fn the_warm_up_is_not_measured() {
-        let plan = Plan {
-            duration: Duration::from_millis(50),
-            warm_up: Duration::from_millis(150),
-            rate: None,
-            clients: None,
-            value_bytes: 0,
-            keys: 0,
-        };
-        let tally = run_clients([Stalls(0)].into_iter(), &plan).await;
-        assert!(
-            tally.latency.max() < 100_000 && tally.operations > 0,
-            "the stall was in the warm-up"
-        );
+        assert_eq!(latencies_ms(150, 50, None).await, [1; 50]);
     }
 }

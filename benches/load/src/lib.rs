@@ -18,6 +18,7 @@
 extern crate kontiki_output;
 
 mod clean_up;
+mod clock;
 mod compare;
 mod disk;
 mod distance;

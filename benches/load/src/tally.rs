@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use hdrhistogram::Histogram;
 use tonic::Status;
 
+use crate::clock::Clock;
 use crate::measure::{histogram, micros};
 
 /// Parameters of a run.
@@ -31,7 +32,10 @@ pub(crate) struct Window {
 
 impl Window {
     pub(crate) fn starting_now(plan: &Plan) -> Self {
-        let begin = Instant::now();
+        Self::starting_at(Instant::now(), plan)
+    }
+
+    pub(crate) fn starting_at(begin: Instant, plan: &Plan) -> Self {
         let from = begin + plan.warm_up;
         Self {
             begin,
@@ -87,11 +91,21 @@ impl Tally {
         }
     }
 
+    /// Counts an operation that has just ended.
     pub(crate) fn count(&mut self, from: Instant, outcome: Result<(), Status>) {
+        self.count_between(from, Instant::now(), outcome);
+    }
+
+    pub(crate) fn count_between(
+        &mut self,
+        from: Instant,
+        until: Instant,
+        outcome: Result<(), Status>,
+    ) {
         let failing_since = match outcome {
             Ok(()) => {
                 self.operations += 1;
-                self.latency.saturating_record(micros(from.elapsed()));
+                self.latency.saturating_record(micros(until - from));
                 self.failing_since.take()
             }
             Err(status) => {
@@ -103,7 +117,7 @@ impl Tally {
         };
         self.gap = self
             .gap
-            .max(failing_since.map_or(Duration::ZERO, |since| since.elapsed()));
+            .max(failing_since.map_or(Duration::ZERO, |since| until - since));
     }
 
     pub(crate) fn add(&mut self, other: &Self) {
@@ -146,14 +160,15 @@ impl Pace {
     /// Waits until the next operation is due, and returns the time from which to measure it: its
     /// due time if slow responses have delayed the client, else now, so that late timers are not
     /// charged to the server.
-    pub(crate) async fn due(&mut self) -> Instant {
+    pub(crate) async fn due(&mut self, clock: &impl Clock) -> Instant {
         let due = self.next;
         self.next += self.every;
-        if Instant::now() > due {
+        if clock.now() > due {
             return due;
         }
-        tokio::time::sleep_until(due.into()).await;
-        Instant::now()
+
+        clock.sleep_until(due).await;
+        clock.now()
     }
 }
 
@@ -163,15 +178,18 @@ mod tests {
 
     #[test]
     fn a_gap_lasts_from_the_first_failure_to_the_next_success() {
-        let (mut tally, now) = (Tally::default(), Instant::now());
-        let ago = |seconds| now - Duration::from_secs(seconds);
-        tally.count(ago(9), Ok(()));
-        tally.count(ago(4), Err(Status::unavailable("down")));
-        tally.count(ago(2), Err(Status::unavailable("still down")));
-        tally.count(ago(0), Ok(()));
+        let start = Instant::now();
+        let at = |seconds| start + Duration::from_secs(seconds);
+
+        let mut tally = Tally::default();
+        tally.count_between(at(0), at(1), Ok(()));
+        tally.count_between(at(5), at(6), Err(Status::unavailable("down")));
+        tally.count_between(at(7), at(8), Err(Status::unavailable("still down")));
+        tally.count_between(at(9), at(10), Ok(()));
+
         assert_eq!(
-            (tally.gap.as_secs(), tally.errors, tally.failing_since),
-            (4, 2, None)
+            (tally.gap, tally.errors, tally.failing_since),
+            (Duration::from_secs(5), 2, None)
         );
     }
 }

@@ -16,6 +16,7 @@ use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout, timeout_at};
 use tonic::Status;
 
+use crate::clock::RealClock;
 use crate::connection::{Connection, OUTAGE_MAX, RESPONSE_TIMEOUT, RETRY_PAUSE, closed, persist};
 use crate::operations::{Keys, get, key, put};
 use crate::responses;
@@ -107,7 +108,7 @@ pub(crate) async fn watch_latency(
     let mut puts = Tally::default();
     loop {
         let due = match &mut pace {
-            Some(pace) => pace.due().await,
+            Some(pace) => pace.due(&RealClock).await,
             None => Instant::now(),
         };
         if due >= window.until {
