@@ -38,18 +38,23 @@ impl Activity {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
+
     use super::*;
 
     #[tokio::test]
     async fn activity_postpones_the_end() {
         const TIMEOUT: Duration = Duration::from_millis(100);
         let activity = Activity::default();
-        let started = tokio::time::Instant::now();
-        let client = async {
-            tokio::time::sleep(TIMEOUT / 2).await;
-            activity.seen();
-        };
-        tokio::join!(activity.ceased_for(TIMEOUT), client);
-        assert!(started.elapsed() >= TIMEOUT * 3 / 2);
+        let mut ceased = std::pin::pin!(activity.ceased_for(TIMEOUT));
+        assert!((&mut ceased).now_or_never().is_none());
+
+        // The wait is not polled meanwhile, so the activity counts even if this sleep ends late.
+        tokio::time::sleep(TIMEOUT / 2).await;
+        let seen = tokio::time::Instant::now();
+        activity.seen();
+
+        ceased.await;
+        assert!(seen.elapsed() >= TIMEOUT);
     }
 }

@@ -114,6 +114,7 @@ impl<I: AsyncWrite + Unpin> AsyncWrite for IdleTimeout<I> {
 
 #[cfg(test)]
 mod tests {
+    use futures::FutureExt as _;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _, duplex};
 
     use super::*;
@@ -123,18 +124,17 @@ mod tests {
         const MAX: Duration = Duration::from_millis(500);
         let (near, mut far) = duplex(16);
         let mut near = IdleTimeout::new(near, MAX, MAX);
-        let started = Instant::now();
-        let sending = async {
-            sleep(MAX / 2).await;
-            far.write_all(b"x").await.unwrap();
-        };
-        let reading = async {
-            near.read_u8().await.unwrap();
-            near.read_u8().await.unwrap_err().kind()
-        };
-        let (kind, ()) = tokio::join!(reading, sending);
-        assert_eq!(kind, io::ErrorKind::TimedOut);
-        assert!(started.elapsed() >= MAX * 3 / 2);
+        assert!(near.read_u8().now_or_never().is_none());
+
+        // Nothing reads meanwhile, so the byte counts even if this sleep ends late.
+        sleep(MAX / 2).await;
+        let sent = Instant::now();
+        far.write_all(b"x").await.unwrap();
+        near.read_u8().await.unwrap();
+
+        let error = near.read_u8().await.unwrap_err();
+        assert_eq!(error.kind(), io::ErrorKind::TimedOut);
+        assert!(sent.elapsed() >= MAX);
     }
 
     #[tokio::test]
