@@ -1,4 +1,7 @@
 //! Leader failures as clients of the surviving members see them.
+//!
+//! The quick tier checks their outcome. [`speed`] repeats three of them in the slow tier, with the
+//! machine to itself, and bounds their duration.
 
 use std::time::{Duration, Instant};
 
@@ -14,8 +17,14 @@ use rustix::process::Signal;
 use tonic::Code;
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_killed_leader_causes_a_gap_below_one_second() {
+async fn a_killed_leader_causes_no_error_and_loses_no_write() {
+    kill_leaders().await;
+}
+
+/// Kills five leaders in turn, and returns the longest gap between two writes.
+async fn kill_leaders() -> Duration {
     let mut cluster = StoreCluster::start(3).await;
+    let mut longest = Duration::ZERO;
     for _ in 0..5 {
         let leader = cluster.leader().await;
         let load = Load::start(1, vec![cluster.channel((leader + 1) % 3)]).await;
@@ -25,7 +34,7 @@ async fn a_killed_leader_causes_a_gap_below_one_second() {
         let writes = load.stop().await;
         let gap = writes.longest_gap();
         println!("leader killed: {gap:?}");
-        assert!(gap < Duration::from_secs(1), "{gap:?}");
+        longest = longest.max(gap);
         assert_eq!(
             writes.errors(),
             0,
@@ -35,14 +44,16 @@ async fn a_killed_leader_causes_a_gap_below_one_second() {
         cluster.await_ready(leader).await;
         writes.assert_nothing_lost(cluster.channels()).await;
     }
+    longest
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_leader_transfers_leadership_on_sigterm() {
-    // Writeback of what a build or an earlier test has left could stall an fsync for longer than
-    // the gap may be.
-    rustix::fs::sync();
+    stop_leader().await;
+}
 
+/// Sends SIGTERM to the leader, and returns the longest gap between two writes.
+async fn stop_leader() -> Duration {
     let mut cluster = StoreCluster::start(3).await;
     let leader = cluster.leader().await;
     let load = Load::start(1, vec![cluster.channel((leader + 1) % 3)]).await;
@@ -63,7 +74,7 @@ async fn a_leader_transfers_leadership_on_sigterm() {
     // The gap cannot show this: an election may be quicker than one slow fsync.
     let log = cluster.logged(leader);
     assert!(log.contains("transferred leadership"), "{log}");
-    assert!(gap < Duration::from_millis(200), "{gap:?}");
+    gap
 }
 
 /// Members stopped with SIGSTOP, which look partitioned to the others.
@@ -91,6 +102,11 @@ impl Drop for Frozen<'_> {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn requests_in_flight_at_a_hung_leader_are_answered_by_its_successor() {
+    hang_leader().await;
+}
+
+/// Freezes the leader, and returns how long the requests in flight have waited.
+async fn hang_leader() -> Duration {
     let mut cluster = StoreCluster::start(3).await;
     let leader = cluster.leader().await;
     let channel = cluster.channel((leader + 1) % 3);
@@ -126,10 +142,7 @@ async fn requests_in_flight_at_a_hung_leader_are_answered_by_its_successor() {
     }
     let took = start.elapsed();
     println!("puts and reads in flight got responses after {took:?}");
-    assert!(
-        took < Duration::from_secs(4),
-        "an election takes less than {took:?}"
-    );
+
     let range = pb::RangeRequest {
         key: "k".into(),
         range_end: "l".into(),
@@ -146,6 +159,7 @@ async fn requests_in_flight_at_a_hung_leader_are_answered_by_its_successor() {
         "each put is applied once: {kvs:?}"
     );
     drop(frozen);
+    took
 }
 
 fn requires_leader<T>(message: T) -> tonic::Request<T> {
@@ -271,5 +285,31 @@ async fn until_leaderless(channel: tonic::transport::Channel) -> pb::StatusRespo
             "it still reports a leader after 10 s: {status:?}"
         );
         tokio::time::sleep(Duration::from_millis(10)).await;
+    }
+}
+
+mod speed {
+    use super::*;
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_killed_leader_causes_a_gap_below_one_second() {
+        let gap = kill_leaders().await;
+        assert!(gap < Duration::from_secs(1), "{gap:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_stopped_leader_causes_a_gap_below_200_ms() {
+        // Writeback of what a build or an earlier test has left could stall an fsync for longer
+        // than the gap may be.
+        rustix::fs::sync();
+
+        let gap = stop_leader().await;
+        assert!(gap < Duration::from_millis(200), "{gap:?}");
+    }
+
+    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    async fn a_hung_leader_delays_requests_by_less_than_four_seconds() {
+        let took = hang_leader().await;
+        assert!(took < Duration::from_secs(4), "{took:?}");
     }
 }

@@ -3,6 +3,7 @@
 //!
 //! A test is quick unless it is listed here. The quick tier has five minutes on two cores, for
 //! kills, watch guarantees, recorded answers, escapes, one whole cluster and the unit tests.
+//! None of its tests asserts a speed, so it passes on a busy machine.
 //! Patterns are starts of titles, as the runner prints them.
 
 use crate::process::Failure;
@@ -34,6 +35,9 @@ pub const KUBELET: &str = "e2e kubernetes::stock_kubelet::";
 /// Tests of the programs in `examples/`, which have to be built first.
 pub const GO_EXAMPLE: &str = "e2e examples::lock::go_";
 pub const RUST_EXAMPLE: &str = "e2e examples::lock::rust_";
+
+const FAILOVER_SPEED: &str = "e2e kubernetes::failover::speed::";
+const SERVICES_SPEED: &str = "node-agent/runtime services::one_change_among_thousands_";
 
 /// Tests of neither tier: they run when a command or a filter names them.
 const ON_REQUEST: &[&str] = &[ETCD_GO, PATRONI, KUBELET];
@@ -93,6 +97,9 @@ const SLOW: &[&str] = &[
     "e2e store::rolling_restart::",
     "e2e store::snapshots::",
     "e2e store::stalls::",
+    // Tests that assert a speed.
+    FAILOVER_SPEED,
+    SERVICES_SPEED,
     // Suites that start many members or servers.
     "control/server admission::",
     "control/server controllers::",
@@ -176,9 +183,9 @@ const LEFT_TO_VM: &[&str] = &[
 
 /// Tests that measure time.
 const ALONE: &[&str] = &[
+    FAILOVER_SPEED,
+    SERVICES_SPEED,
     "control/server controllers::a_pending_pod_is_bound_without_delay",
-    "e2e kubernetes::failover::a_killed_leader_",
-    "e2e kubernetes::failover::a_leader_transfers_",
     "e2e kubernetes::storm::",
     "e2e program::bench::a_running_server_",
     // Its fixed rate of puts is more than a debug cluster sustains beside the floods of other
@@ -187,7 +194,6 @@ const ALONE: &[&str] = &[
     "e2e store::rolling_restart::",
     "e2e store::stalls::a_stall_",
     "e2e store::stalls::timeouts_",
-    "node-agent/runtime services::one_change_among_thousands_",
 ];
 
 /// Quick tests that mount, change owners, or make cgroups or networks.
@@ -309,6 +315,13 @@ mod tests {
         for title in patterns.into_iter().filter(|title| runs_in_ci(title)) {
             let is_comparison = matches_any(&[CERTIFICATES, IDENTITIES], title);
             assert!(is_comparison || !has_third_party_client(title), "{title}");
+        }
+    }
+
+    #[test]
+    fn no_quick_test_measures_time() {
+        for pattern in ALONE {
+            assert!(!is_quick(pattern), "{pattern}");
         }
     }
 

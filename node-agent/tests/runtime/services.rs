@@ -103,6 +103,17 @@ fn connect(port: u16) -> std::io::Result<TcpStream> {
     TcpStream::connect_timeout(&(ADDRESS, port).into(), Duration::from_secs(2))
 }
 
+/// How many TCP segments the network of this thread has sent again.
+fn retransmissions() -> u64 {
+    let table = std::fs::read_to_string("/proc/thread-self/net/snmp").unwrap();
+    let mut rows = table.lines().filter(|line| line.starts_with("Tcp:"));
+    let names = rows.next().unwrap().split(' ');
+    let values = rows.next().unwrap().split(' ');
+
+    let counter = names.zip(values).find(|(name, _)| *name == "RetransSegs");
+    counter.unwrap().1.parse().unwrap()
+}
+
 /// Which servers answer 40 connections.
 fn answers(port: u16) -> String {
     let letters: BTreeSet<u8> = (0..40).map(|_| ask(&mut connect(port).unwrap())).collect();
@@ -147,15 +158,12 @@ fn without_endpoints_connections_are_refused_at_once() {
     Cluster::run(|mut cluster| {
         let spec = spec(&json!({}));
         cluster.set(&spec, &[]);
-        let started = Instant::now();
         assert_eq!(
             connect(80).unwrap_err().kind(),
             ErrorKind::ConnectionRefused
         );
-        assert!(
-            started.elapsed() < Duration::from_millis(900),
-            "not only when the client tries again"
-        );
+        assert_eq!(retransmissions(), 0, "the first SYN is refused");
+
         cluster.set(&spec, &[server(b'a')]);
         assert_eq!(answers(80), "a");
         assert_eq!(
