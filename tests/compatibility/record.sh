@@ -179,8 +179,11 @@ record_flags() {
 }
 
 record_store >/dev/null
-record_server
-record_dev
-# shellcheck source=tests/compatibility/record-cluster.sh
-[ "$format" -lt 3 ] || . "$here/record-cluster.sh"
+# Format 4 differs only in the store, so its other archives would repeat those of format 3.
+if [ "$format" -ne 4 ]; then
+    record_server
+    record_dev
+    # shellcheck source=tests/compatibility/record-cluster.sh
+    [ "$format" -lt 3 ] || . "$here/record-cluster.sh"
+fi
 record_flags | grep -vE -- '--(help|version)$' | LC_ALL=C sort -u | gzip -9n >"$work/out/flags.gz"
