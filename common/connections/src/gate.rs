@@ -1,19 +1,21 @@
-//! The gate of a listening port, and the guards that its connections, requests and buffers hold.
+//! The gate of a listening port, and the guards that its connections and requests hold.
 
 #![allow(clippy::disallowed_methods, reason = "this is the edge")]
 
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, Ordering};
 use std::task::{Context, Poll};
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use hyper_util::server::graceful::GracefulConnection;
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
+use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
+use crate::buffers::{Buffers, Memory};
 use crate::limits::{LINGER, Limits, STRANGER_BYTES_MAX};
 use crate::on_wake::OnWake;
 use crate::strangers::{Account, Budget, Charge};
@@ -22,11 +24,19 @@ use crate::table::{Activity, Entered, Table};
 /// Admits connections to a port.
 pub struct Gate {
     table: Mutex<Table>,
-    /// Bytes buffered for clients.
-    buffered: AtomicUsize,
-    buffered_max: usize,
+    buffers: Buffers,
     strangers: Arc<Budget>,
-    opened: Instant,
+    clock: Clock,
+}
+
+/// The time since a port was opened.
+#[derive(Clone, Copy)]
+pub(crate) struct Clock(Instant);
+
+impl Clock {
+    pub(crate) fn now_ms(self) -> u64 {
+        u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX)
+    }
 }
 
 /// How long a connection may stay inactive.
@@ -42,12 +52,12 @@ pub struct Timeouts {
 
 impl Gate {
     pub fn new(limits: Limits) -> Arc<Self> {
+        let clock = Clock(Instant::now());
         Arc::new(Self {
             table: Mutex::new(Table::new(limits)),
-            buffered: AtomicUsize::new(0),
-            buffered_max: limits.buffered_max,
+            buffers: Buffers::new(limits.buffered_max, clock),
             strangers: Budget::new(STRANGER_BYTES_MAX),
-            opened: Instant::now(),
+            clock,
         })
     }
 
@@ -69,22 +79,7 @@ impl Gate {
     }
 
     fn now_ms(&self) -> u64 {
-        u64::try_from(self.opened.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
-
-    /// Whether `size` more bytes may be buffered. If not, the client with the largest buffer is
-    /// evicted.
-    fn has_memory_for(&self, size: usize) -> bool {
-        let buffered = self.buffered.load(Ordering::Relaxed);
-        // A single message of any size is always allowed.
-        if buffered == 0 || buffered + size <= self.buffered_max {
-            return true;
-        }
-
-        if let Some(largest) = self.table.lock().largest_buffer(self.now_ms()) {
-            largest.evicted.notify_one();
-        }
-        false
+        self.clock.now_ms()
     }
 }
 
@@ -110,6 +105,18 @@ impl Permit {
         self.activity
             .account
             .get_or_init(|| self.gate.strangers.account())
+    }
+
+    pub(crate) fn id(&self) -> u64 {
+        self.id
+    }
+
+    pub(crate) fn activity(&self) -> &Arc<Activity> {
+        &self.activity
+    }
+
+    pub(crate) fn buffers(&self) -> &Buffers {
+        &self.gate.buffers
     }
 
     /// Whether this connection may do more than health checks.
@@ -297,69 +304,13 @@ impl RequestGuard {
     /// Starts counting memory buffered for this request's client.
     #[must_use]
     pub fn memory(&self) -> Memory {
-        Memory {
-            permit: self.permit.clone(),
-            size: 0,
-        }
+        Memory::new(self.permit.clone())
     }
 
     /// An empty charge, if the client is a stranger.
     pub(crate) fn charge(&self) -> Option<Charge> {
         let account = self.permit.activity.account.get()?;
         account.is_stranger().then(|| Charge::new(account, 0))
-    }
-}
-
-/// Bytes buffered for a client: an unread large response or an unfinished large request.
-pub struct Memory {
-    permit: Arc<Permit>,
-    size: usize,
-}
-
-/// The port's buffers are full.
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-pub struct NoMemory;
-
-impl std::fmt::Display for NoMemory {
-    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        f.write_str("no memory left to buffer large messages")
-    }
-}
-
-impl std::error::Error for NoMemory {}
-
-impl Memory {
-    pub(crate) fn grow(&mut self, size: usize) -> Result<(), NoMemory> {
-        let Permit { gate, activity, .. } = &*self.permit;
-        if !gate.has_memory_for(size) {
-            return Err(NoMemory);
-        }
-
-        self.size += size;
-        gate.buffered.fetch_add(size, Ordering::Relaxed);
-        activity.keep(size, gate.now_ms());
-        Ok(())
-    }
-
-    pub(crate) fn shrink(&mut self, size: usize) {
-        if size == 0 {
-            return;
-        }
-
-        let Permit { gate, activity, .. } = &*self.permit;
-        self.size -= size;
-        gate.buffered.fetch_sub(size, Ordering::Relaxed);
-        activity.release(size, gate.now_ms());
-    }
-
-    pub(crate) fn size(&self) -> usize {
-        self.size
-    }
-}
-
-impl Drop for Memory {
-    fn drop(&mut self) {
-        self.shrink(self.size);
     }
 }
 

@@ -27,11 +27,27 @@ pub const SPARE: usize = 32;
 /// A connection can be evicted after this long without a request, so that a new one has time to
 /// send its first.
 pub const IDLE_MS_MIN: u64 = 250;
-/// Large responses are sent in pieces of this size.
+/// A message above this size counts against its port's buffers, and is sent in smaller pieces.
 pub const PIECE_SIZE: usize = 64 << 10;
+/// A client makes progress each time that it reads or sends this much of a large message. It is the
+/// size of an HTTP/2 frame, and of the pieces of a response.
+pub(crate) const PROGRESS_SIZE: usize = 16 << 10;
 /// Bytes buffered per port; a single larger message is allowed if nothing else is buffered.
 const BUFFERED_MAX: usize = 512 << 20;
-/// A client with buffered data cannot be evicted for its memory before this time has passed.
+/// An eighth of them is for what evicted streams occupy until they end. Above it, the connections
+/// with most of that are closed.
+pub(crate) const RESIDUE_PART: usize = 8;
+/// Watches wait while they hold more than half of the buffers.
+pub(crate) const WATCH_PART: usize = 2;
+/// The watches of connections that hold nothing may take another eighth.
+pub(crate) const WATCH_RESERVE_PART: usize = 8;
+/// A message has stalled after this time without progress, plus the time for which it made progress.
+pub(crate) const STALL_TIME_MIN: Duration = Duration::from_secs(1);
+/// The limit of that sum. After waiting this long, a watch also evicts watchers that make progress.
+pub(crate) const STALL_TIME_MAX: Duration = Duration::from_secs(5);
+/// A message yields to a client that will hold no less after this time without progress.
+pub(crate) const QUIET_MS_MIN: u64 = 100;
+/// It also yields to such a client at this age, whatever its progress.
 pub const BUFFERED_MS_MIN: u64 = 5000;
 /// What the clients of a port may occupy before they have authenticated. Above it, the most
 /// expensive ones are disconnected.

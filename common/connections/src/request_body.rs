@@ -3,15 +3,21 @@
 //! A service has to buffer a message until its last byte arrives. One connection can carry any
 //! number of requests, so a client that never finishes them would fill the memory. Small messages
 //! are not counted.
+//!
+//! Only the service can free that buffer. So an eviction wakes it, and the body then fails.
 
 use std::pin::Pin;
-use std::task::{Context, Poll, ready};
+use std::sync::Arc;
+use std::task::{Context, Poll, Waker, ready};
 
 use bytes::{Buf, Bytes};
 use http_body::{Body, Frame, SizeHint};
+use parking_lot::Mutex;
 
-use crate::gate::{Memory, NoMemory, RequestGuard};
-use crate::limits::{DECLARED_SIZE_MAX, PIECE_SIZE};
+use crate::BoxError;
+use crate::buffers::{Memory, NoMemory, Purpose, Reclaim, Remains};
+use crate::gate::RequestGuard;
+use crate::limits::{DECLARED_SIZE_MAX, PIECE_SIZE, PROGRESS_SIZE};
 use crate::strangers::Charge;
 
 /// A request body.
@@ -21,6 +27,9 @@ pub struct RequestBody<B> {
     memory: Memory,
     /// For the rest of a stranger's message, which tonic reserves as soon as it knows the length.
     reserved: Option<Charge>,
+    /// `None` unless the message is large.
+    eviction: Option<Arc<Eviction>>,
+    error: fn(NoMemory) -> BoxError,
 }
 
 impl<B> RequestBody<B> {
@@ -41,7 +50,16 @@ impl<B> RequestBody<B> {
             message,
             memory: request.memory(),
             reserved: request.charge(),
+            eviction: None,
+            error: BoxError::from,
         }
+    }
+
+    /// Sets the error with which the body fails when its message is refused or evicted.
+    #[must_use]
+    pub fn failing_with(mut self, error: fn(NoMemory) -> BoxError) -> Self {
+        self.error = error;
+        self
     }
 
     fn count(&mut self, data: &Bytes) -> Result<(), NoMemory> {
@@ -54,10 +72,53 @@ impl<B> RequestBody<B> {
         let counted = self.memory.size();
         // It has shrunk if a message has ended. The next one is counted with its next frame.
         if buffered <= PIECE_SIZE || buffered < counted {
-            self.memory.shrink(counted);
-        } else {
-            self.memory.grow(buffered - counted)?;
+            self.memory.release();
+            self.eviction = None;
+            return Ok(());
         }
+
+        let reclaim = || self.eviction.insert(Arc::default()).clone().reclaim();
+        self.memory
+            .grow(buffered - counted, Purpose::Other, reclaim)?;
+
+        // A byte now and then must not pass for progress.
+        if buffered / PROGRESS_SIZE > counted / PROGRESS_SIZE {
+            self.memory.progress();
+        }
+        Ok(())
+    }
+}
+
+/// Tells the service that reads a large message that it must drop it.
+#[derive(Default)]
+struct Eviction(Mutex<Reader>);
+
+#[derive(Default)]
+struct Reader {
+    is_evicted: bool,
+    waker: Option<Waker>,
+}
+
+impl Eviction {
+    fn reclaim(self: Arc<Self>) -> Reclaim {
+        Box::new(move || {
+            let mut reader = self.0.lock();
+            reader.is_evicted = true;
+            if let Some(waker) = reader.waker.take() {
+                waker.wake();
+            }
+            Remains::Everything
+        })
+    }
+
+    /// Fails after an eviction, and otherwise has the task woken by one.
+    fn check(&self, context: &Context<'_>) -> Result<(), NoMemory> {
+        let mut reader = self.0.lock();
+        if reader.is_evicted {
+            return Err(NoMemory);
+        }
+
+        reader.waker = Some(context.waker().clone());
         Ok(())
     }
 }
@@ -130,13 +191,17 @@ where
         mut self: Pin<&mut Self>,
         context: &mut Context<'_>,
     ) -> Poll<Option<Result<Frame<Bytes>, Self::Error>>> {
+        if let Some(eviction) = &self.eviction {
+            eviction.check(context).map_err(self.error)?;
+        }
+
         let Some(frame) = ready!(Pin::new(&mut self.body).poll_frame(context)) else {
             return Poll::Ready(None);
         };
 
         let frame = frame.map_err(Into::into)?;
         if let Some(data) = frame.data_ref() {
-            self.count(data)?;
+            self.count(data).map_err(self.error)?;
         }
         Poll::Ready(Some(Ok(frame)))
     }

@@ -24,7 +24,7 @@ pub struct Activity {
     buffered: AtomicUsize,
     /// When `buffered` last became non-zero.
     buffered_since_ms: AtomicU64,
-    /// When `buffered` last shrank.
+    /// When the client last read or sent a piece of it.
     released_ms: AtomicU64,
     /// Signals that the connection must close.
     pub(crate) evicted: Notify,
@@ -77,13 +77,19 @@ impl Activity {
         self.was_used.load(Ordering::Relaxed)
     }
 
+    pub(crate) fn is_stranger(&self) -> bool {
+        self.account
+            .get()
+            .is_some_and(|account| account.is_stranger())
+    }
+
     /// Whether it was used and since when it is idle; `None` while it is busy. A stranger's
     /// requests do not count, or unfinished ones could take all slots.
     fn idleness(&self) -> Option<(bool, u64)> {
-        match self.account.get() {
-            Some(account) if account.is_stranger() => Some((false, self.opened_ms)),
-            _ => Some((self.was_used(), self.idle_since_ms()?)),
+        if self.is_stranger() {
+            return Some((false, self.opened_ms));
         }
+        Some((self.was_used(), self.idle_since_ms()?))
     }
 }
 

@@ -6,8 +6,8 @@ use bytes::Bytes;
 use http_body::{Body, Frame, SizeHint};
 
 use super::*;
-use crate::ResponseBody;
 use crate::limits::PIECE_SIZE;
+use crate::{NoMemory, ResponseBody};
 
 const LIMITS: Limits = Limits {
     open_max: 2,
@@ -120,19 +120,29 @@ async fn large_responses_are_split_and_arrive_unchanged() {
         assert_eq!(got, size);
         assert!(read(&mut response).is_none());
     }
-    assert_eq!(permit.gate.buffered.load(Ordering::Relaxed), 0);
+    assert_eq!(permit.buffers().total(), 0);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn unread_large_responses_are_limited_and_small_ones_are_not() {
     let gate = Gate::new(LIMITS);
     let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
     let one = response(&slow, 4 << 20).expect("a single response of any size is allowed");
-    assert_eq!(response(&other, PIECE_SIZE + 1).err(), Some(NoMemory));
-    assert!(response(&other, PIECE_SIZE).is_ok());
+    assert_eq!(response(&slow, PIECE_SIZE + 1).err(), Some(NoMemory));
+    assert!(response(&slow, PIECE_SIZE).is_ok());
     drop(one);
     assert!(response(&other, 1 << 20).is_ok());
     // A client that does not read at all is disconnected.
     let _unread = response(&slow, 1 << 20).unwrap();
     assert!(ends(&slow, 20 * SECOND).await);
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_large_response_is_served_at_the_expense_of_the_connection_that_holds_most() {
+    let gate = Gate::new(LIMITS);
+    let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
+    let _unread = response(&slow, 4 << 20).unwrap();
+
+    assert!(response(&other, PIECE_SIZE + 1).is_ok());
+    assert!(ends(&slow, Duration::ZERO).await);
 }
