@@ -173,7 +173,6 @@ async fn unfinished_requests_do_not_exhaust_a_stores_memory() {
             _ = tokio::time::timeout(Duration::from_secs(60), refused) => {}
             () = grows => panic!("{path}: the store buffers more than {KEPT_BYTES} bytes"),
         }
-        // Other large writes may be rejected until the attacker is disconnected.
         put(store.client(), 1).await;
         println!(
             "{path}: {} MB more",
@@ -222,24 +221,15 @@ async fn unread_responses_do_not_exhaust_a_stores_memory() {
     let grown = peak_bytes(store.pid).saturating_sub(before);
     println!("{} MB more", grown >> 20);
     assert!(grown < KEPT_BYTES, "{grown} bytes more");
-    // A client that reads is served, at the latest once the others are disconnected.
-    let deadline = Instant::now() + Duration::from_secs(60);
-    loop {
-        let all = pb::RangeRequest {
-            key: "\0".into(),
-            range_end: "\0".into(),
-            ..Default::default()
-        };
-        match store
-            .client()
-            .max_decoding_message_size(1 << 30)
-            .range(all)
-            .await
-        {
-            Ok(answer) => return assert_eq!(answer.into_inner().count, 30),
-            Err(status) => assert!(Instant::now() < deadline, "{status}"),
-        }
-    }
+
+    // A client that reads is served at once, at the expense of the others.
+    let all = pb::RangeRequest {
+        key: "\0".into(),
+        range_end: "\0".into(),
+        ..Default::default()
+    };
+    let mut reader = store.client().max_decoding_message_size(1 << 30);
+    assert_eq!(reader.range(all).await.unwrap().into_inner().count, 30);
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -13,8 +13,9 @@ use std::task::{Context, Poll, ready};
 use bytes::Bytes;
 use http::{Request, Response, StatusCode, header};
 use http_body::Body;
-use http_body_util::Either;
-use kontiki_connections::{NoMemory, Place, RequestBody, ResponseBody};
+use http_body_util::combinators::MapErr;
+use http_body_util::{BodyExt as _, Either};
+use kontiki_connections::{BoxError, Ending, NoMemory, Place, RequestBody, ResponseBody};
 use pin_project_lite::pin_project;
 use tonic::Status;
 use tower::Service;
@@ -28,14 +29,43 @@ pub(super) struct Accounted<S> {
     pub(super) place: Arc<Place>,
 }
 
+const WATCH_PATH: &str = "/etcdserverpb.Watch/Watch";
+
 type Refusal = axum::body::Body;
+/// Its error is boxed, so that the lack of memory can be one.
+type Answer<B> = ResponseBody<MapErr<B, fn(<B as Body>::Error) -> BoxError>>;
+
+/// What a call speaks, which decides how it is refused or ended.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Protocol {
+    Http,
+    Grpc,
+    GrpcWatch,
+}
+
+impl Protocol {
+    fn of<R>(request: &Request<R>) -> Self {
+        let kind = request.headers().get(header::CONTENT_TYPE);
+        if !kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc")) {
+            Self::Http
+        } else if request.uri().path() == WATCH_PATH {
+            Self::GrpcWatch
+        } else {
+            Self::Grpc
+        }
+    }
+
+    fn is_grpc(self) -> bool {
+        self != Self::Http
+    }
+}
 
 impl<S, R, B> Service<Request<R>> for Accounted<S>
 where
     S: Service<Request<RequestBody<R>>, Response = Response<B>, Error = Infallible>,
-    B: Body<Data = Bytes> + Unpin,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
-    type Response = Response<Either<ResponseBody<B>, Refusal>>;
+    type Response = Response<Either<Answer<B>, Refusal>>;
     type Error = Infallible;
     type Future = Answering<Batched<S::Future>>;
 
@@ -44,8 +74,7 @@ where
     }
 
     fn call(&mut self, request: Request<R>) -> Self::Future {
-        let kind = request.headers().get(header::CONTENT_TYPE);
-        let is_grpc = kind.is_some_and(|kind| kind.as_bytes().starts_with(b"application/grpc"));
+        let protocol = Protocol::of(&request);
 
         // Count first, so that a busy connection is not evicted to make room for itself.
         let counted = self.place.request();
@@ -53,15 +82,18 @@ where
             return Answering {
                 call: None,
                 counted: None,
-                is_grpc,
+                protocol,
             };
         }
 
-        let request = request.map(|body| RequestBody::new(body, &counted, is_grpc));
+        let request = request.map(|body| {
+            RequestBody::new(body, &counted, protocol.is_grpc())
+                .failing_with(|error| no_memory(error).into())
+        });
         Answering {
             call: Some(Batched::new(self.service.call(request))),
             counted: Some(counted),
-            is_grpc,
+            protocol,
         }
     }
 }
@@ -72,8 +104,14 @@ fn is_probe(path: &str) -> bool {
         .any(|probe| path.starts_with(probe))
 }
 
-fn refusal(is_grpc: bool, why: Status) -> Response<Refusal> {
-    if is_grpc {
+/// On this code, etcd's clients retry a read and resume a watch. On `ResourceExhausted` or `Unknown`
+/// they give up.
+fn no_memory(error: NoMemory) -> Status {
+    Status::unavailable(error.to_string())
+}
+
+fn refusal(protocol: Protocol, why: Status) -> Response<Refusal> {
+    if protocol.is_grpc() {
         return why.into_http();
     }
     let mut response = Response::new(Refusal::from(why.message().to_owned()));
@@ -87,23 +125,23 @@ pin_project! {
         #[pin]
         call: Option<F>,
         counted: Option<kontiki_connections::RequestGuard>,
-        is_grpc: bool,
+        protocol: Protocol,
     }
 }
 
 impl<F, B> Future for Answering<F>
 where
     F: Future<Output = Result<Response<B>, Infallible>>,
-    B: Body<Data = Bytes> + Unpin,
+    B: Body<Data = Bytes, Error: Into<BoxError>> + Unpin + Send + 'static,
 {
-    type Output = Result<Response<Either<ResponseBody<B>, Refusal>>, Infallible>;
+    type Output = Result<Response<Either<Answer<B>, Refusal>>, Infallible>;
 
     fn poll(self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
         let this = self.project();
         let Some(call) = this.call.as_pin_mut() else {
             // On this code, clients try another member.
             let full = Status::unavailable("too many connections");
-            return Poll::Ready(Ok(refusal(*this.is_grpc, full).map(Either::Right)));
+            return Poll::Ready(Ok(refusal(*this.protocol, full).map(Either::Right)));
         };
 
         let Ok(response) = ready!(call.poll(context));
@@ -113,13 +151,18 @@ where
             .expect("a future is not polled after it completed");
 
         let (parts, body) = response.into_parts();
-        Poll::Ready(Ok(match ResponseBody::new(body, counted, context) {
-            Ok(body) => Response::from_parts(parts, Either::Left(body)),
-            Err(NoMemory) => {
-                let full =
-                    Status::resource_exhausted("too many large responses wait for slow clients");
-                refusal(*this.is_grpc, full).map(Either::Right)
+        let body = body.map_err(Into::into as fn(B::Error) -> BoxError);
+        let answer = match this.protocol {
+            Protocol::Http => {
+                ResponseBody::answer(body, counted, Ending::Error(BoxError::from), context)
             }
+            Protocol::Grpc => ResponseBody::answer(body, counted, Ending::Grpc, context),
+            Protocol::GrpcWatch => Ok(ResponseBody::watch(body, counted, Ending::Grpc)),
+        };
+
+        Poll::Ready(Ok(match answer {
+            Ok(body) => Response::from_parts(parts, Either::Left(body)),
+            Err(error) => refusal(*this.protocol, no_memory(error)).map(Either::Right),
         }))
     }
 }
