@@ -18,7 +18,7 @@ use kontiki_auth::pki::CurrentTls;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
 use kontiki_connections::{
-    Connection, Gate, GuardedIo, Lingering, NoMemory, Permit, ResponseBody, Timeouts,
+    Connection, Ending, Gate, GuardedIo, Lingering, NoMemory, Permit, ResponseBody, Timeouts,
 };
 use kontiki_schema::status::ApiError;
 use rustls::ServerConfig;
@@ -28,6 +28,7 @@ use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
 
 use super::gate::session::Session;
+use super::protobuf::IsWatch;
 use super::resources::connect;
 use super::websocket::{self, Framing};
 use super::{HttpServer, Peer, respond, route};
@@ -225,11 +226,17 @@ async fn count(
     request: kontiki_connections::RequestGuard,
 ) -> Result<Response<ResponseBody<Body>>, NoMemory> {
     let (parts, body) = response.into_parts();
-    // `poll_fn` only provides the task's context, which `ResponseBody::new` needs.
+    if parts.extensions.get::<IsWatch>().is_some() {
+        let events = ResponseBody::watch(body, request, Ending::Eof);
+        return Ok(Response::from_parts(parts, events));
+    }
+
+    // `poll_fn` only provides the task's context, which `ResponseBody::answer` needs.
     let mut body = Some((body, request));
     let counted = poll_fn(|context| {
         let (body, request) = body.take().expect("polled once");
-        Poll::Ready(ResponseBody::new(body, request, context))
+        let ending = Ending::Error(axum::Error::new);
+        Poll::Ready(ResponseBody::answer(body, request, ending, context))
     });
     Ok(Response::from_parts(parts, counted.await?))
 }
