@@ -22,7 +22,7 @@ use hyper::upgrade::OnUpgrade;
 use hyper_util::rt::TokioIo;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{Gate, NoMemory, Permit, RequestGuard, ResponseBody};
+use kontiki_connections::{BoxError, Ending, Gate, NoMemory, Permit, RequestGuard, ResponseBody};
 use kontiki_rules::ingress::Upstream;
 use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
@@ -286,10 +286,11 @@ async fn count(
 ) -> Result<Response<ResponseBody<Body>>, NoMemory> {
     let (parts, body) = response.into_parts();
     let mut body = Some((body, request));
-    // Never pending: `poll_fn` only provides the context that `ResponseBody::new` needs.
+    // Never pending: `poll_fn` only provides the context that `ResponseBody::answer` needs.
     let counted = poll_fn(|context| {
         let (body, request) = body.take().expect("invariant: it is polled once");
-        Poll::Ready(ResponseBody::new(body, request, context))
+        let ending = Ending::Error(BoxError::from);
+        Poll::Ready(ResponseBody::answer(body, request, ending, context))
     });
     Ok(Response::from_parts(parts, counted.await?))
 }
