@@ -18,6 +18,7 @@ use hyper_util::server::conn::auto;
 use hyper_util::server::graceful::GracefulConnection;
 use pin_project_lite::pin_project;
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio_util::task::task_tracker::TaskTrackerToken;
 
 pub type BoxError = Box<dyn std::error::Error + Send + Sync>;
 
@@ -25,10 +26,14 @@ pub trait Io: AsyncRead + AsyncWrite + Send + Unpin {}
 
 impl<T: AsyncRead + AsyncWrite + Send + Unpin> Io for T {}
 
+type Http =
+    Pin<Box<dyn GracefulConnection<Error = BoxError, Output = Result<(), BoxError>> + Send>>;
+
 /// Serves requests until the connection is closed or upgraded.
-pub struct Connection(
-    Pin<Box<dyn GracefulConnection<Error = BoxError, Output = Result<(), BoxError>> + Send>>,
-);
+pub struct Connection {
+    http: Http,
+    unannounced: Option<TaskTrackerToken>,
+}
 
 impl Connection {
     pub fn new<S, B>(
@@ -59,18 +64,32 @@ impl Connection {
         let stream = TokioIo::new(stream);
 
         // With upgrades, hyper-util would ignore `http2_only`.
-        if builder.is_http1_available() {
+        let http: Http = if builder.is_http1_available() {
             let connection = builder.serve_connection_with_upgrades(stream, service);
-            Self(Box::pin(connection.into_owned()))
+            Box::pin(connection.into_owned())
         } else {
             let connection = builder.serve_connection(stream, service);
-            Self(Box::pin(connection.into_owned()))
+            Box::pin(connection.into_owned())
+        };
+
+        Self {
+            http,
+            unannounced: None,
         }
+    }
+
+    /// Keeps a token of [`crate::Shutdown::unannounced`] until its graceful shutdown has begun.
+    #[must_use]
+    pub fn announcing(mut self, unannounced: TaskTrackerToken) -> Self {
+        self.unannounced = Some(unannounced);
+        self
     }
 
     /// Takes no further requests, and ends after the active ones.
     pub fn graceful_shutdown(mut self: Pin<&mut Self>) {
-        self.0.as_mut().graceful_shutdown();
+        self.http.as_mut().graceful_shutdown();
+        // h2 sends the GOAWAY ahead of every frame that a stream queues from now on.
+        self.unannounced = None;
     }
 }
 
@@ -78,7 +97,7 @@ impl Future for Connection {
     type Output = Result<(), BoxError>;
 
     fn poll(mut self: Pin<&mut Self>, context: &mut Context<'_>) -> Poll<Self::Output> {
-        self.0.as_mut().poll(context)
+        self.http.as_mut().poll(context)
     }
 }
 

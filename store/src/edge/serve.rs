@@ -18,9 +18,12 @@ use hyper_util::server::conn::auto;
 use hyper_util::service::TowerToHyperService;
 use kontiki_connections::limits::Limits;
 use kontiki_connections::strangers::Inbound;
-use kontiki_connections::{BoxError, Connection, Gate, GuardedIo, Lingering, Place, Timeouts};
+use kontiki_connections::{
+    BoxError, Connection, Gate, GuardedIo, Lingering, Place, Shutdown, Timeouts,
+};
 use tokio_util::sync::CancellationToken;
 use tokio_util::task::TaskTracker;
+use tokio_util::task::task_tracker::TaskTrackerToken;
 use tower::{Service, ServiceExt};
 
 use self::accounted::Accounted;
@@ -152,8 +155,7 @@ impl Surface {
         self.serve_on(IoThreads::default(), socket, acceptor, options, shutdown)
     }
 
-    /// [`serve_on`], compiled in this crate, which is optimised for speed, and not in the caller's.
-    #[inline(never)]
+    /// [`Surface::serve_until`] for a caller that does not wait for the GOAWAYs.
     pub fn serve_on(
         self,
         threads: IoThreads,
@@ -162,7 +164,23 @@ impl Surface {
         options: ServeOptions,
         shutdown: CancellationToken,
     ) -> BoxFuture<'static, ()> {
-        Box::pin(serve_on(threads, socket, acceptor, self, options, shutdown))
+        self.serve_until(threads, socket, acceptor, options, shutdown.into())
+    }
+
+    /// [`serve_until`], compiled in this crate, which is optimised for speed, and not in the
+    /// caller's.
+    #[inline(never)]
+    pub fn serve_until(
+        self,
+        threads: IoThreads,
+        socket: Socket,
+        acceptor: Acceptor,
+        options: ServeOptions,
+        shutdown: Shutdown,
+    ) -> BoxFuture<'static, ()> {
+        Box::pin(serve_until(
+            threads, socket, acceptor, self, options, shutdown,
+        ))
     }
 }
 
@@ -185,10 +203,7 @@ pub async fn serve<S, B>(
     serve_on(threads, socket, acceptor, service, options, shutdown).await;
 }
 
-/// Serves `service` on `socket` until `shutdown`. Open calls then have the usual request timeout to
-/// finish.
-///
-/// The caller's thread accepts the connections, so that a member whose store hangs fails its probes.
+/// [`serve_until`] for a caller that does not wait for the GOAWAYs.
 pub async fn serve_on<S, B>(
     threads: IoThreads,
     socket: Socket,
@@ -204,14 +219,39 @@ pub async fn serve_on<S, B>(
     S::Future: Send,
     B: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static,
 {
+    serve_until(threads, socket, acceptor, service, options, shutdown.into()).await;
+}
+
+/// Serves `service` on `socket` until `shutdown`. Open calls then have the usual request timeout to
+/// finish.
+///
+/// The caller's thread accepts the connections, so that a member whose store hangs fails its probes.
+pub async fn serve_until<S, B>(
+    threads: IoThreads,
+    socket: Socket,
+    acceptor: Acceptor,
+    service: S,
+    options: ServeOptions,
+    shutdown: Shutdown,
+) where
+    S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
+        + Clone
+        + Send
+        + 'static,
+    S::Future: Send,
+    B: Body<Data = Bytes, Error: Into<BoxError> + Send> + Send + Unpin + 'static,
+{
     let gate = Gate::new(Limits::of_process());
     let open = TaskTracker::new();
     let draining = CancellationToken::new();
     let drain = draining.clone().drop_guard();
+    let accepting = shutdown.unannounced();
 
     loop {
         let accepted = tokio::select! {
-            () = shutdown.cancelled() => break,
+            // A port that starts after the announcement must accept nobody.
+            biased;
+            () = shutdown.requested() => break,
             accepted = socket.accept(&gate, &threads, &draining) => accepted,
         };
         let (client, thread) = match accepted {
@@ -226,7 +266,16 @@ pub async fn serve_on<S, B>(
         };
 
         let stop = draining.clone();
-        let serving = connection(client, acceptor.clone(), service.clone(), options, stop).boxed();
+        let unannounced = shutdown.unannounced();
+        let serving = connection(
+            client,
+            acceptor.clone(),
+            service.clone(),
+            options,
+            stop,
+            unannounced,
+        )
+        .boxed();
         match thread {
             Some(thread) => thread.spawn(open.track_future(serving)),
             None => drop(open.spawn(serving)),
@@ -237,6 +286,7 @@ pub async fn serve_on<S, B>(
     // could not tell that its write is safe to retry.
     drop(socket);
     drop(drain);
+    drop(accepting);
 
     open.close();
     open.wait().await;
@@ -251,6 +301,7 @@ async fn connection<S, B>(
     service: S,
     options: ServeOptions,
     shutdown: CancellationToken,
+    unannounced: TaskTrackerToken,
 ) where
     S: Service<http::Request<Received>, Response = http::Response<B>, Error = Infallible>
         + Clone
@@ -285,7 +336,7 @@ async fn connection<S, B>(
         }
         request
     });
-    let connection = requests(stream, service, options, place.clone());
+    let connection = requests(stream, service, options, place.clone()).announcing(unannounced);
     let shut_down = Connection::graceful_shutdown;
     let driven = place.drive_by(connection, shut_down, TIMEOUTS, shutdown, DRAIN);
     if let Err(error) = driven.await {

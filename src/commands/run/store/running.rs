@@ -5,9 +5,10 @@ use std::sync::Arc;
 
 use anyhow::{Context, Result};
 use kontiki_admin::net;
+use kontiki_connections::Shutdown;
 use kontiki_store::config::listen::{Listener, Serves};
 use kontiki_store::config::{StoreConfig, StoreSettings, dump};
-use kontiki_store::edge::serve::{ServeOptions, serve_on};
+use kontiki_store::edge::serve::{ServeOptions, serve_until};
 use kontiki_store::io::network::Socket;
 use kontiki_store::io::threads::IoThreads;
 use kontiki_store::member::Member;
@@ -28,7 +29,7 @@ pub struct Running {
     pub ready: CancellationToken,
     name: String,
     serving: Vec<tokio::task::JoinHandle<()>>,
-    stop: CancellationToken,
+    stop: Shutdown,
     /// They outlive the connections, because a cancelled call may still be cleaning up.
     _threads: IoThreads,
 }
@@ -68,7 +69,7 @@ impl Running {
             "started the member"
         );
 
-        let stop = CancellationToken::new();
+        let stop = Shutdown::default();
         let mut serving = Vec::new();
         let mut addresses = Vec::new();
         for (listener, socket) in sockets {
@@ -96,21 +97,21 @@ impl Running {
                 match listener.serves {
                     Serves::GrpcAndHttp => {
                         edge::surface(member, edge)
-                            .serve_on(threads, socket, acceptor, options, stop)
+                            .serve_until(threads, socket, acceptor, options, stop)
                             .await
                     }
                     Serves::Grpc => {
                         edge::grpc_surface(member, edge)
-                            .serve_on(threads, socket, acceptor, options, stop)
+                            .serve_until(threads, socket, acceptor, options, stop)
                             .await
                     }
                     Serves::Http => {
                         let router = edge::http_router(member, edge);
-                        serve_on(threads, socket, acceptor, router, options, stop).await
+                        serve_until(threads, socket, acceptor, router, options, stop).await
                     }
                     Serves::Metrics => {
                         let router = edge::metrics_router(member, edge);
-                        serve_on(threads, socket, acceptor, router, options, stop).await
+                        serve_until(threads, socket, acceptor, router, options, stop).await
                     }
                 }
             }));
@@ -145,8 +146,7 @@ impl Running {
         self.member.hand_over().await;
 
         // Send GOAWAY before ending streams, or clients reopen them on the same connection.
-        self.stop.cancel();
-        tokio::task::yield_now().await;
+        self.stop.announce().await;
         self.member.dismiss_clients();
         for serving in self.serving {
             // Fails only for a task that panicked, which has been logged.
