@@ -24,6 +24,9 @@ macro_rules! listed {
 mod campaign;
 mod clients;
 mod cluster;
+mod contenders;
+mod coordination;
+mod exclusion;
 mod executor;
 mod faults;
 mod findings;
@@ -35,6 +38,8 @@ mod operator;
 mod plan;
 mod planted;
 mod progress;
+mod regrants;
+mod renewals;
 mod round_trip_tests;
 mod snapshot_tests;
 mod stories;
@@ -47,7 +52,7 @@ pub(crate) use self::executor::{
     below, between, disk, draw, exit_if_running, is_running, now, one_in,
 };
 pub(crate) use self::network::signature;
-use self::plan::Plan;
+use self::plan::{Plan, Workload};
 pub(crate) use self::planted::{Bug, is_planted};
 use self::timeline::Timeline;
 
@@ -71,7 +76,8 @@ fn simulate(plan: Plan, bug: Option<Bug>) -> Run {
         revision: 1,
         ..Default::default()
     }));
-    let story = story(plan.clone(), history.clone());
+    let bids = contenders::Bids::default();
+    let story = story(plan.clone(), history.clone(), bids.clone());
     let (simulated, timeline) =
         planted::with(bug, || timeline::record(|| executor::run(seed, story)));
     let history = history.take();
@@ -84,6 +90,7 @@ fn simulate(plan: Plan, bug: Option<Bug>) -> Run {
             .map(|index| format!("\n  #{index} {}", history.operations[*index]));
         Some(format!("{violation}{}", lines.collect::<String>()))
     });
+    let failure = failure.or_else(|| exclusion::check(&bids.borrow()).err());
 
     Run {
         plan,
@@ -94,7 +101,7 @@ fn simulate(plan: Plan, bug: Option<Bug>) -> Run {
     }
 }
 
-async fn story(plan: Plan, history: clients::Record) {
+async fn story(plan: Plan, history: clients::Record, bids: contenders::Bids) {
     let cluster = Cluster::start(plan);
     if let Some(lasting) = cluster.plan.lasting
         && let Err(complaint) = progress::check(&cluster, &history, lasting).await
@@ -102,14 +109,24 @@ async fn story(plan: Plan, history: clients::Record) {
         return timeline::fail(format!("{lasting:?}: {complaint}"));
     }
 
-    clients::start(&cluster, &history);
+    let last_requests = match cluster.plan.workload {
+        Workload::Keys => {
+            clients::start(&cluster, &history);
+            history
+        }
+        Workload::Coordination => {
+            coordination::begin(&cluster, &history, &bids).await;
+            // The history must explain every revision that it has seen, and knows nothing of locks.
+            clients::Record::default()
+        }
+    };
     let operator = task::spawn_local(operator::run(cluster.clone()));
     faults::inject(&cluster).await;
     timeline::note("the faults have stopped");
 
     let recovered = async {
         operator.await.unwrap();
-        clients::read_all_members(&cluster, &history).await;
+        clients::read_all_members(&cluster, &last_requests).await;
     };
     if time::timeout(plan::RECOVERY_MAX, recovered).await.is_err() {
         timeline::fail(format!(

@@ -18,6 +18,7 @@ use tonic::Status;
 use super::Edge;
 use super::access::Sender;
 use crate::error::StoreError;
+use crate::io::task::spawn;
 use crate::limits::SESSION_TTL_S;
 use crate::watch::{WatchStream, WatchStreamOptions};
 
@@ -268,14 +269,11 @@ impl Withdraw {
 }
 
 impl Drop for Withdraw {
-    #[allow(
-        clippy::disallowed_methods,
-        reason = "the cancelled call cannot await the deletion"
-    )]
     fn drop(&mut self) {
         let Some(key) = self.key.take() else { return };
         let session = self.session.clone();
-        tokio::spawn(async move {
+        // The cancelled call cannot await the deletion.
+        spawn(async move {
             if let Err(error) = session.delete(key).await {
                 tracing::debug!(%error, "cannot delete the key of a cancelled waiter; it expires with its lease");
             }

@@ -6,7 +6,7 @@ use std::time::{Duration, Instant};
 
 use super::cluster::Cluster;
 use super::faults::FAULTS;
-use super::plan::{Plan, RECOVERY_MAX};
+use super::plan::{Plan, RECOVERY_MAX, Workload};
 use super::planted::BUGS;
 use super::progress::{LASTING, Lasting};
 use super::time::{sleep, timeout};
@@ -30,12 +30,16 @@ const RARE_PATHS: &[&str] = &[
     "fetched the state from another member",
     "finished scheduled compaction",
     "joining an existing cluster",
+    "lease replaced at its expiry",
+    "locks and elections won",
     "log damaged",
     "log lost",
     "member removed",
     "power lost with unsynced writes",
+    "quorum regained in the same term",
     "recovered from the rollback",
     "removed unsynced frames from the end of the log",
+    "renewals on a shared stream",
     "state damaged",
     "replaced a silent connection",
     "resumed a snapshot",
@@ -217,6 +221,7 @@ fn a_trickle_is_not_taken_for_distance() {
         length: Duration::ZERO,
         members: 5,
         latency: Duration::from_millis(200),
+        workload: Workload::Keys,
         lasting: Some(Lasting::Trickle),
         ..Plan::draw(seed)
     };
@@ -271,6 +276,7 @@ fn short(seed: u64) -> Plan {
         calm,
         think_time,
         members: 3,
+        workload: Workload::Keys,
         lasting: None,
         ..Plan::draw(seed)
     };

@@ -19,7 +19,7 @@ use crate::command::Command;
 
 const WATCHERS: usize = 3;
 /// Longer than a member works on a request.
-const TIMEOUT_MAX: Duration = Duration::from_secs(10);
+pub(super) const TIMEOUT_MAX: Duration = Duration::from_secs(10);
 
 pub(super) type Record = Rc<RefCell<History>>;
 

@@ -50,6 +50,7 @@ pub(super) struct Machine {
 #[derive(Clone)]
 pub(super) struct Serving {
     pub(super) member: Member,
+    pub(super) routes: Routes,
     pub(super) client: Client<Routes>,
 }
 
@@ -237,10 +238,11 @@ impl Machine {
                     progress_interval: Duration::from_millis(300),
                     ..EdgeConfig::default()
                 };
-                let client = Client::new(edge::grpc(member.clone(), options));
+                let routes = edge::grpc(member.clone(), options);
                 self.serving.replace(Some(Serving {
                     member: member.clone(),
-                    client,
+                    client: Client::new(routes.clone()),
+                    routes,
                 }));
                 member.removed().await;
                 member.shutdown().await;

@@ -14,12 +14,22 @@ use crate::member::{Timing, Tuning};
 /// After the last fault, every member must serve again within this time.
 pub(super) const RECOVERY_MAX: Duration = Duration::from_secs(60);
 
+/// What the clients of a run do.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum Workload {
+    /// Reads, writes, watches, and a few leases.
+    Keys,
+    /// Many leases on one stream, locks and elections.
+    Coordination,
+}
+
 #[derive(Clone, Debug)]
 pub(super) struct Plan {
     pub(super) seed: u64,
     /// How long faults are injected.
     pub(super) length: Duration,
     pub(super) members: usize,
+    pub(super) workload: Workload,
     pub(super) clients: usize,
     /// Further clients, which only keep a lease alive.
     pub(super) holders: usize,
@@ -60,6 +70,7 @@ impl Plan {
             lasting: None,
             length: Duration::from_secs(12 * tempo),
             members: any(&[3, 3, 3, 4, 5]) as usize,
+            workload: Workload::Keys,
             clients: any(&[2, 3, 5]) as usize,
             // They are costly in a long run.
             holders: if tempo <= 2 { 3 } else { 1 },
@@ -91,6 +102,16 @@ impl Plan {
         // less.
         if plan.tuning.pre_vote && plan.timing == Timing::default() {
             plan.lasting = LASTING.choose(&mut random).copied();
+        }
+
+        // Its clients are too costly for a long run.
+        if tempo <= 2 && plan.has_leases() && random.random_ratio(2, 5) {
+            plan.workload = Workload::Coordination;
+            plan.lasting = None;
+            // Among three, an announcement often hides what a late commit does.
+            if random.random() {
+                plan.members = 5;
+            }
         }
         plan
     }
