@@ -22,9 +22,10 @@ use tokio::sync::Notify;
 
 pub(crate) use self::ledger::Purpose;
 use self::ledger::{Claim, ConnectionId, HolderId, Ledger};
-use crate::gate::{Clock, Permit};
+use crate::gate::Permit;
 use crate::limits::{STALL_TIME_MAX, STALL_TIME_MIN, WATCH_PART, WATCH_RESERVE_PART};
 use crate::table::Activity;
+use crate::time::{Clock, sleep};
 
 /// The port's buffers are full.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -170,7 +171,7 @@ impl Buffers {
         while !self.has_room_for_watch(activity) {
             // The wait comes first: while the buffers were being filled, the connections may not
             // have had a turn to send, and every holder would look stalled.
-            tokio::time::sleep(STALL_TIME_MIN).await;
+            sleep(STALL_TIME_MIN).await;
             waited += STALL_TIME_MIN;
 
             let now_ms = self.clock.now_ms();

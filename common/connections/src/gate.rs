@@ -12,7 +12,6 @@ use std::time::Duration;
 use hyper_util::server::graceful::GracefulConnection;
 use parking_lot::Mutex;
 use pin_project_lite::pin_project;
-use tokio::time::Instant;
 use tokio_util::sync::CancellationToken;
 
 use crate::buffers::{Buffers, Memory};
@@ -20,6 +19,7 @@ use crate::limits::{LINGER, Limits, STRANGER_BYTES_MAX};
 use crate::on_wake::OnWake;
 use crate::strangers::{Account, Budget, Charge};
 use crate::table::{Activity, Entered, Table};
+use crate::time::{self, Clock};
 
 /// Admits connections to a port.
 pub struct Gate {
@@ -27,16 +27,6 @@ pub struct Gate {
     buffers: Buffers,
     strangers: Arc<Budget>,
     clock: Clock,
-}
-
-/// The time since a port was opened.
-#[derive(Clone, Copy)]
-pub(crate) struct Clock(Instant);
-
-impl Clock {
-    pub(crate) fn now_ms(self) -> u64 {
-        u64::try_from(self.0.elapsed().as_millis()).unwrap_or(u64::MAX)
-    }
 }
 
 /// How long a connection may stay inactive.
@@ -52,7 +42,7 @@ pub struct Timeouts {
 
 impl Gate {
     pub fn new(limits: Limits) -> Arc<Self> {
-        let clock = Clock(Instant::now());
+        let clock = Clock::start();
         Arc::new(Self {
             table: Mutex::new(Table::new(limits)),
             buffers: Buffers::new(limits.buffered_max, clock),
@@ -250,7 +240,7 @@ pin_project! {
         account: Option<Arc<Account>>,
         must_end: Option<End>,
         // Elapses when the time for a graceful shutdown is over.
-        cut: Option<Pin<Box<tokio::time::Sleep>>>,
+        cut: Option<Pin<Box<dyn Future<Output = ()> + Send + Sync>>>,
     }
 }
 
@@ -264,7 +254,7 @@ impl<C: Future<Output = Result<(), E>>, E> Future for Driven<C> {
         {
             *this.must_end = None;
             (this.shut_down)(this.connection.as_mut());
-            *this.cut = Some(Box::pin(tokio::time::sleep(linger)));
+            *this.cut = Some(Box::pin(time::sleep(linger)));
         }
 
         if let Poll::Ready(ended) = this.connection.poll(context) {
@@ -282,9 +272,9 @@ impl<C: Future<Output = Result<(), E>>, E> Future for Driven<C> {
     }
 }
 
-async fn sleep(time: Option<Duration>) {
-    match time {
-        Some(time) => tokio::time::sleep(time).await,
+async fn sleep(length: Option<Duration>) {
+    match length {
+        Some(length) => time::sleep(length).await,
         None => std::future::pending().await,
     }
 }

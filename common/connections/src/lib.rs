@@ -35,6 +35,7 @@ mod shutdown;
 pub mod strangers;
 mod streams;
 pub mod table;
+mod time;
 
 #[doc(hidden)]
 pub use kontiki_tls::{unverified as unverified_tls, verifier};

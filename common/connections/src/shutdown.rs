@@ -54,10 +54,10 @@ mod tests {
     use http_body_util::Empty;
     use hyper::service::service_fn;
     use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
-    use tokio::time::timeout;
 
     use super::*;
     use crate::limits::Limits;
+    use crate::time::paused::{self, timeout};
     use crate::{Connection, Gate, Timeouts, http_server};
 
     const LONG: Duration = Duration::from_secs(60);
@@ -70,32 +70,35 @@ mod tests {
     /// The length and type of a GOAWAY frame.
     const GOAWAY: &[u8] = b"\0\0\x08\x07";
 
-    #[tokio::test(start_paused = true)]
-    async fn an_announcement_waits_for_the_goaway_of_a_late_connection_but_not_for_its_client() {
-        let shutdown = Shutdown::default();
-        let (mut client, server) = tokio::io::duplex(4096);
-        let service =
-            service_fn(|_| async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) });
-        let connection =
-            Connection::new(&http_server(), server, service).announcing(shutdown.unannounced());
+    #[test]
+    fn an_announcement_waits_for_the_goaway_of_a_late_connection_but_not_for_its_client() {
+        paused::run(async {
+            let shutdown = Shutdown::default();
+            let (mut client, server) = tokio::io::duplex(4096);
+            let service =
+                service_fn(|_| async { Ok::<_, Infallible>(Response::new(Empty::<Bytes>::new())) });
+            let connection =
+                Connection::new(&http_server(), server, service).announcing(shutdown.unannounced());
 
-        let permit = Gate::new(Limits::of_process()).enter(None).unwrap();
-        let shut_down = Connection::graceful_shutdown;
-        let requested = shutdown.requested.clone();
-        let mut driven = pin!(permit.drive_by(connection, shut_down, TIMEOUTS, requested, LONG));
-        client.write_all(OPENING).await.unwrap();
-        assert!(timeout(LONG, &mut driven).await.is_err());
+            let permit = Gate::new(Limits::of_process()).enter(None).unwrap();
+            let shut_down = Connection::graceful_shutdown;
+            let requested = shutdown.requested.clone();
+            let mut driven =
+                pin!(permit.drive_by(connection, shut_down, TIMEOUTS, requested, LONG));
+            client.write_all(OPENING).await.unwrap();
+            assert!(timeout(LONG, &mut driven).await.is_none());
 
-        // The connection is not polled here, as on a busy thread.
-        assert!(timeout(LONG, shutdown.announce()).await.is_err());
+            // The connection is not polled here, as on a busy thread.
+            assert!(timeout(LONG, shutdown.announce()).await.is_none());
 
-        tokio::select! {
-            () = shutdown.announce() => {}
-            _ = driven => panic!("the announcement has waited for the connection's end"),
-        }
+            tokio::select! {
+                () = shutdown.announce() => {}
+                _ = driven => panic!("the announcement has waited for the connection's end"),
+            }
 
-        let mut sent = Vec::with_capacity(4096);
-        client.read_buf(&mut sent).await.unwrap();
-        assert!(sent.windows(GOAWAY.len()).any(|frame| frame == GOAWAY));
+            let mut sent = Vec::with_capacity(4096);
+            client.read_buf(&mut sent).await.unwrap();
+            assert!(sent.windows(GOAWAY.len()).any(|frame| frame == GOAWAY));
+        });
     }
 }

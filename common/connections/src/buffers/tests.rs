@@ -20,11 +20,11 @@ use hyper::service::service_fn;
 use hyper_util::rt::{TokioExecutor, TokioIo};
 use tokio::sync::mpsc;
 use tokio::task::JoinHandle;
-use tokio::time::{sleep, timeout};
 use tokio_util::sync::CancellationToken;
 
 use super::NoMemory;
 use crate::limits::{Limits, PIECE_SIZE, PROGRESS_SIZE, STALL_TIME_MAX, STALL_TIME_MIN};
+use crate::time::paused::{self, sleep, timeout};
 use crate::{BoxError, Connection, Ending, Gate, Permit, RequestBody, ResponseBody, Timeouts};
 
 const BUDGET: usize = 16 << 20;
@@ -244,135 +244,155 @@ async fn assert_served(streams: impl IntoIterator<Item = Stream>) {
     }
 }
 
-#[tokio::test(start_paused = true)]
-async fn watchers_that_read_get_an_event_before_and_behind_stalled_connections() {
-    let gate = gate();
-    let early = connect_many(&gate, Call::GrpcWatch, 2).await;
-    let stalled = connect_many(&gate, Call::GrpcWatch, CROWD).await;
-    let late = connect_many(&gate, Call::GrpcWatch, 2).await;
-
-    publish(early.iter().chain(&stalled).chain(&late));
-    assert_served(early.into_iter().chain(late)).await;
-    assert!(stalled.iter().filter(|stream| !stream.is_evicted()).count() <= BUDGET / MESSAGE);
-}
-
-#[tokio::test(start_paused = true)]
-async fn watchers_that_read_get_an_event_on_the_connection_of_stalled_ones() {
-    let mut client = Client::connect(&gate()).await;
-    let early = client.open(Call::GrpcWatch).await;
-    let stalled = client.open_many(Call::GrpcWatch, CROWD).await;
-    let late = client.open(Call::GrpcWatch).await;
-
-    publish([&early].into_iter().chain(&stalled).chain([&late]));
-    assert_served([early, late]).await;
-    assert!(client.buffered() <= BUDGET);
-}
-
-#[tokio::test(start_paused = true)]
-async fn more_watchers_than_fit_all_get_an_event_if_they_read() {
-    let watchers = connect_many(&gate(), Call::GrpcWatch, CROWD).await;
-    publish(&watchers);
-    assert_served(watchers).await;
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_watcher_does_not_wait_behind_another_connections_stalled_ones() {
-    let gate = gate();
-    let mut client = Client::connect(&gate).await;
-    let stalled = client.open_many(Call::GrpcWatch, CROWD).await;
-    let reader = connect_many(&gate, Call::GrpcWatch, 1).await;
-
-    publish(stalled.iter().chain(&reader));
-    assert_served(reader).await;
-    assert!(!stalled.iter().any(Stream::is_evicted), "it has waited");
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_slow_watcher_outlasts_stalled_ones() {
-    let gate = gate();
-    let slow = Client::connect(&gate).await.open(Call::GrpcWatch).await;
-    let stalled = connect_many(&gate, Call::GrpcWatch, 3 * CROWD).await;
-
-    publish([&slow].into_iter().chain(&stalled));
-    let slow = slow.read(MESSAGE, STALL_TIME_MIN / 4);
-    assert_eq!(slow.await.unwrap(), Fate::Served);
-}
-
-#[tokio::test(start_paused = true)]
-async fn watchers_that_crawl_do_not_hold_up_others_for_good() {
-    let gate = gate();
-    let crawling = connect_many(&gate, Call::GrpcWatch, CROWD / 2).await;
-    let reader = connect_many(&gate, Call::GrpcWatch, 1).await;
-    publish(crawling.iter().chain(&reader));
-
-    let crawl = |stream: Stream| stream.read(MESSAGE, STALL_TIME_MIN / 4);
-    let _crawling: Vec<_> = crawling.into_iter().map(crawl).collect();
-    let served = timeout(STALL_TIME_MAX + STALL_TIME_MIN, assert_served(reader));
-    served.await.unwrap();
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_frame_that_a_watch_has_announced_does_not_wait_uncounted() {
-    let gate = gate();
-    let mut client = Client::connect(&gate).await;
-    let announcing = client.open(Call::GrpcWatch).await;
-    announcing.send(0);
-    let stalled = connect_many(&gate, Call::GrpcWatch, CROWD).await;
-    publish(&stalled);
-    sleep(MOMENT).await;
-
-    let before = client.buffered();
-    announcing.send(MESSAGE);
-    sleep(MOMENT).await;
-    assert_eq!(client.buffered(), before + MESSAGE);
-}
-
-#[tokio::test(start_paused = true)]
-async fn an_evicted_response_ends_as_its_protocol_needs() {
-    const UNAVAILABLE: Fate = Fate::GrpcStatus(14);
-    for (call, fate) in [
-        (Call::GrpcWatch, UNAVAILABLE),
-        (Call::KubernetesWatch, Fate::Eof),
-        (Call::Range, UNAVAILABLE),
-        (Call::List, Fate::Broken),
-    ] {
+#[test]
+fn watchers_that_read_get_an_event_before_and_behind_stalled_connections() {
+    paused::run(async {
         let gate = gate();
-        let stalled = Client::connect(&gate).await.open(call).await;
-        stalled.send(MESSAGE);
-        sleep(STALL_TIME_MAX).await;
+        let early = connect_many(&gate, Call::GrpcWatch, 2).await;
+        let stalled = connect_many(&gate, Call::GrpcWatch, CROWD).await;
+        let late = connect_many(&gate, Call::GrpcWatch, 2).await;
 
-        let other = Client::connect(&gate).await.open(Call::Range).await;
-        other.send(BUDGET);
+        publish(early.iter().chain(&stalled).chain(&late));
+        assert_served(early.into_iter().chain(late)).await;
+        assert!(stalled.iter().filter(|stream| !stream.is_evicted()).count() <= BUDGET / MESSAGE);
+    });
+}
+
+#[test]
+fn watchers_that_read_get_an_event_on_the_connection_of_stalled_ones() {
+    paused::run(async {
+        let mut client = Client::connect(&gate()).await;
+        let early = client.open(Call::GrpcWatch).await;
+        let stalled = client.open_many(Call::GrpcWatch, CROWD).await;
+        let late = client.open(Call::GrpcWatch).await;
+
+        publish([&early].into_iter().chain(&stalled).chain([&late]));
+        assert_served([early, late]).await;
+        assert!(client.buffered() <= BUDGET);
+    });
+}
+
+#[test]
+fn more_watchers_than_fit_all_get_an_event_if_they_read() {
+    paused::run(async {
+        let watchers = connect_many(&gate(), Call::GrpcWatch, CROWD).await;
+        publish(&watchers);
+        assert_served(watchers).await;
+    });
+}
+
+#[test]
+fn a_watcher_does_not_wait_behind_another_connections_stalled_ones() {
+    paused::run(async {
+        let gate = gate();
+        let mut client = Client::connect(&gate).await;
+        let stalled = client.open_many(Call::GrpcWatch, CROWD).await;
+        let reader = connect_many(&gate, Call::GrpcWatch, 1).await;
+
+        publish(stalled.iter().chain(&reader));
+        assert_served(reader).await;
+        assert!(!stalled.iter().any(Stream::is_evicted), "it has waited");
+    });
+}
+
+#[test]
+fn a_slow_watcher_outlasts_stalled_ones() {
+    paused::run(async {
+        let gate = gate();
+        let slow = Client::connect(&gate).await.open(Call::GrpcWatch).await;
+        let stalled = connect_many(&gate, Call::GrpcWatch, 3 * CROWD).await;
+
+        publish([&slow].into_iter().chain(&stalled));
+        let slow = slow.read(MESSAGE, STALL_TIME_MIN / 4);
+        assert_eq!(slow.await.unwrap(), Fate::Served);
+    });
+}
+
+#[test]
+fn watchers_that_crawl_do_not_hold_up_others_for_good() {
+    paused::run(async {
+        let gate = gate();
+        let crawling = connect_many(&gate, Call::GrpcWatch, CROWD / 2).await;
+        let reader = connect_many(&gate, Call::GrpcWatch, 1).await;
+        publish(crawling.iter().chain(&reader));
+
+        let crawl = |stream: Stream| stream.read(MESSAGE, STALL_TIME_MIN / 4);
+        let _crawling: Vec<_> = crawling.into_iter().map(crawl).collect();
+        let served = timeout(STALL_TIME_MAX + STALL_TIME_MIN, assert_served(reader));
+        served.await.unwrap();
+    });
+}
+
+#[test]
+fn a_frame_that_a_watch_has_announced_does_not_wait_uncounted() {
+    paused::run(async {
+        let gate = gate();
+        let mut client = Client::connect(&gate).await;
+        let announcing = client.open(Call::GrpcWatch).await;
+        announcing.send(0);
+        let stalled = connect_many(&gate, Call::GrpcWatch, CROWD).await;
+        publish(&stalled);
         sleep(MOMENT).await;
-        assert!(stalled.is_evicted());
-        assert_eq!(stalled.fate(MESSAGE).await, fate);
-    }
+
+        let before = client.buffered();
+        announcing.send(MESSAGE);
+        sleep(MOMENT).await;
+        assert_eq!(client.buffered(), before + MESSAGE);
+    });
 }
 
-#[tokio::test(start_paused = true)]
-async fn an_eviction_frees_the_frame_although_pieces_of_it_are_unread() {
-    let gate = gate();
-    let frame = Bytes::from(vec![7; BUDGET]);
-    let stalled = Client::connect(&gate).await.open(Call::Range).await;
-    stalled.server.send(frame.clone()).unwrap();
-    sleep(MOMENT).await;
-    assert!(!frame.is_unique());
+#[test]
+fn an_evicted_response_ends_as_its_protocol_needs() {
+    paused::run(async {
+        const UNAVAILABLE: Fate = Fate::GrpcStatus(14);
+        for (call, fate) in [
+            (Call::GrpcWatch, UNAVAILABLE),
+            (Call::KubernetesWatch, Fate::Eof),
+            (Call::Range, UNAVAILABLE),
+            (Call::List, Fate::Broken),
+        ] {
+            let gate = gate();
+            let stalled = Client::connect(&gate).await.open(call).await;
+            stalled.send(MESSAGE);
+            sleep(STALL_TIME_MAX).await;
 
-    let reader = connect_many(&gate, Call::Range, 1).await;
-    publish(&reader);
-    assert_served(reader).await;
-    assert!(frame.is_unique());
+            let other = Client::connect(&gate).await.open(Call::Range).await;
+            other.send(BUDGET);
+            sleep(MOMENT).await;
+            assert!(stalled.is_evicted());
+            assert_eq!(stalled.fate(MESSAGE).await, fate);
+        }
+    });
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_connection_is_closed_when_its_evicted_streams_pile_up() {
-    let mut client = Client::connect(&gate()).await;
-    let mut stalled = client.open_many(Call::GrpcWatch, 190).await;
-    stalled.iter().for_each(|stream| stream.send(MESSAGE / 4));
+#[test]
+fn an_eviction_frees_the_frame_although_pieces_of_it_are_unread() {
+    paused::run(async {
+        let gate = gate();
+        let frame = Bytes::from(vec![7; BUDGET]);
+        let stalled = Client::connect(&gate).await.open(Call::Range).await;
+        stalled.server.send(frame.clone()).unwrap();
+        sleep(MOMENT).await;
+        assert!(!frame.is_unique());
 
-    sleep(DEADLINE / 2).await;
-    assert_eq!(client.buffered(), 0);
-    assert_eq!(stalled.remove(0).fate(MESSAGE).await, Fate::Broken);
+        let reader = connect_many(&gate, Call::Range, 1).await;
+        publish(&reader);
+        assert_served(reader).await;
+        assert!(frame.is_unique());
+    });
+}
+
+#[test]
+fn a_connection_is_closed_when_its_evicted_streams_pile_up() {
+    paused::run(async {
+        let mut client = Client::connect(&gate()).await;
+        let mut stalled = client.open_many(Call::GrpcWatch, 190).await;
+        stalled.iter().for_each(|stream| stream.send(MESSAGE / 4));
+
+        sleep(DEADLINE / 2).await;
+        assert_eq!(client.buffered(), 0);
+        assert_eq!(stalled.remove(0).fate(MESSAGE).await, Fate::Broken);
+    });
 }
 
 /// A request of which `size` bytes have arrived, and a service that waits for the rest.
@@ -386,52 +406,58 @@ fn half_sent(
     (client, tokio::spawn(async { body.collect().await.is_ok() }))
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_large_request_is_received_at_the_expense_of_a_half_sent_one() {
-    let gate = gate();
-    let permit = gate.enter(None).unwrap();
-    let (_client, stalled) = half_sent(&permit, BUDGET);
-    sleep(MOMENT).await;
-
-    let (client, complete) = half_sent(&gate.enter(None).unwrap(), MESSAGE);
-    drop(client);
-    assert!(complete.await.unwrap());
-    assert!(!timeout(DEADLINE, stalled).await.unwrap().unwrap());
-    assert_eq!(permit.buffers().total(), 0);
-}
-
-#[tokio::test(start_paused = true)]
-async fn a_strangers_request_evicts_a_stalled_response_but_not_a_slow_one() {
-    for (pause, is_received) in [(STALL_TIME_MIN / 4, false), (DEADLINE, true)] {
+#[test]
+fn a_large_request_is_received_at_the_expense_of_a_half_sent_one() {
+    paused::run(async {
         let gate = gate();
-        let response = Client::connect(&gate).await.open(Call::Range).await;
-        response.send(BUDGET);
-        let _reading = response.read(BUDGET, pause);
-        sleep(2 * STALL_TIME_MAX).await;
+        let permit = gate.enter(None).unwrap();
+        let (_client, stalled) = half_sent(&permit, BUDGET);
+        sleep(MOMENT).await;
 
-        let stranger = gate.enter(None).unwrap();
-        stranger.account();
-        let (client, request) = half_sent(&stranger, MESSAGE);
+        let (client, complete) = half_sent(&gate.enter(None).unwrap(), MESSAGE);
         drop(client);
-        assert_eq!(request.await.unwrap(), is_received);
-    }
+        assert!(complete.await.unwrap());
+        assert!(!timeout(DEADLINE, stalled).await.unwrap().unwrap());
+        assert_eq!(permit.buffers().total(), 0);
+    });
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_request_that_trickles_in_counts_as_stalled() {
-    let gate = gate();
-    let (client, trickling) = half_sent(&gate.enter(None).unwrap(), PROGRESS_SIZE * 8);
-    for _ in 0..20 {
-        sleep(STALL_TIME_MIN / 10).await;
-        client.send(Bytes::from_static(b"7")).unwrap();
-    }
-    sleep(MOMENT).await;
+#[test]
+fn a_strangers_request_evicts_a_stalled_response_but_not_a_slow_one() {
+    paused::run(async {
+        for (pause, is_received) in [(STALL_TIME_MIN / 4, false), (DEADLINE, true)] {
+            let gate = gate();
+            let response = Client::connect(&gate).await.open(Call::Range).await;
+            response.send(BUDGET);
+            let _reading = response.read(BUDGET, pause);
+            sleep(2 * STALL_TIME_MAX).await;
 
-    // A newcomer that wants more than its victim holds gets it only from a stalled or quiet one.
-    let (server, frames) = Frames::new();
-    server.send(vec![7; BUDGET].into()).unwrap();
-    let mut context = Context::from_waker(Waker::noop());
-    let response = Call::Range.body(frames, &gate.enter(None).unwrap(), &mut context);
-    assert!(response.is_ok());
-    assert!(!timeout(DEADLINE, trickling).await.unwrap().unwrap());
+            let stranger = gate.enter(None).unwrap();
+            stranger.account();
+            let (client, request) = half_sent(&stranger, MESSAGE);
+            drop(client);
+            assert_eq!(request.await.unwrap(), is_received);
+        }
+    });
+}
+
+#[test]
+fn a_request_that_trickles_in_counts_as_stalled() {
+    paused::run(async {
+        let gate = gate();
+        let (client, trickling) = half_sent(&gate.enter(None).unwrap(), PROGRESS_SIZE * 8);
+        for _ in 0..20 {
+            sleep(STALL_TIME_MIN / 10).await;
+            client.send(Bytes::from_static(b"7")).unwrap();
+        }
+        sleep(MOMENT).await;
+
+        // A newcomer that wants more than its victim holds gets it only from a stalled or quiet one.
+        let (server, frames) = Frames::new();
+        server.send(vec![7; BUDGET].into()).unwrap();
+        let newcomer = gate.enter(None).unwrap();
+        let response = Call::Range.body(frames, &newcomer, &mut Context::from_waker(Waker::noop()));
+        assert!(response.is_ok());
+        assert!(!timeout(DEADLINE, trickling).await.unwrap().unwrap());
+    });
 }

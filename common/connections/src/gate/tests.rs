@@ -7,6 +7,7 @@ use http_body::{Body, Frame, SizeHint};
 
 use super::*;
 use crate::limits::PIECE_SIZE;
+use crate::time::paused;
 use crate::{NoMemory, ResponseBody};
 
 const LIMITS: Limits = Limits {
@@ -123,26 +124,30 @@ async fn large_responses_are_split_and_arrive_unchanged() {
     assert_eq!(permit.buffers().total(), 0);
 }
 
-#[tokio::test(start_paused = true)]
-async fn unread_large_responses_are_limited_and_small_ones_are_not() {
-    let gate = Gate::new(LIMITS);
-    let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
-    let one = response(&slow, 4 << 20).expect("a single response of any size is allowed");
-    assert_eq!(response(&slow, PIECE_SIZE + 1).err(), Some(NoMemory));
-    assert!(response(&slow, PIECE_SIZE).is_ok());
-    drop(one);
-    assert!(response(&other, 1 << 20).is_ok());
-    // A client that does not read at all is disconnected.
-    let _unread = response(&slow, 1 << 20).unwrap();
-    assert!(ends(&slow, 20 * SECOND).await);
+#[test]
+fn unread_large_responses_are_limited_and_small_ones_are_not() {
+    paused::run(async {
+        let gate = Gate::new(LIMITS);
+        let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
+        let one = response(&slow, 4 << 20).expect("a single response of any size is allowed");
+        assert_eq!(response(&slow, PIECE_SIZE + 1).err(), Some(NoMemory));
+        assert!(response(&slow, PIECE_SIZE).is_ok());
+        drop(one);
+        assert!(response(&other, 1 << 20).is_ok());
+        // A client that does not read at all is disconnected.
+        let _unread = response(&slow, 1 << 20).unwrap();
+        assert!(ends(&slow, 20 * SECOND).await);
+    });
 }
 
-#[tokio::test(start_paused = true)]
-async fn a_large_response_is_served_at_the_expense_of_the_connection_that_holds_most() {
-    let gate = Gate::new(LIMITS);
-    let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
-    let _unread = response(&slow, 4 << 20).unwrap();
+#[test]
+fn a_large_response_is_served_at_the_expense_of_the_connection_that_holds_most() {
+    paused::run(async {
+        let gate = Gate::new(LIMITS);
+        let (slow, other) = (gate.enter(None).unwrap(), gate.enter(None).unwrap());
+        let _unread = response(&slow, 4 << 20).unwrap();
 
-    assert!(response(&other, PIECE_SIZE + 1).is_ok());
-    assert!(ends(&slow, Duration::ZERO).await);
+        assert!(response(&other, PIECE_SIZE + 1).is_ok());
+        assert!(ends(&slow, Duration::ZERO).await);
+    });
 }
