@@ -86,11 +86,8 @@ pub fn range(view: View, at: At, request: &RangeRequest) -> Result<Ranged, Gone>
     }
 
     if request.keys_only {
+        // The leases stay, as in etcd 3.6. That etcd 3.7 drops them is an open bug there.
         kvs.iter_mut().for_each(|kv| kv.value = Bytes::new());
-        // As in etcd 3.7, which serves such requests from its index alone.
-        if shape.target != SortTarget::Value {
-            kvs.iter_mut().for_each(|kv| kv.lease = 0);
-        }
     }
 
     Ok(Ranged {

@@ -248,7 +248,7 @@ impl Server {
     }
 }
 
-/// With `keys_only`, 3.4 returns leases and 3.7 does not.
+/// With `keys_only`, Kontiki and etcd 3.4 return leases, and 3.7 does not.
 fn clear_leases(request: &pb::RangeRequest, answer: &mut pb::RangeResponse) {
     if request.keys_only {
         answer.kvs.iter_mut().for_each(|kv| kv.lease = 0);

@@ -271,7 +271,7 @@ fn keys_only_can_be_sorted_by_value() {
 }
 
 #[test]
-fn keys_only_omits_leases_unless_sorted_by_value() {
+fn keys_only_keeps_leases() {
     let mut harness = Harness::new();
     harness.grant(7, 600).unwrap();
     harness.put_leased("a", 7).unwrap();
@@ -289,7 +289,7 @@ fn keys_only_omits_leases_unless_sorted_by_value() {
             lease(SortTarget::Mod),
             lease(SortTarget::Value)
         ),
-        (0, 0, 7)
+        (7, 7, 7)
     );
 }
 
