@@ -407,14 +407,16 @@ impl State {
             auth: contents.auth.clone(),
             ..Stage::default()
         };
-        self.compactor
-            .replace(pruned, || self.core.replace(engine.clone(), contents));
+        self.compactor.replace(pruned, || {
+            let expose = || self.core.replace(engine.clone(), contents);
+            // The old contents are freed when neither readers nor watchers wait any more.
+            let _old_contents = self.hub.reset(self.stage.revision, expose);
+        });
 
         self.applied = applied;
         // Readers may still use the old engine for a moment.
         mem::replace(&mut self.engine, engine).remove_on_drop();
         self.generation = generation;
-        self.hub.reset(self.stage.revision);
         Ok(())
     }
 

@@ -146,18 +146,22 @@ impl Core {
         f(&mut self.tokens.lock(), self.clock.now())
     }
 
-    /// Replaces the contents atomically for all readers.
-    pub(crate) fn replace(&self, engine: Arc<Engine>, contents: Contents) {
+    /// Replaces the contents atomically for all readers. Returns those parts of the old ones that
+    /// take long to free.
+    pub(crate) fn replace(
+        &self,
+        engine: Arc<Engine>,
+        contents: Contents,
+    ) -> (Arc<Engine>, LeaseTable, Index) {
         let mut index = self.index.write();
-        // The old contents are freed last, when readers no longer wait.
-        let _old_engine = mem::replace(&mut *self.engine.write(), engine);
-        let _old_leases = mem::replace(&mut *self.leases.write(), contents.leases);
+        let old_engine = mem::replace(&mut *self.engine.write(), engine);
+        let old_leases = mem::replace(&mut *self.leases.write(), contents.leases);
         *self.members.write() = contents.members;
         // Entries that this member skips may have assigned or revoked tokens.
         self.publish_auth(contents.auth, &[TokenChange::ForgetAll]);
         self.alarm_flags.follow(&contents.agreed.alarms);
         *self.agreed.write() = contents.agreed;
-        let _old_index = mem::replace(&mut *index, contents.index);
+        let old_index = mem::replace(&mut *index, contents.index);
         drop(index);
 
         self.set_applied(contents.applied);
@@ -169,6 +173,7 @@ impl Core {
         self.lease_version.send_replace(version);
         self.notify_members();
         self.agreed_version.send_modify(|version| *version += 1);
+        (old_engine, old_leases, old_index)
     }
 
     /// Notifies subscribers that the member table has changed.

@@ -188,10 +188,12 @@ impl Hub {
         exposed
     }
 
-    /// Continues from `revision` after the contents were replaced.
-    pub(crate) fn reset(&self, revision: i64) {
-        self.replay_cache.forget();
+    /// Continues from `revision` with the contents that `expose` makes readable. That runs under the
+    /// hub's lock, as in [`Hub::publish`].
+    pub(crate) fn reset<T>(&self, revision: i64, expose: impl FnOnce() -> T) -> T {
         let mut inner = self.inner.lock();
+        let exposed = expose();
+        self.replay_cache.forget();
         self.newest.store(revision, Ordering::SeqCst);
         let synced_before = 1 + if planted!(WatchSkipsSnapshot) {
             revision
@@ -216,6 +218,7 @@ impl Hub {
                 }
             }
         }
+        exposed
     }
 
     /// Adds a watcher that starts at `start` (0: the next revision); returns the current revision

@@ -637,7 +637,7 @@ mod tests {
         let watch_id = stream.next_queued().unwrap();
         let slot = &stream.watchers[&watch_id].slot;
         slot.queued.store(false, Ordering::SeqCst);
-        stream.hub.reset(revision);
+        stream.hub.reset(revision, || ());
 
         let response = stream.ready().expect("the history is sent").decoded();
         assert_eq!(response.events.len(), 1);
