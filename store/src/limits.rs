@@ -278,6 +278,10 @@ pub const FLUSH_INTERVAL: Duration = Duration::from_secs(30);
 pub const LOG_KEEP_ENTRIES: u64 = 100_000;
 /// Log size above which those are truncated too.
 pub const LOG_KEEP_BYTES: u64 = 256 << 20;
+/// On a small disk, the log keeps at most the free space divided by this.
+pub(crate) const LOG_KEEP_FREE_DIVISOR: u64 = 4;
+/// It keeps this many segments even so, or each purge would need a flush of the state.
+pub(crate) const LOG_KEEP_SEGMENTS_MIN: u64 = 2;
 /// Entries per append; [`LOG_READ_BYTES_MAX`] bounds the bytes.
 pub const APPEND_ENTRIES_MAX: u64 = 4096;
 /// Proposals in flight per member; more fail with `etcdserver: too many requests`.

@@ -1,9 +1,14 @@
 //! Log compaction: flushes the state, and purges the entries that a flush covers.
 
+use super::Tuning;
 use super::replica::Replica;
 use crate::consensus::Storage;
+use crate::io::disk::disk;
 use crate::io::time::Instant;
-use crate::limits::{FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL, LOG_RETAINED_BYTES};
+use crate::limits::{
+    FLUSH_BYTES, FLUSH_INTERVAL, LOG_COMPACTION_INTERVAL, LOG_KEEP_FREE_DIVISOR,
+    LOG_KEEP_SEGMENTS_MIN, LOG_RETAINED_BYTES,
+};
 
 /// Whether to flush the state now. `unflushed` counts the entries applied since the last flush.
 fn flush_is_due(
@@ -16,6 +21,13 @@ fn flush_is_due(
         && (unflushed >= unflushed_max
             || unflushed_bytes >= FLUSH_BYTES
             || since_last >= FLUSH_INTERVAL)
+}
+
+/// Old entries only spare a follower a snapshot, so on a small disk they make way for data.
+fn bytes_to_keep(tuning: &Tuning, free_bytes: Option<u64>) -> u64 {
+    let affordable = free_bytes.map_or(u64::MAX, |free| free / LOG_KEEP_FREE_DIVISOR);
+    let least = LOG_KEEP_SEGMENTS_MIN * tuning.segment_bytes;
+    tuning.keep_bytes.min(affordable.max(least))
 }
 
 pub(super) async fn run(replica: &Replica) {
@@ -50,9 +62,12 @@ async fn purge_log(replica: &Replica) {
         })
     };
 
+    let free_bytes = disk().free_bytes(&replica.config.log_dir());
+    let keep_bytes = bytes_to_keep(&replica.config.tuning, free_bytes);
+
     // Only entries that a flush covers may go.
     let flushed = replica.raft.snapshot_end().checked_sub(1);
-    let by_size = last_beyond(replica.config.tuning.keep_bytes);
+    let by_size = last_beyond(keep_bytes);
     if by_size > flushed {
         // RocksDB flushes large entries by itself, so no other limit is reached.
         replica.raft.snapshot().await;
@@ -72,6 +87,17 @@ mod tests {
 
     use super::*;
     use crate::limits::FLUSH_ENTRIES;
+
+    #[test]
+    fn a_small_disk_keeps_less_log() {
+        let kept_mib = |free_mib: Option<u64>| {
+            let free_bytes = free_mib.map(|free| free << 20);
+            bytes_to_keep(&Tuning::default(), free_bytes) >> 20
+        };
+
+        let free = [None, Some(100_000), Some(1024), Some(200), Some(0)];
+        assert_eq!(free.map(kept_mib), [256, 256, 256, 50, 32]);
+    }
 
     #[test]
     fn a_flush_is_due_by_entries_bytes_or_time_if_anything_changed() {
