@@ -150,6 +150,8 @@ pub(crate) const PATH_TEST_ROUND_TRIPS: u32 = 8;
 pub(crate) const PATH_MESSAGE_ROUND_TRIPS: u32 = 3;
 /// Probes that must overtake a path test before it fails.
 pub(crate) const PATH_TEST_ANSWERS: u64 = 3;
+/// Path tests that must fail in a row before the log blames the path.
+pub(crate) const PATH_TESTS_BEFORE_WARNING: u32 = 3;
 /// Delay beyond three base round trips from which a link may be congested.
 pub(crate) const CONGESTION_DELAY: Duration = Duration::from_millis(200);
 /// How long the delay must last. Longer election timeouts extend this.

@@ -14,7 +14,7 @@ use crate::ids::MemberId;
 use crate::io::time::Instant;
 use crate::limits::{
     BASE_ROUND_TRIP_DRIFT, CALL_ROUND_TRIPS, CONGESTION_DELAY, HOLDER_SILENCE, PATH_TEST_ANSWERS,
-    PEER_ROUND_TRIP_MAX, PEER_SILENCE,
+    PATH_TESTS_BEFORE_WARNING, PEER_ROUND_TRIP_MAX, PEER_SILENCE,
 };
 
 /// For each member that has reported, the members to which its calls do not get through.
@@ -32,8 +32,9 @@ pub(super) struct Link {
     /// When the first probe since the last answer was started.
     unanswered_since: Option<Instant>,
     pub(super) answers: u64,
-    /// Small messages get through, but a large one has not, or too slowly.
-    pub(super) is_degraded: bool,
+    /// Path tests in a row in which small messages got through, but a large one did not, or too
+    /// slowly.
+    failed_path_tests: u32,
     /// The latest verdict of `congestion`.
     pub(super) is_congested: bool,
 
@@ -49,6 +50,12 @@ pub(super) struct Deadline {
     since: Instant,
     round_trips: u32,
     answers: u64,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(super) enum PathNews {
+    Degraded,
+    Recovered,
 }
 
 impl Link {
@@ -115,6 +122,23 @@ impl Link {
             && now >= deadline.since + PEER_SILENCE + deadline.round_trips * self.round_trip()
     }
 
+    /// Returns what the operator should be told. A single failure is no news, because an overloaded
+    /// machine fails a test now and then.
+    pub(super) fn record_path_test(&mut self, has_failed: bool) -> Option<PathNews> {
+        let was_reported = self.failed_path_tests >= PATH_TESTS_BEFORE_WARNING;
+        if !has_failed {
+            self.failed_path_tests = 0;
+            return was_reported.then_some(PathNews::Recovered);
+        }
+
+        self.failed_path_tests = self.failed_path_tests.saturating_add(1);
+        (self.failed_path_tests == PATH_TESTS_BEFORE_WARNING).then_some(PathNews::Degraded)
+    }
+
+    fn is_degraded(&self) -> bool {
+        self.failed_path_tests > 0
+    }
+
     fn silence(&self, now: Instant) -> Duration {
         self.unanswered_since
             .map_or(Duration::ZERO, |since| now.saturating_duration_since(since))
@@ -175,7 +199,7 @@ impl Links {
         self.0
             .lock()
             .iter()
-            .filter(|(_, link)| link.is_silent(now) || link.is_degraded)
+            .filter(|(_, link)| link.is_silent(now) || link.is_degraded())
             .map(|(member, _)| *member)
             .collect()
     }
@@ -184,14 +208,14 @@ impl Links {
         self.0
             .lock()
             .iter()
-            .filter(|(_, link)| link.is_degraded)
+            .filter(|(_, link)| link.is_degraded())
             .map(|(member, _)| *member)
             .collect()
     }
 
     pub(super) fn are_mostly_degraded(&self) -> bool {
         let links = self.0.lock();
-        2 * links.values().filter(|link| link.is_degraded).count() > links.len()
+        2 * links.values().filter(|link| link.is_degraded()).count() > links.len()
     }
 
     /// The reports of `me`, and of the members that answer it.
@@ -234,6 +258,19 @@ mod tests {
             (0..60).for_each(|_| link.record(far, &Report::default()));
             assert_eq!(link.is_congested, is_congested);
         }
+    }
+
+    #[test]
+    fn only_a_path_that_keeps_failing_is_reported() {
+        let mut link = Link::default();
+        let mut news = |failures: &[bool]| {
+            let news = failures.iter().map(|failed| link.record_path_test(*failed));
+            news.flatten().collect::<Vec<_>>()
+        };
+
+        assert_eq!(news(&[true, true, false, true, false]), []);
+        assert_eq!(news(&[true; 5]), [PathNews::Degraded]);
+        assert_eq!(news(&[false; 2]), [PathNews::Recovered]);
     }
 
     #[test]

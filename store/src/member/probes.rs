@@ -13,7 +13,9 @@ use futures::{FutureExt, StreamExt};
 
 use super::congestion;
 use super::copies::Copies;
+use super::laggards::Laggards;
 use super::leadership::Contact;
+use super::links::PathNews;
 use super::replica::Replica;
 use super::report::{self, Details, Report};
 use super::rollback::Rollback;
@@ -221,15 +223,17 @@ impl Probes {
         };
 
         // A member that has gone says nothing about the path.
-        let Some(is_degraded) = verdict else { return };
-        let was_degraded = std::mem::replace(&mut links.to(member).is_degraded, is_degraded);
-        match (was_degraded, is_degraded) {
-            (false, true) => tracing::warn!(
+        let Some(has_failed) = verdict else { return };
+        let news = links.to(member).record_path_test(has_failed);
+        match news {
+            Some(PathNews::Degraded) => tracing::warn!(
                 %member,
                 "only small messages reach a member: check the MTU and the bandwidth of the path to it"
             ),
-            (true, false) => tracing::info!(%member, "large messages reach a member again"),
-            _ => {}
+            Some(PathNews::Recovered) => {
+                tracing::info!(%member, "large messages reach a member again")
+            }
+            None => {}
         }
     }
 
