@@ -13,6 +13,7 @@ mod tests;
 mod websocket;
 
 use std::collections::HashMap;
+use std::error::Error as _;
 use std::sync::Arc;
 
 use axum::Router;
@@ -140,7 +141,7 @@ impl Gateway {
                         values.push(piece);
                     }
                 }
-                Some(Err(error)) => return Err(Status::invalid_argument(error.to_string())),
+                Some(Err(error)) => return Err(body_failure(error)),
                 None => {
                     values.end()?;
                     return Ok(Bytes::new());
@@ -161,6 +162,15 @@ impl Gateway {
             request.extensions_mut().insert(account.clone());
         }
         request
+    }
+}
+
+/// The port gives its own status to a body that has lost its buffer.
+fn body_failure(error: axum::Error) -> Status {
+    let mut causes = std::iter::successors(error.source(), |cause| (*cause).source());
+    match causes.find_map(|cause| cause.downcast_ref::<Status>()) {
+        Some(status) => status.clone(),
+        None => Status::invalid_argument(error.to_string()),
     }
 }
 

@@ -223,6 +223,10 @@ impl Session {
                 let chunk = match session.next().await {
                     Ok(Ok(first)) => session.chunk(first, Some(Budget::BATCH)),
                     Ok(Err(Heavy)) => {
+                        // An empty chunk tells the port that the next one is built whether or not
+                        // it polls.
+                        yield Ok(Bytes::new());
+
                         let (returned, chunk) = offload(async move {
                             let chunk = session.watch.ready().map(|first| session.chunk(first, None));
                             (session, chunk)

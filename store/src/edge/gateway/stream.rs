@@ -16,7 +16,7 @@ use tonic::{Status, Streaming};
 
 use super::json::{Encoded, Splitter};
 use super::table::Call;
-use super::{Gateway, answer, json};
+use super::{Gateway, answer, body_failure, json};
 
 /// The chunks of a request body.
 pub(super) type Pieces = BoxStream<'static, Result<Bytes, Status>>;
@@ -27,10 +27,7 @@ pub(super) async fn over_http(
     head: &Parts,
     body: Body,
 ) -> Result<Response, Status> {
-    let pieces = body
-        .into_data_stream()
-        .map_err(|error| Status::invalid_argument(error.to_string()))
-        .boxed();
+    let pieces = body.into_data_stream().map_err(body_failure).boxed();
     let mut answers = match open(gateway, call, head, pieces).await {
         Ok(answers) => answers,
         Err(status) => return Ok(failed(&status)),
