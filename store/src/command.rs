@@ -185,6 +185,29 @@ impl Command {
     }
 }
 
+/// What the leader must know of a command before it appends it.
+#[derive(Clone, Copy, Debug, PartialEq, Eq)]
+pub(crate) enum Subject {
+    Grant(LeaseId),
+    /// It may change what a caller is permitted to do.
+    Auth,
+    Other,
+}
+
+impl Subject {
+    /// Takes an encoded [`Command`].
+    pub(crate) fn of(command: &[u8]) -> Self {
+        match command.split_first() {
+            Some((&LEASE_GRANT, body)) => pb::LeaseGrantRequest::decode(body)
+                .map_or(Self::Other, |grant| Self::Grant(LeaseId(grant.id))),
+            // A member that does not know a token yet waits for it anyway.
+            Some((&auth::ASSIGN_TOKEN, _)) => Self::Other,
+            Some((auth::FIRST_KIND..=auth::LAST_KIND, _)) => Self::Auth,
+            _ => Self::Other,
+        }
+    }
+}
+
 fn encode(kind: u8, body: &impl Message) -> Bytes {
     let mut buffer = BytesMut::with_capacity(1 + body.encoded_len());
     buffer.put_u8(kind);

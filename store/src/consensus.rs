@@ -14,6 +14,7 @@ use crate::command::{Command, Reply};
 use crate::mvcc::cost::{Budget, Heavy};
 use crate::state::{self, Applied, Context, State};
 
+mod announcements;
 mod batch;
 #[cfg(test)]
 mod encoding_tests;

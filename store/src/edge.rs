@@ -13,6 +13,7 @@ mod election;
 mod gateway;
 mod health;
 mod http;
+mod keep_alive;
 mod kv;
 mod lease;
 mod lock;

@@ -27,6 +27,15 @@ pub const LEASE_CHECKPOINT_PAUSE: Duration = Duration::from_millis(1);
 pub const LEASE_EXPIRE_BATCH: usize = 512;
 /// Time after which the revoke of an expired lease is retried.
 pub const LEASE_REVOKE_RETRY: Duration = Duration::from_secs(3);
+/// Renewals of one stream that await their answer; above it, the server stops reading the stream.
+pub(crate) const RENEWALS_UNANSWERED_MAX: usize = 16_384;
+/// The same for its rounds, each of which has the renewals that arrived together.
+pub(crate) const RENEWAL_ROUNDS_MAX: usize = 256;
+/// Leases that a follower renews with one call to the leader.
+pub(crate) const RENEWALS_PER_CALL: usize = 1024;
+/// A follower's concurrent calls about leases; more wait. It leaves most of [`PEER_CALLS_RUNNING`]
+/// to reads and votes.
+pub(crate) const LEASE_CALLS_MAX: usize = 240;
 
 /// Replies queued on a watch stream; above it the server stops reading requests.
 pub const WATCH_REPLIES_WAITING: usize = 256;
@@ -118,6 +127,9 @@ pub(crate) const PEER_APPEND_BYTES_IN_FLIGHT: usize = 64 << 20;
 pub(crate) const ANNOUNCEMENT_BACKLOG_BYTES: u64 = 4 << 20;
 /// The same for the heartbeats that confirm reads, of 36 bytes each.
 pub(crate) const CONFIRMATION_BACKLOG_BYTES: u64 = 16 << 10;
+/// Time, to which round trips are added, after which a follower that lacks an entry counts as
+/// catching up. The leader then announces no syncs.
+pub(crate) const FOLLOWER_LAG_MAX: Duration = Duration::from_secs(1);
 /// How long reads wait for a confirmation that is under way before they start their own. On a LAN
 /// it ends sooner, and waiting makes the batches larger.
 pub(crate) const CONFIRMATION_STAGGER: Duration = Duration::from_millis(4);

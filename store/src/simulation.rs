@@ -33,6 +33,7 @@ mod findings;
 mod gray_tests;
 mod images;
 mod lease_tests;
+mod lock_tests;
 mod network;
 mod operator;
 mod plan;

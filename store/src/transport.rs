@@ -81,9 +81,11 @@ pub enum Kind {
     Synced,
     /// In place of a `SnapshotChunk` that the receiver may have.
     SnapshotDigest,
+    /// A `KeepAlive` for many leases.
+    Renewals,
 }
 
-const KINDS: [Kind; 23] = [
+const KINDS: [Kind; 24] = [
     Kind::Append,
     Kind::Vote,
     Kind::PreVote,
@@ -107,6 +109,7 @@ const KINDS: [Kind; 23] = [
     Kind::Moved,
     Kind::Synced,
     Kind::SnapshotDigest,
+    Kind::Renewals,
 ];
 
 impl Kind {

@@ -19,9 +19,10 @@ pub fn command(rest: &[String]) -> Result<(), Failure> {
             rest.join(" ")
         }
         ["--planted"] => rest.join(" "),
+        ["--planted", _] if part == "store" => rest.join(" "),
         _ => {
             return Err(Failure::new(
-                "usage: cargo xtask simulate [--controllers] [--seed NUMBER | --minutes NUMBER | --planted]",
+                "usage: cargo xtask simulate [--controllers] [--seed NUMBER | --minutes NUMBER | --planted [BUG]]",
             ));
         }
     };

@@ -47,6 +47,19 @@ impl Caller {
         }
     }
 
+    /// What follows the caller in an entry; `None` if the bytes are truncated.
+    pub(crate) fn skip(bytes: &[u8]) -> Option<&[u8]> {
+        match bytes.split_first() {
+            Some((&INTERNAL, rest)) => Some(rest),
+            Some((&USER, rest)) => {
+                let (_revision, rest) = rest.split_first_chunk::<8>()?;
+                let (name_length, rest) = rest.split_first_chunk()?;
+                rest.get(u32::from_le_bytes(*name_length) as usize..)
+            }
+            _ => Some(bytes),
+        }
+    }
+
     /// Splits the caller off the front of an entry; `None` if the bytes are truncated or invalid.
     pub(crate) fn decode(bytes: &mut Bytes) -> Option<Self> {
         match bytes.first() {

@@ -9,6 +9,8 @@ use kontiki_data_dir::format;
 
 /// The first protocol in which a leader announces how far it has synced its log.
 pub(crate) const PROTOCOL_SYNCED: u16 = 3;
+/// The first in which one call renews many leases.
+pub(crate) const PROTOCOL_RENEWALS: u16 = 4;
 
 /// What a member announces in the handshake.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
@@ -46,7 +48,7 @@ impl Versions {
     /// This release, with a new data directory.
     pub const CURRENT: Self = Self {
         protocol_min: 2,
-        protocol_max: PROTOCOL_SYNCED,
+        protocol_max: PROTOCOL_RENEWALS,
         format: format::INITIAL,
         format_max: format::NEWEST,
     };

@@ -59,7 +59,7 @@ const ROLE_ADD: u8 = 27;
 const ROLE_DELETE: u8 = 28;
 const ROLE_GRANT_PERMISSION: u8 = 29;
 const ROLE_REVOKE_PERMISSION: u8 = 30;
-const ASSIGN_TOKEN: u8 = 31;
+pub(super) const ASSIGN_TOKEN: u8 = 31;
 
 impl AuthCommand {
     pub(crate) fn encode(&self) -> Bytes {

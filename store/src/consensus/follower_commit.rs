@@ -5,6 +5,7 @@
 //! then no longer bounds what clients have seen: reads need [`FollowerCommit::announced`] as well.
 //! `docs/design/round-trips.md` has the argument.
 
+use std::collections::BTreeSet;
 use std::sync::Arc;
 
 use futures::FutureExt as _;
@@ -12,6 +13,7 @@ use openraft::async_runtime::watch::WatchReceiver as _;
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
+use super::announcements::{Announced, Received};
 use super::raft::Core;
 use super::types::{AppendEntriesRequest, LogId, StoredMembership, Vote};
 use super::wire;
@@ -24,10 +26,12 @@ use crate::transport::{Kind, Lane};
 pub(super) struct FollowerCommit {
     core: Core,
     clients: Arc<Clients>,
-    /// The last announcement of this member, as a leader.
-    announced: Mutex<Option<LogId>>,
-    /// The highest one of other members. An entry is announced only by the leader in its id.
-    received: Mutex<Option<LogId>>,
+    /// By this member, as a leader.
+    announced: Mutex<Announced>,
+    /// The followers that get no announcements for now.
+    withheld: Mutex<BTreeSet<MemberId>>,
+    /// From other members. An entry is announced only by the leader in its id.
+    received: Mutex<Received>,
     has_received: Notify,
 }
 
@@ -37,20 +41,28 @@ impl FollowerCommit {
             core,
             clients,
             announced: Mutex::default(),
+            withheld: Mutex::default(),
             received: Mutex::default(),
             has_received: Notify::new(),
         }
     }
 
-    /// The last entry that a follower may have committed without this member's knowledge.
-    pub(super) fn announced(&self) -> Option<LogId> {
-        *self.announced.lock()
+    pub(super) fn announced(&self) -> Announced {
+        self.announced.lock().clone()
+    }
+
+    pub(super) fn withhold(&self, followers: BTreeSet<MemberId>) {
+        *self.withheld.lock() = followers;
     }
 
     pub(super) fn receive(&self, announced: LogId) {
-        let mut received = self.received.lock();
-        *received = (*received).max(Some(announced));
+        self.received.lock().receive(announced);
         self.has_received.notify_one();
+    }
+
+    /// An entry beyond which this member has committed nothing by itself, if it knows one.
+    pub(super) fn commit_bound(&self) -> Option<LogId> {
+        self.received.lock().bound()
     }
 
     /// Returns when Raft has stopped.
@@ -79,13 +91,18 @@ impl FollowerCommit {
                 continue;
             };
 
-            let received = self.received.lock().filter(is_due);
             if leads {
                 self.announce(flushed.vote, synced);
-            } else if planted!(AppendTakenForSync) {
-                self.commit(flushed.vote, synced);
-            } else if let Some(received) = received {
-                self.commit(flushed.vote, synced.min(received));
+                continue;
+            }
+
+            let announced = if planted!(AppendTakenForSync) {
+                Some(synced)
+            } else {
+                self.received.lock().last().filter(is_due)
+            };
+            if let Some(announced) = announced {
+                self.commit(synced.min(announced), announced, (flushed.vote, synced));
             }
         }
     }
@@ -100,27 +117,28 @@ impl FollowerCommit {
         }
 
         // Behind the entries, so that it rarely wakes a follower before them.
-        let followers: Vec<Ordered> = membership
+        let followers: Vec<(MemberId, Ordered)> = membership
             .voter_ids()
             .filter(|voter| *voter != me)
-            .filter_map(|voter| self.clients.open_connection(voter, Lane::Append))
+            .filter_map(|voter| Some((voter, self.clients.open_connection(voter, Lane::Append)?)))
             .collect();
         // An older release would close the connection. It would also wait in vain for a read index
         // that a change of leader has cut off the log.
-        if followers.is_empty() || !followers.iter().all(|to| to.speaks(PROTOCOL_SYNCED)) {
+        if !followers.iter().all(|(_, to)| to.speaks(PROTOCOL_SYNCED)) {
             return;
         }
 
-        // Recorded first, or a read could miss what a follower has made of it.
-        let mut announced = self.announced.lock();
-        *announced = (*announced).max(Some(synced));
-
         let body = wire::encode_log_id(&synced);
-        for follower in followers {
-            if follower.has_room(ANNOUNCEMENT_BACKLOG_BYTES) {
-                // Nothing answers it. If it is lost, the follower waits for the commit index.
-                drop(follower.call(Kind::Synced, body.clone()));
+        let withheld = self.withheld.lock();
+        for (follower, connection) in followers {
+            if withheld.contains(&follower) || !connection.has_room(ANNOUNCEMENT_BACKLOG_BYTES) {
+                continue;
             }
+
+            // Recorded first, or a read could miss what the follower has made of it.
+            self.announced.lock().record(follower, synced);
+            // Nothing answers it. If it is lost, the follower waits for the commit index.
+            drop(connection.call(Kind::Synced, body.clone()));
         }
     }
 
@@ -134,8 +152,23 @@ impl FollowerCommit {
         is_current.then(|| metrics.membership_config.clone())
     }
 
-    /// Hands Raft the heartbeat that the leader is going to send.
-    fn commit(&self, vote: Vote, committed: LogId) {
+    /// Hands Raft the heartbeat that the leader is going to send. `synced` is the last entry on this
+    /// member's disk, and `vote` the one with which it was written.
+    fn commit(&self, committed: LogId, announced: LogId, (vote, synced): (Vote, LogId)) {
+        assert!(
+            committed.leader_id == announced.leader_id && committed.index <= announced.index,
+            "a follower commits only an entry of the announcing leader's term, up to the announcement"
+        );
+        assert!(
+            vote.leader_id == announced.leader_id
+                && synced.leader_id == announced.leader_id
+                && committed.index <= synced.index,
+            "a follower commits only what it has synced while its vote was for the announcing leader"
+        );
+
+        // Noted first, or the leader could be told that this has not happened.
+        self.received.lock().note_committed(committed);
+
         let heartbeat = AppendEntriesRequest {
             vote,
             prev_log_id: None,

@@ -7,7 +7,7 @@
 //! leader lease is longer than any of ours, and overridden: the member says when to campaign, and
 //! when a vote would disrupt a leader. No read relies on a lease.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fmt::Display;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
@@ -25,7 +25,7 @@ use tokio::sync::oneshot;
 use super::follower_commit::FollowerCommit;
 use super::log_store::LogStore;
 use super::network::Network;
-use super::read_quorum::{Witness, confirmed_commit};
+use super::read_quorum::{self, Testimony, Witness};
 use super::responder::Replier;
 use super::retention::Retention;
 use super::state_machine::{Machine, SnapshotData};
@@ -355,29 +355,37 @@ impl Raft {
             return None;
         }
 
-        // Taken first, so that it is of the confirmed term, or of an earlier one and then lower.
-        let announced = self.announced();
-        let committed = confirmed_commit(&self.core, &self.clients, witness).await?;
-        if planted!(ReadAtCommitIndex) {
-            return Some(committed);
-        }
-        announced.max(Some(committed))
+        let announced = self.follower_commit.announced();
+        read_quorum::read_index(&self.core, &self.clients, announced, witness).await
     }
 
     /// The last entry that followers may have committed before this member, as their leader.
     pub(crate) fn announced(&self) -> Option<LogId> {
-        self.follower_commit.announced()
+        self.follower_commit.announced().last()
     }
 
-    /// The vote with which this member can be its leader's [`Witness`].
-    pub(crate) fn vouch(&self) -> Option<Vote> {
+    /// Announces nothing to these followers, until the next call.
+    pub(crate) fn withhold_announcements(&self, followers: BTreeSet<MemberId>) {
+        self.follower_commit.withhold(followers);
+    }
+
+    /// An entry beyond which this member has committed nothing by itself, if it knows one.
+    pub(crate) fn commit_bound(&self) -> Option<LogId> {
+        self.follower_commit.commit_bound()
+    }
+
+    /// What makes this member its leader's [`Witness`].
+    pub(crate) fn vouch(&self) -> Option<Testimony> {
         // A copy of a member, or one whose disk was rolled back, does not know all its votes. The
         // first gets no heartbeats, and the second may not campaign.
         let followed = (*self.followed.lock())?;
         // From the log, which has a vote before any candidate does. The metrics have it later.
         let vote: Vote = codec::decode(&self.log.vote()).ok()?;
 
-        (vote == followed && !self.abstains()).then_some(vote)
+        (vote == followed && !self.abstains()).then(|| Testimony {
+            vote,
+            commit_bound: self.commit_bound(),
+        })
     }
 
     /// Announces what a leader has synced, and commits it on a follower, until Raft stops.

@@ -3,12 +3,19 @@
 //! That takes a quorum of members that had not voted for one. Each read sends heartbeats of its
 //! own, because openraft has only one in flight per follower. A follower that asks for a read index
 //! vouches for the leader with its vote, and so among three voters needs no heartbeat at all.
+//!
+//! Either way, a follower also says how far it has committed by itself. So a read does not wait for
+//! an announced entry that is still on its way to the follower, or to its disk.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
 
 use futures::{FutureExt as _, StreamExt as _};
 use openraft::LinearizerOption;
+use serde::{Deserialize, Serialize};
+use tokio::sync::oneshot;
 
+use super::announcements::Announced;
 use super::follower_commit::is_one_of_three;
 use super::raft::Core;
 use super::types::{AppendEntriesRequest, AppendEntriesResponse, LogId, StoredMembership, Vote};
@@ -20,44 +27,77 @@ use crate::limits::{CONFIRMATION_BACKLOG_BYTES, RAFT_CALL_TIMEOUT_MIN};
 use crate::transport::client::Clients;
 use crate::transport::{Kind, Lane};
 
-/// A member, and its vote at some time after the read began.
-#[derive(Clone, Copy, Debug)]
-pub(crate) struct Witness {
-    pub(crate) member: MemberId,
+/// What a follower says of itself, at some time after a read began.
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Testimony {
     pub(crate) vote: Vote,
+    /// It has committed no later entry by itself.
+    pub(crate) commit_bound: Option<LogId>,
 }
 
-/// The leader's commit index, or the first entry of its term if that is later. `None` if this
-/// member does not lead, or no quorum confirms it.
-pub(super) async fn confirmed_commit(
+impl Testimony {
+    pub(crate) fn of(self, member: MemberId) -> Witness {
+        Witness {
+            member,
+            testimony: self,
+        }
+    }
+}
+
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Witness {
+    member: MemberId,
+    testimony: Testimony,
+}
+
+/// The last entry that any member may have committed, or the first entry of the leader's term if
+/// that is later. `None` if this member does not lead, or no quorum confirms it.
+///
+/// `announced` is from before the call, so that it is of the confirmed term, or of an earlier one
+/// and then lower.
+pub(super) async fn read_index(
     core: &Core,
     clients: &Clients,
+    mut announced: Announced,
     witness: Option<Witness>,
 ) -> Option<LogId> {
     // Within its lease, openraft answers at once. Only the index is taken from it, not the proof.
     let within_lease = LinearizerOption::new(None, true);
     // Both from Raft's own task, because its metrics lag.
-    let (linearizer, state) = futures::future::join(
-        core.get_read_linearizer(within_lease),
-        core.with_raft_state(|state| {
-            (
-                *state.vote_ref(),
-                state.membership_state.effective().clone(),
-            )
-        }),
-    )
-    .await;
+    let linearizer = core.get_read_linearizer(within_lease);
+    let (linearizer, state) = futures::future::join(linearizer, vote_and_membership(core)).await;
 
-    let (vote, membership) = state.ok()?;
+    let (vote, membership) = state?;
     let linearizer = linearizer.ok()?;
     let read = linearizer.read_log_id();
     if *read.committed_leader_id() != vote.leader_id {
         return None;
     }
 
-    let is_vouched_for = witness.is_some_and(|witness| vouches(witness, vote, &membership));
-    let is_confirmed = is_vouched_for || poll_voters(clients, vote, &membership).await;
-    is_confirmed.then(|| LogId::new(vote.leader_id, read.index()))
+    if let Some(witness) = witness.filter(|witness| vouches(*witness, vote, &membership)) {
+        announced.narrow(witness.member, witness.testimony.commit_bound);
+    } else if !poll_voters(core, clients, (vote, &membership), &mut announced).await {
+        return None;
+    }
+
+    let committed = Some(LogId::new(vote.leader_id, read.index()));
+    if planted!(ReadAtCommitIndex) {
+        return committed;
+    }
+    committed.max(announced.last())
+}
+
+/// openraft's `with_raft_state` would log an error whenever its caller is cancelled.
+async fn vote_and_membership(core: &Core) -> Option<(Vote, Arc<StoredMembership>)> {
+    let (sender, state) = oneshot::channel();
+    let request = core.external_request(move |state| {
+        let membership = state.membership_state.effective().clone();
+        // The read may have been cancelled.
+        let _ = sender.send((*state.vote_ref(), membership));
+    });
+
+    request.await.ok()?;
+    state.await.ok()
 }
 
 fn vouches(witness: Witness, vote: Vote, membership: &StoredMembership) -> bool {
@@ -66,11 +106,17 @@ fn vouches(witness: Witness, vote: Vote, membership: &StoredMembership) -> bool 
         && is_one_of_three(membership, leader)
         && is_one_of_three(membership, witness.member);
 
-    witness.vote == vote && (is_pair || planted!(VouchedInAnyConfiguration))
+    witness.testimony.vote == vote && (is_pair || planted!(VouchedInAnyConfiguration))
 }
 
-/// Sends a heartbeat to each voter. Returns whether a quorum accepts it.
-async fn poll_voters(clients: &Clients, vote: Vote, membership: &StoredMembership) -> bool {
+/// Sends a heartbeat to each voter, and narrows `announced` by the answers. Returns whether a quorum
+/// accepts it.
+async fn poll_voters(
+    core: &Core,
+    clients: &Clients,
+    (vote, membership): (Vote, &StoredMembership),
+    announced: &mut Announced,
+) -> bool {
     let leader = vote.leader_id.node_id;
     let mut accepted = BTreeSet::from([leader]);
     if is_quorum(membership, &accepted) {
@@ -94,19 +140,36 @@ async fn poll_voters(clients: &Clients, vote: Vote, membership: &StoredMembershi
         }
     }
 
+    let mut commits = core.watch_commit_progress();
     let count = async {
-        while let Some((voter, answer)) = answers.next().await {
-            if let Ok(Ok(AppendEntriesResponse::Success)) = answer.map(wire::decode_append_response)
+        loop {
+            // After the quorum, a further answer matters only while it could spare the read a wait.
+            let is_confirmed = is_quorum(membership, &accepted);
+            if is_confirmed && announced.last() <= commits.get() {
+                return;
+            }
+
+            let answer = tokio::select! {
+                biased;
+                answer = answers.next() => answer,
+                Ok(()) = commits.changed(), if is_confirmed => continue,
+            };
+            let Some((voter, answer)) = answer else {
+                return;
+            };
+
+            if let Ok(Ok((AppendEntriesResponse::Success, commit_bound))) =
+                answer.map(wire::decode_heartbeat_response)
             {
                 accepted.insert(voter);
-            }
-            if is_quorum(membership, &accepted) {
-                return true;
+                announced.narrow(voter, commit_bound);
             }
         }
-        false
     };
-    timeout(RAFT_CALL_TIMEOUT_MIN, count).await.unwrap_or(false)
+
+    // What has been counted until a timeout holds.
+    let _ = timeout(RAFT_CALL_TIMEOUT_MIN, count).await;
+    is_quorum(membership, &accepted)
 }
 
 /// A joint configuration needs a majority of each of its parts.
@@ -145,11 +208,15 @@ mod tests {
     fn only_another_of_three_voters_vouches_and_only_with_the_leaders_vote() {
         let vote = |term| Vote::new_committed(term, MemberId(1));
         let counts = |member, term, parts: &[&[u64]]| {
-            let witness = Witness {
-                member: MemberId(member),
+            let testimony = Testimony {
                 vote: vote(term),
+                commit_bound: None,
             };
-            vouches(witness, vote(5), &configuration(parts))
+            vouches(
+                testimony.of(MemberId(member)),
+                vote(5),
+                &configuration(parts),
+            )
         };
 
         assert!(counts(2, 5, &[&[1, 2, 3]]));

@@ -15,7 +15,7 @@ use tokio::sync::oneshot;
 
 use super::types::CommandBytes;
 use crate::auth::Caller;
-use crate::command::{Command, DecodeError, Reply};
+use crate::command::{Command, DecodeError, Reply, Subject};
 use crate::ids::MemberId;
 
 const HEADER: usize = 16;
@@ -127,6 +127,12 @@ pub fn decode(mut bytes: Bytes) -> Result<(Origin, Caller, Command), DecodeError
     Ok((origin, caller, Command::decode(bytes)?))
 }
 
+/// What an entry's payload is about, without the cost of decoding it.
+pub(crate) fn subject(payload: &[u8]) -> Subject {
+    let command = payload.get(HEADER..).and_then(Caller::skip);
+    command.map_or(Subject::Other, Subject::of)
+}
+
 /// A pending proposal; dropping it abandons the reply, not the entry.
 #[derive(Debug)]
 pub struct Request {
@@ -156,7 +162,35 @@ mod tests {
     use kontiki_api::etcdserverpb as pb;
 
     use super::*;
+    use crate::auth::AuthCommand;
     use crate::command::Response;
+    use crate::ids::LeaseId;
+
+    #[test]
+    fn the_subject_of_an_entry_is_found_behind_any_caller() {
+        let alice = Caller::User {
+            name: "alice".into(),
+            revision: 3,
+        };
+        let grant = pb::LeaseGrantRequest { id: 7, ttl: 5 };
+        let subjects = [
+            (Command::LeaseGrant(grant), Subject::Grant(LeaseId(7))),
+            (Command::Auth(AuthCommand::Enable), Subject::Auth),
+            (
+                Command::Auth(AuthCommand::AssignToken(Default::default())),
+                Subject::Other,
+            ),
+            (Command::Put(pb::PutRequest::default()), Subject::Other),
+        ];
+
+        let requests = Requests::new(MemberId(1), 0);
+        for caller in [Caller::Anonymous, Caller::Internal, alice] {
+            for (command, expected) in &subjects {
+                let payload = requests.register(&caller, command).bytes();
+                assert_eq!(subject(&payload.0), *expected, "{caller:?} {command:?}");
+            }
+        }
+    }
 
     #[test]
     fn a_request_is_completed_only_by_its_own_entry() {

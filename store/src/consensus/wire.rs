@@ -99,30 +99,59 @@ const HIGHER_VOTE: u8 = 3;
 
 pub fn encode_append_response(response: &AppendEntriesResponse) -> Bytes {
     let mut buffer = BytesMut::with_capacity(32);
+    put_append_response(&mut buffer, response);
+    buffer.freeze()
+}
+
+/// Older releases read only the response, and send no bound.
+pub(crate) fn encode_heartbeat_response(
+    response: &AppendEntriesResponse,
+    commit_bound: Option<LogId>,
+) -> Bytes {
+    let mut buffer = BytesMut::with_capacity(64);
+    put_append_response(&mut buffer, response);
+    put_log_id(&mut buffer, commit_bound.as_ref());
+    buffer.freeze()
+}
+
+fn put_append_response(buffer: &mut BytesMut, response: &AppendEntriesResponse) {
     match response {
         AppendEntriesResponse::Success => buffer.put_u8(SUCCESS),
         AppendEntriesResponse::PartialSuccess(id) => {
             buffer.put_u8(PARTIAL);
-            put_log_id(&mut buffer, id.as_ref());
+            put_log_id(buffer, id.as_ref());
         }
         AppendEntriesResponse::Conflict => buffer.put_u8(CONFLICT),
         AppendEntriesResponse::HigherVote(vote) => {
             buffer.put_u8(HIGHER_VOTE);
-            put_vote(&mut buffer, vote);
+            put_vote(buffer, vote);
         }
     }
-    buffer.freeze()
 }
 
 /// # Errors
 /// When the bytes are not a response to an append.
 pub fn decode_append_response(mut bytes: Bytes) -> Result<AppendEntriesResponse, WireError> {
-    need(&bytes, 1)?;
+    get_append_response(&mut bytes)
+}
+
+pub(super) fn decode_heartbeat_response(
+    mut bytes: Bytes,
+) -> Result<(AppendEntriesResponse, Option<LogId>), WireError> {
+    let response = get_append_response(&mut bytes)?;
+    if bytes.is_empty() {
+        return Ok((response, None));
+    }
+    Ok((response, get_log_id(&mut bytes)?))
+}
+
+fn get_append_response(bytes: &mut Bytes) -> Result<AppendEntriesResponse, WireError> {
+    need(bytes, 1)?;
     Ok(match bytes.get_u8() {
         SUCCESS => AppendEntriesResponse::Success,
-        PARTIAL => AppendEntriesResponse::PartialSuccess(get_log_id(&mut bytes)?),
+        PARTIAL => AppendEntriesResponse::PartialSuccess(get_log_id(bytes)?),
         CONFLICT => AppendEntriesResponse::Conflict,
-        HIGHER_VOTE => AppendEntriesResponse::HigherVote(get_vote(&mut bytes)?),
+        HIGHER_VOTE => AppendEntriesResponse::HigherVote(get_vote(bytes)?),
         _ => return Err(WireError("unknown response to an append")),
     })
 }

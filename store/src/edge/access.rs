@@ -4,7 +4,7 @@
 //! The middleware decides what depends only on the RPC's name. Checks that depend on the request
 //! happen where it is read, with the caller from [`Edge::caller`]: in apply for writes, after the
 //! read barrier for reads. With authentication enabled, RPCs missing from the table are refused.
-//! With authentication disabled, a request costs two atomic loads here.
+//! With authentication disabled, a request costs a few atomic loads here.
 //!
 //! Add a new service to `grpc` in `edge` through `authorized(&edge, …)`, and its RPCs to [`needs`];
 //! a test fails for each one that is missing.
@@ -205,6 +205,11 @@ impl Edge {
             return Ok(Caller::Internal);
         }
 
+        // A follower may have answered a change of permissions that this leader has not applied.
+        if self.member.is_auth_changing() {
+            self.member.await_followers().boxed().await;
+        }
+
         let reader = self.member.reader();
         if !reader.auth_enabled() {
             sender.trust();
@@ -358,9 +363,10 @@ where
             return Either::Right(Either::Right(later.boxed()));
         }
 
-        if !self.edge.member.reader().auth_enabled()
-            || request.extensions().get::<Embedded>().is_some()
-        {
+        // In this order, because a change ends only after it has been published.
+        let member = &self.edge.member;
+        let may_be_enabled = member.is_auth_changing() || member.reader().auth_enabled();
+        if !may_be_enabled || request.extensions().get::<Embedded>().is_some() {
             return Either::Left(self.service.call(request));
         }
 

@@ -86,12 +86,30 @@ impl Session {
             .id)
     }
 
-    /// Waits until no key under `prefix` remains that was created at or before revision `newest`.
-    pub(super) async fn await_predecessors(
+    /// Waits until `key`, which was created at `revision`, is the oldest under `prefix`. Returns the
+    /// header of the read that has found it so, or `None` if the key has gone meanwhile.
+    pub(super) async fn await_turn(
         &self,
         prefix: &Bytes,
-        newest: i64,
-    ) -> Result<(), Status> {
+        key: &Bytes,
+        revision: i64,
+    ) -> Result<Option<pb::ResponseHeader>, Status> {
+        self.await_predecessors(prefix, revision - 1).await?;
+
+        let request = pb::RangeRequest {
+            key: key.clone(),
+            ..Default::default()
+        };
+        let found = self.range(request).await?;
+
+        // A key of the same name that was created later has its own place in the queue.
+        let is_queued = found.kvs.iter().any(|kv| kv.create_revision == revision);
+        let has_won = is_queued || planted!(WinnerWithoutKey);
+        Ok(found.header.filter(|_| has_won))
+    }
+
+    /// Waits until no key under `prefix` remains that was created at or before revision `newest`.
+    async fn await_predecessors(&self, prefix: &Bytes, newest: i64) -> Result<(), Status> {
         loop {
             // Each waiter watches only the one before it, so that a release wakes one and not all.
             let last = pb::RangeRequest {
@@ -222,6 +240,13 @@ pub(super) fn put(key: &Bytes, value: Bytes, lease: i64) -> Request {
     })
 }
 
+pub(super) fn delete(key: &Bytes) -> Request {
+    Request::RequestDeleteRange(pb::DeleteRangeRequest {
+        key: key.clone(),
+        ..Default::default()
+    })
+}
+
 /// The key-values returned by the `n`th operation, a range.
 pub(super) fn ranged(answer: &pb::TxnResponse, n: usize) -> &[KeyValue] {
     match answer.responses.get(n).and_then(|op| op.response.as_ref()) {
@@ -251,30 +276,33 @@ fn prefix_end(prefix: &Bytes) -> Bytes {
 /// Deletes a waiter's key when its call is cancelled; otherwise it would block later waiters.
 pub(super) struct Withdraw {
     session: Session,
-    key: Option<Bytes>,
+    deletion: Option<pb::TxnRequest>,
 }
 
 impl Withdraw {
-    pub(super) fn new(session: &Session, key: &Bytes) -> Self {
+    /// Spares a key of the same name that was created after `revision`, by a later call.
+    pub(super) fn new(session: &Session, key: &Bytes, revision: i64) -> Self {
         Self {
             session: session.clone(),
-            key: Some(key.clone()),
+            deletion: Some(if_created_at(key, revision, vec![delete(key)], vec![])),
         }
     }
 
     /// Keeps the key, because the wait has succeeded.
     pub(super) fn keep(mut self) {
-        self.key = None;
+        self.deletion = None;
     }
 }
 
 impl Drop for Withdraw {
     fn drop(&mut self) {
-        let Some(key) = self.key.take() else { return };
+        let Some(deletion) = self.deletion.take() else {
+            return;
+        };
         let session = self.session.clone();
         // The cancelled call cannot await the deletion.
         spawn(async move {
-            if let Err(error) = session.delete(key).await {
+            if let Err(error) = session.txn(deletion).await {
                 tracing::debug!(%error, "cannot delete the key of a cancelled waiter; it expires with its lease");
             }
         });

@@ -14,13 +14,13 @@ use kontiki_api::v3electionpb::{
     CampaignRequest, CampaignResponse, LeaderKey, LeaderRequest, LeaderResponse, ProclaimRequest,
     ProclaimResponse, ResignRequest, ResignResponse,
 };
-use pb::request_op::Request as Operation;
 use tonic::{Request, Response, Status};
 
 use super::Edge;
 use super::access::split;
 use super::concurrency::{
-    Events, Session, Withdraw, by_creation, get, if_created_at, key_of, prefix_of, put, ranged,
+    Events, Session, Withdraw, by_creation, delete, get, if_created_at, key_of, prefix_of, put,
+    ranged,
 };
 
 type Leaders = Pin<Box<dyn Stream<Item = Result<LeaderResponse, Status>> + Send>>;
@@ -53,25 +53,30 @@ impl Election for Edge {
             vec![get(&key)],
         );
         let standing = session.txn(stand).await?;
-        let mut rev = standing.header.as_ref().map_or(0, |header| header.revision);
+
+        // A repeated campaign with the same lease keeps its place in the queue.
+        let earlier = ranged(&standing, 0).first();
+        let rev = match earlier {
+            Some(mine) => mine.create_revision,
+            None => standing.header.map_or(0, |header| header.revision),
+        };
 
         // A campaign that fails or is cancelled must not leave its key in the queue.
-        let withdraw = Withdraw::new(&session, &key);
-        // A repeated campaign with the same lease keeps its place in the queue.
-        if let (false, Some(mine)) = (standing.succeeded, ranged(&standing, 0).first()) {
-            rev = mine.create_revision;
-            if mine.value != request.value {
-                let leader = LeaderKey {
-                    name: request.name.clone(),
-                    key: key.clone(),
-                    rev,
-                    lease,
-                };
-                proclaim(&session, leader, request.value).await?;
-            }
+        let withdraw = Withdraw::new(&session, &key, rev);
+        if earlier.is_some_and(|mine| mine.value != request.value) {
+            let leader = LeaderKey {
+                name: request.name.clone(),
+                key: key.clone(),
+                rev,
+                lease,
+            };
+            proclaim(&session, leader, request.value).await?;
         }
 
-        session.await_predecessors(&prefix, rev - 1).await?;
+        // etcd tells a candidate whose lease has ended meanwhile that it leads, and the next one too.
+        if session.await_turn(&prefix, &key, rev).await?.is_none() {
+            return Err(not_leader());
+        }
         withdraw.keep();
 
         let leader = Some(LeaderKey {
@@ -141,12 +146,9 @@ impl Election for Edge {
     ) -> Result<Response<ResignResponse>, Status> {
         let (sender, request) = split(request);
         let leader = provided(request.leader)?;
-        let delete = Operation::RequestDeleteRange(pb::DeleteRangeRequest {
-            key: leader.key.clone(),
-            ..Default::default()
-        });
+        let deletion = vec![delete(&leader.key)];
         let answer = Session::new(self, sender)
-            .txn(if_created_at(&leader.key, leader.rev, vec![delete], vec![]))
+            .txn(if_created_at(&leader.key, leader.rev, deletion, vec![]))
             .await?;
         Ok(Response::new(ResignResponse {
             header: answer.header,

@@ -32,6 +32,11 @@ impl Edge {
         request: &pb::RangeRequest,
     ) -> Result<(pb::RangeResponse, Option<Turn>), StoreError> {
         let reader = self.member.reader();
+        // A revision that a follower has answered is not in the future.
+        if request.revision > 0 && request.revision > reader.revision().0 {
+            self.member.await_followers().boxed().await;
+        }
+
         if !reader.is_heavy_range(request) {
             return Ok((reader.range(request)?, None));
         }

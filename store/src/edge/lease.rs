@@ -3,15 +3,14 @@
 use std::pin::Pin;
 
 use bytes::Bytes;
-use futures::stream::unfold;
-use futures::{Stream, StreamExt};
+use futures::Stream;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::lease_server::Lease;
 use tonic::{Request, Response, Status};
 
 use super::access::{Sender, split};
 use super::offloading::respond;
-use super::{Edge, response};
+use super::{Edge, keep_alive, response};
 use crate::auth::Caller;
 use crate::command::Command;
 use crate::error::StoreError;
@@ -22,20 +21,7 @@ use crate::limits;
 use crate::state::Reader;
 
 impl Edge {
-    /// Renews a lease if the sender may write all of its keys.
-    async fn keep_alive(&self, sender: &Sender, lease: LeaseId) -> Result<i64, StoreError> {
-        let caller = self.caller(sender).await?;
-        if self.member.reader().auth_enabled() && self.require_root(&caller).is_err() {
-            let reader = self.member.reader().clone();
-            offload_if(reader.is_heavy_lease(lease), async move {
-                reader.may_use_lease(&caller, lease)
-            })
-            .await?;
-        }
-        self.member.keep_alive(lease).await
-    }
-
-    async fn identify_user(&self, sender: &Sender) -> Result<(), StoreError> {
+    pub(super) async fn identify_user(&self, sender: &Sender) -> Result<(), StoreError> {
         let caller = self.caller(sender).await?;
         Ok(self.member.reader().auth().require_user(&caller)?)
     }
@@ -121,39 +107,7 @@ impl Lease for Edge {
     ) -> Result<Response<KeepAlives>, Status> {
         self.refuse_limited()?;
         let (sender, requests) = split(request);
-        let state = (self.clone(), sender, requests, false);
-        // One response per request, in order. An error ends the stream, and the client opens
-        // another.
-        let answers = unfold(state, |(edge, sender, mut requests, ended)| async move {
-            if ended {
-                return None;
-            }
-            let request = tokio::select! {
-                biased;
-                // The client then renews its leases on another member.
-                () = edge.member.stopped() => Err(StoreError::Stopped.into()),
-                request = requests.next() => request?,
-            };
-
-            let request = match request {
-                Ok(request) => request,
-                Err(status) => return Some((Err(status), (edge, sender, requests, true))),
-            };
-
-            // Taken before the renewal, so that the lease was still alive at the header's revision.
-            let header = Some(edge.header_now());
-            match edge.keep_alive(&sender, LeaseId(request.id)).await {
-                Ok(ttl) => {
-                    let answer = pb::LeaseKeepAliveResponse {
-                        header,
-                        id: request.id,
-                        ttl,
-                    };
-                    Some((Ok(answer), (edge, sender, requests, false)))
-                }
-                Err(error) => Some((Err(error.into()), (edge, sender, requests, true))),
-            }
-        });
+        let answers = keep_alive::answers(self.clone(), sender, requests);
         Ok(Response::new(Box::pin(answers)))
     }
 
@@ -194,6 +148,9 @@ impl Lease for Edge {
     ) -> Result<Response<pb::LeaseLeasesResponse>, Status> {
         self.refuse_limited()?;
         let (sender, _) = split(request);
+        // As in etcd, the list takes no quorum, and the leader's has every lease that was granted.
+        self.member.await_followers().await;
+
         let caller = self.caller(&sender).await?;
         let reader = self.member.reader().clone();
         // With authentication, the keys of every lease are checked.

@@ -51,23 +51,14 @@ impl Lock for Edge {
             }));
         }
 
-        let withdraw = Withdraw::new(&session, &key);
-        session.await_predecessors(&prefix, revision - 1).await?;
-
-        // The lease may have expired during the wait.
-        let mine = session
-            .range(pb::RangeRequest {
-                key: key.clone(),
-                ..Default::default()
-            })
-            .await?;
-        if mine.kvs.is_empty() {
+        let withdraw = Withdraw::new(&session, &key, revision);
+        let Some(header) = session.await_turn(&prefix, &key, revision).await? else {
             return Err(Status::unknown("mutex: session is expired"));
-        }
+        };
 
         withdraw.keep();
         Ok(Response::new(LockResponse {
-            header: mine.header,
+            header: Some(header),
             key,
         }))
     }

@@ -96,6 +96,9 @@ impl Maintenance for Edge {
         request: Request<pb::HashKvRequest>,
     ) -> Result<Response<pb::HashKvResponse>, Status> {
         self.refuse_learner()?;
+        // Tools compare the members at the revision that one of them has just answered.
+        self.member.await_followers().await;
+
         let mut answer = self
             .member
             .hash_kv(Revision(request.into_inner().revision))
@@ -133,6 +136,8 @@ impl Maintenance for Edge {
         _: Request<pb::HashRequest>,
     ) -> Result<Response<pb::HashResponse>, Status> {
         self.refuse_learner()?;
+        self.member.await_followers().await;
+
         let hash = self.member.hash().await?;
         Ok(Response::new(pb::HashResponse {
             header: Some(self.header_now()),

@@ -8,10 +8,12 @@
 use std::convert::Infallible;
 use std::future::{Ready, ready};
 use std::pin::Pin;
+use std::sync::Arc;
 use std::task::{Context, Poll, ready};
 
 use async_stream::stream;
 use bytes::{Bytes, BytesMut};
+use futures::future::{BoxFuture, OptionFuture};
 use futures::{FutureExt as _, Stream};
 use http::{HeaderMap, HeaderValue, header};
 use http_body::Frame;
@@ -100,10 +102,11 @@ impl Edge {
         let (sender, requests) = split(request);
         let session = Session {
             edge: self.clone(),
-            sender,
+            sender: Arc::new(sender),
             watch: self.member.reader().watch().stream_with(options),
             requests,
             half_closed: false,
+            checking: None,
             ended: OnWake::new(ended),
         };
 
@@ -203,13 +206,18 @@ impl Edge {
     }
 }
 
+/// A create request that its sender may make, or the reason for its cancellation.
+type Checked = Result<pb::WatchCreateRequest, String>;
+
 struct Session {
     edge: Edge,
-    sender: Sender,
+    sender: Arc<Sender>,
     watch: WatchStream,
     requests: Streaming<pb::WatchRequest>,
     /// The client sends no more requests; its watchers continue.
     half_closed: bool,
+    /// The permission check of a create request. Later requests wait for it, but events do not.
+    checking: Option<BoxFuture<'static, Checked>>,
     /// Resolves with the reason when the client must move to another member.
     ended: OnWake<dyn Future<Output = Status> + Send>,
 }
@@ -274,13 +282,23 @@ impl Session {
     /// stream.
     async fn next(&mut self) -> Result<Result<Outgoing, Heavy>, Status> {
         loop {
-            let accepts =
-                !self.half_closed && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
+            let is_checking = self.checking.is_some();
+            let accepts = !self.half_closed
+                && !is_checking
+                && self.watch.replies_waiting() < limits::WATCH_REPLIES_WAITING;
+
             tokio::select! {
                 biased;
                 status = &mut self.ended => return Err(status),
+                Some(checked) = OptionFuture::from(self.checking.as_mut()), if is_checking => {
+                    self.checking = None;
+                    match checked {
+                        Ok(create) => self.watch.create(create),
+                        Err(reason) => self.watch.refuse(&reason),
+                    }
+                }
                 request = self.requests.message(), if accepts => match request? {
-                    Some(request) => self.handle(request).await,
+                    Some(request) => self.handle(request),
                     None => self.half_closed = true,
                 },
                 answer = Batched::new(self.watch.next_within(Some(Budget::BATCH))) => {
@@ -290,13 +308,13 @@ impl Session {
         }
     }
 
-    async fn handle(&mut self, request: pb::WatchRequest) {
+    fn handle(&mut self, request: pb::WatchRequest) {
         match request.request_union {
             Some(RequestUnion::CreateRequest(create)) => {
-                match self.edge.may_watch(&self.sender, &create).await {
-                    Ok(()) => self.watch.create(create),
-                    Err(reason) => self.watch.refuse(&reason),
-                }
+                let edge = self.edge.clone();
+                let sender = self.sender.clone();
+                let check = async move { edge.may_watch(&sender, &create).await.map(|()| create) };
+                self.checking = Some(check.boxed());
             }
             Some(RequestUnion::CancelRequest(cancel)) => self.watch.cancel(cancel.watch_id),
             Some(RequestUnion::ProgressRequest(_)) => self.watch.progress(),

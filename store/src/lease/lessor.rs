@@ -103,11 +103,21 @@ impl Lessor {
             .collect();
 
         for id in &due {
-            let ttl_s = self.remove(*id).expect("every queued deadline has a lease");
-            self.insert(*id, ttl_s, now + limits::LEASE_REVOKE_RETRY);
-            self.leases.get_mut(id).expect("just inserted").expiring = true;
+            self.retry_expiry(*id, now + limits::LEASE_REVOKE_RETRY);
         }
         due
+    }
+
+    /// Makes [`Lessor::expired`] return an expired lease again at `time`.
+    pub(crate) fn retry_expiry(&mut self, id: LeaseId, time: Duration) {
+        let ttl_s = self.remove(id).expect("only known leases expire");
+        self.insert(id, ttl_s, time);
+        self.leases.get_mut(&id).expect("just inserted").expiring = true;
+    }
+
+    /// Whether [`Lessor::expired`] has returned this lease.
+    pub(crate) fn is_expiring(&self, id: LeaseId) -> bool {
+        self.leases.get(&id).is_some_and(|lease| lease.expiring)
     }
 
     /// When [`Lessor::expired`] returns something next.

@@ -154,6 +154,17 @@ impl Member {
         self.parts.reads.barrier().await
     }
 
+    /// Lets a leader apply what a follower may have answered already. Unlike a barrier, this needs
+    /// no quorum, and returns at once on a follower.
+    pub(crate) async fn await_followers(&self) {
+        self.parts.reads.await_announced().await;
+    }
+
+    /// Whether this member leads, and has not applied a change of users, roles or their enforcement.
+    pub(crate) fn is_auth_changing(&self) -> bool {
+        self.parts.proposer.is_auth_changing()
+    }
+
     /// Reads from the state that this member has applied.
     pub fn reader(&self) -> &Arc<Reader> {
         &self.parts.replica.reader
@@ -164,7 +175,17 @@ impl Member {
     /// # Errors
     /// `Timeout` when there is no leader.
     pub async fn keep_alive(&self, lease: LeaseId) -> Result<i64, StoreError> {
-        self.parts.leases.keep_alive(lease).await
+        let ttls = self.keep_alive_some(&[lease]).await?;
+        Ok(ttls[0].expect("at least one lease has an answer"))
+    }
+
+    /// [`Member::keep_alive`] for many leases at once. It returns when at least one has an answer,
+    /// and `None` for those that must be renewed again.
+    pub(crate) async fn keep_alive_some(
+        &self,
+        leases: &[LeaseId],
+    ) -> Result<Vec<Option<i64>>, StoreError> {
+        self.parts.lease_calls.renew(leases).await
     }
 
     /// The TTL of a lease; `None` if it does not exist.
@@ -172,7 +193,7 @@ impl Member {
     /// # Errors
     /// `Timeout` when there is no leader.
     pub async fn time_to_live(&self, lease: LeaseId) -> Result<Option<TimeToLive>, StoreError> {
-        self.parts.leases.time_to_live(lease).await
+        self.parts.lease_calls.time_to_live(lease).await
     }
 
     /// The user of a valid token.
@@ -255,6 +276,13 @@ impl Member {
             .committed_membership
             .voter_ids()
             .collect()
+    }
+
+    /// The index beyond which this follower says that it has committed nothing by itself.
+    #[cfg(test)]
+    pub(crate) fn commit_bound(&self) -> Option<u64> {
+        let bound = self.parts.replica.raft.commit_bound();
+        bound.map(|entry| entry.index)
     }
 
     /// Whether this member is a learner, which rejects most requests.

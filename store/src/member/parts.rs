@@ -14,11 +14,13 @@ use super::authenticator::{Authenticator, Keys};
 use super::cluster_version::ClusterVersions;
 use super::copies::Copies;
 use super::corruption_check::CorruptionCheck;
+use super::deadlines::Deadlines;
 use super::defragment::Defragmenter;
 use super::elections::Elections;
 use super::failover::Failover;
 use super::format::DataFormat;
 use super::leadership::Contact;
+use super::lease_calls::LeaseCalls;
 use super::lease_checkpoints::Checkpointer;
 use super::leases::Leases;
 use super::lost_log::{LostLog, Origin};
@@ -57,7 +59,8 @@ pub(super) struct Parts {
     pub(super) serving: Arc<Serving>,
     pub(super) proposer: Arc<Proposer>,
     pub(super) reads: Arc<Reads>,
-    pub(super) leases: Leases,
+    pub(super) leases: Arc<Leases>,
+    pub(super) lease_calls: LeaseCalls,
     pub(super) authenticator: Authenticator,
 
     // Membership.
@@ -172,8 +175,13 @@ impl Parts {
         let replica = Arc::new(replica);
         let contact = Arc::new(Contact::new(&replica));
         let serving = Arc::new(Serving::default());
-        let proposer = Arc::new(Proposer::new(&replica, requests));
+        let renewed = replica.metrics.server.leases_renewed.clone();
+        let deadlines = Arc::new(Deadlines::new(replica.reader.clone(), renewed));
+        let proposer = Arc::new(Proposer::new(&replica, requests, &deadlines));
         let reads = Arc::new(Reads::new(&replica));
+        let leases = Arc::new(Leases::new(
+            &replica, &contact, &reads, &proposer, deadlines,
+        ));
 
         let lost_log = Arc::new(LostLog::new(&replica, &serving, origin));
         let rollback = Arc::new(Rollback::new(&replica, &lost_log, is_rolled_back));
@@ -193,7 +201,7 @@ impl Parts {
             elections: Elections::new(&replica, &contact, &rollback),
             probes: Probes::new(&replica, &contact, &rollback, &copies),
             failover: Failover::new(&replica),
-            leases: Leases::new(&replica, &contact, &reads, &proposer),
+            lease_calls: LeaseCalls::new(&replica, &leases),
             authenticator: Authenticator::new(&replica, &reads, &proposer, keys),
             moves: Moves::new(&replica, &changes, &copies),
             removal: Removal::new(&replica),
@@ -206,6 +214,7 @@ impl Parts {
             format: DataFormat::new(&replica, &reads),
             pages: StatusPages::new(&replica, &rollback, &usage),
             usage,
+            leases,
             replica,
             contact,
             serving,

@@ -13,7 +13,7 @@ use super::replica::Replica;
 use super::{member_list, report};
 use crate::codec;
 use crate::consensus::wire;
-use crate::ids::{LeaseId, MemberId};
+use crate::ids::MemberId;
 use crate::metrics::PeerTraffic;
 use crate::transport::{Answer, Deferred, Kind, Service};
 
@@ -173,8 +173,8 @@ async fn call(parts: &Parts, from: MemberId, kind: Kind, body: Bytes) -> Answer 
             parts.snapshots.receive(from, kind, body).await
         }
         Kind::ReadIndex => parts.reads.handle_read_index(from, &body).await,
-        Kind::KeepAlive | Kind::TimeToLive => {
-            Ok(parts.leases.handle_lease_call(kind, lease(&body)?).await)
+        Kind::Renewals | Kind::KeepAlive | Kind::TimeToLive => {
+            parts.leases.handle_call(from, kind, body).await
         }
         Kind::IsKnown => Ok(encoded(&standing(&parts.replica, from))),
         Kind::MemberList => Ok(encoded(
@@ -216,7 +216,9 @@ async fn heartbeat(parts: &Parts, body: Bytes) -> Answer {
         .handle_heartbeat(request)
         .await
         .map_err(text)?;
-    Ok(wire::encode_append_response(&response))
+
+    let commit_bound = parts.replica.raft.commit_bound();
+    Ok(wire::encode_heartbeat_response(&response, commit_bound))
 }
 
 fn standing(replica: &Replica, member: MemberId) -> Standing {
@@ -258,9 +260,4 @@ fn text(error: impl Display) -> String {
 
 fn encoded<T: serde::Serialize>(answer: &T) -> Bytes {
     codec::encode(answer).into()
-}
-
-fn lease(body: &[u8]) -> Result<LeaseId, String> {
-    let number = body.try_into().map_err(|_| "the body has eight bytes")?;
-    Ok(LeaseId(i64::from_le_bytes(number)))
 }

@@ -80,6 +80,7 @@ impl Probes {
         let mut ticks = Ticks::new(PEER_PROBE_INTERVAL);
         let mut running = Running::default();
         let mut succession = Succession::new(&self.replica, &self.contact);
+        let mut laggards = Laggards::default();
 
         for round in 0_u64.. {
             let others = self.others();
@@ -92,6 +93,7 @@ impl Probes {
                 );
             }
             succession.yield_to_better_leader();
+            laggards.withhold_announcements(&self.replica);
 
             loop {
                 tokio::select! {

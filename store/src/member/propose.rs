@@ -5,17 +5,23 @@
 //! decides: either the entry is applied here after all, or an entry of a later leader is applied
 //! first. In that case it is lost for good, because each attempt is valid for one leadership only,
 //! and can be retried.
+//!
+//! Every proposal passes the leader's [`Proposer`], whoever has made it. So this is where the leader
+//! learns which grants and changes of authentication are in its log, but not applied yet.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicUsize, Ordering};
 
 use bytes::{Buf, BufMut, Bytes, BytesMut};
+use tokio::sync::oneshot;
 use tokio::sync::oneshot::error::TryRecvError;
 
+use super::deadlines::{Deadlines, Ticket};
 use super::replica::{Leader, Replica, until};
 use crate::auth::Caller;
-use crate::command::{Command, Reply};
+use crate::command::{Command, Reply, Subject};
 use crate::consensus::raft::Outcome;
-use crate::consensus::requests::{Request, Requests};
+use crate::consensus::requests::{self, Request, Requests};
 use crate::consensus::types::{CommandBytes, LeaderId};
 use crate::error::StoreError;
 use crate::ids::{MemberId, Term};
@@ -65,16 +71,50 @@ fn decode_forward(mut body: Bytes) -> Option<(LeaderId, CommandBytes)> {
     Some((leader, CommandBytes(body)))
 }
 
+/// Dropped once Raft has applied or discarded an entry, however long after its proposer's timeout.
+type Guard = Box<dyn Send>;
+
+/// Counts as a change of authentication in flight until it is dropped.
+struct AuthChange(Arc<AtomicUsize>);
+
+impl AuthChange {
+    fn begin(count: &Arc<AtomicUsize>) -> Self {
+        count.fetch_add(1, Ordering::AcqRel);
+        Self(count.clone())
+    }
+}
+
+impl Drop for AuthChange {
+    fn drop(&mut self) {
+        self.0.fetch_sub(1, Ordering::AcqRel);
+    }
+}
+
+/// The leader's verdict on a command, before it is appended.
+enum Admission {
+    Admitted(Option<Guard>),
+    /// The proposer tries again.
+    Postponed,
+}
+
 pub(super) struct Proposer {
     replica: Arc<Replica>,
     requests: Arc<Requests>,
+    deadlines: Arc<Deadlines>,
+    auth_changes: Arc<AtomicUsize>,
 }
 
 impl Proposer {
-    pub(super) fn new(replica: &Arc<Replica>, requests: Arc<Requests>) -> Self {
+    pub(super) fn new(
+        replica: &Arc<Replica>,
+        requests: Arc<Requests>,
+        deadlines: &Arc<Deadlines>,
+    ) -> Self {
         Self {
             replica: replica.clone(),
             requests,
+            deadlines: deadlines.clone(),
+            auth_changes: Arc::default(),
         }
     }
 
@@ -96,10 +136,21 @@ impl Proposer {
     /// Proposes a decision of this member as leader in `term`. It is never forwarded or retried,
     /// because it may be wrong under a successor.
     pub(super) async fn propose_in(&self, term: Term, command: &Command) -> Reply {
-        if planted!(DeposedLeaderRevokes) {
-            return self.propose(command).await;
-        }
+        self.propose_decision(term, command, None).await
+    }
 
+    /// [`Proposer::propose_in`] for the revoke of an expired lease.
+    pub(super) async fn propose_expiry(
+        &self,
+        term: Term,
+        revoke: &Command,
+        ticket: Ticket,
+    ) -> Reply {
+        self.propose_decision(term, revoke, Some(Box::new(ticket)))
+            .await
+    }
+
+    async fn propose_decision(&self, term: Term, command: &Command, guard: Option<Guard>) -> Reply {
         let since = Stopwatch::start();
         let request = self.requests.register(&Caller::Internal, command);
         let leader = LeaderId {
@@ -107,7 +158,7 @@ impl Proposer {
             node_id: self.replica.config.id,
         };
         let reply = match self
-            .propose_here(leader, request.bytes(), self.replica.deadline())
+            .append(leader, request.bytes(), guard, self.replica.deadline())
             .await
         {
             Attempt::Answered(reply) => reply,
@@ -168,7 +219,48 @@ impl Proposer {
         command: CommandBytes,
         deadline: Instant,
     ) -> Attempt {
-        match timeout_at(deadline, self.replica.raft.propose(leader, command)).await {
+        match self.admit(leader, &command) {
+            Admission::Admitted(guard) => self.append(leader, command, guard, deadline).await,
+            Admission::Postponed => Attempt::Rejected,
+        }
+    }
+
+    fn admit(&self, leader: LeaderId, command: &CommandBytes) -> Admission {
+        let guard: Guard = match requests::subject(&command.0) {
+            Subject::Grant(lease) => match self.deadlines.admit_grant(Term(leader.term), lease) {
+                Some(ticket) => Box::new(ticket),
+                None => return Admission::Postponed,
+            },
+            Subject::Auth => Box::new(AuthChange::begin(&self.auth_changes)),
+            Subject::Other => return Admission::Admitted(None),
+        };
+        Admission::Admitted(Some(guard))
+    }
+
+    async fn append(
+        &self,
+        leader: LeaderId,
+        command: CommandBytes,
+        guard: Option<Guard>,
+        deadline: Instant,
+    ) -> Attempt {
+        let raft = &self.replica.raft;
+        let proposed = async {
+            let Some(guard) = guard else {
+                return raft.propose(leader, command).await;
+            };
+
+            let (sender, outcome) = oneshot::channel();
+            let done = move |outcome| {
+                drop(guard);
+                // The proposer may have timed out.
+                let _ = sender.send(outcome);
+            };
+            raft.propose_then(leader, command, done).await;
+            Ok(outcome.await.unwrap_or(Outcome::Unknown))
+        };
+
+        match timeout_at(deadline, proposed).await {
             Ok(Ok(outcome)) => outcome.into(),
             Ok(Err(_)) => Attempt::Answered(Err(StoreError::Stopped)),
             Err(_) => Attempt::Answered(Err(StoreError::Timeout)),
@@ -182,10 +274,17 @@ impl Proposer {
             return Some(Err("truncated proposal".to_owned()));
         };
 
-        let done = move |outcome| match outcome {
-            Outcome::Applied(_) => {}
-            Outcome::Rejected => deferred.answer(Ok(Bytes::from_static(REJECTED))),
-            Outcome::Unknown => deferred.answer(Ok(Bytes::from_static(UNKNOWN))),
+        let Admission::Admitted(guard) = self.admit(leader, &command) else {
+            return Some(Ok(Bytes::from_static(REJECTED)));
+        };
+
+        let done = move |outcome| {
+            drop(guard);
+            match outcome {
+                Outcome::Applied(_) => {}
+                Outcome::Rejected => deferred.answer(Ok(Bytes::from_static(REJECTED))),
+                Outcome::Unknown => deferred.answer(Ok(Bytes::from_static(UNKNOWN))),
+            }
         };
         self.replica.raft.propose_then(leader, command, done).await;
         None
@@ -240,6 +339,10 @@ impl Proposer {
             () = sleep_until(deadline) => Some(Err(StoreError::TimeoutLeaderFailure)),
             () = self.replica.stop.cancelled() => Some(Err(StoreError::Stopped)),
         }
+    }
+
+    pub(super) fn is_auth_changing(&self) -> bool {
+        self.auth_changes.load(Ordering::Acquire) > 0
     }
 
     /// Number of proposals in flight.

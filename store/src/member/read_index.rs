@@ -12,8 +12,8 @@ use bytes::{Buf, Bytes};
 
 use super::replica::{Leader, Replica, until};
 use super::single_flight::SingleFlight;
-use crate::codec;
-use crate::consensus::read_quorum::Witness;
+use crate::codec::{self, CodecError};
+use crate::consensus::read_quorum::Testimony;
 use crate::consensus::state_machine::Progress;
 use crate::consensus::types::{LeaderId, LogId, Vote};
 use crate::consensus::wire;
@@ -184,8 +184,8 @@ impl Reads {
         }
 
         let client = self.replica.client(leader.member, Lane::Control)?;
-        let vote = codec::encode(&self.replica.raft.vouch());
-        let answer = client.call(Kind::ReadIndex, vote.into(), until(attempt));
+        let testimony = codec::encode(&self.replica.raft.vouch());
+        let answer = client.call(Kind::ReadIndex, testimony.into(), until(attempt));
         let answer = self
             .replica
             .while_leading(leader, async { answer.await.ok() });
@@ -194,11 +194,8 @@ impl Reads {
 
     /// Answers a follower. Release 0.3.0 sends no body, ignores ours, and knows only plain indexes.
     pub(super) async fn handle_read_index(&self, member: MemberId, body: &[u8]) -> Answer {
-        let vote: Option<Vote> = match body {
-            [] => None,
-            _ => codec::decode(body).map_err(|error| error.to_string())?,
-        };
-        let witness = vote.map(|vote| Witness { member, vote });
+        let testimony = decode_testimony(body).map_err(|error| error.to_string())?;
+        let witness = testimony.map(|testimony| testimony.of(member));
 
         let confirmed = self.replica.raft.read_index_for(witness).await;
         let id = confirmed.ok_or("not the leader")?;
@@ -207,6 +204,21 @@ impl Reads {
             _ => wire::encode_log_id(&id),
         })
     }
+}
+
+/// Release 0.4.0 sends only the vote, and reads no further in ours.
+fn decode_testimony(body: &[u8]) -> Result<Option<Testimony>, CodecError> {
+    if body.is_empty() {
+        return Ok(None);
+    }
+
+    codec::decode(body).or_else(|_| {
+        let vote: Option<Vote> = codec::decode(body)?;
+        Ok(vote.map(|vote| Testimony {
+            vote,
+            commit_bound: None,
+        }))
+    })
 }
 
 #[cfg(test)]
@@ -235,6 +247,22 @@ mod tests {
     fn a_read_waits_for_its_entry_or_for_one_of_a_successor() {
         let answer = wire::encode_log_id(&LogId::new(leader(2), 9));
         assert_eq!(coverage(answer), [false, true, true]);
+    }
+
+    #[test]
+    fn a_testimony_and_the_plain_vote_of_an_older_release_stand_for_each_other() {
+        let vote = Vote::new_committed(2, MemberId(1));
+        let testimony = Testimony {
+            vote,
+            commit_bound: Some(LogId::new(leader(2), 9)),
+        };
+        let encoded = codec::encode(&Some(testimony));
+        assert_eq!(decode_testimony(&encoded).unwrap(), Some(testimony));
+        assert_eq!(codec::decode::<Option<Vote>>(&encoded).unwrap(), Some(vote));
+
+        let older = decode_testimony(&codec::encode(&Some(vote))).unwrap();
+        let older = older.unwrap();
+        assert_eq!((older.vote, older.commit_bound), (vote, None));
     }
 
     #[test]

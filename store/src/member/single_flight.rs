@@ -2,6 +2,7 @@
 //! that one up.
 
 use std::future::Future;
+use std::mem::take;
 use std::sync::Arc;
 
 use parking_lot::Mutex;
@@ -14,22 +15,24 @@ use crate::limits::{CONFIRMATION_STAGGER, CONFIRMATIONS_MAX};
 
 const TASK: &str = "read index";
 
-/// Coalesces calls whose result must not be older than the call.
-pub(super) struct SingleFlight<T> {
-    state: Mutex<State<T>>,
+/// Coalesces calls whose result must not be older than the call. Each may add inputs of type `I`.
+pub(super) struct SingleFlight<T, I = ()> {
+    state: Mutex<State<T, I>>,
     runs: Arc<Semaphore>,
 }
 
-struct State<T> {
+struct State<T, I> {
     waiting: Vec<oneshot::Sender<T>>,
+    inputs: Vec<I>,
     running: bool,
 }
 
-impl<T> Default for SingleFlight<T> {
+impl<T, I> Default for SingleFlight<T, I> {
     fn default() -> Self {
         Self {
             state: Mutex::new(State {
                 waiting: Vec::new(),
+                inputs: Vec::new(),
                 running: false,
             }),
             runs: Arc::new(Semaphore::new(CONFIRMATIONS_MAX)),
@@ -44,11 +47,31 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
         Q: Fn() -> A + Send + 'static,
         A: Future<Output = T> + Send + 'static,
     {
+        let (result, _) = self.run_with(tasks, &[], move |_| work()).await?;
+        Some(result)
+    }
+}
+
+impl<T: Clone + Send + 'static, I: Copy + Send + 'static> SingleFlight<T, I> {
+    /// [`SingleFlight::run`] for work on the inputs of all its callers. Also returns the position of
+    /// the first of these `inputs` among them.
+    pub(super) async fn run_with<Q, A>(
+        self: &Arc<Self>,
+        tasks: &Tasks,
+        inputs: &[I],
+        work: Q,
+    ) -> Option<(T, usize)>
+    where
+        Q: Fn(Vec<I>) -> A + Send + 'static,
+        A: Future<Output = T> + Send + 'static,
+    {
         let (sender, result) = oneshot::channel();
-        let start = {
+        let (position, start) = {
             let mut state = self.state.lock();
+            let position = state.inputs.len();
+            state.inputs.extend_from_slice(inputs);
             state.waiting.push(sender);
-            !std::mem::replace(&mut state.running, true)
+            (position, !std::mem::replace(&mut state.running, true))
         };
 
         if start {
@@ -57,31 +80,31 @@ impl<T: Clone + Send + 'static> SingleFlight<T> {
                 self.clone().serve(tasks.clone(), work),
             ));
         }
-        result.await.ok()
+        Some((result.await.ok()?, position))
     }
 
     async fn serve<Q, A>(self: Arc<Self>, tasks: Tasks, work: Q)
     where
-        Q: Fn() -> A + Send + 'static,
+        Q: Fn(Vec<I>) -> A + Send + 'static,
         A: Future<Output = T> + Send + 'static,
     {
         loop {
             let permit = self.runs.clone().acquire_owned().await;
-            let mut waiting = {
+            let (mut waiting, inputs) = {
                 let mut state = self.state.lock();
                 if state.waiting.is_empty() {
                     state.running = false;
                     return;
                 }
-                std::mem::take(&mut state.waiting)
+                (take(&mut state.waiting), take(&mut state.inputs))
             };
 
-            let work = work();
+            let work = work(inputs);
             let this = self.clone();
             let mut run = Box::pin(async move {
                 let result = work.await;
                 drop(permit);
-                if planted!(ReadJoinsRunningRound) {
+                if planted!(ReadJoinsRunningRound) && size_of::<I>() == 0 {
                     waiting.append(&mut this.state.lock().waiting);
                 }
                 for caller in waiting {

@@ -71,6 +71,10 @@ fn the_store_keeps_its_promises() {
             let missed: Vec<_> = BUGS.iter().filter(|bug| !is_found(**bug)).collect();
             assert!(missed.is_empty(), "not found: {missed:?}");
         }
+        ["--planted", name] => {
+            let bug = BUGS.iter().find(|bug| format!("{bug:?}") == name);
+            assert!(is_found(*bug.expect("a bug has this name")));
+        }
         _ => panic!("{ARGUMENTS} holds unknown arguments: {arguments}"),
     }
 }
@@ -95,6 +99,21 @@ fn planted_bugs_are_found() {
             (0..20).any(|seed| simulate(short(seed), Some(bug)).failure.is_some()),
             "{bug:?}"
         );
+    }
+}
+
+#[test]
+fn leases_and_locks_hold_through_a_loss_of_quorum() {
+    let plan = Plan {
+        workload: Workload::Coordination,
+        members: 5,
+        ..calm(1)
+    };
+
+    let run = simulate(plan, None);
+    assert!(run.failure.is_none(), "{}", report(1, &run));
+    for reached in ["locks and elections won", "renewals on a shared stream"] {
+        assert!(run.timeline.counts.contains_key(reached), "{reached}");
     }
 }
 

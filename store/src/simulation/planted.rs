@@ -52,6 +52,10 @@ listed! {
         DeposedLeaderRevokes,
         NewLeaderShortensLeases,
         RenewalKeepsCheckpoint,
+        RestartForgetsExpiry,
+        ExpiryHitsLaterGrant,
+        RenewalsTakeTurns,
+        WinnerWithoutKey,
     }
 }
 

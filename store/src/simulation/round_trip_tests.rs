@@ -5,18 +5,27 @@ use std::rc::Rc;
 use std::time::Duration;
 
 use futures::future::{join, join_all};
+use kontiki_api::authpb::UserAddOptions;
 use kontiki_api::etcdserverpb as pb;
+use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 
+use super::clients::Record;
 use super::cluster::{Cluster, Machine};
 use super::executor::{between, now};
 use super::faults::around;
-use super::stories::{MOMENT, assert_ends_well, check, finds, tell, write};
+use super::lease_tests::{grant, propose, renew};
+use super::network::Bottleneck;
+use super::stories::{
+    MOMENT, assert_ends_well, check, check_on, finds, tell, without_checkpoints, write,
+};
 use super::time::{sleep, timeout};
-use super::{Bug, timeline};
+use super::{Bug, renewals, timeline};
+use crate::auth::AuthCommand;
 use crate::command::Command;
 use crate::ids::LeaseId;
 use crate::limits::CONFIRMATION_STAGGER;
 
+const LEASE: LeaseId = LeaseId(1);
 const ROUND_TRIP: Duration = Duration::from_millis(100);
 /// For the disks, and for the wait between two confirmations.
 const OVERHEAD: f64 = 0.2;
@@ -101,22 +110,97 @@ fn among_five_a_request_takes_one_round_trip_on_the_leader_and_two_elsewhere() {
 }
 
 #[test]
-fn a_lease_that_is_renewed_outlasts_a_stall_of_the_followers_disks() {
-    check(async |_, [leader, followers @ ..]| {
-        let grant = Command::LeaseGrant(pb::LeaseGrantRequest { id: 1, ttl: 2 });
-        let granted = leader.call(async |serving| serving.member.propose(grant).await);
-        granted.unwrap().await.unwrap().unwrap();
+fn all_renewals_of_a_stream_take_one_round_trip_on_each_of_three_members() {
+    finds::<3>(Bug::RenewalsTakeTurns, async |cluster, machines| {
+        move_apart(cluster).await;
 
-        for follower in &followers {
-            follower.disk.hang(4 * MOMENT);
-        }
-        let renewed = leader.call(async |serving| {
-            // Until the write is announced.
+        let start = now();
+        let record = Record::default();
+        let bursts = machines
+            .iter()
+            .map(|machine| renewals::burst(machine, &record, 1..100));
+        let are_answered = join_all(bursts).await.iter().all(Option::is_some);
+
+        are_answered && (now() - start).div_duration_f64(ROUND_TRIP) < 1.0 + OVERHEAD
+    });
+}
+
+/// Whether `machine` answers a read and a renewal while a write through `leader` cannot commit.
+async fn serves_beside_a_write(leader: &Machine, machine: &Machine) -> bool {
+    let requests = async {
+        // Until the leader has synced the write.
+        sleep(MOMENT / 10).await;
+        join(read(machine), renew(machine, LEASE)).await == (true, 60)
+    };
+
+    let write = timeout(MOMENT / 2, write(leader, 2000));
+    let (written, served) = join(write, timeout(MOMENT / 2, requests)).await;
+    written.is_err() && matches!(served, Ok(true))
+}
+
+#[test]
+fn reads_and_renewals_on_the_leader_outlast_a_stall_of_the_followers_disks() {
+    check_on(
+        without_checkpoints(),
+        async |_, [leader, followers @ ..]| {
+            grant(&leader, LEASE, 60).await;
             sleep(MOMENT / 10).await;
-            serving.member.keep_alive(LeaseId(1)).await
-        });
 
-        write(&leader, 1).await && matches!(renewed.unwrap().await, Ok(Ok(2)))
+            for follower in &followers {
+                follower.disk.hang(MOMENT);
+            }
+            serves_beside_a_write(&leader, &leader).await
+        },
+    );
+}
+
+#[test]
+fn reads_and_renewals_do_not_wait_for_an_entry_on_its_way_to_the_only_follower() {
+    for through in [0, 1] {
+        check_on(without_checkpoints(), async move |cluster, machines| {
+            grant(&machines[0], LEASE, 60).await;
+            machines[2].is_retired.set(true);
+            machines[2].process().kill();
+            sleep(MOMENT).await;
+
+            let link = [(machines[0].number, machines[1].number)];
+            let narrow = cluster.switch.narrow(&link, Bottleneck::Mtu(1000), MOMENT);
+            let served = serves_beside_a_write(&machines[0], &machines[through]);
+            join(narrow, served).await.1
+        });
+    }
+}
+
+#[test]
+fn reads_and_renewals_go_on_if_a_follower_falls_silent_while_the_other_lags() {
+    check_on(
+        without_checkpoints(),
+        async |_, [leader, healthy, lagging]| {
+            lagging.disk.hang(10 * MOMENT);
+            grant(&leader, LEASE, 60).await;
+            sleep(2 * MOMENT).await;
+
+            // For all that the leader knows, it commits whatever is announced to it from now on.
+            healthy.process().pause();
+            serves_beside_a_write(&leader, &leader).await
+        },
+    );
+}
+
+#[test]
+fn a_follower_admits_what_it_has_committed_by_itself() {
+    check(async |cluster, [leader, follower, witness]| {
+        let before = applied(&follower).await;
+        witness.disk.hang(MOMENT / 2);
+        let back = [(follower.number, leader.number)];
+
+        let observe = async {
+            sleep(MOMENT / 10).await;
+            let bound = follower.call(async |serving| serving.member.commit_bound());
+            bound.unwrap().await.unwrap() == Some(before + 1)
+        };
+        let partition = cluster.switch.block(&back, MOMENT / 2);
+        join(join(partition, write(&leader, 1)), observe).await.1
     });
 }
 
@@ -225,4 +309,57 @@ fn a_backup_of_the_leader_has_what_a_follower_has_committed() {
         copied.unwrap().await.unwrap()
     };
     check(async move |cluster, machines| catches_up(cluster, machines, back_up).await);
+}
+
+#[test]
+fn the_leader_has_the_hash_of_what_a_follower_has_committed() {
+    let hash = async |leader: &Machine| {
+        let hashed = leader.call(async |serving| {
+            let mut client = MaintenanceClient::new(serving.routes);
+            client.hash_kv(pb::HashKvRequest::default()).await.is_ok()
+        });
+        hashed.unwrap().await.unwrap()
+    };
+    check(async move |cluster, machines| catches_up(cluster, machines, hash).await);
+}
+
+#[test]
+fn the_leader_refuses_what_a_follower_has_said_to_be_forbidden() {
+    check(async |cluster, [leader, follower, witness]| {
+        let root = || "root".to_owned();
+        let preparations = [
+            AuthCommand::UserAdd(pb::AuthUserAddRequest {
+                name: root(),
+                options: Some(UserAddOptions { no_password: true }),
+                ..Default::default()
+            }),
+            AuthCommand::UserGrantRole(pb::AuthUserGrantRoleRequest {
+                user: root(),
+                role: root(),
+            }),
+        ];
+        for command in preparations {
+            propose(&leader, Command::Auth(command)).await;
+        }
+
+        // The leader hears last that authentication is enabled.
+        witness.disk.hang(MOMENT / 2);
+        let back = [(follower.number, leader.number)];
+        cluster.switch.delay_exactly(&back, MOMENT / 10);
+        propose(&follower, Command::Auth(AuthCommand::Enable)).await;
+
+        let refusals = leader.call(async |serving| {
+            let status = async {
+                let mut client = MaintenanceClient::new(serving.routes);
+                client.status(pb::StatusRequest {}).await.is_err()
+            };
+            let watch = async {
+                let mut watching = serving.client.watch(1).await.unwrap();
+                watching.next().await.is_none()
+            };
+            let read = async { serving.client.replica(0).await.is_err() };
+            futures::join!(status, watch, read)
+        });
+        refusals.unwrap().await.unwrap() == (true, true, true)
+    });
 }

@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::campaign::calm;
 use super::clients::no_op;
 use super::cluster::{Cluster, Machine};
-use super::plan::RECOVERY_MAX;
+use super::plan::{Plan, RECOVERY_MAX};
 use super::time::{sleep, timeout};
 use super::timeline::Timeline;
 use super::{Bug, executor, operator, planted, timeline};
@@ -19,8 +19,22 @@ const ENDS_BADLY: &str = "the story ends badly";
 pub(super) fn tell<const MEMBERS: usize>(
     story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; MEMBERS]) -> bool + 'static,
 ) -> Timeline {
+    tell_on(calm(0), story)
+}
+
+/// For stories in which renewals must not need a write.
+pub(super) fn without_checkpoints() -> Plan {
+    Plan {
+        checkpoints_leases: false,
+        ..calm(0)
+    }
+}
+
+pub(super) fn tell_on<const MEMBERS: usize>(
+    mut plan: Plan,
+    story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; MEMBERS]) -> bool + 'static,
+) -> Timeline {
     let whole = async move {
-        let mut plan = calm(0);
         plan.members = MEMBERS;
         plan.tuning.segment_bytes = 1 << 20;
         let cluster = Cluster::start(plan);
@@ -44,7 +58,14 @@ pub(super) fn tell<const MEMBERS: usize>(
 
 /// Asserts that a story of three members ends well.
 pub(super) fn check(story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; 3]) -> bool + 'static) {
-    assert_ends_well(&tell(story));
+    check_on(calm(0), story);
+}
+
+pub(super) fn check_on(
+    plan: Plan,
+    story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; 3]) -> bool + 'static,
+) {
+    assert_ends_well(&tell_on(plan, story));
 }
 
 /// Asserts that the story ends badly with `bug`, and only with it.
@@ -52,9 +73,17 @@ pub(super) fn finds<const MEMBERS: usize>(
     bug: Bug,
     story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; MEMBERS]) -> bool + Copy + 'static,
 ) {
-    assert_ends_well(&tell(story));
+    finds_on(calm(0), bug, story);
+}
 
-    let failure = planted::with(Some(bug), || tell(story)).failure;
+pub(super) fn finds_on<const MEMBERS: usize>(
+    plan: Plan,
+    bug: Bug,
+    story: impl AsyncFnOnce(&Cluster, [Rc<Machine>; MEMBERS]) -> bool + Copy + 'static,
+) {
+    assert_ends_well(&tell_on(plan.clone(), story));
+
+    let failure = planted::with(Some(bug), || tell_on(plan, story)).failure;
     assert_eq!(failure.as_deref(), Some(ENDS_BADLY));
 }
 

@@ -1,0 +1,86 @@
+//! Waiters for a lock or an election whose keys go while they wait.
+
+use std::rc::Rc;
+
+use kontiki_api::etcdserverpb as pb;
+use tonic::Status;
+
+use super::Bug;
+use super::cluster::Machine;
+use super::contenders::Service;
+use super::lease_tests::{grant, revoke};
+use super::stories::{MOMENT, check, finds};
+use super::task::JoinHandle;
+use super::time::{sleep, timeout};
+use crate::command::Command;
+use crate::ids::LeaseId;
+
+const HOLDER: LeaseId = LeaseId(1);
+const WAITER: LeaseId = LeaseId(2);
+const NEXT: LeaseId = LeaseId(3);
+
+const SERVICES: [(Service, &str); 2] = [
+    (Service::Lock, "mutex: session is expired"),
+    (Service::Election, "election: not leader"),
+];
+
+type Call = JoinHandle<Result<(), Status>>;
+
+/// Returns once the call has its place in the queue.
+async fn enqueue(machine: &Machine, service: Service, lease: LeaseId) -> Call {
+    let call = machine.call(|serving| service.acquire(serving.routes, lease.0));
+    sleep(MOMENT / 5).await;
+    call.unwrap()
+}
+
+/// The calls of the holder, of a waiter, and of the next one.
+async fn queue(machines: &[Rc<Machine>; 3], service: Service) -> Vec<Call> {
+    let mut calls = Vec::new();
+    for (machine, lease) in machines.iter().zip([HOLDER, WAITER, NEXT]) {
+        grant(machine, lease, 60).await;
+        calls.push(enqueue(machine, service, lease).await);
+    }
+    calls
+}
+
+async fn is_refused(call: &mut Call, message: &str) -> bool {
+    let answer = call.await.unwrap();
+    answer.is_err_and(|status| status.message() == message)
+}
+
+#[test]
+fn a_waiter_whose_lease_has_ended_does_not_win() {
+    for (service, refusal) in SERVICES {
+        finds(Bug::WinnerWithoutKey, async move |_, machines| {
+            let mut calls = queue(&machines, service).await;
+
+            revoke(&machines[0], WAITER).await;
+            revoke(&machines[0], HOLDER).await;
+
+            is_refused(&mut calls[1], refusal).await && calls.remove(2).await.unwrap().is_ok()
+        });
+    }
+}
+
+#[test]
+fn a_waiter_neither_wins_with_nor_deletes_the_key_of_a_later_call() {
+    for (service, refusal) in SERVICES {
+        check(async move |_, machines| {
+            let mut calls = queue(&machines, service).await;
+            let delete = Command::DeleteRange(pb::DeleteRangeRequest {
+                key: "contended/2".into(),
+                ..Default::default()
+            });
+            let deleted = machines[0].call(async |serving| serving.member.propose(delete).await);
+            deleted.unwrap().await.unwrap().unwrap();
+            let mut later = enqueue(&machines[0], service, WAITER).await;
+
+            revoke(&machines[0], HOLDER).await;
+            let is_first_refused = is_refused(&mut calls[1], refusal).await;
+            let does_later_wait = timeout(MOMENT, &mut later).await.is_err();
+            revoke(&machines[0], NEXT).await;
+
+            is_first_refused && does_later_wait && later.await.unwrap().is_ok()
+        });
+    }
+}
