@@ -4,6 +4,8 @@
 //! `cargo xtask upgrade-test` sets `KONTIKI_PREVIOUS` to the program of a release. Without it, the
 //! machines start with this tree's program too.
 
+mod leases;
+
 use std::path::{Path, PathBuf};
 
 use serde_json::Value;

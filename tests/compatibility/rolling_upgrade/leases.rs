@@ -1,0 +1,131 @@
+//! Leases in every mix of releases: old and new members renew them for each other, whichever leads.
+
+use std::path::PathBuf;
+use std::process::Command;
+
+use kontiki_api::etcdserverpb as pb;
+use kontiki_api::etcdserverpb::kv_client::KvClient;
+use kontiki_api::etcdserverpb::lease_client::LeaseClient;
+use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use kontiki_eventually::eventually;
+use tonic::transport::Channel;
+
+use crate::support::KONTIKI;
+use crate::support::dev::TIMEOUT;
+use crate::support::store::StoreCluster;
+
+const MEMBERS: usize = 3;
+/// More than a follower has in flight to a leader that takes one lease per call.
+const LEASES: i64 = 300;
+const TTL_S: i64 = 600;
+const SHORT_LEASE: i64 = LEASES + 1;
+const SHORT_TTL_S: i64 = 2;
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_lease_is_lost_and_none_outlives_its_ttl() {
+    let previous = std::env::var_os("KONTIKI_PREVIOUS").map_or(KONTIKI.into(), PathBuf::from);
+    let mut cluster = StoreCluster::new(MEMBERS);
+    for member in 0..MEMBERS {
+        cluster.start_member_by(member, Command::new(&previous).arg("store"));
+    }
+    for member in 0..MEMBERS {
+        cluster.await_ready(member).await;
+    }
+
+    let channel = cluster.channel(0);
+    let grants = (1..=LEASES).map(|lease| grant_with_key(channel.clone(), lease, TTL_S));
+    futures::future::join_all(grants).await;
+
+    for upgraded in 0..MEMBERS {
+        cluster.process(upgraded).terminate(TIMEOUT);
+        cluster.forget(upgraded);
+        cluster.start_member(upgraded);
+        cluster.await_ready(upgraded).await;
+
+        // The last member is an old one until the last step.
+        for leader in [upgraded, MEMBERS - 1] {
+            move_leader(&cluster, leader).await;
+            grant_with_key(cluster.channel(0), SHORT_LEASE, SHORT_TTL_S).await;
+            await_keys(cluster.channel(0), LEASES).await;
+
+            for member in 0..MEMBERS {
+                assert_renews_all(cluster.channel(member)).await;
+            }
+        }
+    }
+
+    cluster.assert_same_hash().await;
+}
+
+async fn grant_with_key(channel: Channel, id: i64, ttl: i64) {
+    let grant = pb::LeaseGrantRequest { id, ttl };
+    let mut leases = LeaseClient::new(channel.clone());
+    leases.lease_grant(grant).await.unwrap();
+
+    let put = pb::PutRequest {
+        key: format!("leased/{id}").into(),
+        lease: id,
+        ..Default::default()
+    };
+    match KvClient::new(channel).put(put).await {
+        Ok(_) => {}
+        // On a busy machine, the short lease may have run out already.
+        Err(status) if id == SHORT_LEASE && status.code() == tonic::Code::NotFound => {}
+        Err(status) => panic!("lease {id}: {status}"),
+    }
+}
+
+async fn await_keys(channel: Channel, expected: i64) {
+    let is_reached = async || {
+        let request = pb::RangeRequest {
+            key: "leased/".into(),
+            range_end: "leased0".into(),
+            count_only: true,
+            ..Default::default()
+        };
+        let answer = KvClient::new(channel.clone()).range(request).await;
+        answer.is_ok_and(|answer| answer.into_inner().count == expected)
+    };
+    eventually("the short lease has expired, and no other", is_reached).await;
+}
+
+async fn move_leader(cluster: &StoreCluster, to: usize) {
+    let mut successor = MaintenanceClient::new(cluster.channel(to));
+    let status = successor.status(pb::StatusRequest {}).await.unwrap();
+    let target_id = status.into_inner().header.unwrap().member_id;
+
+    let moved = async || {
+        let leader = cluster.leader().await;
+        if leader == to {
+            return true;
+        }
+
+        // A member that has just started may not have caught up yet.
+        let mut leader = MaintenanceClient::new(cluster.channel(leader));
+        let _ = leader
+            .move_leader(pb::MoveLeaderRequest { target_id })
+            .await;
+        false
+    };
+    eventually("the leader has moved", moved).await;
+}
+
+/// Renews all leases on one stream, with the expired one among them.
+async fn assert_renews_all(channel: Channel) {
+    let mut expected: Vec<(i64, i64)> = (1..=LEASES).map(|id| (id, TTL_S)).collect();
+    expected.insert(expected.len() / 2, (SHORT_LEASE, 0));
+    let requests: Vec<_> = expected
+        .iter()
+        .map(|(id, _)| pb::LeaseKeepAliveRequest { id: *id })
+        .collect();
+
+    let mut client = LeaseClient::new(channel);
+    let call = client.lease_keep_alive(tokio_stream::iter(requests)).await;
+    let mut stream = call.unwrap().into_inner();
+    let mut answers = Vec::new();
+    while let Some(answer) = stream.message().await.unwrap() {
+        answers.push((answer.id, answer.ttl));
+    }
+
+    assert_eq!(answers, expected);
+}
