@@ -2,6 +2,8 @@
 
 #![allow(clippy::disallowed_methods, reason = "this is the edge")]
 
+pub(crate) mod buffers;
+
 use std::net::IpAddr;
 use std::pin::Pin;
 use std::sync::Arc;
@@ -14,7 +16,7 @@ use parking_lot::Mutex;
 use pin_project_lite::pin_project;
 use tokio_util::sync::CancellationToken;
 
-use crate::buffers::{Buffers, Memory};
+use self::buffers::{Buffers, Memory};
 use crate::limits::{LINGER, Limits, STRANGER_BYTES_MAX};
 use crate::on_wake::OnWake;
 use crate::strangers::{Account, Budget, Charge};

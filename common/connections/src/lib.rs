@@ -8,7 +8,7 @@
 //!
 //! Buffers are limited in the same way: per port, for large responses that clients do not read and
 //! large requests that they do not finish. Above the limit, the streams of stalled clients are
-//! ended, and then those of the connection that holds most. [`buffers`] has the rules.
+//! ended, and then those of the connection that holds most. [`gate::buffers`] has the rules.
 //!
 //! [`table`] makes the decisions, [`gate`] applies them to sockets. Both the API server and the
 //! store's client ports use this crate.
@@ -20,7 +20,6 @@
 //! [`ports`] finds ports for child processes.
 
 pub mod authority;
-mod buffers;
 mod connection;
 mod gate;
 pub mod limits;
@@ -43,8 +42,8 @@ pub use kontiki_tls::{unverified as unverified_tls, verifier};
 #[doc(hidden)]
 pub use self::gate::Permit as Place;
 
-pub use self::buffers::{Memory, NoMemory};
 pub use self::connection::{BoxError, Connection, Io};
+pub use self::gate::buffers::{Memory, NoMemory};
 pub use self::gate::{Gate, Permit, RequestGuard, Timeouts};
 pub use self::limits::raise_descriptor_limit;
 pub use self::lingering::Lingering;

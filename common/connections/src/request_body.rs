@@ -15,8 +15,8 @@ use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
 use crate::BoxError;
-use crate::buffers::{Memory, NoMemory, Purpose, Reclaim, Remains};
 use crate::gate::RequestGuard;
+use crate::gate::buffers::{Memory, NoMemory, Purpose, Reclaim, Remains};
 use crate::limits::{DECLARED_SIZE_MAX, PIECE_SIZE, PROGRESS_SIZE};
 use crate::strangers::Charge;
 

@@ -13,8 +13,8 @@ use http::{HeaderMap, HeaderValue};
 use http_body::{Body, Frame, SizeHint};
 use parking_lot::Mutex;
 
-use crate::buffers::{Memory, NoMemory, Purpose, Reclaim, Remains};
 use crate::gate::RequestGuard;
+use crate::gate::buffers::{Memory, NoMemory, Purpose, Reclaim, Remains};
 use crate::limits::{PIECE_SIZE, PROGRESS_SIZE};
 use crate::strangers::Charge;
 

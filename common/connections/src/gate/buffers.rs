@@ -22,7 +22,7 @@ use tokio::sync::Notify;
 
 pub(crate) use self::ledger::Purpose;
 use self::ledger::{Claim, ConnectionId, HolderId, Ledger};
-use crate::gate::Permit;
+use super::Permit;
 use crate::limits::{STALL_TIME_MAX, STALL_TIME_MIN, WATCH_PART, WATCH_RESERVE_PART};
 use crate::table::Activity;
 use crate::time::{Clock, sleep};
