@@ -152,7 +152,9 @@ fn exits_with_disk_full(cluster: &mut StoreCluster, disk: &SmallDisk) {
 #[test]
 fn a_member_exits_when_its_log_has_no_space_and_recovers() {
     in_mount_namespace(async {
-        let (mut cluster, disk) = start(72).await;
+        // Less than the log's least three segments. On a larger disk, the log would be purged, and
+        // these values take no space in the state.
+        let (mut cluster, disk) = start(40).await;
         let other = (SMALL + 1) % 3;
         let mut written = BTreeMap::new();
         while cluster.process(SMALL).is_running() {
