@@ -10,7 +10,6 @@ permissions:
   contents: read
 
 env:
-  CARGO_PROFILE_DEV_DEBUG: "false"
   # In a container, the checkout belongs to another user, and git would refuse to read it.
   GIT_CONFIG_COUNT: 1
   GIT_CONFIG_KEY_0: safe.directory
