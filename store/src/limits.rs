@@ -195,6 +195,9 @@ pub const PEER_HANDSHAKES_MAX: usize = 256;
 pub const PEER_KEY_LOOKUPS_MAX: usize = 64;
 /// Time after a failed connection attempt during which calls fail immediately.
 pub const PEER_RECONNECT_PAUSE: Duration = Duration::from_millis(20);
+/// A member that has never been reached may still be starting, as after every join. Only after this
+/// time is that worth a warning.
+pub(crate) const PEER_START_GRACE: Duration = Duration::from_secs(10);
 /// Pause after a failed `accept`.
 pub const PEER_ACCEPT_PAUSE: Duration = Duration::from_millis(100);
 /// Longest HTTP connection to the peer port.

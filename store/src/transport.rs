@@ -25,6 +25,7 @@ pub mod dial;
 pub(crate) mod frame;
 mod handshake;
 pub mod keys;
+mod outage;
 pub mod server;
 mod slots;
 mod status_pages;

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::connection::{Call, Connection, Disposable};
 use super::dial::Dialer;
 use super::handshake::Refusal;
+use super::outage::{Notice, Outage};
 use super::{ANY_MEMBER, Identity, Kind, Lane, PeerError};
 use crate::cluster::Address;
 use crate::cluster::versions::Versions;
@@ -121,7 +122,7 @@ impl Clients {
                 urls: Mutex::new(Vec::new()),
                 live: Mutex::new(None),
                 failed: tokio::sync::Mutex::new(None),
-                down: AtomicBool::new(false),
+                outage: Mutex::default(),
                 rejection: self.rejection.clone(),
             })
         });
@@ -216,8 +217,7 @@ pub struct Client {
     live: Mutex<Option<Arc<Connection>>>,
     /// Locked while connecting. Calls fail with this error during the pause after it.
     failed: tokio::sync::Mutex<Option<Failure>>,
-    /// Whether the failure has been logged.
-    down: AtomicBool,
+    outage: Mutex<Outage>,
     rejection: Arc<Rejection>,
 }
 
@@ -383,6 +383,22 @@ impl Client {
         self.live.lock().clone().filter(|live| live.is_open())
     }
 
+    fn log_failure(&self, reason: &str) {
+        let Some(notice) = self.outage.lock().fail(Instant::now()) else {
+            return;
+        };
+
+        let urls = self.urls.lock().join(",");
+        match notice {
+            Notice::Waiting => {
+                tracing::info!(member = %self.member, urls, lane = ?self.lane, reason, "waiting for a member");
+            }
+            Notice::Warning => {
+                tracing::warn!(member = %self.member, urls, lane = ?self.lane, reason, "cannot connect");
+            }
+        }
+    }
+
     async fn reconnect(&self) -> Result<Arc<Connection>, PeerError> {
         let mut failed = self.failed.lock().await;
         // Another call may have connected while this one waited for the lock.
@@ -399,7 +415,7 @@ impl Client {
 
         match self.open().await {
             Ok(connection) => {
-                if self.down.swap(false, Ordering::Relaxed) {
+                if self.outage.lock().end() {
                     tracing::info!(member = %self.member, lane = ?self.lane, "reconnected");
                 }
                 *failed = None;
@@ -409,10 +425,7 @@ impl Client {
             }
             Err(error) => {
                 let reason = error.to_string();
-                if !self.down.swap(true, Ordering::Relaxed) {
-                    let urls = self.urls.lock().join(",");
-                    tracing::warn!(member = %self.member, urls, lane = ?self.lane, reason, "cannot connect");
-                }
+                self.log_failure(&reason);
                 *failed = Some((Instant::now(), reason.clone()));
                 self.traffic.sent_failures.inc();
                 Err(PeerError::NotSent(reason))
