@@ -123,7 +123,23 @@ fn main() -> io::Result<()> {
         Some(_) => {}
         None => link_checksums(&sources, levels.hot),
     }
+
+    link_condition_variable();
     Ok(())
+}
+
+/// Lets a program that GCC 12 has built start with the libstdc++ of GCC 11; the file says how.
+fn link_condition_variable() {
+    const SOURCE: &str = "condition_variable.cc";
+    println!("cargo::rerun-if-changed={SOURCE}");
+    cc::Build::new()
+        .cpp(true)
+        .file(SOURCE)
+        .cargo_metadata(false)
+        .compile("condition_variable");
+
+    println!("cargo::rustc-link-search=native={}", from_cargo("OUT_DIR"));
+    println!("cargo::rustc-link-lib=static:+whole-archive,-bundle=condition_variable");
 }
 
 /// The linker meets these objects first, and then has no use for those of `librocksdb-sys`.
