@@ -79,6 +79,15 @@ impl Metrics {
         }
     }
 
+    /// Exports the build of the program, which etcd's metrics have no place for. Call it once.
+    pub fn set_build(&self, version: &str, is_optimised: bool) {
+        let help = "The build of Kontiki that runs. Always 1.";
+        let labels = ["version", "optimised"];
+        gauges(&self.registry, "kontiki_build_info", help, &labels)
+            .with_label_values(&[version, &is_optimised.to_string()])
+            .set(1);
+    }
+
     /// All metrics in Prometheus' text format.
     pub fn text(&self) -> String {
         let mut page = Page::new(Notation::Go);

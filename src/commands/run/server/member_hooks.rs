@@ -21,7 +21,8 @@ const RETRY_INTERVAL: Duration = Duration::from_millis(200);
 /// One scrape of the API's port then covers the whole server.
 pub fn serve_metrics(control: &Running, member: &Member, config: &EdgeConfig) {
     let text = edge::metrics_text(member.clone(), config.clone());
-    control.add_metrics(move |page| page.add_families(&text(), &["etcd_", "grpc_"]));
+    let prefixes = ["etcd_", "grpc_", "kontiki_"];
+    control.add_metrics(move |page| page.add_families(&text(), &prefixes));
 }
 
 /// Gives `kontiki ui` the report of `kontiki status`, without the nodes, which it watches itself.

@@ -18,6 +18,7 @@ use kontiki_store::{edge, tls};
 use tokio_util::sync::CancellationToken;
 
 use super::data_dir;
+use crate::version::VERSION;
 
 /// Poll interval while waiting for this member's name to be published.
 const PUBLISHED_POLL_INTERVAL: std::time::Duration = std::time::Duration::from_millis(10);
@@ -60,6 +61,9 @@ impl Running {
         let member = Member::start(config.member)
             .await
             .with_context(|| format!("member {name}"))?;
+        let is_optimised = !cfg!(debug_assertions);
+        member.metrics().set_build(VERSION, is_optimised);
+
         let status = member.status();
         tracing::info!(
             name,
