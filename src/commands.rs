@@ -2,6 +2,7 @@
 pub mod completion;
 pub mod inspect;
 pub mod man_pages;
+pub mod nearby;
 pub mod operate;
 #[cfg(test)]
 mod reference;

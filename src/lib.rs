@@ -25,14 +25,14 @@ use std::ffi::OsString;
 use std::process::ExitCode;
 
 use clap::{CommandFactory as _, Parser, Subcommand};
-use kontiki_admin::{local, net};
+use kontiki_admin::net;
 
 use crate::commands::inspect::{check, history, plan, status, why};
 use crate::commands::operate::{
     image, kubeconfig, member, recover, reset, rotate, snapshot, token, undo,
 };
 use crate::commands::run::{control, dev, kube_apiserver, node_agent, proxy, server, store, up};
-use crate::commands::{completion, man_pages};
+use crate::commands::{completion, man_pages, nearby};
 use crate::process::{allocator, config_file, logging, signals};
 
 /// An etcd, a Kubernetes API and the machine that runs your commands, in one program.
@@ -104,7 +104,8 @@ enum Command {
     Kubeconfig(Box<kubeconfig::Arguments>),
     /// Pull, import, export, list and remove images of a node agent.
     Image(image::Arguments),
-    /// Benchmark an etcd v3 server or a Kubernetes cluster, alone or against another one.
+    /// Measure the cluster at hand in half a minute, or benchmark any etcd v3 server or Kubernetes
+    /// cluster. Exits with 3 if a threshold is missed.
     Bench(kontiki_bench::Arguments),
     /// Save, list and restore backups of a cluster: its store and its keys.
     Backup(kontiki_backup::Arguments),
@@ -181,6 +182,7 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Err(help) => help.exit(),
     };
 
+    kontiki_admin::kubeconfig::find_dev_with(nearby::dev_kubeconfig);
     let result = match command {
         Command::Up(arguments) => up::run(&arguments),
         Command::Status(arguments) => return status::run(&arguments),
@@ -207,9 +209,13 @@ fn run(mut arguments: Vec<OsString>) -> ExitCode {
         Command::Token(arguments) => token::run(&arguments),
         Command::Kubeconfig(arguments) => kubeconfig::run(&arguments),
         Command::Image(arguments) => image::run(&arguments),
-        Command::Bench(arguments) => kontiki_bench::run_beside(&arguments, &|access| {
-            local::Server::here().store_access(access)
-        }),
+        Command::Bench(arguments) => {
+            let program = kontiki_bench::Program {
+                version: version::VERSION,
+                stores: &nearby::stores,
+            };
+            return exit_code(kontiki_bench::run_in(&arguments, program));
+        }
         Command::Backup(arguments) => {
             kontiki_backup::run(&arguments, node_agent::has_foreign_credentials)
         }

@@ -3,6 +3,7 @@
 mod alert_rules;
 mod bench;
 mod bench_faults;
+mod bench_report;
 mod hostile_clients;
 mod memory;
 mod python_clients;

@@ -1,28 +1,45 @@
 //! Finds and reads the kubeconfig of a command.
 //!
-//! The choice is kubectl's. Only where kubectl has no cluster at all does the kubeconfig of a server
-//! on this machine stand in.
+//! The choice is kubectl's. Only where kubectl has no cluster at all does a server on this machine
+//! stand in, or else a running cluster of `kontiki dev`.
 
 use std::fmt;
 use std::path::{Path, PathBuf};
+use std::sync::OnceLock;
 
-use anyhow::{Context, Result, ensure};
+use anyhow::{Context, Result, bail, ensure};
 use kontiki_rules::text::escaped;
 use kube::config::{Cluster, KubeConfigOptions, Kubeconfig};
 
 use crate::layout::SERVER_DIR;
+
+/// Names a cluster of `kontiki dev`, like `--cluster`.
+pub const DEV_VARIABLE: &str = "KONTIKI_DEV_CLUSTER";
+
+/// Returns the kubeconfig of the running development cluster with this name, or of the only one.
+pub type FindDev = fn(Option<&str>) -> Result<PathBuf>;
+
+static FIND_DEV: OnceLock<FindDev> = OnceLock::new();
+
+/// Lets every [`Source`] find the clusters of `kontiki dev`, which only the program knows.
+pub fn find_dev_with(find: FindDev) {
+    FIND_DEV.get_or_init(|| find);
+}
 
 /// The flags that choose a cluster.
 #[derive(clap::Args, Clone, Debug, Default)]
 #[group(skip)]
 pub struct Source {
     /// The kubeconfig [default: KUBECONFIG, else ~/.kube/config, else that of a server on this
-    /// machine].
+    /// machine, else that of a running `kontiki dev`].
     #[arg(long, global = true, value_name = "FILE")]
     kubeconfig: Option<PathBuf>,
     /// The kubeconfig's context [default: its current one].
     #[arg(long, global = true, value_name = "NAME")]
     context: Option<String>,
+    /// A cluster of `kontiki dev`, by its name or directory.
+    #[arg(long, global = true, value_name = "NAME", conflicts_with_all = ["kubeconfig", "context"])]
+    cluster: Option<String>,
 }
 
 /// A kubeconfig whose current context is the chosen one. It displays as the name of its cluster.
@@ -36,14 +53,22 @@ pub struct Chosen {
 struct SearchPaths {
     /// In `KUBECONFIG`.
     listed: Vec<PathBuf>,
+    /// In [`DEV_VARIABLE`].
+    dev_name: Option<String>,
     home: Option<PathBuf>,
     server: PathBuf,
+    find_dev: FindDev,
 }
 
 impl Source {
     /// Whether a flag chooses the cluster.
     pub fn is_given(&self) -> bool {
-        self.kubeconfig.is_some() || self.context.is_some()
+        self.kubeconfig.is_some() || self.context.is_some() || self.cluster.is_some()
+    }
+
+    /// The value of `--cluster`.
+    pub fn dev_name(&self) -> Option<&str> {
+        self.cluster.as_deref()
     }
 
     pub async fn load(&self) -> Result<kube::Config> {
@@ -88,6 +113,9 @@ impl Source {
         if let Some(path) = &self.kubeconfig {
             return Chosen::merged([path]).context("--kubeconfig");
         }
+        if let Some(name) = &self.cluster {
+            return search.dev(Some(name)).context("--cluster");
+        }
         if !search.listed.is_empty() {
             // kubectl skips those that are missing.
             let mut present: Vec<&PathBuf> =
@@ -96,6 +124,13 @@ impl Source {
                 present.extend(&search.listed);
             }
             return Chosen::merged(present).context("KUBECONFIG");
+        }
+        if let Some(name) = search
+            .dev_name
+            .as_deref()
+            .filter(|_| self.context.is_none())
+        {
+            return search.dev(Some(name)).context(DEV_VARIABLE);
         }
 
         let home = search.home.as_ref().filter(|home| home.exists());
@@ -107,8 +142,9 @@ impl Source {
                 .ok()
                 .filter(|own| self.has_context(&own.file))
                 .unwrap_or(home)),
-            None => own.context(
-                "no cluster in ~/.kube/config or on this machine; set --kubeconfig or KUBECONFIG",
+            None => own.or_else(|error| search.dev(None).map_err(|_| error)).context(
+                "no cluster in ~/.kube/config or on this machine; set --kubeconfig or KUBECONFIG, \
+                 or start one with `kontiki dev start`",
             ),
         }
     }
@@ -121,7 +157,7 @@ impl Source {
     pub fn at(path: Option<&Path>) -> Self {
         Self {
             kubeconfig: path.map(Path::to_owned),
-            context: None,
+            ..Self::default()
         }
     }
 }
@@ -133,10 +169,22 @@ impl SearchPaths {
             listed: std::env::split_paths(&listed)
                 .filter(|path| !path.as_os_str().is_empty())
                 .collect(),
+            dev_name: std::env::var(DEV_VARIABLE)
+                .ok()
+                .filter(|name| !name.is_empty()),
             home: std::env::home_dir().map(|home| home.join(".kube/config")),
             server: Path::new(SERVER_DIR).join("admin.kubeconfig"),
+            find_dev: FIND_DEV.get().copied().unwrap_or(no_dev),
         }
     }
+
+    fn dev(&self, name: Option<&str>) -> Result<Chosen> {
+        Chosen::merged([&(self.find_dev)(name)?])
+    }
+}
+
+fn no_dev(_name: Option<&str>) -> Result<PathBuf> {
+    bail!("this program knows no clusters of `kontiki dev`")
 }
 
 impl Chosen {
@@ -270,13 +318,15 @@ mod tests {
                 .enumerate()
                 .map(|(at, file)| write(&at.to_string(), file))
                 .collect(),
+            dev_name: None,
             home: Some(write("home", files[1])),
             server: write("server", files[2]),
+            find_dev: no_dev,
         };
 
         let source = Source {
-            kubeconfig: None,
             context: context.map(str::to_owned),
+            ..Source::default()
         };
         let chosen = source.choose_among(&search);
         chosen.map_or_else(

@@ -92,16 +92,8 @@ impl clap::Args for Intent {
     }
 }
 
-/// `kontiki up` keeps its server in a subdirectory.
 fn server_dir(text: &str) -> Result<PathBuf, std::convert::Infallible> {
-    let below = Path::new(text).join("server");
-    Ok(
-        if below.join("format").exists() || Path::new(text) == Path::new(crate::layout::UP_DIR) {
-            below
-        } else {
-            text.into()
-        },
-    )
+    Ok(Server::in_dir(Path::new(text)).data_dir)
 }
 
 impl Server {
@@ -109,6 +101,15 @@ impl Server {
     pub fn here() -> Self {
         Self {
             data_dir: SERVER_DIR.into(),
+        }
+    }
+
+    /// The server in this directory, or in that of `kontiki up`.
+    pub fn in_dir(dir: &Path) -> Self {
+        let below = dir.join(crate::layout::SERVER);
+        let is_of_up = below.join("format").exists() || dir == Path::new(crate::layout::UP_DIR);
+        Self {
+            data_dir: if is_of_up { below } else { dir.to_owned() },
         }
     }
 

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use super::bench_report::read_report;
 use crate::support::dev::{Dev, TIMEOUT};
 use crate::support::store::StoreCluster;
 use crate::support::{KONTIKI, Process, client, succeed, text, wait_for};
@@ -155,6 +156,13 @@ fn every_load_runs_on_kontiki_and_etcd() {
             assert_eq!(trial[nothing], 0, "{trial:#}");
         }
     }
+    let saved = read_report(&report, "store", "leader-kill/longest-gap");
+    assert!(
+        saved["servers"][1]["build"]
+            .as_str()
+            .unwrap()
+            .starts_with("etcd 3.")
+    );
     let page = std::fs::read_to_string(report.join("index.html")).unwrap();
     assert!(page.matches("<svg").count() >= LOADS.len() + 6 && page.ends_with("</body></html>\n"));
     let left: Vec<_> = std::fs::read_dir(dir.path())
@@ -247,13 +255,10 @@ fn a_cluster_is_measured_by_its_kubeconfig_and_left_as_it_was() {
     );
     assert_eq!(ours(), 0);
 
-    let results = bench(
-        &[
-            &["api", "patch", "--vs", kubeconfig, "--pairs=1"][..],
-            &common,
-        ]
-        .concat(),
-    );
+    let report = tempfile::tempdir().unwrap();
+    let comparing = ["api", "patch", "--vs", kubeconfig, "--pairs=1", "--report"];
+    let results = bench(&[&comparing[..], &[report.path().to_str().unwrap()], &common].concat());
+    read_report(report.path(), "api", "patch-pods-32-clients/p99");
     let order = Vec::from_iter(
         results["runs"]
             .as_array()
@@ -402,6 +407,10 @@ fn verification_passes_unless_reads_are_serializable() {
     };
     let (passed, printed) = verify(&[]);
     assert!(passed && printed.contains("faults: 1,"), "{printed}");
+    assert_eq!(
+        read_report(report.path(), "verify", "verify/faults")["seed"],
+        1
+    );
     let (passed, printed) = verify(&["--serializable"]);
     assert!(
         !passed
@@ -486,6 +495,22 @@ async fn a_running_server_is_measured_by_its_endpoints() {
     assert!(run["cost"].is_null(), "the server's processes are unknown");
 }
 
+/// The other causes need a slow disk or a known CPU.
+#[test]
+fn the_overview_blames_the_round_trip_of_distant_members() {
+    let results = bench(&[
+        "overview",
+        "--start",
+        "--round-trip=300ms",
+        "--runs=1",
+        "-ojson",
+    ]);
+
+    let bottleneck = &results["bottleneck"];
+    assert_eq!(bottleneck["latency"], "round-trip", "{bottleneck:#}");
+    assert_eq!(results["runs"].as_array().unwrap().len(), 6);
+}
+
 #[test]
 fn invalid_loads_and_servers_are_reported() {
     let failure = |words: &[&str]| {
@@ -538,8 +563,13 @@ fn the_benchmark_of_size_checks_the_disk_runs_every_step_and_cleans_up() {
     let refused = size("--keys=4000000000 --value-size=65000");
     assert!(text(&refused.stderr).contains("MB are free"), "{refused:?}");
 
-    let output = size("--keys=2000 --duration=100ms --rest=100ms");
+    let report = tempfile::tempdir().unwrap();
+    let saved = report.path().display();
+    let output = size(&format!(
+        "--keys=2000 --duration=100ms --rest=100ms --report={saved}"
+    ));
     assert!(output.status.success(), "{output:?}");
+    read_report(report.path(), "size", "compaction/longest-put");
     for step in ["\ncatch-up ", "\ncompaction ", "\npeak: "] {
         assert!(text(&output.stdout).contains(step), "{output:?}");
     }

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use serde_json::Value;
 
+use super::bench_report::read_report;
 use crate::support::dev::TIMEOUT;
 use crate::support::store::StoreCluster;
 use crate::support::{Etcdctl, KONTIKI, Process, client, succeed, text, wait_for};
@@ -33,7 +34,7 @@ async fn only_named_loads_run_and_their_keys_go_even_after_a_signal() {
     let endpoints = &cluster.endpoints();
     Etcdctl::new(endpoints).run(&["put", "bench/mine", "kept"]);
 
-    let refused = bench(endpoints, &[]).output().unwrap();
+    let refused = bench(endpoints, &["--vs", endpoints]).output().unwrap();
     assert!(
         !refused.status.success() && text(&refused.stderr).contains("name a load"),
         "{refused:?}"
@@ -154,6 +155,7 @@ async fn a_failover_is_measured_through_all_members_beside_other_writers() {
         "{findings:#}"
     );
 
+    read_report(report.path(), "failover", "application/longest-gap");
     assert!(text(&output.stderr).contains(" s  writes "));
     assert!(
         std::fs::read_to_string(report.path().join("index.html"))

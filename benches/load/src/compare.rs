@@ -28,6 +28,7 @@ pub(crate) struct Row {
     /// The probability that such an interval has the true median.
     pub confidence: f64,
     pub verdict: Verdict,
+    pub pairs: usize,
 }
 
 #[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
@@ -116,10 +117,17 @@ const PAIRS_MIN: usize = 3;
 const CONFIDENCE: f64 = 0.95;
 
 impl Comparison {
-    /// The label of the intervals: what all of them reach.
-    pub(crate) fn confidence_percent(&self) -> f64 {
+    /// The heading of the ratios, with the confidence that all their intervals reach.
+    pub(crate) fn ratio_title(&self) -> String {
         let reached = self.rows.iter().map(|row| row.confidence);
-        (100.0 * reached.fold(CONFIDENCE, f64::min)).round()
+        let percent = (100.0 * reached.fold(CONFIDENCE, f64::min)).round();
+
+        let title = format!("{} / {}", self.first, self.second);
+        if self.rows.iter().any(|row| row.pairs < PAIRS_MIN) {
+            format!("{title} (range; a verdict needs --pairs {PAIRS_MIN})")
+        } else {
+            format!("{title} ({percent} % confidence interval)")
+        }
     }
 
     /// Compares the runs of one load. Each round has one run of either server.
@@ -198,7 +206,17 @@ impl Row {
             high,
             confidence,
             verdict,
+            pairs: ratios.len(),
         })
+    }
+
+    pub(crate) fn verdict_text(&self) -> &'static str {
+        match self.verdict {
+            Verdict::Better => "better",
+            Verdict::Worse => "worse",
+            Verdict::NotShown if self.pairs < PAIRS_MIN => "too few pairs to tell",
+            Verdict::NotShown => "within the noise",
+        }
     }
 }
 
@@ -214,7 +232,7 @@ pub(crate) fn median(values: &[f64]) -> f64 {
 
 /// The ends and the confidence of the sign test's interval for the median: the narrowest that
 /// reaches [`CONFIDENCE`], or else the whole range. A bootstrap is too narrow for so few values.
-fn interval(ratios: &[f64]) -> (f64, f64, f64) {
+pub(crate) fn interval(ratios: &[f64]) -> (f64, f64, f64) {
     let mut sorted = ratios.to_vec();
     sorted.sort_by(f64::total_cmp);
     let count = sorted.len();

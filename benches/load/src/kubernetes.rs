@@ -28,7 +28,7 @@ use clap::ValueEnum;
 pub(crate) use self::driver::run;
 use self::nodes::Fleet;
 use self::turn::{Shrink, Turn};
-use crate::Output;
+use crate::report;
 
 #[derive(clap::Subcommand, Clone, Debug)]
 pub(crate) enum Benchmark {
@@ -84,6 +84,9 @@ pub(crate) struct Common {
     /// Pairs of runs per comparison.
     #[arg(long, default_value_t = 3, value_parser = clap::value_parser!(u32).range(1..))]
     pairs: u32,
+    /// Runs of each load on a single cluster [default: 1; 3 with --baseline].
+    #[arg(long, conflicts_with = "vs", value_parser = clap::value_parser!(u32).range(1..))]
+    runs: Option<u32>,
     /// Divide all numbers of objects and requests by this, for a quick run.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..))]
     shrink: u32,
@@ -91,9 +94,8 @@ pub(crate) struct Common {
     /// kill -9.
     #[arg(long, requires = "kubeconfig")]
     clean_up: bool,
-    /// Output format.
-    #[arg(short = 'o', long, default_value = "table")]
-    output: Output,
+    #[command(flatten)]
+    reporting: report::Flags,
 }
 
 /// A load at one size.
@@ -109,6 +111,14 @@ impl Benchmark {
         let (Self::Api { common, .. } | Self::Pods { common, .. } | Self::Scale { common, .. }) =
             self;
         common
+    }
+
+    fn name(&self) -> &'static str {
+        match self {
+            Self::Api { .. } => "api",
+            Self::Pods { .. } => "pods",
+            Self::Scale { .. } => "scale",
+        }
     }
 
     fn steps(&self) -> Result<Vec<Step<'_>>> {

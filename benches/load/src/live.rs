@@ -2,29 +2,31 @@
 //!
 //! The cluster may be in use. So the [`clients`] keep to a few keys of their own, and neither
 //! compact nor grant leases. [`findings`] judges what they saw, with the checker of `verify`.
-//! [`application`] polls a URL beside them.
+//! [`application`] polls a URL beside them. [`summary`] tells the result.
 
 mod application;
 mod clients;
 mod findings;
 mod members;
+mod summary;
 
-use std::path::PathBuf;
 use std::process::Stdio;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Result, ensure};
 use http::Uri;
 use kontiki_encodings::duration;
+use kontiki_etcd_client::locate::{Choice, Store};
 use tokio::process::Command;
 use tokio::time::{interval_at, sleep};
 
 use self::clients::Clients;
 use self::findings::{Findings, Observations, Step};
 use crate::access::Access;
-use crate::{
-    DEFAULT_ENDPOINT, LocalStore, Output, Signals, endpoints_from_environment, runtime, timeline,
-};
+use crate::report::{self, Outcome, Report};
+use crate::servers::Server;
+use crate::signals::Signals;
+use crate::{Program, runtime, timeline};
 
 /// When the two commands run, in fifths of the duration.
 const FAULT_AT: u32 = 1;
@@ -34,10 +36,8 @@ const SECOND: Duration = Duration::from_secs(1);
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
 pub(crate) struct Arguments {
-    /// Comma-separated client URLs; other members that can be reached are added [default:
-    /// ETCDCTL_ENDPOINTS, or else the server on this machine].
-    #[arg(long, value_name = "URLS")]
-    endpoints: Option<String>,
+    #[command(flatten)]
+    store: Choice,
     /// Length of the run. Ctrl-C ends it early, with a result.
     #[arg(long, default_value = "60s", value_parser = duration::parse)]
     duration: Duration,
@@ -54,69 +54,66 @@ pub(crate) struct Arguments {
     /// Fail if writes, reads, events or the application have a longer gap.
     #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
     max_gap: Option<Duration>,
-    /// Write an HTML page with the timeline to this directory.
-    #[arg(long, value_name = "DIR")]
-    report: Option<PathBuf>,
-    /// Output format. With json, the live lines go to standard error.
-    #[arg(short = 'o', long, default_value = "table")]
-    output: Output,
+    #[command(flatten)]
+    reporting: report::Flags,
     #[command(flatten)]
     access: Access,
 }
 
-pub(crate) fn run(arguments: &Arguments, local: LocalStore) -> Result<()> {
+pub(crate) fn run(arguments: &Arguments, program: Program) -> Result<()> {
     ensure!(
         arguments.duration >= SECOND,
         "--duration must be at least 1s"
     );
 
-    let access = arguments.access.clone();
-    let (endpoints, access) = match arguments
-        .endpoints
-        .clone()
-        .or_else(endpoints_from_environment)
-    {
-        Some(endpoints) => (endpoints, access),
-        None => local(access.clone()).unwrap_or_else(|error| {
-            eprintln!("trying {DEFAULT_ENDPOINT}: {error:#}");
-            (DEFAULT_ENDPOINT.to_owned(), access)
-        }),
-    };
-    if let Some(dir) = &arguments.report {
-        // Before the user pulls a plug for nothing.
-        std::fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
-    }
+    // Before the user pulls a plug for nothing.
+    let report = Report::begin(&arguments.reporting, "failover", program.version)?;
+    report.expect_figures(&summary::possible_figures(arguments.url.is_some()))?;
 
-    let observations = runtime()?.block_on(observe(arguments, &endpoints, access))?;
+    let (server, observations) = runtime()?.block_on(async {
+        let mut signals = Signals::listen()?;
+        let finding = arguments.store.require(&arguments.access, program.stores);
+        let store = signals.interrupt(finding).await?;
+        let server = signals.interrupt(Server::at("A", &store)).await?;
+
+        let server = [server.description().clone()];
+        report.introduce();
+        report.describe(&server);
+        anyhow::Ok((
+            server,
+            observe(arguments, &report, store, &mut signals).await?,
+        ))
+    })?;
+
     let findings = Findings::of(observations, arguments.max_gap);
-    match arguments.output {
-        Output::Table => print!("\n{}", findings.text()),
-        Output::Json => println!("{}", serde_json::to_string_pretty(&findings)?),
+    if report.is_text() {
+        print!("\n{}", findings.text());
     }
-    if let Some(dir) = &arguments.report {
-        let written = timeline::write(dir, "failover", &[findings.chart()]);
-        written.with_context(|| format!("cannot write to {}", dir.display()))?;
-        eprintln!("{}", dir.join(timeline::FILE).display());
-    }
-
-    ensure!(
-        findings.failures.is_empty(),
-        "{}",
-        findings.failures.join("; ")
-    );
-    Ok(())
+    report.finish(Outcome {
+        servers: &server,
+        figures: findings.figures(&server[0].name),
+        failures: findings.failures.clone(),
+        sections: timeline::sections(&[findings.chart()]),
+        details: &findings,
+    })
 }
 
-async fn observe(arguments: &Arguments, endpoints: &str, access: Access) -> Result<Observations> {
-    let mut signals = Signals::listen()?;
-    let members = signals.interrupt(members::find(endpoints, &access)).await?;
+async fn observe(
+    arguments: &Arguments,
+    report: &Report<'_>,
+    store: Store,
+    signals: &mut Signals,
+) -> Result<Observations> {
+    let finding = members::find(&store.endpoints, &store.access);
+    let members = signals.interrupt(finding).await?;
     let mut clients = signals
-        .interrupt(Clients::start(members, access, arguments.url.clone()))
+        .interrupt(Clients::start(members, store.access, arguments.url.clone()))
         .await?;
-    arguments.say(&clients.introduction());
+    report.say(clients.introduction());
 
     let mut script = Script {
         arguments,
+        report,
         clients: &clients,
         victim: None,
         has_healed: false,
@@ -125,7 +122,7 @@ async fn observe(arguments: &Arguments, endpoints: &str, access: Access) -> Resu
     let running = async {
         tokio::select! {
             () = script.play() => Ok(()),
-            () = arguments.show(&clients) => unreachable!("it goes on until it is dropped"),
+            () = show(report, &clients) => unreachable!("it goes on until it is dropped"),
         }
     };
     // A signal only ends the run.
@@ -149,26 +146,18 @@ async fn observe(arguments: &Arguments, endpoints: &str, access: Access) -> Resu
     })
 }
 
-impl Arguments {
-    fn say(&self, line: &str) {
-        match self.output {
-            Output::Table => println!("{line}"),
-            Output::Json => eprintln!("{line}"),
-        }
-    }
-
-    async fn show(&self, clients: &Clients) {
-        let mut seconds = interval_at(tokio::time::Instant::now() + SECOND, SECOND);
-        loop {
-            seconds.tick().await;
-            self.say(&clients.live_line());
-        }
+async fn show(report: &Report<'_>, clients: &Clients) {
+    let mut seconds = interval_at(tokio::time::Instant::now() + SECOND, SECOND);
+    loop {
+        seconds.tick().await;
+        report.say(clients.live_line());
     }
 }
 
 /// The user's commands.
 struct Script<'a> {
     arguments: &'a Arguments,
+    report: &'a Report<'a>,
     clients: &'a Clients,
     /// The leader when the fault began.
     victim: Option<String>,
@@ -202,7 +191,7 @@ impl Script<'_> {
     }
 
     async fn run(&mut self, name: &'static str, line: &str) {
-        self.arguments.say(&format!("{name}: {line}"));
+        self.report.say(format_args!("{name}: {line}"));
         let mut command = Command::new("sh");
         command
             .args(["-c", line])

@@ -45,6 +45,20 @@ pub(crate) enum Kind {
     Failover(Fault),
 }
 
+/// The names of groups of loads.
+pub(crate) const OVERVIEW_NAME: &str = "overview";
+pub(crate) const ALL_NAME: &str = "all";
+
+/// Latency and throughput of writes, reads and watches.
+pub(crate) const OVERVIEW: [Load; 6] = [
+    Load::of(Kind::Put, 1),
+    Load::of(Kind::Put, 64),
+    Load::of(Kind::Get, 1),
+    Load::of(Kind::Get, 64),
+    Load::of(Kind::WatchLatency, 1),
+    Load::of(Kind::WatchLatency, 100),
+];
+
 struct Named {
     name: &'static str,
     kind: Kind,
@@ -199,6 +213,12 @@ impl Kind {
     }
 }
 
+impl Load {
+    const fn of(kind: Kind, clients: u32) -> Self {
+        Self { kind, clients }
+    }
+}
+
 impl fmt::Display for Load {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self.kind {
@@ -208,32 +228,39 @@ impl fmt::Display for Load {
     }
 }
 
-/// The loads of a run, in order.
-pub(crate) struct Loads(Vec<Load>);
+/// The loads of a run, in order. Those of the overview come first.
+pub(crate) struct Loads {
+    list: Vec<Load>,
+    has_overview: bool,
+}
 
 impl Loads {
-    /// Parses names such as `put` and `put:64`. Without any, selects all loads that are `possible`.
+    /// Parses names such as `put` and `put:64`. `all` selects the loads that are `possible`.
     ///
     /// # Errors
     /// When a load is unknown.
     pub(crate) fn select(words: &[String], possible: impl Fn(Kind) -> bool) -> Result<Self> {
         let every = |named: &'static Named| {
-            named.clients.iter().map(|clients| Load {
-                kind: named.kind,
-                clients: *clients,
-            })
+            let with = |clients: &u32| Load::of(named.kind, *clients);
+            named.clients.iter().map(with)
         };
-        if words.is_empty() {
-            return Ok(Self(
-                ALL.iter()
-                    .filter(|named| possible(named.kind))
-                    .flat_map(every)
-                    .collect(),
-            ));
-        }
+        let has_overview = words.iter().any(|word| word == OVERVIEW_NAME);
+        let mut list = if has_overview {
+            OVERVIEW.to_vec()
+        } else {
+            Vec::new()
+        };
 
-        let mut loads = Vec::new();
-        for word in words {
+        for word in words.iter().filter(|word| *word != OVERVIEW_NAME) {
+            if word == ALL_NAME {
+                list.extend(
+                    ALL.iter()
+                        .filter(|named| possible(named.kind))
+                        .flat_map(every),
+                );
+                continue;
+            }
+
             let (name, clients) = word
                 .split_once(':')
                 .map_or((&**word, None), |(name, clients)| (name, Some(clients)));
@@ -241,19 +268,20 @@ impl Loads {
                 bail!("unknown load {name:?}; see `kontiki bench --list`");
             };
             match clients.map(str::parse) {
-                None => loads.extend(every(named)),
-                Some(Ok(clients)) if clients > 0 => loads.push(Load {
-                    kind: named.kind,
-                    clients,
-                }),
+                None => list.extend(every(named)),
+                Some(Ok(clients)) if clients > 0 => list.push(Load::of(named.kind, clients)),
                 Some(_) => bail!("{word}: invalid number of clients; use for example {name}:64"),
             }
         }
-        Ok(Self(loads))
+        Ok(Self { list, has_overview })
+    }
+
+    pub(crate) fn has_overview(&self) -> bool {
+        self.has_overview
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Load> {
-        self.0.iter()
+        self.list.iter()
     }
 
     pub(crate) fn faults(&self) -> impl Iterator<Item = Fault> {
@@ -280,6 +308,16 @@ pub(crate) fn list() -> String {
             _ => writeln!(text, "{name:<18} {about} [clients: {}]", clients.join(", ")),
         };
     }
+
+    let overview = OVERVIEW.map(|load| load.to_string()).join(" ");
+    let _ = writeln!(
+        text,
+        "{OVERVIEW_NAME:<18} half a minute of {overview}, with the likely bottleneck"
+    );
+    let _ = writeln!(
+        text,
+        "{ALL_NAME:<18} every load that is possible; puts over a million keys"
+    );
     text
 }
 
@@ -300,7 +338,9 @@ mod tests {
             selected(&["put"]).unwrap(),
             ["put:1", "put:64", "put:256", "put:1000"]
         );
-        assert!(selected(&[]).unwrap().len() > ALL.len());
+        assert!(selected(&["all"]).unwrap().len() > ALL.len());
+        let mixed = selected(&["txn", "overview"]).unwrap();
+        assert_eq!([&mixed[0], &mixed[OVERVIEW.len()]], ["put:1", "txn:64"]);
         assert!(
             selected(&["nothing"])
                 .unwrap_err()

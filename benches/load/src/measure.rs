@@ -305,6 +305,33 @@ pub(crate) fn probe_disk(dir: &Path) -> std::io::Result<Probe> {
     })
 }
 
+/// The ticks that all cores of this machine have spent so far.
+#[derive(Clone, Copy)]
+pub(crate) struct MachineUsage {
+    idle: f64,
+    all: f64,
+}
+
+impl MachineUsage {
+    pub(crate) fn now() -> Option<Self> {
+        let stat = fs::read_to_string("/proc/stat").ok()?;
+        // user, nice, system, idle, iowait, irq, softirq and steal.
+        let fields = stat.split_whitespace().skip(1).take(8);
+        let ticks: Vec<f64> = fields
+            .map(|ticks| ticks.parse().ok())
+            .collect::<Option<_>>()?;
+
+        Some(Self {
+            idle: ticks.get(3..5)?.iter().sum(),
+            all: ticks.iter().sum(),
+        })
+    }
+
+    pub(crate) fn busy_since(self, before: Self) -> f64 {
+        1.0 - (self.idle - before.idle) / (self.all - before.all).max(1.0)
+    }
+}
+
 pub(crate) fn load_average() -> f64 {
     let text = fs::read_to_string("/proc/loadavg").unwrap_or_default();
     text.split(' ')

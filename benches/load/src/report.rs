@@ -1,441 +1,320 @@
-//! An HTML page with plots: latency percentiles of every load, and acknowledged writes around each
-//! failure.
+//! What every kind of benchmark ends with: one JSON document, one page, and a verdict.
 //!
-//! The page is self-contained, with inline SVG. The results are written beside it as JSON.
+//! A benchmark hands over its [`figures`] and its own details. The report adds their [`origin`],
+//! compares them with a [`baseline`], and checks each [`threshold`].
 
-use std::fmt::Write as _;
+mod baseline;
+pub(crate) mod figures;
+mod origin;
+pub(crate) mod page;
+mod threshold;
+
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
-use std::{fs, io};
+use std::{fmt, fs, io};
 
-use crate::compare::{Comparison, Verdict};
-use crate::failover::Trial;
-use crate::measure::Sample;
-use crate::{NOT_OPTIMISED, Results};
+use anyhow::{Context as _, Result, bail};
+use kontiki_output::{guarded, redacted};
+use serde::Serialize;
 
-const WIDTH: f64 = 640.0;
-const HEIGHT: f64 = 260.0;
-/// Space for the axis labels.
-const LEFT: f64 = 64.0;
-const BOTTOM: f64 = 34.0;
-const COLOURS: [&str; 2] = ["#0b6e99", "#c2571a"];
+use self::baseline::{Baseline, Change, Verdict};
+use self::figures::{Figure, Figures};
+use self::origin::Origin;
+use self::threshold::{Check, Threshold};
+use crate::servers::Description;
+use crate::table;
 
-/// Writes `index.html` and `results.json`, and returns the path of the page.
-pub(crate) fn write(dir: &Path, results: &Results) -> io::Result<PathBuf> {
-    fs::create_dir_all(dir)?;
-    fs::write(
-        dir.join("results.json"),
-        serde_json::to_vec_pretty(results)?,
-    )?;
-    let page = dir.join("index.html");
-    fs::write(&page, html(results))?;
-    Ok(page)
+const RESULTS_FILE: &str = "results.json";
+const PAGE_FILE: &str = "index.html";
+/// Only the debug profile has debug assertions, and it optimises neither Kontiki nor RocksDB.
+const IS_OPTIMISED: bool = !cfg!(debug_assertions);
+const NOT_OPTIMISED: &str =
+    "this is an unoptimised build, several times slower than a release: build with --release";
+const CHANGES_PRINTED_MAX: usize = 12;
+/// With fewer runs, the noise of a figure is unknown.
+pub(crate) const RUNS_FOR_NOISE: u32 = 3;
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub(crate) struct Flags {
+    /// Write an HTML page and results.json to this directory.
+    #[arg(long, value_name = "DIR")]
+    report: Option<PathBuf>,
+    /// Compare with an earlier run: its JSON, or the directory of its --report.
+    #[arg(long, value_name = "PATH")]
+    baseline: Option<PathBuf>,
+    /// Exit with 3 unless a figure keeps this limit, such as 'put:1/p99<10ms', '*/rate>500' or
+    /// 'put:1/p50<1.2*baseline'. May be repeated.
+    #[arg(long = "threshold", value_name = "LIMIT")]
+    thresholds: Vec<Threshold>,
+    /// Output format.
+    #[arg(short = 'o', long, default_value = "table")]
+    output: Output,
 }
 
-fn html(results: &Results) -> String {
-    let mut page = String::from(HEAD);
-    if !results.optimised {
-        let _ = writeln!(page, "<p class=\"worse\">Warning: {NOT_OPTIMISED}</p>");
-    }
-    for server in &results.servers {
-        let _ = write!(
-            page,
-            "<p><b>{}</b>, version {}",
-            escaped(&server.name),
-            escaped(&server.version)
-        );
-        if let Some(fault) = server.only_for {
-            let _ = write!(page, ", for {fault}");
-        }
-        if let Some(command) = &server.command {
-            let _ = write!(page, "<br><code>{}</code>", escaped(command));
-        }
-        page.push_str("</p>\n");
-    }
+#[derive(clap::ValueEnum, Clone, Copy, Debug, PartialEq, Eq)]
+enum Output {
+    Table,
+    Json,
+}
 
-    let mut loads: Vec<&str> = results.runs.iter().map(|run| &*run.load).collect();
-    loads.dedup();
-    for load in loads {
-        let runs: Vec<&Sample> = results.runs.iter().filter(|run| run.load == load).collect();
-        let _ = writeln!(page, "<section><h2>{}</h2>", escaped(load));
-        for trouble in runs.iter().filter_map(|run| run.trouble()) {
-            let _ = writeln!(page, "<p class=\"worse\">{}</p>", escaped(&trouble));
-        }
-        page.push_str(&percentiles(&runs));
-        if let Some(comparison) = results
-            .comparisons
-            .iter()
-            .find(|comparison| comparison.load == load)
+/// The report of a benchmark that is under way.
+pub(crate) struct Report<'a> {
+    flags: &'a Flags,
+    origin: Origin,
+    baseline: Option<Baseline>,
+}
+
+/// What a benchmark has measured, also if it has failed halfway.
+pub(crate) struct Outcome<'a, Details> {
+    pub servers: &'a [Description],
+    pub figures: Figures,
+    pub failures: Vec<String>,
+    /// Its fields join those of the JSON document.
+    pub details: Details,
+    /// HTML for the end of the page.
+    pub sections: String,
+}
+
+/// The error of a benchmark that has run well, but has missed thresholds.
+#[derive(Debug)]
+pub(crate) struct Missed(String);
+
+/// The part of the JSON document that all benchmarks share.
+#[derive(Serialize)]
+struct Summary<'a> {
+    #[serde(flatten)]
+    origin: &'a Origin,
+    passed: bool,
+    failures: &'a [String],
+    servers: &'a [Description],
+    figures: &'a [Figure],
+    thresholds: Vec<Check>,
+    baseline: Option<Comparison<'a>>,
+}
+
+#[derive(Serialize)]
+struct Comparison<'a> {
+    #[serde(flatten)]
+    origin: &'a Origin,
+    changes: Vec<Change>,
+}
+
+#[derive(Serialize)]
+struct Document<'a, Details> {
+    #[serde(flatten)]
+    summary: &'a Summary<'a>,
+    #[serde(flatten)]
+    details: &'a Details,
+}
+
+impl<'a> Report<'a> {
+    /// Fails now for what would otherwise fail after the measurement.
+    pub(crate) fn begin(flags: &'a Flags, benchmark: &str, version: &str) -> Result<Self> {
+        let read = |path| Baseline::read(path, benchmark);
+        let baseline = flags.baseline.as_deref().map(read).transpose()?;
+        if baseline.is_none()
+            && let Some(relative) = flags.thresholds.iter().find(|limit| limit.is_relative())
         {
-            page.push_str(&table(comparison));
+            bail!("--threshold '{relative}' needs --baseline");
         }
-        page.push_str("</section>\n");
-    }
 
-    let mut faults: Vec<String> = results
-        .failovers
-        .iter()
-        .map(|trial| trial.fault.to_string())
-        .collect();
-    faults.dedup();
-    for fault in faults {
-        let trials: Vec<&Trial> = results
-            .failovers
-            .iter()
-            .filter(|trial| trial.fault.to_string() == fault)
-            .collect();
-        let _ = writeln!(page, "<section><h2>{}</h2>", escaped(&fault));
-        if let Some(note) = trials[0].fault.note() {
-            let _ = writeln!(page, "<p class=\"note\">{}</p>", escaped(&note));
+        if let Some(dir) = &flags.report {
+            fs::create_dir_all(dir).with_context(|| format!("cannot create {}", dir.display()))?;
         }
-        page.push_str(&gaps(&trials));
-        page.push_str(&time_lines(&trials));
-        page.push_str("</section>\n");
+        Ok(Self {
+            flags,
+            origin: Origin::here(benchmark, version),
+            baseline,
+        })
     }
 
-    page.push_str("</body></html>\n");
-    page
-}
-
-pub(crate) const HEAD: &str = "<!doctype html><html lang=\"en\"><head><meta charset=\"utf-8\"><title>kontiki bench</title><style>
-body{font:15px/1.5 system-ui,sans-serif;max-width:72rem;margin:2rem auto;padding:0 1rem;color:#222;background:#fff}
-section{border-top:1px solid #ddd;padding:.5rem 0 1.5rem}h2{font-size:1.2rem}code{font-size:.8rem;color:#555}
-table{border-collapse:collapse;margin:.5rem 0}td,th{padding:.15rem .7rem;text-align:right}th{color:#555;font-weight:600}
-td:first-child,td:last-child,th:first-child{text-align:left}.better{color:#17713a}.worse{color:#b3261e}.not-shown{color:#777}
-svg{max-width:100%;height:auto}svg text{font-size:11px;fill:#555}.grid{stroke:#e5e5e5}.note{color:#777}
-</style></head><body><h1>kontiki bench</h1>
-";
-
-pub(crate) fn escaped(text: &str) -> String {
-    text.replace('&', "&amp;")
-        .replace('<', "&lt;")
-        .replace('>', "&gt;")
-        .replace('"', "&quot;")
-}
-
-/// A plot with two axes.
-struct Plot {
-    svg: String,
-    x: Axis,
-    y: Axis,
-}
-
-#[derive(Clone, Copy)]
-struct Axis {
-    low: f64,
-    high: f64,
-    logarithmic: bool,
-}
-
-impl Axis {
-    /// The position on the axis, from 0 to 1.
-    fn position(&self, value: f64) -> f64 {
-        let scale = |value: f64| {
-            if self.logarithmic {
-                value.max(f64::MIN_POSITIVE).ln()
-            } else {
-                value
-            }
-        };
-        let low = scale(self.low);
-        let high = scale(self.high);
-        ((scale(value) - low) / (high - low)).clamp(0.0, 1.0)
-    }
-}
-
-/// Ticks of a logarithmic axis: powers of ten, and on short axes their multiples by 2 and 5.
-fn ticks(axis: Axis) -> impl Iterator<Item = f64> {
-    let decades = (axis.high / axis.low).log10();
-    let steps: &[f64] = if decades > 2.5 {
-        &[1.0]
-    } else {
-        &[1.0, 2.0, 5.0]
-    };
-    let powers = (axis.low.log10().floor() as i32..=axis.high.log10().ceil() as i32)
-        .map(|power| 10_f64.powi(power));
-    powers
-        .flat_map(|power| steps.iter().map(move |step| step * power))
-        .filter(move |mark| (axis.low..=axis.high).contains(mark))
-}
-
-impl Plot {
-    fn new(x: Axis, y: Axis) -> Self {
-        Self {
-            svg: format!("<svg viewBox=\"0 0 {WIDTH} {HEIGHT}\" width=\"{WIDTH}\" role=\"img\">"),
-            x,
-            y,
-        }
+    /// Fails for a threshold that can match none of these names, with their units.
+    pub(crate) fn expect_figures(&self, possible: &[(String, &str)]) -> Result<()> {
+        let mut thresholds = self.flags.thresholds.iter();
+        thresholds.try_for_each(|threshold| threshold.ensure_fits(possible))
     }
 
-    fn at(&self, x: f64, y: f64) -> (f64, f64) {
-        let width = WIDTH - LEFT - 10.0;
-        let height = HEIGHT - BOTTOM - 10.0;
-        (
-            LEFT + self.x.position(x) * width,
-            10.0 + (1.0 - self.y.position(y)) * height,
-        )
+    /// How often to repeat a load on a single server.
+    pub(crate) fn runs(&self, given: Option<u32>) -> u32 {
+        let default = self.baseline.as_ref().map_or(1, |_| RUNS_FOR_NOISE);
+        given.unwrap_or(default)
     }
 
-    fn mark_x(&mut self, value: f64, text: &str) {
-        let (x, y) = self.at(value, self.y.low);
-        // Keep the last label inside the picture.
-        let (anchor, label_x) = if x > WIDTH - 30.0 {
-            ("end", WIDTH - 2.0)
+    pub(crate) fn is_text(&self) -> bool {
+        self.flags.output == Output::Table
+    }
+
+    /// Prints a line for people. With JSON, it goes to standard error.
+    pub(crate) fn say(&self, line: impl fmt::Display) {
+        if self.is_text() {
+            println!("{line}");
         } else {
-            ("middle", x)
+            eprintln!("{line}");
+        }
+    }
+
+    /// The warning goes where the table goes, so that it stays with figures that are saved to a
+    /// file.
+    pub(crate) fn introduce(&self) {
+        if !IS_OPTIMISED {
+            self.say(format_args!("warning: {NOT_OPTIMISED}\n"));
+        }
+        if self.is_text() {
+            println!("{}", self.origin.headline());
+        }
+    }
+
+    pub(crate) fn describe(&self, servers: &[Description]) {
+        if self.is_text() {
+            table::print_servers(servers);
+        }
+    }
+
+    /// Prints and writes the results.
+    ///
+    /// # Errors
+    /// With the outcome's failures, or else with [`Missed`].
+    pub(crate) fn finish(&self, outcome: Outcome<'_, impl Serialize>) -> Result<()> {
+        let judged = outcome.figures.of_first_server();
+        let earlier = self.baseline.as_ref().map_or(&[][..], Baseline::figures);
+        let thresholds = self.flags.thresholds.iter();
+        let checks: Vec<Check> = thresholds
+            .flat_map(|threshold| threshold.check(&judged, earlier))
+            .collect();
+        let missed: Vec<String> = checks
+            .iter()
+            .filter(|check| !check.passed)
+            .map(Check::to_string)
+            .collect();
+
+        let failures = [&outcome.failures[..], &missed].concat();
+        let summary = Summary {
+            origin: &self.origin,
+            passed: failures.is_empty(),
+            failures: &failures,
+            servers: outcome.servers,
+            figures: outcome.figures.all(),
+            thresholds: checks,
+            baseline: self.baseline.as_ref().map(|baseline| Comparison {
+                origin: baseline.origin(),
+                changes: baseline.compare(&judged),
+            }),
         };
-        let _ = write!(
-            self.svg,
-            "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{x:.1}\" y1=\"10\" y2=\"{y:.1}\"/>"
-        );
-        let _ = write!(
-            self.svg,
-            "<text x=\"{label_x:.1}\" y=\"{:.1}\" text-anchor=\"{anchor}\">{text}</text>",
-            y + 16.0
-        );
-    }
+        let published = self.publish(&summary, &outcome);
 
-    fn mark_y(&mut self, value: f64, text: &str) {
-        let (x, y) = self.at(self.x.low, value);
-        let right = WIDTH - 10.0;
-        let _ = write!(
-            self.svg,
-            "<line class=\"grid\" x1=\"{x:.1}\" x2=\"{right}\" y1=\"{y:.1}\" y2=\"{y:.1}\"/>"
-        );
-        let _ = write!(
-            self.svg,
-            "<text x=\"{:.1}\" y=\"{:.1}\" text-anchor=\"end\">{text}</text>",
-            x - 6.0,
-            y + 4.0
-        );
-    }
-
-    fn line(&mut self, points: impl Iterator<Item = (f64, f64)>, colour: &str) {
-        let coordinates: Vec<String> = points
-            .map(|(x, y)| {
-                let (x, y) = self.at(x, y);
-                format!("{x:.1},{y:.1}")
-            })
-            .collect();
-        let _ = write!(
-            self.svg,
-            "<polyline fill=\"none\" stroke=\"{colour}\" stroke-opacity=\".75\" stroke-width=\"1.6\" points=\"{}\"/>",
-            coordinates.join(" ")
-        );
-    }
-
-    fn dot(&mut self, x: f64, y: f64, colour: &str) {
-        let (x, y) = self.at(x, y);
-        let _ = write!(
-            self.svg,
-            "<rect x=\"{x:.1}\" y=\"{:.1}\" width=\"1\" height=\"4\" fill=\"{colour}\"/>",
-            y - 2.0
-        );
-    }
-
-    fn end(mut self, servers: &[&str], note: &str) -> String {
-        self.svg.push_str("</svg><p class=\"note\">");
-        for (server, colour) in servers.iter().zip(COLOURS) {
-            let _ = write!(
-                self.svg,
-                "<span style=\"color:{colour}\">&#9632; {}</span> &nbsp; ",
-                escaped(server)
-            );
+        if !outcome.failures.is_empty() {
+            bail!("{}", failures.join("; "));
         }
-        let _ = writeln!(self.svg, "{note}</p>");
-        self.svg
-    }
-}
-
-fn names<'a>(all: impl Iterator<Item = &'a str>) -> Vec<&'a str> {
-    let mut names = Vec::new();
-    for name in all {
-        if !names.contains(&name) {
-            names.push(name);
+        published?;
+        if !missed.is_empty() {
+            bail!(Missed(missed.join("; ")));
         }
-    }
-    names
-}
-
-fn colour(names: &[&str], name: &str) -> &'static str {
-    COLOURS[names.iter().position(|known| *known == name).unwrap_or(0) % COLOURS.len()]
-}
-
-/// Latency by percentile, one line per run, on a scale that stretches the highest percentiles.
-fn percentiles(runs: &[&Sample]) -> String {
-    let values = || {
-        runs.iter()
-            .flat_map(|run| &run.curve)
-            .map(|(_, value)| *value as f64)
-    };
-    let low = values().fold(f64::INFINITY, f64::min).max(1.0);
-    let high = values().fold(1.0, f64::max);
-
-    // The share of slower operations, from all down to one in ten thousand.
-    let x = Axis {
-        low: 100.0,
-        high: 0.01,
-        logarithmic: true,
-    };
-    let mut plot = Plot::new(
-        x,
-        Axis {
-            low: low * 0.8,
-            high: high * 1.2,
-            logarithmic: true,
-        },
-    );
-    for (left, text) in [
-        (50.0, "50 %"),
-        (10.0, "90 %"),
-        (1.0, "99 %"),
-        (0.1, "99.9 %"),
-        (0.01, "99.99 %"),
-    ] {
-        plot.mark_x(left, text);
-    }
-    for mark in ticks(plot.y) {
-        plot.mark_y(mark, &time(mark));
+        Ok(())
     }
 
-    let servers = names(runs.iter().map(|run| &*run.server));
-    for run in runs {
-        let points = run
-            .curve
-            .iter()
-            .map(|(percentile, value)| (100.0 - percentile, *value as f64));
-        plot.line(points, colour(&servers, &run.server));
-    }
-    plot.end(&servers, "latency by percentile, one line per run")
-}
-
-/// Microseconds.
-fn time(micros: f64) -> String {
-    match micros {
-        micros if micros >= 1e6 => format!("{} s", micros / 1e6),
-        micros if micros >= 1e3 => format!("{} ms", micros / 1e3),
-        micros => format!("{micros} µs"),
-    }
-}
-
-fn table(comparison: &Comparison) -> String {
-    let first = escaped(&comparison.first);
-    let second = escaped(&comparison.second);
-    let confidence = comparison.confidence_percent();
-    let mut text = format!(
-        "<table><tr><th></th><th>{first}</th><th>{second}</th><th>ratio</th><th>{confidence} %</th><th></th></tr>"
-    );
-    for row in &comparison.rows {
-        let (class, said) = match row.verdict {
-            Verdict::Better => ("better", "better"),
-            Verdict::Worse => ("worse", "worse"),
-            Verdict::NotShown => ("not-shown", "no difference shown"),
+    fn publish(&self, summary: &Summary, outcome: &Outcome<'_, impl Serialize>) -> Result<()> {
+        let document = Document {
+            summary,
+            details: &outcome.details,
         };
-        let _ = write!(
-            text,
-            "<tr class=\"{class}\"><td>{} {}</td><td>{:.1}</td><td>{:.1}</td><td>{:.2}</td><td>{:.2}–{:.2}</td><td>{said}</td></tr>",
-            row.measure, row.unit, row.first, row.second, row.ratio, row.low, row.high
-        );
-    }
-    text + "</table>\n"
-}
+        let json = serde_json::to_string_pretty(&document)? + "\n";
 
-/// Cumulative distribution of the gaps.
-fn gaps(trials: &[&Trial]) -> String {
-    let ms = |trial: &Trial| trial.gap_us as f64 / 1e3;
-    let longest = trials.iter().map(|trial| ms(trial)).fold(10.0, f64::max);
+        // Not `print`, which would panic on a closed pipe before the files are written.
+        let text = if self.is_text() {
+            &summary.text()
+        } else {
+            &json
+        };
+        let printed = io::stdout().write_all(guarded(text).as_bytes());
 
-    let x = Axis {
-        low: 1.0,
-        high: longest * 1.2,
-        logarithmic: true,
-    };
-    let mut plot = Plot::new(
-        x,
-        Axis {
-            low: 0.0,
-            high: 1.0,
-            logarithmic: false,
-        },
-    );
-    for (share, text) in [(0.0, "0 %"), (0.5, "50 %"), (1.0, "100 %")] {
-        plot.mark_y(share, text);
-    }
-    for mark in ticks(plot.x) {
-        plot.mark_x(mark, &time(mark * 1e3));
-    }
-
-    let servers = names(trials.iter().map(|trial| &*trial.server));
-    for server in &servers {
-        let mut own: Vec<f64> = trials
-            .iter()
-            .filter(|trial| trial.server == *server)
-            .map(|trial| ms(trial))
-            .collect();
-        own.sort_by(f64::total_cmp);
-        let count = own.len() as f64;
-        let steps = own
-            .iter()
-            .enumerate()
-            .map(|(i, gap)| (*gap, (i + 1) as f64 / count));
-        plot.line(
-            std::iter::once((own[0], 0.0)).chain(steps),
-            colour(&servers, server),
-        );
-    }
-    plot.end(
-        &servers,
-        "share of trials with a gap in acknowledged writes of at most this",
-    )
-}
-
-/// Acknowledged writes around the failure, one row per trial.
-fn time_lines(trials: &[&Trial]) -> String {
-    const SHOWN_MS: (f64, f64) = (-250.0, 2500.0);
-    let rows = trials.len() as f64;
-    let x = Axis {
-        low: SHOWN_MS.0,
-        high: SHOWN_MS.1,
-        logarithmic: false,
-    };
-    let mut plot = Plot::new(
-        x,
-        Axis {
-            low: rows,
-            high: -1.0,
-            logarithmic: false,
-        },
-    );
-    for (at, text) in [
-        (0.0, "failure"),
-        (500.0, "0.5 s"),
-        (1000.0, "1 s"),
-        (1500.0, "1.5 s"),
-        (2000.0, "2 s"),
-    ] {
-        plot.mark_x(at, text);
-    }
-
-    let servers = names(trials.iter().map(|trial| &*trial.server));
-    let mut sorted = trials.to_vec();
-    sorted.sort_by_key(|trial| servers.iter().position(|name| *name == trial.server));
-    for (row, trial) in sorted.iter().enumerate() {
-        // One mark per 10 ms.
-        let mut marks: Vec<i64> = trial
-            .acknowledged_at_ms
-            .iter()
-            .map(|at| (at / 10.0).floor() as i64)
-            .collect();
-        marks.dedup();
-        for at in marks
-            .iter()
-            .map(|mark| *mark as f64 * 10.0)
-            .filter(|at| *at >= SHOWN_MS.0 && *at <= SHOWN_MS.1)
-        {
-            plot.dot(at, row as f64, colour(&servers, &trial.server));
+        if let Some(dir) = &self.flags.report {
+            let page = page::html(summary, &outcome.sections);
+            write_files(dir, &json, &page)
+                .with_context(|| format!("cannot write to {}", dir.display()))?;
+            eprintln!("{}", dir.join(PAGE_FILE).display());
         }
+        printed.context("cannot print the results")
     }
-    plot.end(
-        &servers,
-        "acknowledged writes around the failure, one row per trial",
-    )
+}
+
+fn write_files(dir: &Path, json: &str, page: &str) -> io::Result<()> {
+    fs::write(dir.join(RESULTS_FILE), redacted(json))?;
+    fs::write(dir.join(PAGE_FILE), redacted(page))
+}
+
+impl Summary<'_> {
+    /// What follows the benchmark's own lines.
+    fn text(&self) -> String {
+        let mut text = String::new();
+        if let Some(baseline) = &self.baseline {
+            text += &format!("\n{}\n", baseline.title());
+            text += &baseline.table();
+            for note in baseline.notes(self.origin) {
+                text += &format!("  {note}\n");
+            }
+        }
+
+        if !self.thresholds.is_empty() {
+            text += "\nThresholds\n";
+            for check in &self.thresholds {
+                let verdict = if check.passed { "kept  " } else { "MISSED" };
+                text += &format!("  {verdict}  {check}\n");
+            }
+        }
+        text
+    }
+}
+
+impl Comparison<'_> {
+    fn title(&self) -> String {
+        let Origin {
+            program, started, ..
+        } = self.origin;
+        format!("Against the baseline (kontiki {program}, {started}): before, now")
+    }
+
+    /// A long table leaves out what has not changed. The page and the JSON have it all.
+    fn table(&self) -> String {
+        let is_long = self.changes.len() > CHANGES_PRINTED_MAX;
+        let is_shown = |change: &&Change| !is_long || change.verdict != Verdict::WithinNoise;
+        let shown: Vec<&Change> = self.changes.iter().filter(is_shown).collect();
+
+        let mut text = table::columns(shown.iter().map(|change| change.cells()), 1..4);
+        let all = self.changes.len();
+        let hidden = all - shown.len();
+        if hidden > 0 {
+            text += &format!("  {hidden} of {all} figures are within the noise.\n");
+        }
+        text
+    }
+
+    /// Why the comparison may mislead.
+    fn notes(&self, own: &Origin) -> Vec<String> {
+        let mut notes = Vec::new();
+        if self.changes.is_empty() {
+            notes.push("The baseline has none of these figures.".to_owned());
+        }
+        if !self.origin.machine.is_like(&own.machine) {
+            notes.push(format!(
+                "The baseline is of another machine: {}.",
+                self.origin.machine
+            ));
+        }
+        if self.origin.optimised != own.optimised {
+            notes.push("Only one of the two programs is optimised.".to_owned());
+        }
+        if self.changes.iter().any(Change::has_unknown_noise) {
+            notes.push(format!(
+                "It takes {RUNS_FOR_NOISE} runs of a figure to know its noise."
+            ));
+        }
+        notes
+    }
+}
+
+impl fmt::Display for Missed {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "missed a threshold: {}", self.0)
+    }
 }

@@ -1,6 +1,8 @@
 //! The servers under test: running ones, or clusters of three members that the benchmark starts.
 
+use std::collections::BTreeSet;
 use std::ffi::{OsStr, OsString};
+use std::fmt;
 use std::fs::File;
 use std::net::SocketAddr;
 use std::path::{Path, PathBuf};
@@ -13,6 +15,8 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
 use kontiki_api::etcdserverpb::kv_client::KvClient;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
+use kontiki_etcd_client::locate::{Source, Store};
+use kontiki_rules::text::escaped;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Serialize;
 use tempfile::TempDir;
@@ -28,6 +32,7 @@ use crate::fault::Fault;
 use crate::isolation::{Isolation, Site};
 use crate::measure::{Usage, micros};
 use crate::netns::Link;
+use crate::scrape::Scrape;
 use crate::threads::{PinnedConnection, Threads};
 
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -38,6 +43,8 @@ const READY_READ_TIMEOUT: Duration = Duration::from_secs(4);
 const STOP_TIMEOUT: Duration = Duration::from_secs(10);
 /// More than any load needs.
 const QUOTA_BYTES: u64 = 8 << 30;
+/// From statfs(2).
+const TMPFS_MAGIC: rustix::fs::FsWord = 0x0102_1994;
 
 /// The settings of a cluster that is started.
 #[derive(Clone, Copy)]
@@ -60,8 +67,12 @@ impl Shape {
 #[derive(Clone, Debug, Default, Serialize)]
 pub(crate) struct Description {
     pub name: String,
-    /// As reported by the server.
+    /// As reported by the server. Kontiki reports that of the API that it serves.
     pub version: String,
+    /// The program and its release, such as `Kontiki 1.2.0` or `etcd 3.7.4`.
+    pub build: String,
+    /// How the benchmark has come to a server that nobody named.
+    pub found_as: Option<String>,
     pub endpoints: Vec<String>,
     /// The first member's command line, if the benchmark started it.
     pub command: Option<String>,
@@ -71,6 +82,17 @@ pub(crate) struct Description {
     pub round_trip_us: Option<u64>,
     /// Memory of the largest member before the first request.
     pub idle_bytes: Option<u64>,
+}
+
+impl fmt::Display for Description {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}", escaped(&self.build))?;
+        match (&self.found_as, &self.command) {
+            (Some(place), _) => write!(f, ", {place}"),
+            (None, Some(_)) => write!(f, ", started for this run"),
+            (None, None) => write!(f, " at {}", self.endpoints.join(",")),
+        }
+    }
 }
 
 pub(crate) struct Server {
@@ -85,33 +107,31 @@ pub(crate) struct Server {
 }
 
 impl Server {
-    /// A running server with comma-separated client URLs.
-    pub(crate) async fn at(name: &str, urls: &str, access: &Access) -> Result<Self> {
-        let endpoints: Vec<String> = urls
-            .split(',')
-            .map(str::to_owned)
-            .filter(|url| !url.is_empty())
-            .collect();
-        ensure!(!endpoints.is_empty(), "{urls:?} has no endpoint");
-
+    /// A server that is running already.
+    pub(crate) async fn at(name: &str, store: &Store) -> Result<Self> {
         let description = Description {
             name: name.to_owned(),
-            endpoints,
+            endpoints: store.endpoints.clone(),
+            found_as: match &store.source {
+                Source::Found(place) => Some(place.clone()),
+                Source::Flag | Source::Environment | Source::DefaultPort => None,
+            },
             ..Description::default()
         };
         let mut server = Self {
             description,
-            access: access.clone(),
+            access: store.access.clone(),
             members: Vec::new(),
             dir: None,
             start_timeout: START_TIMEOUT,
             prefers_follower: false,
         };
-        server.description.version = server.version().await?;
+        server.identify().await?;
         Ok(server)
     }
 
-    async fn version(&self) -> Result<String> {
+    /// Asks for the version and the build.
+    async fn identify(&mut self) -> Result<()> {
         let connection =
             connection::connect_to_any(&self.access, self.description.endpoints.clone()).await?;
         let status = MaintenanceClient::new(connection)
@@ -120,7 +140,37 @@ impl Server {
         let status = status.map_err(|status| {
             anyhow::anyhow!("{}: {}", self.description.endpoints[0], status.message())
         });
-        Ok(status?.into_inner().version)
+        let version = status?.into_inner().version;
+
+        // During an upgrade, the members differ.
+        let scrapes = self.scrape().await.into_iter().flatten();
+        let mut builds: BTreeSet<String> =
+            scrapes.map(|scrape| scrape.store_build(&version)).collect();
+        if builds.is_empty() {
+            builds.insert(Scrape::default().store_build(&version));
+        }
+        self.description.build = builds.into_iter().collect::<Vec<_>>().join(" and ");
+        self.description.version = version;
+        Ok(())
+    }
+
+    /// The metrics of each endpoint that serves them.
+    pub(crate) async fn scrape(&self) -> Vec<Option<Scrape>> {
+        let scrape = async |endpoint: &String| {
+            let text = self.access.metrics(endpoint).await.ok()?;
+            Some(Scrape::parse(&text))
+        };
+        futures::future::join_all(self.description.endpoints.iter().map(scrape)).await
+    }
+
+    /// Whether the benchmark has started the members on a tmpfs.
+    pub(crate) fn is_in_memory(&self) -> bool {
+        let filesystem = self.dir().and_then(|dir| rustix::fs::statfs(dir).ok());
+        filesystem.is_some_and(|found| found.f_type == TMPFS_MAGIC)
+    }
+
+    pub(crate) fn description(&self) -> &Description {
+        &self.description
     }
 
     pub(crate) fn name(&self) -> &str {
@@ -579,10 +629,11 @@ impl Servers {
             server.await_ready(i).await?;
         }
         server.start_timeout = self.shape.start_timeout;
-        server.description.version = server.version().await?;
         server.description.round_trip_us = self.distance.as_ref().map(|far| micros(far.round_trip));
         server.description.idle_bytes =
             Usage::by(&server.pids()).map(|usage| usage.resident_bytes());
+        // After that, since the first scrape takes memory.
+        server.identify().await?;
         self.servers.push(server);
         Ok(())
     }

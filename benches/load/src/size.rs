@@ -2,6 +2,7 @@
 
 mod data;
 mod footprint;
+mod record;
 mod traffic;
 
 use std::path::PathBuf;
@@ -16,10 +17,13 @@ use rustix::process::Signal;
 
 use self::data::Data;
 use self::footprint::PeakDisk;
+use self::record::Record;
 use self::traffic::Traffic;
 use crate::access::{Access, Connection};
+use crate::report::{self, Outcome, Report};
+use crate::runtime;
 use crate::servers::{Server, Servers, Shape};
-use crate::{Output, Signals, label_build, runtime};
+use crate::signals::Signals;
 
 /// An "empty" store has these, so that reads find something.
 const FIRST_KEYS: u32 = 1000;
@@ -53,9 +57,11 @@ pub(crate) struct Arguments {
     /// Time after the compaction at which the disk is measured again.
     #[arg(long, default_value = "10m", value_parser = duration::parse)]
     rest: Duration,
+    #[command(flatten)]
+    reporting: report::Flags,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+pub(crate) fn run(arguments: &Arguments, version: &str) -> Result<()> {
     let bytes = u64::from(arguments.keys) * u64::from(arguments.value_size);
     let shape = Shape {
         members: if arguments.single { 1 } else { 3 },
@@ -67,48 +73,65 @@ pub(crate) fn run(arguments: &Arguments) -> Result<()> {
 
     let percent = etcd.map_or(KONTIKI_DISK_PERCENT, |_| ETCD_DISK_PERCENT);
     footprint::ensure_free(&dir, bytes * shape.members as u64 * percent / 100)?;
-    label_build(Output::Table);
+    let report = Report::begin(&arguments.reporting, "size", version)?;
+    report.introduce();
 
-    let measured = async {
-        let mut servers = Servers::start_shaped(shape, &dir, etcd).await?;
+    runtime()?.block_on(async {
+        let mut signals = Signals::listen()?;
+        let mut servers = signals
+            .interrupt(Servers::start_shaped(shape, &dir, etcd))
+            .await?;
+        let described = servers.describe();
+        report.describe(&described);
+
+        let record = Record::new(&report, &described[0].name);
         let mut run = Run {
             arguments,
             server: servers.get_mut(0),
             data: Data::new(arguments.keys, arguments.value_size.into()),
+            record: &record,
         };
-        let measured = run.all().await;
-        measured.and(servers.stop().await)
-    };
-    runtime()?.block_on(async { Signals::listen()?.interrupt(measured).await })
+        let measured = signals.interrupt(run.all()).await;
+        let error = measured.and(servers.stop().await).err();
+
+        report.finish(Outcome {
+            servers: &described,
+            figures: record.into_figures(),
+            failures: error.iter().map(|error| format!("{error:#}")).collect(),
+            details: (),
+            sections: String::new(),
+        })
+    })
 }
 
 struct Run<'a> {
     arguments: &'a Arguments,
     server: &'a mut Server,
     data: Data,
+    record: &'a Record<'a>,
 }
 
 impl Run<'_> {
     async fn all(&mut self) -> Result<()> {
         let Arguments { keys, duration, .. } = *self.arguments;
         let peak = PeakDisk::start(self.server.data_dirs());
-        traffic::print_titles();
+        self.record.titles();
 
         self.data.fill(&self.leader().await?, FIRST_KEYS).await?;
         self.step("empty", wait(duration)).await?;
-        self.print_footprint()?;
+        self.note_footprint("empty")?;
 
         let filling = Instant::now();
         self.data.fill(&self.leader().await?, keys).await?;
-        traffic::print_time("fill", filling.elapsed());
+        self.record.time("fill", filling.elapsed());
         self.step("settling", wait(duration)).await?;
         self.step("full", wait(duration)).await?;
-        self.print_footprint()?;
+        self.note_footprint("full")?;
 
         self.read_all().await?;
         self.restart().await?;
         self.shrink().await?;
-        println!("peak: {} MB of disk", peak.bytes() / footprint::MB);
+        self.record.peak(peak.bytes());
         Ok(())
     }
 
@@ -129,7 +152,8 @@ impl Run<'_> {
         let member = self.follower().await?;
         self.server.signal(member, Signal::KILL)?;
         if self.arguments.single {
-            traffic::print_time("restart", self.server.restart(member).await?);
+            self.record
+                .time("restart", self.server.restart(member).await?);
             return self.ensure_whole(member).await;
         }
 
@@ -157,7 +181,7 @@ impl Run<'_> {
         self.step("compaction", async { Ok(client.compact(request).await?) })
             .await?;
         self.step("rest", wait(self.arguments.rest)).await?;
-        self.print_footprint()?;
+        self.note_footprint("rest")?;
 
         let mut client = MaintenanceClient::new(self.leader().await?);
         let defragment = async { Ok(client.defragment(pb::DefragmentRequest {}).await?) };
@@ -166,11 +190,12 @@ impl Run<'_> {
         self.step("after that", wait(self.arguments.duration)).await
     }
 
-    /// Prints how long `work` takes, and what clients of the leader see meanwhile.
+    /// Records how long `work` takes, and what clients of the leader see meanwhile.
     async fn step<T>(&self, name: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
-        Traffic::new(self.leader().await?, &self.data)
-            .beside(name, work)
-            .await
+        let traffic = Traffic::new(self.leader().await?, &self.data);
+        let (output, seen) = traffic.beside(name, work).await?;
+        self.record.step(name, &seen);
+        Ok(output)
     }
 
     async fn ensure_whole(&self, member: usize) -> Result<()> {
@@ -183,10 +208,10 @@ impl Run<'_> {
         Ok(())
     }
 
-    fn print_footprint(&self) -> Result<()> {
-        let memory = footprint::memory(&self.server.pids())? / footprint::MB;
-        let disk = footprint::disk(&self.server.data_dirs()) / footprint::MB;
-        println!("  largest member: {memory} MB of anonymous memory, {disk} MB of disk");
+    fn note_footprint(&self, step: &str) -> Result<()> {
+        let memory = footprint::memory(&self.server.pids())?;
+        let disk = footprint::disk(&self.server.data_dirs());
+        self.record.footprint(step, memory, disk);
         Ok(())
     }
 

@@ -1,32 +1,53 @@
 //! Prints results as text.
 
+use std::ops::Range;
+
 use kontiki_output::{Style, print_styled};
 
-use crate::compare::{Comparison, Row, Verdict, median};
+use crate::compare::{Comparison, Verdict, median};
 use crate::failover::Trial;
-use crate::measure::{Sample, histogram};
+use crate::measure::Sample;
 use crate::servers::Description;
+use crate::units::{quantity, time};
+
+/// Indented lines with aligned cells. The columns in `numeric` are aligned to the right.
+pub(crate) fn columns<const N: usize>(
+    rows: impl IntoIterator<Item = [String; N]>,
+    numeric: Range<usize>,
+) -> String {
+    let rows: Vec<[String; N]> = rows.into_iter().collect();
+    let width = |column: usize| rows.iter().map(|row| row[column].chars().count()).max();
+
+    let mut text = String::new();
+    for row in &rows {
+        let mut line = String::new();
+        for (column, cell) in row.iter().enumerate() {
+            let width = width(column).unwrap_or(0);
+            line += &if numeric.contains(&column) {
+                format!("   {cell:>width$}")
+            } else {
+                format!("  {cell:<width$}")
+            };
+        }
+        text += line.trim_end();
+        text.push('\n');
+    }
+    text
+}
 
 pub(crate) fn print_servers(servers: &[Description]) {
     for server in servers {
-        println!(
-            "{:<8} version {} at {}",
-            server.name,
-            server.version,
-            server.endpoints.join(",")
-        );
-        if let Some(command) = &server.command {
-            println!("         {command}");
-        }
+        let mut line = match servers.len() {
+            1 => format!("Measuring {server}"),
+            _ => format!("{}: {server}", server.name),
+        };
         if let Some(micros) = server.round_trip_us {
-            println!(
-                "         {} ms of round trip between the members",
-                micros as f64 / 1e3
-            );
+            line += &format!(", with members {} apart", time(micros as f64));
         }
         if let Some(bytes) = server.idle_bytes {
-            println!("         {:.1} MB of memory when idle", bytes as f64 / 1e6);
+            line += &format!("; {} when idle", quantity(bytes as f64, "B"));
         }
+        println!("{line}");
     }
 }
 
@@ -48,63 +69,58 @@ pub(crate) fn print(samples: &[Sample], comparison: Option<&Comparison>) {
         .map(|probe| probe.p50 as f64)
         .collect();
     if !probes.is_empty() {
-        println!("  fdatasync: {:.0} µs", median(&probes));
+        println!("  fdatasync: {}", time(median(&probes)));
     }
 }
 
 fn print_alone(run: &Sample) {
     let latency = run.latency_us;
-    println!(
-        "  {:.0} /s   p50 {} µs   p90 {} µs   p99 {} µs   p99.9 {} µs   max {} µs",
-        run.per_second, latency.p50, latency.p90, latency.p99, latency.p999, latency.max
-    );
+    let all = [
+        latency.p50,
+        latency.p90,
+        latency.p99,
+        latency.p999,
+        latency.max,
+    ];
+    let [p50, p90, p99, p999, max] = all.map(|micros| time(micros as f64));
+    let rate = quantity(run.per_second, "/s");
+    println!("  {rate}   p50 {p50}   p90 {p90}   p99 {p99}   p99.9 {p999}   max {max}");
+
     if let Some(cost) = run.cost {
         println!(
-            "  per operation: {:.0} µs of CPU time ({:.1} on the busiest thread), {:.0} bytes written; {:.1} MB of memory",
-            cost.cpu_us_per_operation,
-            cost.busiest_thread_us_per_operation,
-            cost.written_bytes_per_operation,
-            cost.resident_bytes as f64 / 1e6
+            "  per operation: {} of CPU time ({} on the busiest thread), {} written; {} of memory",
+            time(cost.cpu_us_per_operation),
+            time(cost.busiest_thread_us_per_operation),
+            quantity(cost.written_bytes_per_operation, "B"),
+            quantity(cost.resident_bytes as f64, "B")
         );
     }
 }
 
-/// With two decimals where one would hide a difference.
-pub(crate) fn number(value: f64) -> String {
-    format!("{value:.*}", if value < 10.0 { 2 } else { 1 })
-}
-
 pub(crate) fn print_comparison(comparison: &Comparison) {
+    let Comparison { first, second, .. } = comparison;
     println!(
-        "  {:<20} {:>12} {:>12}   ratio ({} %)",
+        "  {:<16} {first:>12} {second:>12}   {}",
         "",
-        comparison.first,
-        comparison.second,
-        comparison.confidence_percent()
+        comparison.ratio_title()
     );
-    for Row {
-        measure,
-        unit,
-        first,
-        second,
-        ratio,
-        low,
-        high,
-        verdict,
-        ..
-    } in &comparison.rows
-    {
-        let (style, text) = match verdict {
-            Verdict::Better => (Style::Green, "better"),
-            Verdict::Worse => (Style::Red, "worse"),
-            Verdict::NotShown => (Style::Plain, "no difference shown"),
+
+    for row in &comparison.rows {
+        let style = match row.verdict {
+            Verdict::Better => Style::Green,
+            Verdict::Worse => Style::Red,
+            Verdict::NotShown => Style::Plain,
         };
-        let name = format!("{measure} {unit}");
-        let first = number(*first);
-        let second = number(*second);
-        print!("  {name:<20} {first:>12} {second:>12}   ");
+        let [first, second] = [row.first, row.second].map(|value| quantity(value, row.unit));
+        print!("  {:<16} {first:>12} {second:>12}   ", row.measure);
         print_styled(
-            format_args!("{ratio:.2} ({low:.2}–{high:.2})  {text}"),
+            format_args!(
+                "{:.2} ({:.2}–{:.2})  {}",
+                row.ratio,
+                row.low,
+                row.high,
+                row.verdict_text()
+            ),
             |_| style,
         );
         println!();
@@ -117,35 +133,55 @@ pub(crate) fn print_failovers(trials: &[Trial]) {
     if let Some(note) = trials[0].fault.note() {
         println!("  {note}");
     }
-    let (gap, watch_gap) = ("gap ms p50 p99 max", "watch gap ms p50 p99 max");
-    println!(
-        "  {:<8} {:>7} {:>11} {gap:>26} {watch_gap:>26}",
-        "", "trials", "new leaders"
-    );
 
     let mut names: Vec<&str> = trials.iter().map(|trial| &*trial.server).collect();
     names.sort_unstable();
     names.dedup();
-    for name in names {
+    let row = |name: &str| {
         let own: Vec<&Trial> = trials.iter().filter(|trial| trial.server == name).collect();
         let gaps = |of: fn(&Trial) -> u64| {
-            let mut gaps = histogram();
-            own.iter()
-                .for_each(|trial| gaps.saturating_record(of(trial)));
-            let ms = |quantile| gaps.value_at_quantile(quantile) as f64 / 1e3;
-            format!("{:.0} {:.0} {:.0}", ms(0.5), ms(0.99), ms(1.0))
+            let gaps: Vec<f64> = own.iter().map(|trial| of(trial) as f64).collect();
+            [median(&gaps), gaps.iter().copied().fold(0.0, f64::max)].map(time)
         };
         let sum = |of: fn(&Trial) -> usize| own.iter().map(|trial| of(trial)).sum::<usize>();
-        println!(
-            "  {name:<8} {:>7} {:>11} {:>26} {:>26}   {} errors, {} writes lost, {} events lost, {} duplicated",
-            own.len(),
-            sum(|trial| usize::from(trial.new_leader)),
-            gaps(|trial| trial.gap_us),
-            gaps(|trial| trial.watch_gap_us),
+
+        let [gap, longest_gap] = gaps(|trial| trial.gap_us);
+        let [watch_gap, longest_watch_gap] = gaps(|trial| trial.watch_gap_us);
+        let harm = format!(
+            "{} errors, {} writes lost, {} events lost, {} duplicated",
             sum(|trial| trial.errors),
             sum(|trial| trial.lost_writes),
             sum(|trial| trial.lost_events),
             sum(|trial| trial.doubled_events)
         );
-    }
+        let leaders = format!(
+            "{} of {}",
+            sum(|trial| usize::from(trial.new_leader)),
+            own.len()
+        );
+        [
+            name.to_owned(),
+            leaders,
+            gap,
+            longest_gap,
+            watch_gap,
+            longest_watch_gap,
+            harm,
+        ]
+    };
+
+    let titles = [
+        "",
+        "new leaders",
+        "gap",
+        "longest",
+        "watch gap",
+        "longest",
+        "",
+    ]
+    .map(str::to_owned);
+    print!(
+        "{}",
+        columns([titles].into_iter().chain(names.into_iter().map(row)), 1..6)
+    );
 }

@@ -3,15 +3,11 @@
 
 use std::collections::BTreeSet;
 use std::fmt::Write as _;
-use std::path::Path;
 use std::time::Duration;
-use std::{fs, io};
 
 use kontiki_history::{History, Outcome, Violation};
 
-use crate::report::{HEAD, escaped};
-
-pub(crate) const FILE: &str = "index.html";
+use crate::report::page::escaped;
 
 const WIDTH: f64 = 1100.0;
 /// Space for the labels.
@@ -56,8 +52,8 @@ pub(crate) struct Leadership {
     pub until: Duration,
 }
 
-pub(crate) fn write(dir: &Path, heading: &str, charts: &[Chart]) -> io::Result<()> {
-    let mut page = format!("{HEAD}<p>{}</p>\n", escaped(heading));
+pub(crate) fn sections(charts: &[Chart]) -> String {
+    let mut page = String::new();
     for chart in charts {
         let class = if chart.has_passed { "better" } else { "worse" };
         let _ = writeln!(
@@ -65,11 +61,6 @@ pub(crate) fn write(dir: &Path, heading: &str, charts: &[Chart]) -> io::Result<(
             "<section><h2>{}</h2><p>{}</p>",
             escaped(chart.title),
             escaped(&chart.summary)
-        );
-        let verdict = escaped(&chart.verdict);
-        let _ = writeln!(
-            page,
-            "<pre class=\"{class}\" style=\"white-space:pre-wrap\">{verdict}</pre>"
         );
         let _ = write!(page, "{}<p class=\"note\">", Timeline::draw(chart));
         for (colour, name) in [
@@ -84,11 +75,12 @@ pub(crate) fn write(dir: &Path, heading: &str, charts: &[Chart]) -> io::Result<(
                 "<span style=\"color:{colour}\">&#9632;</span> {name} &nbsp; "
             );
         }
-        page.push_str("each request stands at the time when it was sent</p></section>\n");
-    }
+        page.push_str("each request stands at the time when it was sent</p>\n");
 
-    fs::create_dir_all(dir)?;
-    fs::write(dir.join(FILE), page + "</body></html>\n")
+        let verdict = escaped(&chart.verdict);
+        let _ = writeln!(page, "<pre class=\"{class}\">{verdict}</pre></section>");
+    }
+    page
 }
 
 /// A lane for each member, above the latencies.
@@ -170,7 +162,11 @@ impl Timeline {
             let width = self.x(fault.until) - self.x(fault.from);
             self.rectangle((x, 0.0), (width, self.bottom), "#f0b35b22");
             self.rectangle((x, top(fault.lane) + 2.0), (width, 16.0), FAULT);
-            self.text((x + 2.0, top(fault.lane) + 14.0), "start", &fault.label);
+        }
+        // Above all bands, since a label can be longer than its own.
+        for fault in chart.faults.iter().filter(|fault| !fault.label.is_empty()) {
+            let x = self.x(fault.from) + 2.0;
+            self.text((x, top(fault.lane) + 14.0), "start", &fault.label);
         }
 
         for leader in &chart.leaders {

@@ -13,16 +13,20 @@ use std::fmt::Write as _;
 use std::path::PathBuf;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::Result;
 use clap::ValueEnum as _;
 use kontiki_encodings::duration;
 use kontiki_history::{History, Outcome, Violation};
+use serde::Serialize;
 
 use self::clients::Clients;
 use self::faults::{Fault, Injected};
+use crate::report::figures::{Figures, Measure};
+use crate::report::{self, Report};
+use crate::runtime;
 use crate::servers::{Description, Servers};
+use crate::signals::Signals;
 use crate::timeline::{self, Band, Chart, Leadership};
-use crate::{Signals, runtime};
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -51,9 +55,8 @@ pub(crate) struct Arguments {
     /// Send serializable reads, but check them as linearizable. Such a run should fail.
     #[arg(long)]
     serializable: bool,
-    /// Write an HTML page with the timeline to this directory.
-    #[arg(long, value_name = "DIR")]
-    report: Option<PathBuf>,
+    #[command(flatten)]
+    reporting: report::Flags,
 }
 
 /// What happened to one cluster.
@@ -67,17 +70,68 @@ struct Run {
     error: Option<anyhow::Error>,
 }
 
-pub(crate) fn run(arguments: &Arguments) -> Result<()> {
+/// What the JSON has beside the figures.
+#[derive(Serialize)]
+struct Details {
+    seed: u64,
+    verdicts: Vec<String>,
+}
+
+pub(crate) fn run(arguments: &Arguments, version: &str) -> Result<()> {
     let faults = possible(&arguments.faults)?;
+    let report = Report::begin(&arguments.reporting, "verify", version)?;
     let seed = arguments
         .seed
         .unwrap_or_else(|| rand::random::<u32>().into());
-    println!("seed {seed}");
-    runtime()?.block_on(async {
-        Signals::listen()?
-            .interrupt(verify_all(arguments, &faults, seed))
-            .await
+    report.introduce();
+    report.say(format_args!("seed {seed}"));
+
+    // A cluster that is done is reported even if the next one does not start.
+    let mut runs = Vec::new();
+    let verified = runtime()?.block_on(async {
+        let verifying = verify_all(arguments, &report, &faults, seed, &mut runs);
+        Signals::listen()?.interrupt(verifying).await
+    });
+
+    let failed = runs.iter().filter(|run| !run.passed());
+    let failed = failed.map(|run| format!("{} failed with seed {seed}", run.server.name));
+    let error = verified.err().map(|error| format!("{error:#}"));
+    let servers: Vec<Description> = runs.iter().map(|run| run.server.clone()).collect();
+    let charts: Vec<Chart> = runs.iter().map(Run::chart).collect();
+
+    report.finish(report::Outcome {
+        servers: &servers,
+        figures: figures(&runs),
+        failures: failed.chain(error).collect(),
+        details: Details {
+            seed,
+            verdicts: runs
+                .iter()
+                .map(|run| run.verdict().trim_end().to_owned())
+                .collect(),
+        },
+        sections: report::page::paragraph("note", &format!("Seed {seed}"))
+            + &timeline::sections(&charts),
     })
+}
+
+fn figures(runs: &[Run]) -> Figures {
+    let mut figures = Figures::default();
+    for run in runs {
+        for (measure, count) in [
+            (Measure::gain("faults", ""), run.faults.len()),
+            (
+                Measure::gain("operations", ""),
+                run.history.operations.len(),
+            ),
+            (Measure::gain("answered", ""), run.answered()),
+            (Measure::cost("unknown", ""), run.unknown()),
+            (Measure::gain("watches", ""), run.history.watches.len()),
+        ] {
+            figures.add(&run.server.name, "verify", measure, count as f64);
+        }
+    }
+    figures
 }
 
 /// Refuses an impossible fault that was asked for, and warns of one that is only part of the
@@ -100,36 +154,24 @@ fn possible(chosen: &[Fault]) -> Result<Vec<Fault>> {
     Ok(faults)
 }
 
-async fn verify_all(arguments: &Arguments, faults: &[Fault], seed: u64) -> Result<()> {
-    let mut runs = Vec::new();
+async fn verify_all(
+    arguments: &Arguments,
+    report: &Report<'_>,
+    faults: &[Fault],
+    seed: u64,
+    runs: &mut Vec<Run>,
+) -> Result<()> {
     for etcd in std::iter::once(None).chain(arguments.etcd_bin.as_deref().map(Some)) {
         let servers =
             Servers::start_one(faults::isolation(faults)?, arguments.dir.as_deref(), etcd).await?;
         let run = verify(servers, arguments, faults, seed).await?;
-        print!("\n{}\n{}", run.summary(), run.verdict());
+        report.say(format_args!(
+            "\n{}\n{}",
+            run.summary(),
+            run.verdict().trim_end()
+        ));
         runs.push(run);
-
-        // After each run, because the next cluster may fail to start.
-        if let Some(dir) = &arguments.report {
-            let charts: Vec<_> = runs.iter().map(Run::chart).collect();
-            timeline::write(dir, &format!("verify, seed {seed}"), &charts)
-                .with_context(|| format!("cannot write to {}", dir.display()))?;
-        }
     }
-    if let Some(dir) = &arguments.report {
-        eprintln!("{}", dir.join(timeline::FILE).display());
-    }
-
-    let failed: Vec<&str> = runs
-        .iter()
-        .filter(|run| !run.passed())
-        .map(|run| &*run.server.name)
-        .collect();
-    ensure!(
-        failed.is_empty(),
-        "{} failed with seed {seed}",
-        failed.join(" and ")
-    );
     Ok(())
 }
 
@@ -203,22 +245,34 @@ impl Run {
         }
     }
 
+    fn answered(&self) -> usize {
+        let outcomes = self
+            .history
+            .operations
+            .iter()
+            .map(|operation| &operation.outcome);
+        outcomes
+            .filter(|outcome| matches!(outcome, Outcome::Done(_)))
+            .count()
+    }
+
+    fn unknown(&self) -> usize {
+        let outcomes = self
+            .history
+            .operations
+            .iter()
+            .map(|operation| &operation.outcome);
+        outcomes.filter(|outcome| outcome.is_unknown()).count()
+    }
+
     fn summary(&self) -> String {
-        let operations = &self.history.operations;
-        let done = operations
-            .iter()
-            .filter(|operation| matches!(operation.outcome, Outcome::Done(_)))
-            .count();
-        let unknown = operations
-            .iter()
-            .filter(|operation| operation.outcome.is_unknown())
-            .count();
         format!(
-            "{} {}: faults: {}, operations: {} ({done} answered, {unknown} of unknown outcome), watches: {}",
-            self.server.name,
-            self.server.version.escape_debug(),
+            "{}: faults: {}, operations: {} ({} answered, {} of unknown outcome), watches: {}",
+            self.server.build.escape_debug(),
             self.faults.len(),
-            operations.len(),
+            self.history.operations.len(),
+            self.answered(),
+            self.unknown(),
             self.history.watches.len(),
         )
     }

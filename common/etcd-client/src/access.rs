@@ -1,18 +1,28 @@
 //! Connects to an etcd v3 endpoint, with etcdctl's flags and environment variables.
 
-use std::fs;
 use std::path::{Path, PathBuf};
+use std::time::Duration;
+use std::{fmt, fs};
 
-use anyhow::{Context, Result, bail};
+use anyhow::{Context, Result, anyhow, bail, ensure};
 use futures::future::BoxFuture;
+use http_body_util::{BodyExt as _, Limited};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::auth_client::AuthClient;
-use kontiki_http_client::for_grpc;
+use kontiki_http_client::{Client, Connector, Pooling, for_grpc};
+use tokio::time::timeout;
 use tonic::metadata::{Ascii, MetadataValue};
 use tonic::service::Interceptor;
 use tonic::service::interceptor::InterceptedService;
 use tonic::transport::{Certificate, Channel, ClientTlsConfig, Endpoint, Identity};
 use tonic::{Request, Status};
+
+use crate::tls_probe::{is_listening, speaks_tls};
+
+const CERTIFICATES_ADVICE: &str = "on a server of Kontiki, run this as root, or load the cluster's etcdctl.env; \
+     otherwise give an https:// URL with --cacert, --cert and --key";
+const METRICS_TIMEOUT: Duration = Duration::from_secs(3);
+const METRICS_BYTES_MAX: usize = 16 << 20;
 
 /// A connection that sends the user's token.
 pub type Connection = InterceptedService<Channel, Token>;
@@ -106,6 +116,67 @@ impl Access {
         }
     }
 
+    /// Adds advice to the `error` of a call to `endpoint`, if client and server disagree about TLS.
+    pub(crate) async fn explain(&self, endpoint: &str, error: anyhow::Error) -> anyhow::Error {
+        let url = self.url(endpoint);
+        let (scheme, address) = url.split_once("://").unwrap_or_default();
+        let address = address.trim_end_matches('/');
+
+        if scheme != "https" {
+            // Whatever HTTP/2 has made of the server's answer would only mislead.
+            return if speaks_tls(address).await {
+                anyhow!("{address} speaks TLS: {CERTIFICATES_ADVICE}")
+            } else {
+                error
+            };
+        }
+
+        // A file that cannot be read and a refused login explain themselves.
+        let Some(unreachable) = error.downcast_ref::<Unreachable>() else {
+            return error;
+        };
+        // The errors of tonic repeat their causes.
+        let cause = format!("{unreachable}: {}", error.root_cause());
+
+        if speaks_tls(address).await {
+            if self.cert.is_some() && self.cacert.is_some() {
+                anyhow!(cause)
+            } else {
+                anyhow!("{cause}; {CERTIFICATES_ADVICE}")
+            }
+        } else if is_listening(address).await {
+            anyhow!("{cause}; if the server has no TLS, use http://{address}")
+        } else {
+            error
+        }
+    }
+
+    /// The member's Prometheus metrics, from its client port.
+    ///
+    /// # Errors
+    /// When they are not served there, or not in time.
+    pub async fn metrics(&self, endpoint: &str) -> Result<String> {
+        let url = self.url(endpoint);
+        let connector = if url.starts_with("https://") {
+            Connector::direct(self.client_config()?.into())
+        } else {
+            Connector::unverified()
+        };
+        let request = http::Request::get(format!("{}/metrics", url.trim_end_matches('/')));
+
+        let fetch = async {
+            let client = Client::new(connector, Pooling::NONE);
+            let response = client.send(request.body(String::new())?).await?;
+            let status = response.status();
+            ensure!(status.is_success(), "status {status}");
+
+            let body = Limited::new(response.into_body(), METRICS_BYTES_MAX);
+            let body = body.collect().await.map_err(anyhow::Error::from_boxed)?;
+            Ok(String::from_utf8_lossy(&body.to_bytes()).into_owned())
+        };
+        timeout(METRICS_TIMEOUT, fetch).await?
+    }
+
     // Boxed, or each crate that connects would compile an HTTP/2 client of its own.
     #[inline(never)]
     fn channel<'a>(&'a self, endpoint: &'a str) -> BoxFuture<'a, Result<Channel>> {
@@ -140,7 +211,7 @@ impl Access {
         } else {
             address.connect().await
         };
-        connected.with_context(|| format!("cannot reach {url}"))
+        connected.context(Unreachable(url))
     }
 
     fn client_config(&self) -> Result<rustls::ClientConfig> {
@@ -197,6 +268,16 @@ pub fn tls(
         tls = tls.identity(Identity::from_pem(read(cert)?, read(key)?));
     }
     Ok(tls)
+}
+
+/// The context of an error of the connection itself, with the URL.
+#[derive(Debug)]
+pub(crate) struct Unreachable(pub String);
+
+impl fmt::Display for Unreachable {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "cannot reach {}", self.0)
+    }
 }
 
 /// Adds the token to every request.

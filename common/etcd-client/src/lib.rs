@@ -1,5 +1,5 @@
-//! How commands reach an etcd v3 endpoint: [`access`] has etcdctl's flags and credentials, and a
-//! [`connection`] fails over between endpoints.
+//! How commands reach an etcd v3 endpoint: [`locate`] finds the store at hand, [`access`] has
+//! etcdctl's flags and credentials, and a [`connection`] fails over between endpoints.
 //!
 //! The control plane has a client of its own, in its `storage`.
 
@@ -7,3 +7,5 @@
 
 pub mod access;
 pub mod connection;
+pub mod locate;
+mod tls_probe;

@@ -17,12 +17,15 @@ use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
 use kontiki_control::rotation;
 use kontiki_control::storage::Storage;
+use kontiki_etcd_client::locate::{Choice, Store};
 use kontiki_store::bolt::status::{self, Status};
 use kontiki_store::bolt::{Db, trailer};
 use kontiki_store::config::identity;
 use kontiki_store::member::Peer;
 use kontiki_store::restore::{Restore, Restored, restore};
 use kontiki_store::url::Url;
+
+use crate::commands::nearby;
 
 /// A member without quorum gives snapshots, but does not say whether Secrets are encrypted.
 const KEYS_TIMEOUT: Duration = Duration::from_secs(1);
@@ -47,13 +50,8 @@ enum Command {
 
 #[derive(clap::Args, Clone, Debug)]
 struct Save {
-    /// Client URL of the member.
-    #[arg(
-        long,
-        env = "ETCDCTL_ENDPOINTS",
-        default_value = "http://127.0.0.1:2379"
-    )]
-    endpoints: String,
+    #[command(flatten)]
+    member: Choice,
     #[command(flatten)]
     access: Access,
     /// The file to write.
@@ -121,20 +119,49 @@ pub fn run(arguments: &Arguments) -> Result<()> {
 
 async fn save(arguments: &Save) -> Result<()> {
     let Save {
-        endpoints,
+        member,
         access,
         file,
     } = arguments;
-    ensure!(
-        !endpoints.contains(','),
-        "snapshot must be requested to one selected node, not multiple {endpoints}"
-    );
+    let store = choose(member, access).await?;
+    let endpoint = &store.endpoints[0];
 
-    let connection = access.connect(endpoints).await?;
+    let saving = async { save_from(store.access.connect(endpoint).await?, file).await };
+    let saved = saving.await;
+    if saved.is_err() {
+        // Unlike the first error, that of the check says what to do.
+        store.check().await?;
+    }
+    saved
+}
+
+/// The store, with the endpoint of one member.
+async fn choose(member: &Choice, access: &Access) -> Result<Store> {
+    if let Some(store) = member.named(access) {
+        ensure!(
+            store.endpoints.len() == 1,
+            "snapshot must be requested to one selected node, not multiple {}",
+            store.endpoints.join(",")
+        );
+        return Ok(store);
+    }
+
+    let found = member.require(access, &nearby::stores).await?;
+    for endpoint in &found.endpoints {
+        let one = Store::at(endpoint, &found.access, found.source.clone());
+        if one.check().await.is_ok() {
+            kontiki_admin::kubeconfig::announce(endpoint);
+            return Ok(one);
+        }
+    }
+    bail!("no member answers: see `kontiki status`")
+}
+
+async fn save_from(connection: Connection, file: &Path) -> Result<()> {
     kontiki_admin::local::ensure_replaceable(file)?;
 
     // An interrupted download must not replace an earlier snapshot.
-    let mut part = file.clone().into_os_string();
+    let mut part = file.as_os_str().to_owned();
     part.push(".part");
     let part = PathBuf::from(part);
     let saved = fetch(MaintenanceClient::new(connection.clone()), &part).await;

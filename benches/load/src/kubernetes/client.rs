@@ -118,14 +118,15 @@ impl Client {
         path: &str,
         body: Bytes,
     ) -> Result<T> {
+        let answer = self.bytes(verb, path, body).await?;
+        serde_json::from_slice(&answer)
+            .with_context(|| format!("cannot read the answer for {path}"))
+    }
+
+    pub(crate) async fn bytes(&self, verb: Verb, path: &str, body: Bytes) -> Result<Bytes> {
         let exchange = async {
-            let body = self
-                .open(verb, path, body)
-                .await?
-                .into_body()
-                .collect()
-                .await?;
-            Ok(serde_json::from_slice(&body.to_bytes())?)
+            let response = self.open(verb, path, body).await?;
+            Ok(response.into_body().collect().await?.to_bytes())
         };
         in_time(verb, path, exchange).await
     }

@@ -5,14 +5,19 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 
 use anyhow::{Context as _, Result, ensure};
+use bytes::Bytes;
 use kube::config::KubeConfigOptions;
 use rustix::process::{Pid, Signal, kill_process};
 use serde::Deserialize;
 use serde_json::Value;
 
-use super::client::Client;
+use super::client::{Client, Verb};
 use crate::measure::Usage;
+use crate::scrape::Scrape;
 use crate::servers::Description;
+
+/// In the version of Kubernetes that Kontiki reports.
+const KONTIKI_MARK: &str = "+kontiki";
 
 pub(crate) struct Cluster {
     pub description: Description,
@@ -98,12 +103,13 @@ impl Cluster {
             .await
             .with_context(|| format!("cannot reach {url}"))?;
 
+        let version = version["gitVersion"].as_str().unwrap_or("unknown");
+        let version = version.replace(char::is_control, " ");
+
         let description = Description {
             name: name.to_owned(),
-            version: version["gitVersion"]
-                .as_str()
-                .unwrap_or("unknown")
-                .replace(char::is_control, " "),
+            build: build(&client, &version).await,
+            version,
             endpoints: vec![url],
             ..Description::default()
         };
@@ -126,8 +132,21 @@ impl Cluster {
     }
 
     pub(crate) fn is_kontiki(&self) -> bool {
-        self.description.version.contains("+kontiki")
+        self.description.version.contains(KONTIKI_MARK)
     }
+}
+
+async fn build(client: &Client, version: &str) -> String {
+    if !version.contains(KONTIKI_MARK) {
+        return format!("Kubernetes {version}");
+    }
+
+    let metrics = client
+        .bytes(Verb::Get, "/metrics", Bytes::new())
+        .await
+        .unwrap_or_default();
+    let build = Scrape::parse(&String::from_utf8_lossy(&metrics)).kontiki_build();
+    build.unwrap_or_else(|| "Kontiki of an unknown release".to_owned())
 }
 
 async fn read(kubeconfig: &Path) -> Result<kube::Config> {

@@ -14,10 +14,13 @@ use super::cluster::Cluster;
 use super::results::{self, Line, Results, Run};
 use super::turn::{Record, Shrink, Turn, settle};
 use super::{Benchmark, Common, Step, scale};
-use crate::{IS_OPTIMISED, Output, Signals, label_build, table};
+use crate::report::{Outcome, Report};
+use crate::signals::Signals;
+use crate::table;
 
 struct Driver<'a> {
     common: &'a Common,
+    report: &'a Report<'a>,
     /// The value of [`LABEL`].
     owner: String,
     clusters: Vec<Cluster>,
@@ -26,19 +29,18 @@ struct Driver<'a> {
     used: Option<usize>,
 }
 
-pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
+pub(crate) fn run(benchmark: &Benchmark, version: &str) -> Result<()> {
     let common = benchmark.common();
     let steps = benchmark.steps()?;
+    let report = Report::begin(&common.reporting, benchmark.name(), version)?;
     // Each watcher has its own connection.
     kontiki_connections::raise_descriptor_limit();
     let mut driver = Driver {
         common,
+        report: &report,
         owner: format!("{:08x}", rand::random::<u32>()),
         clusters: Vec::new(),
-        results: Results {
-            optimised: IS_OPTIMISED,
-            ..Results::default()
-        },
+        results: Results::default(),
         used: None,
     };
 
@@ -48,7 +50,7 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
             return signals.interrupt(driver.clean_up_all()).await;
         }
 
-        label_build(common.output);
+        report.introduce();
         // Printing panics once the terminal or pipe is closed, and the cluster has to be cleaned up
         // then too.
         let measuring = AssertUnwindSafe(signals.interrupt(driver.measure(&steps))).catch_unwind();
@@ -56,15 +58,19 @@ pub(crate) fn run(benchmark: &Benchmark) -> Result<()> {
             .await
             .unwrap_or_else(|_| Err(anyhow!("the benchmark has panicked")));
 
-        // Report partial results when a load fails.
-        let printed = driver.print_json();
         let cleaned = signals.interrupt(driver.leave()).await;
         let cleaned =
             cleaned.context("objects are left in the cluster; remove them with --clean-up");
-        if let (Err(_), Err(error)) = (&measured, &cleaned) {
-            eprintln!("kontiki: {error:#}");
-        }
-        measured.and(cleaned).and(printed)
+
+        // Report partial results when a load fails.
+        let errors = [measured, cleaned].into_iter().filter_map(Result::err);
+        report.finish(Outcome {
+            servers: &driver.results.servers,
+            figures: driver.results.figures(),
+            failures: errors.map(|error| format!("{error:#}")).collect(),
+            details: &driver.results,
+            sections: driver.results.sections(),
+        })
     })
 }
 
@@ -83,32 +89,34 @@ impl Driver<'_> {
 
     async fn measure(&mut self, steps: &[Step<'_>]) -> Result<()> {
         self.connect(steps).await?;
-        for (number, step) in steps.iter().enumerate() {
-            // Beside another cluster ours is not replaced, because the other cannot be.
-            if number > 0
-                && step.wants_new_cluster()
-                && self.is_alone()
-                && self.clusters[0].is_own()
-            {
-                self.used = None;
-                self.clusters.clear();
-                self.clusters
-                    .push(Cluster::start(&step.flags(true)?).await?);
-            }
+        let rounds = if self.is_alone() {
+            self.report.runs(self.common.runs)
+        } else {
+            self.common.pairs
+        };
 
+        for step in steps {
             let first = self.results.runs.len();
-            let rounds = if self.is_alone() {
-                1
-            } else {
-                self.common.pairs
-            };
             for round in 0..rounds {
+                self.renew_cluster_for(*step).await?;
                 for place in 0..self.clusters.len() {
                     let which = (place + round as usize) % self.clusters.len();
                     self.turn(*step, which, round).await?;
                 }
             }
             self.compare(first);
+        }
+        Ok(())
+    }
+
+    /// Beside another cluster ours is not replaced, because the other cannot be.
+    async fn renew_cluster_for(&mut self, step: Step<'_>) -> Result<()> {
+        let is_used = !self.results.runs.is_empty();
+        if is_used && step.wants_new_cluster() && self.is_alone() && self.clusters[0].is_own() {
+            self.used = None;
+            self.clusters.clear();
+            self.clusters
+                .push(Cluster::start(&step.flags(true)?).await?);
         }
         Ok(())
     }
@@ -136,9 +144,7 @@ impl Driver<'_> {
             .iter()
             .map(|cluster| cluster.description.clone())
             .collect();
-        if self.is_printing() && (kubeconfig.is_some() || vs.is_some()) {
-            table::print_servers(&self.results.servers);
-        }
+        self.report.describe(&self.results.servers);
 
         for cluster in self.clusters.iter().filter(|cluster| !cluster.is_own()) {
             let (url, owner) = (&cluster.description.endpoints[0], &self.owner);
@@ -257,21 +263,11 @@ impl Driver<'_> {
         self.clean_up().await
     }
 
-    fn print_json(&self) -> Result<()> {
-        if !self.is_printing() {
-            // Not `println`, which would panic on a closed pipe before the cleaning up.
-            let text = serde_json::to_string_pretty(&self.results)? + "\n";
-            let text = kontiki_output::guarded(text);
-            std::io::Write::write_all(&mut std::io::stdout(), text.as_bytes())?;
-        }
-        Ok(())
-    }
-
     fn is_alone(&self) -> bool {
         self.common.vs.is_none()
     }
 
     fn is_printing(&self) -> bool {
-        self.common.output == Output::Table
+        self.report.is_text()
     }
 }

@@ -3,13 +3,16 @@
 use serde::Serialize;
 
 use crate::compare::{Comparison, Row};
+use crate::plots;
+use crate::report::figures::{Figures, Measure};
+use crate::report::page;
 use crate::servers::Description;
-use crate::table;
+use crate::units::quantity;
 
-/// All results, as printed by `--output json`.
 #[derive(Default, Serialize)]
 pub(crate) struct Results {
-    pub optimised: bool,
+    /// The report has them.
+    #[serde(skip)]
     pub servers: Vec<Description>,
     pub runs: Vec<Run>,
     pub comparisons: Vec<Comparison>,
@@ -69,16 +72,68 @@ impl Figure {
     }
 }
 
+impl Results {
+    pub(crate) fn figures(&self) -> Figures {
+        let mut figures = Figures::default();
+        for run in &self.runs {
+            for line in &run.results {
+                for figure in &line.figures {
+                    let measure = if figure.higher_is_better {
+                        Measure::gain
+                    } else {
+                        Measure::cost
+                    };
+                    figures.add(
+                        &run.server,
+                        &line.what,
+                        measure(figure.measure, figure.unit),
+                        figure.value,
+                    );
+                }
+            }
+        }
+
+        // These are sums, so that one bad run among good ones shows.
+        for runs in self.runs.chunk_by(|one, next| one.load == next.load) {
+            for server in &self.servers {
+                let own = || runs.iter().filter(|run| run.server == server.name);
+                let errors: u64 = own().map(|run| run.errors).sum();
+                let load = &runs[0].load;
+                figures.add(
+                    &server.name,
+                    load,
+                    Measure::cost("errors", ""),
+                    errors as f64,
+                );
+
+                if let Some(dead) = own()
+                    .filter_map(|run| run.nodes_declared_dead)
+                    .reduce(u32::saturating_add)
+                {
+                    figures.add(
+                        &server.name,
+                        load,
+                        Measure::cost("dead nodes", ""),
+                        dead.into(),
+                    );
+                }
+            }
+        }
+        figures
+    }
+
+    pub(crate) fn sections(&self) -> String {
+        let section = |comparison: &Comparison| {
+            page::section(&comparison.load, &plots::comparison(comparison))
+        };
+        self.comparisons.iter().map(section).collect()
+    }
+}
+
 impl Line {
     pub(crate) fn print(&self) {
-        let text = |figure: &Figure| {
-            format!(
-                "{} {} {}",
-                figure.measure,
-                table::number(figure.value),
-                figure.unit
-            )
-        };
+        let text =
+            |figure: &Figure| format!("{} {}", figure.measure, quantity(figure.value, figure.unit));
         println!(
             "{:<46} {}",
             self.what,

@@ -14,8 +14,8 @@ use super::clean_up::LABEL;
 use super::client::{Client, WAIT_TIMEOUT, is_not_found};
 use super::cluster::Cluster;
 use super::results::{Figure, Line, Run};
-use crate::Progress;
 use crate::measure::{Latency, Usage, histogram, micros};
+use crate::progress::Progress;
 
 /// Concurrent requests while many objects are written or read.
 pub(crate) const CLIENTS: usize = 32;

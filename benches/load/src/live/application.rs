@@ -1,7 +1,7 @@
 //! Polls an application over HTTP, on a new connection each time, so that a Service chooses a pod
 //! for each request.
 
-use std::time::Duration;
+use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use http::{Request, Uri};
@@ -10,6 +10,51 @@ use kontiki_http_client::{Client, Connector, Pooling};
 
 /// Longer than an Ingress takes to try another pod.
 const TIMEOUT: Duration = Duration::from_secs(3);
+/// Gaps of a fast application are accurate to this.
+pub(super) const INTERVAL_MIN: Duration = Duration::from_millis(50);
+/// Polls that measure the application before the run; fewer if they take [`TIMEOUT`] together.
+const TRIAL_POLLS: u32 = 10;
+/// An application that serves one request at a time stays idle for half of the time.
+const HEADROOM: u32 = 2;
+
+/// Spaces the polls so that they do not cause the outage that they look for.
+#[derive(Debug)]
+pub(super) struct Pace {
+    /// What the application has kept up with before the run.
+    interval: Duration,
+    /// When the newest of the answered polls was sent, and how long it took.
+    newest: Option<(Duration, Duration)>,
+}
+
+impl Pace {
+    /// Polls one request at a time.
+    pub(super) async fn measure(url: &Uri) -> Result<Self> {
+        let start = Instant::now();
+        let mut polls = 0;
+        while polls < TRIAL_POLLS && start.elapsed() < TIMEOUT {
+            poll(url).await?;
+            polls += 1;
+        }
+        Ok(Self::for_latency(start.elapsed() / polls))
+    }
+
+    fn for_latency(latency: Duration) -> Self {
+        Self {
+            interval: (HEADROOM * latency).max(INTERVAL_MIN),
+            newest: None,
+        }
+    }
+
+    /// An application that slows down gets fewer polls. One that fails gets no more.
+    pub(super) fn interval(&self) -> Duration {
+        let latency = self.newest.map(|(_, latency)| latency);
+        self.interval.max(latency.unwrap_or_default())
+    }
+
+    pub(super) fn note_answer(&mut self, sent: Duration, latency: Duration) {
+        self.newest = self.newest.max(Some((sent, latency)));
+    }
+}
 
 pub(super) fn url(text: &str) -> Result<Uri, &'static str> {
     let url = text.parse().ok().filter(|url| Endpoint::of(url).is_some());
@@ -28,4 +73,32 @@ pub(super) async fn poll(url: &Uri) -> Result<()> {
         "status {status}"
     );
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    const MS: Duration = Duration::from_millis(1);
+
+    #[test]
+    fn an_application_gets_no_more_polls_than_it_answers() {
+        assert_eq!(Pace::for_latency(MS).interval(), INTERVAL_MIN);
+
+        let mut pace = Pace::for_latency(200 * MS);
+        assert_eq!(pace.interval(), 400 * MS);
+        pace.note_answer(1000 * MS, 900 * MS);
+        assert_eq!(pace.interval(), 900 * MS);
+        pace.note_answer(2000 * MS, MS);
+        assert_eq!(pace.interval(), 400 * MS);
+    }
+
+    #[test]
+    fn a_late_answer_to_an_old_poll_slows_nothing() {
+        let mut pace = Pace::for_latency(MS);
+        pace.note_answer(3000 * MS, MS);
+        pace.note_answer(100 * MS, 2900 * MS);
+
+        assert_eq!(pace.interval(), INTERVAL_MIN);
+    }
 }

@@ -8,6 +8,8 @@ use std::sync::Arc;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, anyhow};
+use futures::FutureExt as _;
+use futures::future::OptionFuture;
 use http::Uri;
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::maintenance_client::MaintenanceClient;
@@ -18,12 +20,13 @@ use parking_lot::Mutex;
 use tokio::task::JoinSet;
 use tokio::time::{MissedTickBehavior, sleep, timeout};
 
-use super::application;
+use super::application::{self, Pace};
 use super::findings::{Election, Observations, Poll};
 use super::members::Members;
 use crate::access::Access;
 use crate::clean_up;
 use crate::connection::{self, Connection};
+use crate::units::quantity;
 
 /// Between the writes through one member, and between its reads. Gaps are accurate to this.
 const INTERVAL: Duration = Duration::from_millis(20);
@@ -41,6 +44,8 @@ pub(super) struct Clients {
     /// They end by themselves after `ended`, so that late answers are recorded.
     senders: JoinSet<()>,
     observers: JoinSet<()>,
+    /// Of the application, at the start.
+    poll_interval: Option<Duration>,
 }
 
 struct Shared {
@@ -74,11 +79,15 @@ struct Counts {
 
 impl Clients {
     pub(super) async fn start(members: Members, access: Access, url: Option<Uri>) -> Result<Self> {
-        if let Some(url) = &url {
-            application::poll(url)
-                .await
-                .with_context(|| format!("--url {url} fails before any fault"))?;
-        }
+        let application = match url {
+            Some(url) => {
+                let pace = Pace::measure(&url).await;
+                let pace = pace.with_context(|| format!("--url {url} fails before any fault"))?;
+                Some((url, pace))
+            }
+            None => None,
+        };
+        let poll_interval = application.as_ref().map(|(_, pace)| pace.interval());
 
         let directory = format!("bench/failover/{:08x}", rand::random::<u32>());
         let connect = members
@@ -99,7 +108,7 @@ impl Clients {
         };
         let record = Mutex::new(Record {
             history,
-            polls: url.as_ref().map(|_| Vec::new()),
+            polls: application.as_ref().map(|_| Vec::new()),
             ..Record::default()
         });
         let shared = Arc::new(Shared {
@@ -117,13 +126,14 @@ impl Clients {
             observers.spawn(shared.clone().follow_leader(connection));
             observers.spawn(shared.clone().keep_watching(member, revision + 1));
         }
-        if let Some(url) = url {
-            senders.spawn(shared.clone().poll_application(url));
+        if let Some((url, pace)) = application {
+            senders.spawn(shared.clone().poll_application(url, pace));
         }
         Ok(Self {
             shared,
             senders,
             observers,
+            poll_interval,
         })
     }
 
@@ -148,9 +158,15 @@ impl Clients {
         let through = names.collect::<Vec<_>>().join(", ");
         let reached = members.endpoints.len();
         let all = members.names.len();
-        format!(
+        let mut text = format!(
             "writing, reading and watching {directory}/ through {reached} of {all} members: {through}"
-        )
+        );
+
+        if let Some(interval) = self.poll_interval {
+            let interval = quantity(interval.as_secs_f64(), "s");
+            text += &format!("\npolling the application at most every {interval}");
+        }
+        text
     }
 
     pub(super) fn live_line(&self) -> String {
@@ -330,27 +346,39 @@ impl Shared {
         counts.slowest = counts.slowest.max(operation.completed - invoked);
     }
 
-    async fn poll_application(self: Arc<Self>, url: Uri) {
-        let poll = |_| {
-            let shared = self.clone();
-            let url = url.clone();
-            async move {
-                let sent = shared.now();
-                let error = application::poll(&url)
-                    .await
-                    .err()
-                    .map(|error| format!("{error:#}"));
-
-                let mut record = shared.record.lock();
-                record.since_last_line.polls += 1;
-                record.since_last_line.failed_polls += u32::from(error.is_some());
-                record
-                    .polls
-                    .get_or_insert_default()
-                    .push(Poll { sent, error });
+    async fn poll_application(self: Arc<Self>, url: Uri, pace: Pace) {
+        let pace = Arc::new(Mutex::new(pace));
+        let mut ticks_waited = u32::MAX;
+        let tick = |_| {
+            // Counted in ticks, so that a timer that is a little early skips no poll.
+            ticks_waited = ticks_waited.saturating_add(1);
+            let is_due =
+                application::INTERVAL_MIN.saturating_mul(ticks_waited) >= pace.lock().interval();
+            if is_due {
+                ticks_waited = 0;
             }
+
+            let poll = is_due.then(|| self.clone().poll_once(url.clone(), pace.clone()));
+            OptionFuture::from(poll).map(drop)
         };
-        self.at_intervals(POLL_INTERVAL, poll).await;
+        self.at_intervals(application::INTERVAL_MIN, tick).await;
+    }
+
+    async fn poll_once(self: Arc<Self>, url: Uri, pace: Arc<Mutex<Pace>>) {
+        let sent = self.now();
+        let error = application::poll(&url).await.err();
+        let error = error.map(|error| format!("{error:#}"));
+        if error.is_none() {
+            pace.lock().note_answer(sent, self.now() - sent);
+        }
+
+        let mut record = self.record.lock();
+        record.since_last_line.polls += 1;
+        record.since_last_line.failed_polls += u32::from(error.is_some());
+        record
+            .polls
+            .get_or_insert_default()
+            .push(Poll { sent, error });
     }
 
     async fn follow_leader(self: Arc<Self>, connection: Connection) {

@@ -1,7 +1,6 @@
 //! Judges what the clients saw: gaps, lost and repeated writes and events, and linearizability.
 
 use std::collections::{BTreeMap, BTreeSet};
-use std::fmt::Write as _;
 use std::time::Duration;
 
 use kontiki_history::{
@@ -9,13 +8,17 @@ use kontiki_history::{
 };
 use serde::Serialize;
 
-use crate::timeline::{Band, Chart, Leadership};
-
 /// Shorter gaps are not listed, though one may be the longest.
-const GAP_LISTED_MIN: Duration = Duration::from_millis(200);
+pub(super) const GAP_LISTED_MIN: Duration = Duration::from_millis(200);
 /// Failures of the application that are closer belong to one gap: while one pod of many is dead,
 /// most polls succeed.
 const FAILURES_APART: Duration = Duration::from_secs(2);
+
+/// What has gaps.
+pub(super) const WRITES: &str = "writes";
+pub(super) const READS: &str = "reads";
+pub(super) const EVENTS: &str = "events";
+pub(super) const APPLICATION: &str = "the application";
 
 pub(super) struct Observations {
     /// The names of those that had clients.
@@ -53,49 +56,50 @@ pub(super) struct Step {
 /// A time without an acknowledged write, an answered read or an event, or with failures of the
 /// application.
 #[derive(Clone, Debug, PartialEq, Serialize)]
-struct Gap {
-    of: &'static str,
+pub(super) struct Gap {
+    pub of: &'static str,
     /// `None` for the whole cluster.
-    member: Option<String>,
-    from_s: f64,
-    length_s: f64,
+    pub member: Option<String>,
+    pub from_s: f64,
+    pub length_s: f64,
     /// It had not ended when the run did.
-    is_open: bool,
+    pub is_open: bool,
 }
 
 #[derive(Debug, Default, PartialEq, Eq, Serialize)]
-struct Losses {
+pub(super) struct Losses {
     /// Acknowledged, but no watcher that passed their revision saw them.
-    lost_writes: usize,
+    pub lost_writes: usize,
     /// Applied at two revisions.
-    repeated_writes: usize,
-    lost_events: usize,
-    repeated_events: usize,
+    pub repeated_writes: usize,
+    pub lost_events: usize,
+    pub repeated_events: usize,
 }
 
 #[derive(Serialize)]
 pub(super) struct Findings {
-    members: Vec<String>,
-    seconds: f64,
-    requests: usize,
-    errors: usize,
-    application_requests: usize,
-    application_errors: usize,
-    first_error: Option<String>,
-    commands: Vec<Step>,
-    leaders: Vec<Election>,
-    gaps: Vec<Gap>,
+    pub members: Vec<String>,
+    pub seconds: f64,
+    pub requests: usize,
+    pub errors: usize,
+    pub application_requests: usize,
+    pub application_errors: usize,
+    pub first_error: Option<String>,
+    pub commands: Vec<Step>,
+    pub leaders: Vec<Election>,
+    pub gaps: Vec<Gap>,
     /// Of the whole cluster.
-    longest_gap_s: BTreeMap<&'static str, f64>,
+    pub longest_gap_s: BTreeMap<&'static str, f64>,
     #[serde(flatten)]
-    losses: Losses,
-    verdict: &'static str,
+    pub losses: Losses,
+    pub verdict: &'static str,
     /// Why the run has failed; empty if it has passed.
+    #[serde(skip)]
     pub failures: Vec<String>,
     #[serde(skip)]
-    history: History,
+    pub history: History,
     #[serde(skip)]
-    violation: Option<Violation>,
+    pub violation: Option<Violation>,
 }
 
 impl Findings {
@@ -183,160 +187,6 @@ impl Findings {
         }
         failures
     }
-
-    pub(super) fn text(&self) -> String {
-        let mut lines: Vec<(f64, String)> = Vec::new();
-        lines.extend(
-            self.commands
-                .iter()
-                .map(|step| (step.at_s, step.name.to_owned())),
-        );
-        let elected = |election: &Election| {
-            (
-                election.at_s,
-                format!("{} leads in term {}", election.leader, election.term),
-            )
-        };
-        lines.extend(self.leaders.iter().map(elected));
-        for Gap {
-            of,
-            member,
-            from_s,
-            length_s,
-            is_open,
-        } in &self.gaps
-        {
-            let through = member
-                .as_ref()
-                .map(|member| format!(" through {member}"))
-                .unwrap_or_default();
-            let end = if *is_open { ", until the end" } else { "" };
-            lines.push((
-                *from_s,
-                format!("gap of {length_s:.3} s in {of}{through}{end}"),
-            ));
-        }
-        lines.sort_by(|one, other| one.0.total_cmp(&other.0));
-
-        let mut text: String = lines
-            .iter()
-            .map(|(at_s, what)| format!("{at_s:8.3} s  {what}\n"))
-            .collect();
-        let longest: Vec<_> = self
-            .longest_gap_s
-            .iter()
-            .map(|(of, length_s)| format!("{of} {length_s:.3} s"))
-            .collect();
-
-        let Losses {
-            lost_writes,
-            repeated_writes,
-            lost_events,
-            repeated_events,
-        } = self.losses;
-        let _ = writeln!(text, "\nlongest gap: {}", longest.join(", "));
-        let _ = writeln!(
-            text,
-            "changes of leader: {}",
-            self.leaders.len().saturating_sub(1)
-        );
-        let _ = writeln!(
-            text,
-            "requests: {}, of which {} failed",
-            self.requests, self.errors
-        );
-        if self.application_requests > 0 {
-            let _ = writeln!(
-                text,
-                "requests to the application: {}, of which {} failed",
-                self.application_requests, self.application_errors
-            );
-        }
-        if let Some(error) = &self.first_error {
-            let _ = writeln!(text, "first error: {}", error.escape_debug());
-        }
-        let _ = writeln!(
-            text,
-            "writes: {lost_writes} lost, {repeated_writes} repeated"
-        );
-        let _ = writeln!(
-            text,
-            "events: {lost_events} lost, {repeated_events} repeated"
-        );
-
-        let _ = writeln!(text, "verdict: {}", self.verdict);
-        if let Some(violation) = &self.violation {
-            let _ = writeln!(
-                text,
-                "  {violation}\n  Revisions count only this run's writes."
-            );
-            for index in &violation.operations {
-                let _ = writeln!(text, "  #{index} {}", self.history.operations[*index]);
-            }
-        }
-        text
-    }
-
-    pub(super) fn chart(&self) -> Chart<'_> {
-        let mut lanes = self.members.clone();
-        let lane = |name: &String| self.members.iter().position(|member| member == name);
-        let mut faults = Vec::new();
-        for gap in &self.gaps {
-            let lane = gap.member.as_ref().and_then(lane).unwrap_or_else(|| {
-                lanes
-                    .iter()
-                    .position(|lane| lane == gap.of)
-                    .unwrap_or_else(|| {
-                        lanes.push(gap.of.to_owned());
-                        lanes.len() - 1
-                    })
-            });
-            let [from, until] =
-                [gap.from_s, gap.from_s + gap.length_s].map(Duration::from_secs_f64);
-            faults.push(Band {
-                lane,
-                label: format!("gap of {:.2} s", gap.length_s),
-                from,
-                until,
-            });
-        }
-
-        let ends = self
-            .leaders
-            .iter()
-            .skip(1)
-            .map(|next| next.at_s)
-            .chain([self.seconds]);
-        let leaders = self
-            .leaders
-            .iter()
-            .zip(ends)
-            .filter_map(|(election, until_s)| {
-                let [from, until] =
-                    [election.at_s, until_s.max(election.at_s)].map(Duration::from_secs_f64);
-                Some(Leadership {
-                    member: lane(&election.leader)?,
-                    from,
-                    until,
-                })
-            });
-
-        Chart {
-            title: if self.failures.is_empty() {
-                "passed"
-            } else {
-                "failed"
-            },
-            summary: self.failures.join("; "),
-            verdict: self.text(),
-            has_passed: self.failures.is_empty(),
-            lanes,
-            faults,
-            leaders: leaders.collect(),
-            history: &self.history,
-            violation: self.violation.as_ref(),
-        }
-    }
 }
 
 fn is_done(operation: &Operation) -> bool {
@@ -368,19 +218,19 @@ fn gaps(seen: &Observations) -> Vec<Gap> {
         .filter(|(_, delivery)| matches!(delivery, Delivery::Events(_)))
         .map(|(at, _)| *at);
 
-    let mut gaps = pauses("writes", answered(&is_write), seen.ended);
+    let mut gaps = pauses(WRITES, answered(&is_write), seen.ended);
     gaps.extend(pauses(
-        "reads",
+        READS,
         answered(&|operation| !is_write(operation)),
         seen.ended,
     ));
-    gaps.extend(pauses("events", events.collect(), seen.ended));
+    gaps.extend(pauses(EVENTS, events.collect(), seen.ended));
     // A single member's gaps are the cluster's.
     if seen.members.len() > 1 {
         for (member, name) in seen.members.iter().enumerate() {
             let writes = answered(&|operation| is_write(operation) && operation.member == member);
             gaps.extend(
-                pauses("writes", writes, seen.ended)
+                pauses(WRITES, writes, seen.ended)
                     .into_iter()
                     .map(|gap| Gap {
                         member: Some(name.clone()),
@@ -435,7 +285,7 @@ fn outages(polls: &[Poll]) -> Vec<Gap> {
         let from_s = from.as_secs_f64();
         let length_s = (next.unwrap_or(last) - from).as_secs_f64();
         Gap {
-            of: "the application",
+            of: APPLICATION,
             member: None,
             from_s,
             length_s,

@@ -29,14 +29,8 @@ impl Members {
 }
 
 /// Takes the `given` URLs first, and then those that the members advertise.
-pub(super) async fn find(given: &str, access: &Access) -> Result<Members> {
-    let given: Vec<_> = given
-        .split(',')
-        .map(str::trim)
-        .filter(|url| !url.is_empty())
-        .map(str::to_owned)
-        .collect();
-    let mut cluster = ClusterClient::new(connection::connect_to_any(access, given.clone()).await?);
+pub(super) async fn find(given: &[String], access: &Access) -> Result<Members> {
+    let mut cluster = ClusterClient::new(connection::connect_to_any(access, given.to_vec()).await?);
     let list = cluster
         .member_list(pb::MemberListRequest { linearizable: true })
         .await;

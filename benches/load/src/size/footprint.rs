@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use anyhow::{Context as _, Result, ensure};
 
-pub(super) const MB: u64 = 1_000_000;
+const MB: u64 = 1_000_000;
 /// The unit of `st_blocks`.
 const BLOCK_BYTES: u64 = 512;
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(2);

@@ -1,4 +1,4 @@
-//! The steady load beside each step: a writer, a reader and watchers, with a row of results.
+//! The steady load beside each step: a writer, a reader and watchers.
 
 use std::cell::Cell;
 use std::time::{Duration, Instant};
@@ -23,13 +23,12 @@ const WATCHERS: usize = 10;
 /// A pause is a result, and etcd's can last minutes. A longer one ends the run.
 const PAUSE_MAX: Duration = Duration::from_secs(900);
 
-pub(super) fn print_titles() {
-    println!("step           seconds   put p99, ms   get p99, ms   longest put, ms   elections");
-}
-
-/// For a step without load.
-pub(super) fn print_time(name: &str, took: Duration) {
-    println!("{name:<12} {:>9.1}", took.as_secs_f64());
+/// What the clients have seen during a step.
+pub(super) struct Seen {
+    pub took: Duration,
+    pub puts: Latency,
+    pub gets: Latency,
+    pub elections: u64,
 }
 
 pub(super) struct Traffic<'a> {
@@ -51,13 +50,13 @@ impl<'a> Traffic<'a> {
         self,
         name: &str,
         work: impl Future<Output = Result<T>>,
-    ) -> Result<T> {
+    ) -> Result<(T, Seen)> {
         let term = self.term().await?;
         let timed = async {
             let start = Instant::now();
             let output = work.await?;
             self.is_over.set(true);
-            Ok((output, start.elapsed().as_secs_f64()))
+            Ok((output, start.elapsed()))
         };
 
         let client = || KvClient::new(self.connection.clone());
@@ -67,14 +66,15 @@ impl<'a> Traffic<'a> {
             done = futures::future::try_join3(timed, puts, gets) => done,
             Err(error) = self.watch() => Err(error),
         };
-        let ((output, seconds), puts, gets) = done.with_context(|| name.to_owned())?;
+        let ((output, took), puts, gets) = done.with_context(|| name.to_owned())?;
 
-        let [put, get, longest] = [puts.p99, gets.p99, puts.max].map(|us| us as f64 / 1e3);
-        let elections = self.term().await? - term;
-        println!(
-            "{name:<12} {seconds:>9.1} {put:>13.2} {get:>13.2} {longest:>17.0} {elections:>11}"
-        );
-        Ok(output)
+        let seen = Seen {
+            took,
+            puts,
+            gets,
+            elections: self.term().await? - term,
+        };
+        Ok((output, seen))
     }
 
     /// A latency includes the attempts that have failed.

@@ -27,9 +27,6 @@ const OTHER_VIEW_TIMEOUT: Duration = Duration::from_secs(7);
 pub struct Flags {
     #[command(flatten)]
     source: Source,
-    /// A cluster of `kontiki dev`, by its name or directory.
-    #[arg(long, value_name = "NAME", conflicts_with_all = ["data_dir", "kubeconfig", "context"])]
-    cluster: Option<String>,
 }
 
 pub struct Cluster {
@@ -49,17 +46,22 @@ impl Flags {
         let dir = &server.data_dir;
         if intent.is_named() {
             if self.source.is_given() {
-                bail!("--data-dir and a kubeconfig both choose a cluster: pass only one");
+                bail!(
+                    "--data-dir and a kubeconfig or --cluster both choose a cluster: pass only one"
+                );
             }
             let root = std::path::absolute(dir)?.display().to_string();
             return dev::is_cluster(dir)
                 .then(|| Cluster::of_dev(Some(&root)))
                 .transpose();
         }
+        if let Some(name) = self.source.dev_name() {
+            return Cluster::of_dev(Some(name)).map(Some);
+        }
         if self.source.is_given() {
             return Ok(Some(Cluster::of(self.source.choose()?)));
         }
-        if let Some(name) = self.cluster.clone().or(std::env::var(dev::VARIABLE).ok()) {
+        if let Ok(name) = std::env::var(dev::VARIABLE) {
             return Cluster::of_dev(Some(&name)).map(Some);
         }
 

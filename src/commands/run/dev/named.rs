@@ -19,7 +19,7 @@ use super::{caller, contexts, directory, load, rootless};
 
 const DEFAULT: &str = "default";
 /// Names the cluster for the commands that act on a running one.
-pub const VARIABLE: &str = "KONTIKI_DEV_CLUSTER";
+pub const VARIABLE: &str = kontiki_admin::kubeconfig::DEV_VARIABLE;
 /// In a cluster's directory: a link to the kubeconfig that has got its context.
 const USERS_KUBECONFIG: &str = "users-kubeconfig.link";
 

@@ -1,0 +1,212 @@
+//! Compares figures with those of a saved run.
+//!
+//! Unlike two live servers, the two runs cannot take turns, so a slow hour of the machine looks
+//! like a slower program. A difference therefore has to exceed the noise of both, and a floor.
+
+use std::path::Path;
+
+use anyhow::{Context as _, Result, ensure};
+use serde::{Deserialize, Serialize};
+
+use super::RESULTS_FILE;
+use super::figures::{Better, Figure, Figures};
+use super::origin::Origin;
+use crate::units;
+
+/// Runs that follow each other agree better than runs of different hours do.
+const NOISE_MIN: f64 = 0.1;
+/// The range of three runs is only a 75 % interval. Without this factor, a tenth of the figures of
+/// an unchanged program would count as changed.
+const NOISE_FACTOR: f64 = 2.0;
+
+#[derive(Deserialize)]
+pub(super) struct Baseline {
+    #[serde(flatten)]
+    origin: Origin,
+    figures: Vec<Figure>,
+}
+
+#[derive(Debug, Serialize)]
+pub(super) struct Change {
+    pub name: String,
+    pub unit: String,
+    pub before: f64,
+    pub now: f64,
+    pub verdict: Verdict,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+pub(super) enum Verdict {
+    Better,
+    Worse,
+    WithinNoise,
+    /// Neither run has repeated the figure.
+    NoiseUnknown,
+}
+
+impl Baseline {
+    pub(super) fn read(path: &Path, benchmark: &str) -> Result<Self> {
+        let file = if path.is_dir() {
+            &path.join(RESULTS_FILE)
+        } else {
+            path
+        };
+        let text = std::fs::read(file).and_then(kontiki_encodings::text::decode);
+
+        let parsed = text
+            .map_err(anyhow::Error::new)
+            .and_then(|text| Self::parse(&text, benchmark));
+        parsed.with_context(|| format!("cannot use the baseline {}", file.display()))
+    }
+
+    fn parse(text: &str, benchmark: &str) -> Result<Self> {
+        let document: serde_json::Value = serde_json::from_str(text)
+            .context("it is not the JSON of --report or --output json")?;
+        ensure!(
+            document.get("figures").is_some(),
+            "it has no figures, like the results of release 0.4.0 and older: save a new run"
+        );
+
+        let mut baseline = Self::deserialize(document)?;
+        ensure!(
+            baseline.origin.benchmark == benchmark,
+            "it is of the benchmark {:?}, and this is {benchmark:?}",
+            baseline.origin.benchmark
+        );
+        baseline.figures = Figures::from(baseline.figures).of_first_server();
+        Ok(baseline)
+    }
+
+    pub(super) fn origin(&self) -> &Origin {
+        &self.origin
+    }
+
+    pub(super) fn figures(&self) -> &[Figure] {
+        &self.figures
+    }
+
+    /// Leaves out figures that only one run has, and those that are zero in both.
+    pub(super) fn compare(&self, figures: &[Figure]) -> Vec<Change> {
+        let change = |now: &Figure| {
+            let is_same = |before: &&Figure| before.name == now.name && before.unit == now.unit;
+            let before = self.figures.iter().find(is_same)?;
+            (before.value != 0.0 || now.value != 0.0).then(|| Change::of(before, now))
+        };
+        figures.iter().filter_map(change).collect()
+    }
+}
+
+impl Change {
+    fn of(before: &Figure, now: &Figure) -> Self {
+        Self {
+            name: now.name.clone(),
+            unit: now.unit.clone(),
+            before: before.value,
+            now: now.value,
+            verdict: verdict(before, now),
+        }
+    }
+
+    pub(super) fn has_unknown_noise(&self) -> bool {
+        self.verdict == Verdict::NoiseUnknown
+    }
+
+    /// Name, both values, the change and the verdict.
+    pub(super) fn cells(&self) -> [String; 5] {
+        let percent = (self.now / self.before - 1.0) * 100.0;
+        let verdict = match self.verdict {
+            Verdict::Better => "better",
+            Verdict::Worse => "worse",
+            Verdict::WithinNoise => "within the noise",
+            Verdict::NoiseUnknown => "noise unknown",
+        };
+
+        [
+            self.name.clone(),
+            units::exact_or_quantity(self.before, &self.unit),
+            units::exact_or_quantity(self.now, &self.unit),
+            if percent.is_finite() {
+                format!("{percent:+.0} %")
+            } else {
+                String::new()
+            },
+            verdict.to_owned(),
+        ]
+    }
+}
+
+fn verdict(before: &Figure, now: &Figure) -> Verdict {
+    let difference = (now.value - before.value).abs();
+    if difference <= NOISE_MIN * before.value {
+        return Verdict::WithinNoise;
+    }
+
+    // A figure that was measured once is taken to be as noisy as the other.
+    let noises = before
+        .noise()
+        .or(now.noise())
+        .zip(now.noise().or(before.noise()));
+    match noises {
+        Some((one, other))
+            if difference <= NOISE_FACTOR * (one * before.value + other * now.value) =>
+        {
+            Verdict::WithinNoise
+        }
+        None if before.value != 0.0 && now.value != 0.0 => Verdict::NoiseUnknown,
+        _ if (now.value > before.value) == (now.better == Better::Higher) => Verdict::Better,
+        _ => Verdict::Worse,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::figures::{Measure, example};
+
+    #[test]
+    fn a_difference_counts_only_beyond_the_noise_of_both_runs() {
+        let latency = |values: &[f64]| example("put:1", Measure::cost("p50", "µs"), values);
+        let steady: &[f64] = &[99.0, 100.0, 101.0];
+
+        for (before, now, expected) in [
+            (steady, &[149.0, 150.0, 151.0][..], Verdict::Worse),
+            (steady, &[49.0, 50.0, 51.0], Verdict::Better),
+            (steady, &[105.0, 106.0, 107.0], Verdict::WithinNoise),
+            (steady, &[90.0, 150.0, 220.0], Verdict::WithinNoise),
+            (&[100.0], &[149.0, 150.0, 151.0], Verdict::Worse),
+            (&[100.0], &[110.0, 150.0, 190.0], Verdict::WithinNoise),
+            (&[100.0], &[150.0], Verdict::NoiseUnknown),
+            (&[0.0], &[1.0], Verdict::Worse),
+        ] {
+            let found = verdict(&latency(before), &latency(now));
+            assert_eq!(found, expected, "{before:?} to {now:?}");
+        }
+    }
+
+    #[test]
+    fn a_higher_rate_is_better() {
+        let rate = |values: &[f64]| example("put:1", Measure::gain("rate", "/s"), values);
+
+        assert_eq!(
+            verdict(&rate(&[100.0; 3]), &rate(&[200.0; 3])),
+            Verdict::Better
+        );
+    }
+
+    #[test]
+    fn a_file_that_cannot_be_a_baseline_is_refused_with_the_reason() {
+        let mut saved = serde_json::to_value(Origin::here("api", "1.0.0")).unwrap();
+        saved["figures"] = serde_json::json!([]);
+        assert!(Baseline::parse(&saved.to_string(), "api").is_ok());
+
+        for (text, expected) in [
+            ("put:1", "not the JSON"),
+            (r#"{"runs": []}"#, "save a new run"),
+            (&saved.to_string(), r#"of the benchmark "api""#),
+        ] {
+            let error = Baseline::parse(text, "store").err().unwrap().to_string();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+}

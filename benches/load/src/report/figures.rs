@@ -1,0 +1,178 @@
+//! The figures of any benchmark in one form, by the names that thresholds and baselines use.
+
+use serde::{Deserialize, Serialize};
+
+use crate::compare::{interval, median};
+use crate::report::RUNS_FOR_NOISE;
+use crate::units;
+
+#[derive(Clone, Debug, Serialize, Deserialize)]
+pub(crate) struct Figure {
+    /// `SUBJECT/MEASURE`, such as `put:1/p99`.
+    pub name: String,
+    pub server: String,
+    /// The median of the values.
+    pub value: f64,
+    /// Empty for a count.
+    pub unit: String,
+    pub better: Better,
+    /// One for each run or trial.
+    pub values: Vec<f64>,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "lowercase")]
+pub(crate) enum Better {
+    Lower,
+    Higher,
+}
+
+/// What a figure says about its subject.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Measure {
+    pub name: &'static str,
+    pub unit: &'static str,
+    pub better: Better,
+}
+
+impl Measure {
+    pub(crate) const fn cost(name: &'static str, unit: &'static str) -> Self {
+        Self {
+            name,
+            unit,
+            better: Better::Lower,
+        }
+    }
+
+    pub(crate) const fn gain(name: &'static str, unit: &'static str) -> Self {
+        Self {
+            name,
+            unit,
+            better: Better::Higher,
+        }
+    }
+
+    /// In lower case and with hyphens, so that it can be typed.
+    pub(crate) fn name_for(self, subject: &str) -> String {
+        format!("{}/{}", slug(subject), slug(self.name))
+    }
+}
+
+fn slug(text: &str) -> String {
+    let is_separator = |letter: char| !letter.is_alphanumeric() && !":.".contains(letter);
+    let words: Vec<&str> = text
+        .split(is_separator)
+        .filter(|word| !word.is_empty())
+        .collect();
+    words.join("-").to_lowercase()
+}
+
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Figures(Vec<Figure>);
+
+impl Figures {
+    /// Adds a figure, or a further value to it.
+    pub(crate) fn add(&mut self, server: &str, subject: &str, measure: Measure, value: f64) {
+        // JSON has no place for the result of a division by zero.
+        if !value.is_finite() {
+            return;
+        }
+
+        let name = measure.name_for(subject);
+        let mut all = self.0.iter_mut();
+        match all.find(|figure| figure.name == name && figure.server == server) {
+            Some(figure) => {
+                figure.values.push(value);
+                figure.value = median(&figure.values);
+            }
+            None => self.0.push(Figure {
+                name,
+                server: server.to_owned(),
+                value,
+                unit: measure.unit.to_owned(),
+                better: measure.better,
+                values: vec![value],
+            }),
+        }
+    }
+
+    pub(crate) fn all(&self) -> &[Figure] {
+        &self.0
+    }
+
+    pub(crate) fn get(&self, name: &str) -> Option<&Figure> {
+        self.0.iter().find(|figure| figure.name == name)
+    }
+
+    /// A second server is only there to be compared with.
+    pub(super) fn of_first_server(&self) -> Vec<Figure> {
+        let is_first = |figure: &&Figure| figure.server == self.0[0].server;
+        self.0.iter().filter(is_first).cloned().collect()
+    }
+}
+
+impl From<Vec<Figure>> for Figures {
+    fn from(figures: Vec<Figure>) -> Self {
+        Self(figures)
+    }
+}
+
+impl Figure {
+    pub(crate) fn text(&self) -> String {
+        units::exact_or_quantity(self.value, &self.unit)
+    }
+
+    /// Half the width of the median's confidence interval, as a share of the median. `None` with
+    /// too few values.
+    pub(crate) fn noise(&self) -> Option<f64> {
+        if self.values.len() < RUNS_FOR_NOISE as usize {
+            return None;
+        }
+
+        let (low, high, _) = interval(&self.values);
+        let noise = (high - low) / 2.0 / self.value;
+        Some(if low == high { 0.0 } else { noise }).filter(|noise| noise.is_finite())
+    }
+
+    pub(crate) fn noise_text(&self) -> String {
+        let text = |noise: f64| format!("±{:.0} %", noise * 100.0);
+        self.noise().map(text).unwrap_or_default()
+    }
+}
+
+#[cfg(test)]
+pub(super) fn example(subject: &str, measure: Measure, values: &[f64]) -> Figure {
+    let mut figures = Figures::default();
+    for value in values {
+        figures.add("a", subject, measure, *value);
+    }
+    figures.0.remove(0)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_figure_is_the_median_of_its_runs_and_has_a_name_that_can_be_typed() {
+        let measure = Measure::cost("CPU each", "µs");
+        let figure = example("create pods, 32 clients", measure, &[90.0, 120.0, 100.0]);
+
+        assert_eq!(figure.name, "create-pods-32-clients/cpu-each");
+        assert_eq!(
+            (figure.text(), figure.noise_text()),
+            ("100 µs".into(), "±15 %".into())
+        );
+    }
+
+    #[test]
+    fn only_the_first_of_two_servers_is_judged() {
+        let mut figures = Figures::default();
+        for server in ["kontiki", "etcd"] {
+            figures.add(server, "put:1", Measure::gain("rate", "/s"), 1.0);
+        }
+
+        let judged = figures.of_first_server();
+        assert_eq!((judged.len(), &*judged[0].server), (1, "kontiki"));
+    }
+}

@@ -1,0 +1,246 @@
+//! Limits on figures, such as `put:1/p99<10ms`, for CI.
+
+use std::fmt;
+use std::str::FromStr;
+
+use anyhow::{Result, anyhow, bail, ensure};
+use serde::Serialize;
+
+use super::figures::Figure;
+use crate::units;
+
+const OF_BASELINE: &str = "*baseline";
+const FORM: &str = "write FIGURE<LIMIT or FIGURE>LIMIT, such as 'put:1/p99<10ms', in quotes";
+
+#[derive(Clone, Debug)]
+pub(super) struct Threshold {
+    text: String,
+    /// Each `*` stands for any text.
+    pattern: String,
+    relation: Relation,
+    number: f64,
+    /// Or [`OF_BASELINE`].
+    unit: String,
+}
+
+#[derive(Clone, Copy, Debug)]
+enum Relation {
+    Below,
+    AtMost,
+    Above,
+    AtLeast,
+}
+
+/// One threshold on one figure.
+#[derive(Debug, Serialize)]
+pub(super) struct Check {
+    pub threshold: String,
+    pub passed: bool,
+    pub finding: String,
+}
+
+impl FromStr for Threshold {
+    type Err = anyhow::Error;
+
+    fn from_str(text: &str) -> Result<Self> {
+        let relations = [
+            ("<=", Relation::AtMost),
+            (">=", Relation::AtLeast),
+            ("<", Relation::Below),
+            (">", Relation::Above),
+        ];
+        let split = |(sign, relation)| Some((text.split_once(sign)?, relation));
+        let Some(((pattern, limit), relation)) = relations.into_iter().find_map(split) else {
+            bail!(FORM);
+        };
+        ensure!(!pattern.trim().is_empty(), FORM);
+
+        let limit = limit.replace(' ', "");
+        let limit = if limit == "baseline" {
+            "1*baseline"
+        } else {
+            &limit
+        };
+        let unit = limit.trim_start_matches(|digit: char| digit.is_ascii_digit() || digit == '.');
+        let number = limit[..limit.len() - unit.len()].parse();
+
+        Ok(Self {
+            text: text.trim().to_owned(),
+            pattern: pattern.trim().to_lowercase(),
+            relation,
+            number: number.map_err(|_| anyhow!(FORM))?,
+            unit: unit.to_owned(),
+        })
+    }
+}
+
+impl Threshold {
+    pub(super) fn is_relative(&self) -> bool {
+        self.unit == OF_BASELINE
+    }
+
+    /// `possible` has the names and units of all figures that a run can have.
+    pub(super) fn ensure_fits(&self, possible: &[(String, &str)]) -> Result<()> {
+        let mut matching = possible
+            .iter()
+            .filter(|(name, _)| matches(&self.pattern, name))
+            .peekable();
+        if matching.peek().is_none() {
+            let names = possible.iter().map(|(name, _)| name.as_str());
+            bail!("--threshold '{self}': {}", no_such_figure(names));
+        }
+
+        for (name, unit) in matching.filter(|_| !self.is_relative()) {
+            let limit = self.absolute_limit(name, unit);
+            limit.map_err(|error| anyhow!("--threshold '{self}': {error}"))?;
+        }
+        Ok(())
+    }
+
+    /// A threshold that cannot be checked is missed, or a typo would turn it off.
+    pub(super) fn check(&self, figures: &[Figure], baseline: &[Figure]) -> Vec<Check> {
+        let check = |passed, finding| Check {
+            threshold: self.text.clone(),
+            passed,
+            finding,
+        };
+        let judge = |figure: &Figure| match self.limit(figure, baseline) {
+            Ok(limit) => check(
+                self.relation.holds(figure.value, limit),
+                format!("{} is {}", figure.name, figure.text()),
+            ),
+            Err(error) => check(false, error.to_string()),
+        };
+
+        let matching = figures
+            .iter()
+            .filter(|figure| matches(&self.pattern, &figure.name));
+        let checks: Vec<Check> = matching.map(judge).collect();
+        if checks.is_empty() {
+            let names = figures.iter().map(|figure| figure.name.as_str());
+            return vec![check(false, no_such_figure(names))];
+        }
+        checks
+    }
+
+    fn limit(&self, figure: &Figure, baseline: &[Figure]) -> Result<f64> {
+        if !self.is_relative() {
+            return self.absolute_limit(&figure.name, &figure.unit);
+        }
+
+        match baseline.iter().find(|before| before.name == figure.name) {
+            Some(before) => Ok(self.number * before.value),
+            None => bail!("the baseline has no {}", figure.name),
+        }
+    }
+
+    fn absolute_limit(&self, name: &str, unit: &str) -> Result<f64> {
+        units::convert(self.number, &self.unit, unit).ok_or_else(|| match unit {
+            "" => anyhow!("{name} is a count, so its limit has no unit"),
+            _ => anyhow!("the limit of {name} needs a unit like {unit}"),
+        })
+    }
+}
+
+fn no_such_figure<'a>(names: impl Iterator<Item = &'a str>) -> String {
+    let names: Vec<&str> = names.collect();
+    format!("there is no such figure, only [{}]", names.join(", "))
+}
+
+fn matches(pattern: &str, name: &str) -> bool {
+    let Some((start, rest)) = pattern.split_once('*') else {
+        return pattern == name;
+    };
+    let Some(tail) = name.strip_prefix(start) else {
+        return false;
+    };
+    (0..=tail.len()).any(|skip| tail.get(skip..).is_some_and(|tail| matches(rest, tail)))
+}
+
+impl Relation {
+    fn holds(self, value: f64, limit: f64) -> bool {
+        match self {
+            Self::Below => value < limit,
+            Self::AtMost => value <= limit,
+            Self::Above => value > limit,
+            Self::AtLeast => value >= limit,
+        }
+    }
+}
+
+impl fmt::Display for Threshold {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.write_str(&self.text)
+    }
+}
+
+impl fmt::Display for Check {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{}: {}", self.threshold, self.finding)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::report::figures::{Measure, example};
+
+    fn checked(text: &str) -> Vec<Check> {
+        let p99 = Measure::cost("p99", "µs");
+        let figures = [
+            example("put:1", p99, &[4000.0]),
+            example("get:1", p99, &[900.0]),
+            example("put:1", Measure::gain("rate", "/s"), &[500.0]),
+            example("put:1", Measure::cost("errors", ""), &[0.0]),
+        ];
+        let baseline = [example("put:1", p99, &[3000.0])];
+        text.parse::<Threshold>()
+            .unwrap()
+            .check(&figures, &baseline)
+    }
+
+    #[test]
+    fn a_threshold_holds_each_figure_that_it_names() {
+        for (text, expected) in [
+            ("put:1/p99<5ms", &[true][..]),
+            (" PUT:1/p99 < 3.9 ms ", &[false]),
+            ("*/p99<1000us", &[false, true]),
+            ("put:1/rate>500", &[false]),
+            ("put:1/rate>=500/s", &[true]),
+            ("put:*/errors<=0", &[true]),
+            ("put:1/p99<1.5*baseline", &[true]),
+            ("put:1/p99<=baseline", &[false]),
+        ] {
+            let passed: Vec<bool> = checked(text).iter().map(|check| check.passed).collect();
+            assert_eq!(passed, expected, "{text}");
+        }
+    }
+
+    #[test]
+    fn a_threshold_that_cannot_be_checked_is_missed() {
+        for (text, expected) in [
+            ("put:1/p98<5ms", "no such figure, only [put:1/p99, "),
+            ("put:1/p99<5", "needs a unit like µs"),
+            ("put:1/rate>1,000", "needs a unit like /s"),
+            ("put:1/errors<1ms", "is a count"),
+            ("get:1/p99<2*baseline", "the baseline has no get:1/p99"),
+        ] {
+            let check = checked(text).remove(0);
+            assert!(!check.passed && check.finding.contains(expected), "{check}");
+        }
+    }
+
+    #[test]
+    fn a_threshold_without_a_name_a_sign_or_a_number_is_refused() {
+        for text in [
+            "put:1/p99",
+            "<5ms",
+            "put:1/p99<",
+            "put:1/p99<fast",
+            "a<1.2.3ms",
+        ] {
+            let error = text.parse::<Threshold>().unwrap_err();
+            assert_eq!(error.to_string(), FORM, "{text}");
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Reads the few Prometheus metrics that describe a server's build and its waits.
+
+use std::collections::BTreeMap;
+
+/// One page of `/metrics`.
+#[derive(Clone, Debug, Default)]
+pub(crate) struct Scrape(BTreeMap<String, f64>);
+
+/// The observations of one histogram.
+#[derive(Debug, Default)]
+pub(crate) struct Distribution {
+    /// Upper bounds, with the cumulative counts.
+    buckets: Vec<(f64, f64)>,
+    sum: f64,
+    count: f64,
+}
+
+impl Scrape {
+    pub(crate) fn parse(text: &str) -> Self {
+        let sample = |line: &str| {
+            let (series, value) = line.rsplit_once(' ')?;
+            Some((series.to_owned(), value.parse().ok()?))
+        };
+        let samples = text.lines().filter(|line| !line.starts_with('#'));
+        Self(samples.filter_map(sample).collect())
+    }
+
+    /// What the counters and histograms have gained since `before`.
+    pub(crate) fn since(&self, before: &Self) -> Self {
+        let gain = |(series, value): (&String, &f64)| {
+            (series.clone(), value - before.0.get(series).unwrap_or(&0.0))
+        };
+        Self(self.0.iter().map(gain).collect())
+    }
+
+    /// The program behind an etcd endpoint that reports this version.
+    pub(crate) fn store_build(&self, version: &str) -> String {
+        if let Some(build) = self.kontiki_build() {
+            build
+        } else if self.label("etcd_server_go_version", "server_go_version") == Some("none") {
+            "Kontiki 0.4.0 or older".to_owned()
+        } else if self
+            .label("etcd_server_version", "server_version")
+            .is_some()
+        {
+            format!("etcd {version}")
+        } else {
+            format!("a server with the API of etcd {version}")
+        }
+    }
+
+    pub(crate) fn kontiki_build(&self) -> Option<String> {
+        let version = self.label("kontiki_build_info", "version")?;
+        let is_optimised = self.label("kontiki_build_info", "optimised") != Some("false");
+        let remark = if is_optimised { "" } else { " (unoptimised)" };
+        Some(format!("Kontiki {version}{remark}"))
+    }
+
+    fn label(&self, name: &str, label: &str) -> Option<&str> {
+        let (labels, _) = self.family(name).next()?;
+        label_value(labels, label)
+    }
+
+    /// One distribution for each value of the label `by`, without those that are empty.
+    pub(crate) fn distributions(&self, name: &str, by: &str) -> Vec<Distribution> {
+        let mut all: BTreeMap<Option<&str>, Distribution> = BTreeMap::new();
+        for (labels, sum) in self.family(&format!("{name}_sum")) {
+            all.entry(label_value(labels, by)).or_default().sum = sum;
+        }
+        for (labels, count) in self.family(&format!("{name}_count")) {
+            all.entry(label_value(labels, by)).or_default().count = count;
+        }
+        for (labels, count) in self.family(&format!("{name}_bucket")) {
+            let bound = label_value(labels, "le").and_then(|bound| bound.parse().ok());
+            let buckets = &mut all.entry(label_value(labels, by)).or_default().buckets;
+            buckets.extend(bound.map(|bound| (bound, count)));
+        }
+        all.into_values()
+            .filter(|found| found.count > 0.0)
+            .collect()
+    }
+
+    /// The labels and values of all series with this name.
+    fn family<'a>(&'a self, name: &str) -> impl Iterator<Item = (&'a str, f64)> {
+        self.0.iter().filter_map(move |(series, value)| {
+            let labels = series.strip_prefix(name)?;
+            (labels.is_empty() || labels.starts_with('{')).then_some((labels, *value))
+        })
+    }
+}
+
+/// None of the labels that are read here has a comma or an escape.
+fn label_value<'a>(labels: &'a str, name: &str) -> Option<&'a str> {
+    let mut pairs = labels
+        .split(['{', ',', '}'])
+        .filter_map(|pair| pair.split_once('='));
+    let (_, value) = pairs.find(|(key, _)| *key == name)?;
+    Some(value.trim_matches('"'))
+}
+
+impl Distribution {
+    /// An estimate of the quantile. Buckets double in size, so the mean is the better one unless
+    /// outliers have pushed it beyond the quantile's bucket.
+    pub(crate) fn typical(&self, quantile: f64) -> f64 {
+        let reaching = self
+            .buckets
+            .iter()
+            .filter(|(_, count)| *count >= quantile * self.count);
+        reaching
+            .map(|(bound, _)| *bound)
+            .fold(self.sum / self.count, f64::min)
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_build_is_named_as_exactly_as_the_metrics_allow() {
+        for (text, expected) in [
+            (
+                r#"kontiki_build_info{optimised="true",version="1.0.0+ab"} 1"#,
+                "Kontiki 1.0.0+ab",
+            ),
+            (
+                r#"kontiki_build_info{optimised="false",version="1.0.0"} 1"#,
+                "Kontiki 1.0.0 (unoptimised)",
+            ),
+            (
+                r#"etcd_server_go_version{server_go_version="none"} 1"#,
+                "Kontiki 0.4.0 or older",
+            ),
+            (
+                r#"etcd_server_version{server_version="3.7.4"} 1"#,
+                "etcd 3.7.4",
+            ),
+            ("<html>", "a server with the API of etcd 3.7.4"),
+        ] {
+            assert_eq!(Scrape::parse(text).store_build("3.7.4"), expected);
+        }
+    }
+
+    #[test]
+    fn an_outlier_does_not_move_the_typical_value_beyond_its_bucket() {
+        let page = |[fast, all]: [u32; 2], sum: f64| {
+            Scrape::parse(&format!(
+                "# HELP wait_sum 1\n\
+                 wait_bucket{{To=\"a\",le=\"0.002\"}} {fast}\nwait_bucket{{To=\"a\",le=\"+Inf\"}} {all}\n\
+                 wait_sum{{To=\"a\"}} {sum}\nwait_count{{To=\"a\"}} {all}\nwait_count{{To=\"b\"}} 0\n"
+            ))
+        };
+        let typical = |scrape: &Scrape| -> Vec<f64> {
+            let all = scrape.distributions("wait", "To");
+            all.iter().map(|found| found.typical(0.5)).collect()
+        };
+
+        let calm = page([10, 10], 0.015);
+        assert_eq!(typical(&calm), [0.0015]);
+        assert_eq!(typical(&page([19, 20], 3.0).since(&calm)), [0.002]);
+    }
+}

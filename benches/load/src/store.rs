@@ -1,0 +1,254 @@
+//! `kontiki bench` without a subcommand: loads on any etcd v3 server, alone or against a second
+//! one.
+//!
+//! This file has the command line, and finds or starts the servers. [`rounds`] runs the loads, and
+//! [`overview`] the few that answer "how fast is my cluster?". CPU time, bytes written and memory
+//! are measured only for servers that the benchmark starts itself.
+
+mod bottleneck;
+mod overview;
+mod results;
+mod rounds;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use anyhow::{Result, bail, ensure};
+use kontiki_encodings::duration;
+use kontiki_etcd_client::locate::{Choice, Source, Store};
+
+use self::rounds::Rounds;
+use crate::access::Access;
+use crate::fault::Fault;
+use crate::isolation::Isolation;
+use crate::load::{self, Kind, Loads};
+use crate::report::{self, Report};
+use crate::servers::{Server, Servers};
+use crate::signals::Signals;
+use crate::{Program, clean_up, runtime};
+
+/// Time for the puts of interrupted clients to take effect, so that the clean-up finds them.
+const STRAGGLER_TIME: Duration = Duration::from_millis(300);
+
+#[derive(clap::Args, Clone, Debug)]
+#[group(skip)]
+pub(crate) struct Arguments {
+    /// Loads to run, such as `put` or `put:64` for 64 clients; see --list [default: `overview`;
+    /// `all` with --start, --endpoints, --vs or --etcd-bin].
+    loads: Vec<String>,
+    /// List the available loads and exit.
+    #[arg(long)]
+    list: bool,
+    #[command(flatten)]
+    store: Choice,
+    /// Comma-separated client URLs of a second server to compare with the first.
+    #[arg(long, value_name = "URLS", conflicts_with = "etcd_bin")]
+    vs: Option<String>,
+    /// Start three members of Kontiki and three of this etcd program on this machine, and compare
+    /// them.
+    #[arg(long, value_name = "FILE", conflicts_with_all = ["data_dir", "cluster"])]
+    etcd_bin: Option<PathBuf>,
+    /// Start three members of Kontiki on this machine, and measure them.
+    #[arg(long, conflicts_with_all = ["vs", "etcd_bin", "data_dir", "cluster"])]
+    start: bool,
+    /// Data directory of the members that are started; determines the disk under test [default: the
+    /// temporary directory].
+    #[arg(long, value_name = "DIR")]
+    dir: Option<PathBuf>,
+    /// Delay the traffic between the members that are started by this much there and back, such as
+    /// 200ms.
+    #[arg(long, value_name = "DURATION", value_parser = duration::parse)]
+    round_trip: Option<Duration>,
+    /// Connect a single client to a follower instead of the leader.
+    #[arg(long)]
+    follower: bool,
+    /// Leave the keys of the loads on the server, below bench/.
+    #[arg(long, conflicts_with_all = ["start", "etcd_bin"])]
+    keep_keys: bool,
+    /// Pairs of runs per comparison.
+    #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..))]
+    pairs: u32,
+    /// Runs of each load on a single server [default: 1; 3 in the overview and with --baseline].
+    #[arg(long, conflicts_with_all = ["vs", "etcd_bin"], value_parser = clap::value_parser!(u32).range(1..))]
+    runs: Option<u32>,
+    /// Measured time of each run [default: 5s; 1200ms in the overview].
+    #[arg(long, value_parser = duration::parse)]
+    duration: Option<Duration>,
+    /// Warm-up time of each run, which is not measured [default: 1s; 200ms in the overview].
+    #[arg(long, value_parser = duration::parse)]
+    warm_up: Option<Duration>,
+    /// Number of concurrent clients, instead of each load's default.
+    #[arg(long, value_parser = clap::value_parser!(u32).range(1..))]
+    clients: Option<u32>,
+    /// Open loop: start this many operations per second regardless of responses, and measure
+    /// latency from when each was due.
+    #[arg(long, value_name = "PER_SECOND", value_parser = clap::value_parser!(u32).range(1..))]
+    rate: Option<u32>,
+    /// Number of leader failures per kind of fault.
+    #[arg(long, default_value_t = 20, value_parser = clap::value_parser!(u32).range(1..))]
+    trials: u32,
+    /// Size of values in bytes.
+    #[arg(long, default_value_t = 256)]
+    value_size: usize,
+    /// Number of keys that the load `fill` puts.
+    #[arg(long, default_value_t = 1_000_000, value_parser = clap::value_parser!(u32).range(1..))]
+    keys: u32,
+    #[command(flatten)]
+    reporting: report::Flags,
+    #[command(flatten)]
+    access: Access,
+}
+
+pub(crate) fn run(arguments: &Arguments, program: Program) -> Result<()> {
+    if arguments.list {
+        print!("{}", load::list());
+        return Ok(());
+    }
+
+    // Fail before the first load rather than in the middle.
+    let loads = arguments.loads()?;
+    let report = Report::begin(&arguments.reporting, "store", program.version)?;
+    report.expect_figures(&results::possible_figures(&loads, arguments.clients))?;
+
+    let rounds = Rounds {
+        arguments,
+        report: &report,
+        loads: &loads,
+    };
+    runtime()?.block_on(async {
+        let mut signals = Signals::listen()?;
+        match signals.interrupt(arguments.find(&loads, program)).await? {
+            Some(store) => measure_running(rounds, &store, &mut signals).await,
+            None => signals.interrupt(measure_started(rounds)).await,
+        }
+    })
+}
+
+impl Arguments {
+    fn starts_servers(&self) -> bool {
+        self.start || self.etcd_bin.is_some()
+    }
+
+    /// Whether all loads run although none is named, as they always have with these flags.
+    fn implies_all(&self) -> bool {
+        let names_servers = self.store.endpoints.is_some() || self.vs.is_some();
+        self.loads.is_empty() && (self.starts_servers() || names_servers)
+    }
+
+    fn loads(&self) -> Result<Loads> {
+        let owned = self.starts_servers();
+        ensure!(
+            owned || self.round_trip.is_none(),
+            "--round-trip needs --start or --etcd-bin"
+        );
+        let possible = |fault: Fault| {
+            let is_relayed = fault == Fault::Partition && self.round_trip.is_some();
+            ensure!(!is_relayed, "{fault} does not work with --round-trip");
+            fault.ensure_possible(owned)
+        };
+
+        let default = if self.implies_all() {
+            load::ALL_NAME
+        } else {
+            load::OVERVIEW_NAME
+        };
+        let default = [default.to_owned()];
+        let words = if self.loads.is_empty() {
+            &default[..]
+        } else {
+            &self.loads
+        };
+        let loads = Loads::select(words, |kind| match kind {
+            Kind::Failover(fault) => possible(fault).is_ok(),
+            Kind::Restart => owned,
+            _ => true,
+        })?;
+
+        loads.faults().try_for_each(possible)?;
+        ensure!(
+            !loads.has_overview() || (self.clients.is_none() && self.rate.is_none()),
+            "the overview has its own clients and rates: for --clients or --rate, name a load, such as `put`"
+        );
+        Ok(loads)
+    }
+
+    /// `None` if the benchmark is to start its own servers.
+    async fn find(&self, loads: &Loads, program: Program<'_>) -> Result<Option<Store>> {
+        if self.starts_servers() {
+            return Ok(None);
+        }
+
+        if loads.has_overview() && self.vs.is_none() {
+            let found = self.store.find(&self.access, program.stores).await?;
+            if found.is_none() {
+                eprintln!(
+                    "No store runs on this machine, so this measures three new members. For your own cluster, run \
+                     it on a server.\n"
+                );
+            }
+            return Ok(found);
+        }
+
+        let store = self.store.require(&self.access, program.stores).await?;
+        if self.implies_all() && !matches!(store.source, Source::Flag | Source::DefaultPort) {
+            bail!(
+                "all loads together put over a million keys into {}: name a load, such as `put:1` (see --list), or \
+                 the server with --endpoints",
+                store.endpoints.join(",")
+            );
+        }
+        Ok(Some(store))
+    }
+
+    async fn start(&self, isolation: Isolation) -> Result<Servers> {
+        let dir = self.dir.as_deref();
+        Servers::start(isolation, dir, self.etcd_bin.as_deref(), self.round_trip).await
+    }
+}
+
+async fn measure_started(rounds: Rounds<'_>) -> Result<()> {
+    rounds.report.introduce();
+    let is_shared = rounds.loads.iter().any(|load| !load.kind.needs_isolation());
+    let mut servers = if is_shared {
+        rounds.arguments.start(Isolation::Shared).await?
+    } else {
+        Servers::running(Vec::new())
+    };
+
+    let measured = rounds.measure(&mut servers).await;
+    let stopped = servers.stop().await;
+    measured.and(stopped)
+}
+
+/// Cleans up after a signal too; a second one ends that.
+async fn measure_running(rounds: Rounds<'_>, store: &Store, signals: &mut Signals) -> Result<()> {
+    let arguments = rounds.arguments;
+    let mut servers = vec![signals.interrupt(Server::at("A", store)).await?];
+    if let Some(vs) = &arguments.vs {
+        let second = Store::at(vs, &arguments.access, Source::Flag);
+        signals.interrupt(second.check()).await?;
+        servers.push(signals.interrupt(Server::at("B", &second)).await?);
+    }
+    let mut servers = Servers::running(servers);
+
+    rounds.report.introduce();
+    let measured = signals.interrupt(rounds.measure(&mut servers)).await;
+    if measured.is_err() {
+        tokio::time::sleep(STRAGGLER_TIME).await;
+    }
+
+    if !arguments.keep_keys {
+        for server in servers.iter() {
+            if let Err(error) = signals
+                .interrupt(clean_up::after(rounds.loads, server))
+                .await
+            {
+                eprintln!(
+                    "warning: cannot remove the keys below bench/ from {}: {error:#}",
+                    server.name()
+                );
+            }
+        }
+    }
+    measured
+}

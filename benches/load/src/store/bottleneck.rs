@@ -1,0 +1,235 @@
+//! Names what writes most likely wait for: the disk's sync, the round trip, or the CPU.
+//!
+//! A write needs one round trip and one sync, and the members measure both. What is left of its
+//! latency is work, or waiting for a core to do it.
+
+use serde::Serialize;
+
+use crate::units::time;
+
+/// Under load, a write waits for half of the sync that is under way, and then for its own.
+const SYNCS_UNDER_LOAD: f64 = 1.5;
+/// The load generator sends on one thread.
+const CLIENT_CORES_MAX: f64 = 0.85;
+
+/// Times are medians.
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Evidence {
+    /// Of a single client.
+    pub write_us: f64,
+    /// Of many clients.
+    pub loaded_write_us: f64,
+    /// `None` if no member serves its metrics.
+    pub sync_us: Option<f64>,
+    pub loaded_sync_us: Option<f64>,
+    /// From the client to a member, and from there to a quorum.
+    pub round_trip_us: f64,
+    /// Share of this machine's cores under load; `None` if the members are elsewhere.
+    pub machine_busy: Option<f64>,
+    /// Cores that the load generator takes under load.
+    pub client_cores: Option<f64>,
+    /// The members' directory is a tmpfs.
+    pub is_in_memory: bool,
+}
+
+#[derive(Clone, Copy, Debug, Serialize)]
+pub(super) struct Bottleneck {
+    latency: Cause,
+    throughput: Cause,
+    #[serde(flatten)]
+    evidence: Evidence,
+}
+
+#[derive(Clone, Copy, Debug, PartialEq, Eq, Serialize)]
+#[serde(rename_all = "kebab-case")]
+enum Cause {
+    Sync,
+    RoundTrip,
+    Cpu,
+    LoadGenerator,
+    Unknown,
+}
+
+/// The parts of a write's latency, in microseconds.
+struct Parts {
+    sync: f64,
+    round_trip: f64,
+    cpu: f64,
+}
+
+impl Parts {
+    /// The measured waits are estimates, and cannot exceed the whole.
+    fn of(whole: f64, sync: f64, round_trip: f64) -> Self {
+        let round_trip = round_trip.min(whole);
+        let sync = sync.min(whole - round_trip);
+        Self {
+            sync,
+            round_trip,
+            cpu: whole - sync - round_trip,
+        }
+    }
+
+    fn largest(&self) -> Cause {
+        if self.sync > self.round_trip.max(self.cpu) {
+            Cause::Sync
+        } else if self.round_trip > self.cpu {
+            Cause::RoundTrip
+        } else {
+            Cause::Cpu
+        }
+    }
+}
+
+impl Evidence {
+    fn parts(&self) -> Option<Parts> {
+        Some(Parts::of(self.write_us, self.sync_us?, self.round_trip_us))
+    }
+
+    fn loaded_parts(&self) -> Option<Parts> {
+        let sync = SYNCS_UNDER_LOAD * self.loaded_sync_us?;
+        Some(Parts::of(self.loaded_write_us, sync, self.round_trip_us))
+    }
+}
+
+impl Bottleneck {
+    pub(super) fn of(evidence: Evidence) -> Self {
+        let largest = |parts: Option<Parts>| parts.map_or(Cause::Unknown, |parts| parts.largest());
+        let throughput = match evidence.client_cores {
+            Some(cores) if cores > CLIENT_CORES_MAX => Cause::LoadGenerator,
+            _ => largest(evidence.loaded_parts()),
+        };
+
+        Self {
+            latency: largest(evidence.parts()),
+            throughput,
+            evidence,
+        }
+    }
+
+    pub(super) fn lines(&self) -> Vec<String> {
+        let evidence = &self.evidence;
+        let mut lines = Vec::new();
+        match evidence.parts() {
+            Some(parts) => lines.push(format!(
+                "Likely bottleneck of latency: {}. A write spends {} on the sync, {} on the round trip, {} on CPU.",
+                self.latency.name(),
+                time(parts.sync),
+                time(parts.round_trip),
+                time(parts.cpu)
+            )),
+            None => lines.push("The bottleneck is unknown: no endpoint serves the store's /metrics.".to_owned()),
+        }
+
+        if let Some(reason) = self.reason_for_throughput() {
+            let name = self.throughput.name();
+            lines.push(format!("Likely bottleneck of throughput: {name}. {reason}"));
+        }
+        if evidence.is_in_memory {
+            lines.push("The members' directory is a tmpfs, where a sync is free: --dir names one on a disk.".to_owned());
+        }
+        lines
+    }
+
+    fn reason_for_throughput(&self) -> Option<String> {
+        let evidence = &self.evidence;
+        let whole = time(evidence.loaded_write_us);
+        Some(match (self.throughput, evidence.machine_busy) {
+            (Cause::Unknown, _) => return None,
+            (Cause::LoadGenerator, _) => {
+                "It uses a whole core, so the cluster can do more.".to_owned()
+            }
+            (Cause::Sync, _) => {
+                format!(
+                    "Syncs take {} of a write's {whole}.",
+                    time(evidence.loaded_parts()?.sync)
+                )
+            }
+            (Cause::RoundTrip, _) => "More clients would get more writes.".to_owned(),
+            (Cause::Cpu, Some(busy)) => {
+                format!(
+                    "This machine was {:.0} % busy, with the benchmark's clients.",
+                    busy * 100.0
+                )
+            }
+            (Cause::Cpu, None) => {
+                format!(
+                    "Sync and network leave {} of a write's {whole}.",
+                    time(evidence.loaded_parts()?.cpu)
+                )
+            }
+        })
+    }
+}
+
+impl Cause {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Sync => "the disk's sync",
+            Self::RoundTrip => "the round trip",
+            Self::Cpu => "CPU",
+            Self::LoadGenerator => "the benchmark's client",
+            Self::Unknown => "unknown",
+        }
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    /// Times are in milliseconds.
+    fn evidence([write, loaded_write]: [f64; 2], sync: f64, round_trip: f64) -> Evidence {
+        Evidence {
+            write_us: write * 1e3,
+            loaded_write_us: loaded_write * 1e3,
+            sync_us: Some(sync * 1e3),
+            loaded_sync_us: Some(sync * 1e3),
+            round_trip_us: round_trip * 1e3,
+            machine_busy: Some(0.97),
+            client_cores: Some(0.3),
+            is_in_memory: false,
+        }
+    }
+
+    fn causes(evidence: Evidence) -> [Cause; 2] {
+        let found = Bottleneck::of(evidence);
+        [found.latency, found.throughput]
+    }
+
+    #[test]
+    fn the_largest_part_of_a_write_is_its_bottleneck() {
+        for (seen, expected) in [
+            (evidence([9.0, 16.0], 8.0, 0.2), [Cause::Sync, Cause::Sync]),
+            (
+                evidence([104.0, 106.0], 0.3, 101.0),
+                [Cause::RoundTrip, Cause::RoundTrip],
+            ),
+            (evidence([0.6, 5.0], 0.1, 0.1), [Cause::Cpu, Cause::Cpu]),
+            (evidence([1.5, 9.0], 1.0, 0.1), [Cause::Sync, Cause::Cpu]),
+        ] {
+            assert_eq!(causes(seen), expected, "{seen:?}");
+        }
+    }
+
+    #[test]
+    fn a_saturated_client_is_not_blamed_on_the_cluster() {
+        let seen = Evidence {
+            client_cores: Some(0.98),
+            ..evidence([0.6, 5.0], 0.1, 0.1)
+        };
+
+        assert_eq!(causes(seen), [Cause::Cpu, Cause::LoadGenerator]);
+    }
+
+    #[test]
+    fn without_metrics_nothing_is_guessed() {
+        let seen = Evidence {
+            sync_us: None,
+            loaded_sync_us: None,
+            ..evidence([9.0, 16.0], 0.0, 0.0)
+        };
+
+        assert_eq!(causes(seen), [Cause::Unknown; 2]);
+        assert_eq!(Bottleneck::of(seen).lines().len(), 1);
+    }
+}

@@ -1,0 +1,204 @@
+//! Runs the loads, and reports on them.
+//!
+//! Runs of two servers alternate (A B B A …) and never overlap.
+
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, bail};
+
+use super::results::Results;
+use super::{Arguments, overview};
+use crate::compare::Comparison;
+use crate::failover::{self, Trial};
+use crate::fault::Fault;
+use crate::isolation::Isolation;
+use crate::load::{self, Kind, Load, Loads};
+use crate::measure::Sample;
+use crate::progress::Progress;
+use crate::report::{Outcome, RUNS_FOR_NOISE, Report};
+use crate::servers::{Description, Servers};
+use crate::tally::Plan;
+use crate::{drive, table};
+
+const DURATION: Duration = Duration::from_secs(5);
+const WARM_UP: Duration = Duration::from_secs(1);
+
+#[derive(Clone, Copy)]
+pub(super) struct Rounds<'a> {
+    pub arguments: &'a Arguments,
+    pub report: &'a Report<'a>,
+    pub loads: &'a Loads,
+}
+
+impl Rounds<'_> {
+    pub(super) async fn measure(self, servers: &mut Servers) -> Result<()> {
+        for which in 0..servers.len() {
+            servers.get_mut(which).prefers_follower = self.arguments.follower;
+        }
+        let mut results = Results {
+            servers: servers.describe(),
+            ..Results::default()
+        };
+        self.report.describe(&results.servers);
+        if self.arguments.implies_all() && self.report.is_text() {
+            println!(
+                "This runs all loads, for many minutes. The load `overview` takes half a minute."
+            );
+        }
+
+        // Report partial results when a load fails.
+        let measured = self.measure_all(servers, &mut results).await;
+        let error = measured.err().map(|error| format!("{error:#}"));
+        self.report.finish(Outcome {
+            servers: &results.servers,
+            figures: results.figures(),
+            failures: error.into_iter().chain(results.failures()).collect(),
+            sections: results.sections(),
+            details: &results,
+        })
+    }
+
+    async fn measure_all(self, servers: &mut Servers, results: &mut Results) -> Result<()> {
+        let is_text = self.report.is_text();
+
+        // Two servers get the overview's loads as any others, with a comparison of each.
+        let mut done = 0;
+        if self.loads.has_overview() && servers.len() == 1 {
+            let plan = self.plan(overview::DURATION, overview::WARM_UP);
+            let runs = self.arguments.runs.unwrap_or(RUNS_FOR_NOISE);
+            overview::run(servers.get(0), &plan, runs, results).await?;
+            if is_text {
+                print!("{}", overview::text(results));
+            }
+            done = load::OVERVIEW.len();
+        }
+
+        for (number, load) in self.loads.iter().enumerate().skip(done) {
+            if let Kind::Failover(fault) = load.kind {
+                let trials = if load.kind.needs_isolation() {
+                    self.fail_isolated(fault, &mut results.servers).await?
+                } else {
+                    self.fail(fault, servers).await?
+                };
+                if is_text {
+                    table::print_failovers(&trials);
+                }
+                results.failovers.extend(trials);
+                continue;
+            }
+
+            let plan = if self.loads.has_overview() && number < load::OVERVIEW.len() {
+                self.plan(overview::DURATION, overview::WARM_UP)
+            } else {
+                self.plan(DURATION, WARM_UP)
+            };
+            let samples = self.in_turn(*load, servers, &plan).await?;
+            let comparison = (servers.len() == 2).then(|| Comparison::of(&samples));
+            if is_text {
+                table::print(&samples, comparison.as_ref());
+            }
+            results.runs.extend(samples);
+            results.comparisons.extend(comparison);
+        }
+        Ok(())
+    }
+
+    /// The two times apply unless flags give others.
+    fn plan(self, duration: Duration, warm_up: Duration) -> Plan {
+        let arguments = self.arguments;
+        Plan {
+            duration: arguments.duration.unwrap_or(duration),
+            warm_up: arguments.warm_up.unwrap_or(warm_up),
+            rate: arguments.rate,
+            clients: arguments.clients,
+            value_bytes: arguments.value_size,
+            keys: arguments.keys,
+        }
+    }
+
+    /// Runs one load: on A alone, or on A and B in the order A B, B A, A B …
+    async fn in_turn(self, load: Load, servers: &mut Servers, plan: &Plan) -> Result<Vec<Sample>> {
+        let rounds = match servers.len() {
+            // Keys are new only in the first round.
+            _ if load.kind == Kind::Fill => 1,
+            1 => self.report.runs(self.arguments.runs),
+            _ => self.arguments.pairs,
+        };
+
+        let mut samples = Vec::new();
+        let progress = Progress::new();
+        for round in 0..rounds {
+            for place in 0..servers.len() {
+                let which = (place + round as usize) % servers.len();
+                let name = servers.get(which).name();
+                progress.show(&format!("{load}: round {} of {rounds}, {name}", round + 1));
+
+                let sample = match load.kind {
+                    Kind::Restart => drive::restart(servers.get_mut(which), round).await?,
+                    _ => drive::run(load, servers.get(which), plan, round).await?,
+                };
+                samples.push(successful(sample)?);
+            }
+        }
+
+        progress.end();
+        Ok(samples)
+    }
+
+    /// Fails the leader of each server in turn, `--trials` times.
+    async fn fail(self, fault: Fault, servers: &mut Servers) -> Result<Vec<Trial>> {
+        let rounds = self.arguments.trials;
+        let mut trials = Vec::new();
+        let progress = Progress::new();
+        for round in 0..rounds {
+            for which in 0..servers.len() {
+                let server = servers.get_mut(which);
+                let name = server.name().to_owned();
+                progress.show(&format!("{fault}: trial {} of {rounds}, {name}", round + 1));
+
+                let trial = failover::trial(server, fault, round).await;
+                trials.push(trial.with_context(|| format!("{fault} of {name}"))?);
+            }
+        }
+
+        progress.end();
+        Ok(trials)
+    }
+
+    /// Runs the trials on members with their own networks or disks, and adds those to `described`.
+    async fn fail_isolated(
+        self,
+        fault: Fault,
+        described: &mut Vec<Description>,
+    ) -> Result<Vec<Trial>> {
+        let isolation = Isolation::for_fault(fault).with_context(|| fault.to_string())?;
+        let mut servers = self.arguments.start(isolation).await?;
+        let trials = self.fail(fault, &mut servers).await?;
+
+        let mut own = servers.describe();
+        for server in &mut own {
+            server.only_for = Some(fault);
+        }
+        if self.report.is_text() {
+            println!();
+            table::print_servers(&own);
+        }
+        described.extend(own);
+
+        servers.stop().await?;
+        Ok(trials)
+    }
+}
+
+/// Fails for a run in which no operation has succeeded.
+pub(super) fn successful(sample: Sample) -> Result<Sample> {
+    if sample.operations == 0 {
+        let error = sample.error.as_deref().unwrap_or("no response in time");
+        bail!(
+            "{} on {}: no operation succeeded: {error}",
+            sample.load,
+            sample.server
+        );
+    }
+    Ok(sample)
+}
