@@ -112,13 +112,21 @@ fn argument_row(argument: &Arg) -> String {
 
 fn store_row(flag: &Flag) -> String {
     let help = match flag.class {
+        _ if flag.name == "config-file" => {
+            "A YAML file with these settings, which replaces flags and environment".to_owned()
+        }
+        _ if flag.name == "version" => "Print the version and exit".to_owned(),
         Class::Served | Class::FileOnly => flag.help.to_owned(),
         Class::Ignored | Class::Silent => "Accepted, and has no effect".to_owned(),
         Class::Alias(name) => format!("Deprecated name of `--{name}`"),
         Class::GateAlias(gate) => format!("Deprecated: sets the feature gate `{gate}`"),
         Class::Refused(why) => format!("Refused: {why}"),
     };
-    row(&format!("--{}", flag.name), flag.default, &help)
+    row(
+        &format!("--{}", flag.name),
+        &flag.effective_default(),
+        &help,
+    )
 }
 
 fn wrapped(text: &str) -> String {

@@ -6,7 +6,10 @@
 
 mod table;
 
+use kontiki_encodings::duration;
 pub use table::TABLE;
+
+use crate::limits;
 
 /// One flag.
 #[derive(Clone, Copy, Debug)]
@@ -14,11 +17,30 @@ pub struct Flag {
     /// Without dashes.
     pub name: &'static str,
     pub kind: Kind,
-    /// In command-line syntax.
+    /// etcd's, in command-line syntax. [`Flag::effective_default`] is the one to show.
     pub default: &'static str,
     pub class: Class,
     pub group: Group,
     pub help: &'static str,
+}
+
+impl Flag {
+    /// What applies if the flag is not given. Kontiki has its own values for a few flags.
+    pub fn effective_default(&self) -> String {
+        let name = match self.class {
+            Class::Alias(name) => name,
+            _ => self.name,
+        };
+
+        match name {
+            "snapshot-count" => limits::FLUSH_ENTRIES.to_string(),
+            "snapshot-catchup-entries" => limits::LOG_KEEP_ENTRIES.to_string(),
+            "grpc-keepalive-interval" => duration::format(limits::KEEP_ALIVE_INTERVAL),
+            // No value of theirs has the same effect, so their help describes it.
+            "heartbeat-interval" | "election-timeout" | "corrupt-check-time" => String::new(),
+            _ => self.default.to_owned(),
+        }
+    }
 }
 
 /// The type of a flag's value.

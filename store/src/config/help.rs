@@ -35,8 +35,8 @@ pub fn flags() -> String {
         let _ = writeln!(text, "\n{}:", group.title());
         for flag in TABLE.iter().filter(|flag| flag.group == group) {
             let default = match flag.name {
-                "data-dir" => "${name}.etcd",
-                _ => flag.default,
+                "data-dir" => "${name}.etcd".to_owned(),
+                _ => flag.effective_default(),
             };
             let _ = writeln!(text, "  --{} '{default}'", flag.name);
             let _ = write!(text, "    {}", flag.help);

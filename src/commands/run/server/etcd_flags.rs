@@ -50,7 +50,8 @@ fn accepted() -> impl Iterator<Item = &'static Flag> {
 fn argument(flag: &'static Flag) -> Arg {
     let kind = flag.kind;
     let check = move |text: &str| values::check(kind, text).map(|()| text.to_owned());
-    let default = super::default_text(flag.name).unwrap_or(flag.default);
+    let default =
+        super::default_text(flag.name).map_or_else(|| flag.effective_default(), str::to_owned);
     let default = if default.is_empty() {
         String::new()
     } else {
