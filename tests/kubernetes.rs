@@ -11,6 +11,7 @@ mod devices;
 mod disabled_parts;
 mod envtest;
 mod failover;
+mod first_hour;
 mod guards;
 mod history;
 mod host_network;

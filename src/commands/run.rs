@@ -9,3 +9,4 @@ pub mod server;
 pub mod store;
 pub mod ui;
 pub mod up;
+mod welcome;

@@ -7,6 +7,9 @@ use std::os::unix::net::{SocketAddr, UnixDatagram};
 
 pub const SOCKET_VARIABLE: &str = "NOTIFY_SOCKET";
 
+/// systemd ignores variables that start with `X_`.
+const FOUNDED_AT: &str = "X_KONTIKI_FOUNDED_AT=";
+
 /// In the order in which they can happen.
 #[derive(Clone, Copy, Debug, PartialEq, Eq, PartialOrd, Ord)]
 pub enum State {
@@ -47,6 +50,16 @@ impl State {
             tracing::warn!(%error, "cannot notify the service manager");
         }
     }
+}
+
+/// Tells `kontiki up` that this server has founded a cluster, which others can join at `url`.
+pub fn send_founding(url: &str) -> io::Result<()> {
+    send(&format!("{FOUNDED_AT}{url}"))
+}
+
+/// The URL in a message of [`send_founding`].
+pub fn parse_founding(message: &[u8]) -> Option<&str> {
+    std::str::from_utf8(message).ok()?.strip_prefix(FOUNDED_AT)
 }
 
 fn send(message: &str) -> io::Result<()> {

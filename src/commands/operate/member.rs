@@ -3,11 +3,14 @@
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, bail};
+use k8s_openapi::api::core::v1::Node;
 use kontiki_admin::confirm::Confirm;
 use kontiki_admin::text::print;
 use kontiki_admin::{local, net};
 use kontiki_api::etcdserverpb as pb;
 use kontiki_api::etcdserverpb::cluster_client::ClusterClient;
+use kube::api::{Api, Patch, PatchParams};
+use serde_json::json;
 
 use crate::commands::inspect::status::report::{Member, Quorum};
 use crate::commands::inspect::status::survey::Access;
@@ -16,6 +19,11 @@ use crate::commands::inspect::status::{Format, text};
 /// The store refuses a removal until the other members have been in contact for some seconds.
 const REMOVAL_TIMEOUT: Duration = Duration::from_secs(20);
 const RETRY_INTERVAL: Duration = Duration::from_millis(250);
+const UNLABEL_TIMEOUT: Duration = Duration::from_secs(3);
+
+/// `kontiki up` gives it to its node. Charts act on `control-plane`, often by avoiding such nodes,
+/// and in a small cluster all nodes are servers.
+pub const SERVER_ROLE_LABEL: &str = "node-role.kubernetes.io/server";
 
 #[derive(clap::Args, Clone, Debug)]
 #[group(skip)]
@@ -62,6 +70,9 @@ pub fn run(arguments: &Arguments) -> Result<()> {
             Command::Remove { member, confirm } => {
                 let member = find(&members, member)?;
                 confirm.ask(&plan(&members, member)?)?;
+                // First, because a server that removes itself loses its API.
+                let unlabelling = remove_role(&arguments.access.server, member.label());
+                let _ = tokio::time::timeout(UNLABEL_TIMEOUT, unlabelling).await;
                 remove(&arguments.access.server, member).await?;
                 print(format!("{}\n", next_steps(member)));
             }
@@ -152,6 +163,14 @@ pub async fn remove(server: &local::Server, member: &Member) -> Result<()> {
             ),
         }
     }
+}
+
+/// Fails if the server has no node of its name, which is no reason to keep the server.
+async fn remove_role(server: &local::Server, name: &str) -> Result<()> {
+    let patch = Patch::Merge(json!({"metadata": {"labels": {SERVER_ROLE_LABEL: null}}}));
+    let nodes = Api::<Node>::all(server.api().await?);
+    nodes.patch(name, &PatchParams::default(), &patch).await?;
+    Ok(())
 }
 
 fn next_steps(member: &Member) -> String {

@@ -33,6 +33,7 @@ use tokio_util::sync::CancellationToken;
 use self::credentials::Credentials;
 pub use self::credentials::{
     are_foreign as has_foreign_credentials, are_out_of_date as are_credentials_out_of_date,
+    node_name_in,
 };
 use self::footprint::Footprint;
 use super::joining::Join;

@@ -16,7 +16,6 @@ pub mod quota;
 mod readiness;
 mod settings;
 mod steadiness;
-mod welcome;
 
 use std::fs::File;
 use std::net::{Ipv4Addr, SocketAddr};
@@ -27,6 +26,7 @@ use anyhow::{Context, Result};
 use futures::FutureExt as _;
 use kontiki_admin::layout::SERVER_DIR;
 use kontiki_admin::{ballast, etcd, local, net};
+use kontiki_auth::pki::pem::fingerprint_of_pem;
 use kontiki_control::join::client::API_PORT;
 use kontiki_control::limits::{OBJECT_JSON_SIZE_MAX, OBJECT_SIZE_MAX};
 use kontiki_control::server::{ControlConfig, Running};
@@ -44,10 +44,11 @@ use self::membership::{Joining, Membership};
 use self::place::AdvertisedAddress;
 pub use self::settings::default_text;
 use super::joining::Join;
+use super::welcome::{Invitation, Welcome};
 use super::{control, store};
 use crate::commands::inspect::status;
 use crate::commands::inspect::status::note::Findings;
-use crate::process::{config_file, logging, signals};
+use crate::process::{config_file, logging, notify, signals};
 
 /// Attempts to join while other servers join at the same time.
 const JOIN_ATTEMPTS: u32 = 5;
@@ -66,7 +67,7 @@ pub struct Arguments {
     /// Directory whose manifests are applied at the start and whenever they change.
     #[arg(long, value_name = "DIR", default_value = manifests::DEFAULT_DIR)]
     manifests: PathBuf,
-    /// Print the join commands of `kontiki up`.
+    /// Leave it to `kontiki up` to print the join commands.
     #[arg(long, hide = true)]
     part_of_up: bool,
     #[command(flatten)]
@@ -408,6 +409,11 @@ impl Arguments {
         };
         let due = control::write_kubeconfig(control, &kubeconfig)?;
 
+        // Before the server reports that it is ready.
+        let is_left_to_up = membership.has_founded
+            && self.part_of_up
+            && notify::send_founding(&control.url()).is_ok();
+
         let manifests = async {
             readiness::report_ready(&control.client()).await;
             manifests::follow(
@@ -418,15 +424,29 @@ impl Arguments {
             .await;
         };
         let welcome = async {
-            if membership.has_founded
-                && let Err(error) = welcome::print(control, &kubeconfig, self.part_of_up).await
-            {
-                tracing::error!("cannot print how other machines join: {error:#}");
+            if membership.has_founded && !is_left_to_up {
+                self.welcome(control, &kubeconfig).await;
             }
         };
 
         let admin = control::keep_kubeconfig(control, &kubeconfig, due);
         let keeping = async { tokio::join!(welcome, manifests, admin, findings.follow(control)) };
         control::serve(control, shutdown, keeping).await
+    }
+
+    async fn welcome(&self, control: &Running, kubeconfig: &Path) {
+        let invitation = fingerprint_of_pem(control.pki().ca_pem()).map(|authority| Invitation {
+            client: control.client(),
+            authority,
+            url: control.url(),
+            servers_run_pods: self.part_of_up,
+        });
+
+        let welcome = Welcome {
+            state: "The cluster is ready.",
+            kubeconfig,
+            invitation,
+        };
+        welcome.print().await;
     }
 }

@@ -2,8 +2,9 @@
 //!
 //! They are two processes, so that a failure of one leaves the other running; this one starts and
 //! restarts them. The agent joins through the server beside it, with a token that is made for the
-//! purpose.
+//! purpose. The start ends with the block of [`arrival`].
 
+mod arrival;
 mod flags;
 mod part;
 
@@ -102,7 +103,8 @@ impl Up<'_> {
             server,
             agent,
             stopping,
-            shutdown.run_until_cancelled(self.notify())
+            shutdown.run_until_cancelled(self.notify()),
+            shutdown.run_until_cancelled(self.announce_arrival()),
         );
         server.and(agent)
     }
@@ -145,11 +147,7 @@ impl Up<'_> {
     /// server, and the cause may pass: after a restore, the Node's name is taken until it becomes
     /// NotReady, which needs a running server.
     async fn keep_agent(&self, stop: &CancellationToken) -> Result<()> {
-        let credentials = self
-            .arguments
-            .data_dir
-            .join(AGENT)
-            .join(kontiki_admin::layout::CREDENTIALS);
+        let credentials = self.agent_credentials();
 
         // With credentials it starts at once, since other servers may be there before this one.
         let mut must_join = !credentials.exists();
@@ -273,6 +271,11 @@ impl Up<'_> {
         };
         answers(credentials.to_owned()).await.is_err()
             && answers(self.admin_kubeconfig()).await.is_ok()
+    }
+
+    fn agent_credentials(&self) -> PathBuf {
+        let dir = self.arguments.data_dir.join(AGENT);
+        dir.join(kontiki_admin::layout::CREDENTIALS)
     }
 
     fn admin_kubeconfig(&self) -> PathBuf {

@@ -43,6 +43,16 @@ pub struct Credentials {
     access: watch::Sender<ClusterAccess>,
 }
 
+/// The node to which a file of credentials belongs.
+pub fn node_name_in(file: &Path) -> Result<String> {
+    let users = kontiki_kubeconfig::read(file)?.auth_infos;
+    let name = users
+        .first()
+        .and_then(|user| user.name.strip_prefix(USER_PREFIX));
+    let name = name.with_context(|| format!("{} has no node's credentials", file.display()))?;
+    Ok(name.to_owned())
+}
+
 impl Credentials {
     /// Reads the credentials in `data_dir`, or joins the cluster that `join` names.
     pub async fn open(
@@ -245,17 +255,7 @@ server, or --kubeconfig",
 
     async fn read(file: &Path) -> Result<Self> {
         let access = ClusterAccess::from_kubeconfig(file).await?;
-        let user = kontiki_kubeconfig::read(file)?
-            .auth_infos
-            .into_iter()
-            .next()
-            .map(|user| user.name);
-        let node_name = user
-            .as_deref()
-            .and_then(|name| name.strip_prefix(USER_PREFIX));
-        let node_name = node_name
-            .with_context(|| format!("{} has no node's credentials", file.display()))?
-            .to_owned();
+        let node_name = node_name_in(file)?;
 
         let joined = Joined {
             cluster: known_cluster(file),

@@ -6,6 +6,7 @@ use std::fs::File;
 use std::os::fd::AsRawFd as _;
 use std::path::{Path, PathBuf};
 use std::process::{ExitStatus, Stdio};
+use std::sync::OnceLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::{Duration, Instant};
 
@@ -18,11 +19,13 @@ use tokio::sync::watch;
 use tokio_util::sync::CancellationToken;
 
 use crate::commands::run::joining;
-use crate::process::notify::{SOCKET_VARIABLE, State};
+use crate::process::notify::{self, SOCKET_VARIABLE, State};
 use crate::process::signals;
 
 const RESTART_DELAY_FIRST: Duration = Duration::from_millis(200);
 const RESTART_DELAY_MAX: Duration = Duration::from_secs(30);
+/// Has room for a URL with the longest DNS name.
+const MESSAGE_BYTES_MAX: usize = 512;
 
 pub struct Part {
     name: &'static str,
@@ -33,6 +36,8 @@ pub struct Part {
     _dir: File,
     /// The furthest that any of its processes has come.
     state: watch::Sender<State>,
+    /// Where other machines join, if this part has founded the cluster.
+    founded_at: OnceLock<String>,
     failures: AtomicU32,
 }
 
@@ -56,12 +61,17 @@ impl Part {
             socket_path: path,
             _dir: opened,
             state,
+            founded_at: OnceLock::new(),
             failures: AtomicU32::new(0),
         })
     }
 
     pub fn state(&self) -> State {
         *self.state.borrow()
+    }
+
+    pub fn founded_at(&self) -> Option<&str> {
+        self.founded_at.get().map(String::as_str)
     }
 
     /// Waits for this state or a later one, and returns it.
@@ -102,14 +112,12 @@ impl Part {
             .spawn()
             .with_context(|| format!("cannot start the {}", self.name))?;
         let begun = Instant::now();
-        let mut message = [0; 256];
+        let mut message = [0; MESSAGE_BYTES_MAX];
         let status = loop {
             tokio::select! {
                 // A last notification is read before the exit.
                 biased;
-                Ok(size) = self.socket.recv(&mut message) => if let Some(state) = State::parse(&message[..size]) {
-                    self.state.send_modify(|furthest| *furthest = state.max(*furthest));
-                },
+                Ok(size) = self.socket.recv(&mut message) => self.hear(&message[..size]),
                 status = child.wait() => break status?,
                 () = stop.cancelled() => {
                     if let Some(pid) = child.id().and_then(|pid| Pid::from_raw(pid.try_into().ok()?)) {
@@ -126,6 +134,15 @@ impl Part {
             self.failures.store(0, Ordering::Relaxed);
         }
         Ok(Some(status))
+    }
+
+    fn hear(&self, message: &[u8]) {
+        if let Some(state) = State::parse(message) {
+            self.state
+                .send_modify(|furthest| *furthest = state.max(*furthest));
+        } else if let Some(url) = notify::parse_founding(message) {
+            self.founded_at.get_or_init(|| url.to_owned());
+        }
     }
 
     /// Backs off before a restart.

@@ -1,0 +1,106 @@
+//! The block with which a start ends: whether the machine is ready, how other machines join, and
+//! how to connect with kubectl.
+
+use std::io::IsTerminal as _;
+use std::os::fd::AsFd as _;
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::Result;
+use kontiki_auth::pki::pem::Fingerprint;
+use kontiki_control::join::Role;
+
+use crate::commands::operate::token;
+use crate::process::logging;
+
+/// Lifetime of the tokens in the block.
+const TOKEN_LIFETIME: Duration = Duration::from_secs(24 * 60 * 60);
+const FURTHER_TOKENS: &str =
+    "`kontiki token create` prints further commands to join; add `--role server` for a server.";
+
+pub struct Welcome<'a> {
+    /// One sentence.
+    pub state: &'a str,
+    pub kubeconfig: &'a Path,
+    /// Only at the first start of a cluster.
+    pub invitation: Option<Invitation>,
+}
+
+/// What it takes to issue join tokens.
+pub struct Invitation {
+    pub client: kube::Client,
+    pub authority: Fingerprint,
+    pub url: String,
+    pub servers_run_pods: bool,
+}
+
+impl Welcome<'_> {
+    pub async fn print(&self) {
+        if is_journal() {
+            // The journal keeps lines for long and has many readers: no secrets there.
+            tracing::info!("{} {FURTHER_TOKENS}", self.state);
+            return;
+        }
+
+        let commands = match &self.invitation {
+            Some(invitation) => invitation.commands().await.unwrap_or_else(|error| {
+                tracing::error!("cannot print how other machines join: {error:#}");
+                Vec::new()
+            }),
+            None => Vec::new(),
+        };
+
+        // In one write, so that no line of any process' log can fall inside it.
+        logging::flush();
+        kontiki_output::reveal(self.text(&commands));
+    }
+
+    fn text(&self, commands: &[String]) -> String {
+        let mut text = format!("\n{}\n\n", self.state);
+        if !commands.is_empty() {
+            text +=
+                "To add a server or a node, run one of these on another machine within 24 hours:\n";
+            text.extend(commands.iter().map(|command| format!("  {command}\n")));
+            text += "\n";
+        }
+
+        let kubeconfig = self.kubeconfig.display();
+        text += &format!(
+            "To use the cluster:\n  export KUBECONFIG={kubeconfig}\n  kubectl get nodes\n\n{FURTHER_TOKENS}\n"
+        );
+        if !commands.is_empty() {
+            text += "`kontiki backup save` includes the key that encrypts Secrets; a snapshot of the store lacks it.\n";
+        }
+        text + "\n"
+    }
+}
+
+impl Invitation {
+    /// For a server, and for a node agent.
+    async fn commands(&self) -> Result<Vec<String>> {
+        let mut commands = Vec::new();
+        for role in [Role::Server, Role::Agent] {
+            let lifetime = Some(TOKEN_LIFETIME);
+            let token =
+                token::issue(&self.client, self.authority, role, lifetime, "first start").await?;
+            commands.push(token::command(
+                &self.url,
+                &token,
+                role,
+                self.servers_run_pods,
+            ));
+        }
+        Ok(commands)
+    }
+}
+
+/// Whether standard output is systemd's journal; `JOURNAL_STREAM` holds its device and inode.
+fn is_journal() -> bool {
+    let stdout = std::io::stdout();
+    let Ok(named) = std::env::var("JOURNAL_STREAM") else {
+        return false;
+    };
+    let stat = rustix::fs::fstat(stdout.as_fd());
+    !stdout.is_terminal()
+        && stat.is_ok_and(|stat| named == format!("{}:{}", stat.st_dev, stat.st_ino))
+}
