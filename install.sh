@@ -8,7 +8,7 @@ usage: install.sh [--prefix DIR] FILE|URL
        install.sh [--prefix DIR] --uninstall
 
 Installs the program, systemd units, man pages and shell completions from a Kontiki tarball.
-If FILE.sha256 or URL.sha256 exists, the tarball must match it.
+The tarball must match FILE.sha256 or URL.sha256. If there is none, it is installed with a warning.
 
   --prefix DIR   where to install [default: /usr/local]
   --uninstall    remove what was installed, and all pods; data in /var/lib/kontiki stays
@@ -20,13 +20,15 @@ fail() {
     exit 1
 }
 
+# Prints the HTTP status, and fails unless the whole file has arrived.
 download() { # URL FILE
     if command -v curl >/dev/null; then
-        curl --fail --silent --show-error --location --output "$2" "$1"
-    elif command -v wget >/dev/null; then
-        wget --quiet --output-document="$2" "$1"
+        curl --fail --silent --show-error --location --retry 2 --write-out '%{http_code}' --output "$2" "$1"
     else
-        fail "needs curl or wget to download $1"
+        wget --tries=3 --server-response --output-document="$2" "$1" 2>"$scratch/wget.log" && return
+        sed -n 's/^ *HTTP\/[0-9.]* \([0-9]*\).*/\1/p' "$scratch/wget.log" | tail -n 1
+        tail -n 2 "$scratch/wget.log" >&2
+        return 1
     fi
 }
 
@@ -86,10 +88,16 @@ trap 'exit 1' HUP INT TERM
 
 case $source in
 http://* | https://*)
+    command -v curl >/dev/null || command -v wget >/dev/null || fail "needs curl or wget to download $source"
     echo "Downloading $source"
-    download "$source" "$scratch/kontiki.tar.gz"
-    # Only some servers publish a checksum.
-    download "$source.sha256" "$scratch/expected" 2>/dev/null || rm -f "$scratch/expected"
+    download "$source" "$scratch/kontiki.tar.gz" >/dev/null || fail "cannot download $source"
+    if ! status=$(download "$source.sha256" "$scratch/expected" 2>"$scratch/errors"); then
+        # Only these say that there is no checksum. S3 answers 403 for a file that does not exist.
+        case $status in
+        403 | 404 | 410) rm -f "$scratch/expected" ;;
+        *) fail "cannot download the checksum $source.sha256: $(tail -n 2 "$scratch/errors" | sort -u)" ;;
+        esac
+    fi
     ;;
 *)
     [ -f "$source" ] || fail "$source not found"
@@ -98,15 +106,27 @@ http://* | https://*)
     ;;
 esac
 if [ -f "$scratch/expected" ]; then
-    read -r expected _ <"$scratch/expected"
-    actual=$(sha256sum "$scratch/kontiki.tar.gz" | cut -d ' ' -f 1)
+    # Without NULs, UTF-16 reads like ASCII.
+    expected=$(tr -d '\000' <"$scratch/expected" | LC_ALL=C grep -aoiE '[0-9a-f]{64}' | head -n 1 | tr A-F a-f)
+    [ -n "$expected" ] || fail "$source.sha256 holds no SHA-256 checksum"
+    actual=$(sha256sum <"$scratch/kontiki.tar.gz" | cut -d ' ' -f 1)
     [ "$expected" = "$actual" ] || fail "checksum mismatch: $source is damaged or incomplete"
+else
+    echo "install.sh: warning: there is no checksum $source.sha256, so the tarball is not verified" >&2
 fi
 
 mkdir "$scratch/tree"
 tar -xzf "$scratch/kontiki.tar.gz" -C "$scratch/tree" --strip-components=1 || fail "$source is not a Kontiki tarball"
-[ -x "$scratch/tree/bin/kontiki" ] || fail "$source is not a Kontiki tarball: it has no bin/kontiki"
-"$scratch/tree/bin/kontiki" --version >/dev/null || fail "the program in $source does not run on this machine"
+[ -f "$scratch/tree/bin/kontiki" ] || fail "$source is not a Kontiki tarball: it has no bin/kontiki"
+
+# The program is tried where it will run, because the temporary directory may be mounted noexec.
+trial=$prefix/bin/kontiki.new
+mkdir -p "$prefix/bin"
+cp -p "$scratch/tree/bin/kontiki" "$trial"
+if ! "$trial" --version >/dev/null; then
+    rm -f "$trial"
+    fail "the program in $source does not run on this machine, or $prefix is mounted noexec"
+fi
 
 cd "$scratch/tree"
 # The units start the program from where it is installed.
