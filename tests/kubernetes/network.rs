@@ -254,8 +254,9 @@ fn cni_plugins_connect_pods_that_services_and_dns_still_work_for() {
         dir.path().display(),
     );
     let agent = format!(
-        "{join} --image busybox={} --network cni --cni-conf-dir {here} --cni-bin-dir /usr/lib/cni",
-        image.display()
+        "{join} --image busybox={} --network cni --cni-conf-dir {here} --cni-bin-dir {}",
+        image.display(),
+        crate::support::programs::cni_plugins()
     );
     node.spawn_agent(&agent);
     let ready =

@@ -37,7 +37,7 @@ disabled_plugins = ["io.containerd.internal.v1.opt"]
 [plugins."io.containerd.grpc.v1.cri"]
 sandbox_image = "pause"
 restrict_oom_score_adj = true
-cni = {bin_dir = "/usr/lib/cni"}
+cni = {bin_dir = "PLUGINS"}
 "#;
 
 /// `web-NODE` serves its name, behind a Service of that name.
@@ -92,7 +92,8 @@ impl Stock {
             fs::set_permissions(script, fs::Permissions::from_mode(0o755)).unwrap();
         }
 
-        fs::write(machine.path("/run/containerd.toml"), CONTAINERD_CONFIG).unwrap();
+        let config = CONTAINERD_CONFIG.replace("PLUGINS", crate::support::programs::cni_plugins());
+        fs::write(machine.path("/run/containerd.toml"), config).unwrap();
         machine.spawn("containerd", "containerd --config /run/containerd.toml");
         for image in images {
             eventually(

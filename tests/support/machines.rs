@@ -43,6 +43,10 @@ pub struct Machine {
 
 impl Machine {
     pub fn boot(network: &mut Network, dir: &Path, name: &str) -> Self {
+        // Shell lines would only fail without them.
+        super::programs::busybox();
+        super::programs::pinned("kubectl");
+
         let dir = dir.join(name);
         for folder in ["lib", "log", "run", "bin", "home"] {
             std::fs::create_dir_all(dir.join(folder)).unwrap();

@@ -40,7 +40,7 @@ const SHELL_SCRIPTS: [&str; 9] = [
     "xtask/packaging/deb/prerm",
     "xtask/src/dist/apparmor.sh",
     "tests/pods/probe.sh",
-    "xtask/src/emulated.sh",
+    "xtask/src/dist/try-tarball.sh",
     "xtask/src/systemd.sh",
     "tests/compatibility/record-cluster.sh",
 ];

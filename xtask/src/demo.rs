@@ -3,41 +3,22 @@
 use std::process::Command;
 
 use crate::process::{Failure, cache, cargo, run, step, target_dir};
-use crate::{programs, rootfs, setup};
+use crate::{programs, progress, rootfs, setup};
 
 /// `nobody`, who has no subordinate ids and no cgroup.
 const ORDINARY_USER: u32 = 65534;
 
 pub fn show(rest: &[String]) -> Result<(), Failure> {
-    setup::ensure(if setup::is_root() {
-        setup::DEMO
-    } else {
-        setup::DEMO_WITHOUT_ROOT
-    })?;
-    // Mostly waits for the network.
-    let image = std::thread::spawn(if setup::is_root() {
-        rootfs::debian
-    } else {
-        rootfs::of_this_machine
-    });
+    setup::ensure_demo()?;
+    let image = rootfs::of_this_machine()?;
 
-    step("building kontiki (nine minutes on two cores the first time)");
-    run(cargo("build").args([
-        "--package",
-        "kontiki",
-        "--bin",
-        "kontiki",
-        "--example",
-        "demo",
-    ]))?;
-    let image = image.join().expect("building the image does not panic")?;
+    step("building kontiki; the first time, this takes 10 to 20 minutes on two cores");
+    progress::build(&["--package=kontiki", "--bin=kontiki", "--example=demo"])?;
 
     let demo = [
         "--quiet",
-        "--package",
-        "kontiki",
-        "--example",
-        "demo",
+        "--package=kontiki",
+        "--example=demo",
         "--",
         "--debian-image",
     ];

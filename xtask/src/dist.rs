@@ -1,7 +1,10 @@
 //! What people install: a tarball for `install.sh`, and a Debian package. Both hold the same files.
 
 pub mod guided;
+#[cfg(test)]
+mod installer_tests;
 mod libraries;
+mod release_gate;
 mod target;
 
 use std::fs;
@@ -21,7 +24,7 @@ use crate::{aarch64, programs, rootfs, setup};
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const MAINTAINER: &str = "Kontiki maintainers";
 
-const USAGE: &str = "usage: cargo xtask dist [--test | --target aarch64-unknown-linux-gnu]";
+const USAGE: &str = "usage: cargo xtask dist [--test | --target aarch64-unknown-linux-gnu | --check-tag TAG | --try TARBALL]";
 
 pub struct Packages {
     pub tarball: PathBuf,
@@ -29,11 +32,13 @@ pub struct Packages {
     deb: Option<PathBuf>,
 }
 
-/// `cargo xtask dist [--test | --target TRIPLE]`
+/// `cargo xtask dist`
 pub fn command(rest: &[String]) -> Result<(), Failure> {
     let target = match rest.iter().map(String::as_str).collect::<Vec<_>>()[..] {
         [] => Target::Host,
         ["--target", triple] => Target::named(triple)?,
+        ["--check-tag", tag] => return release_gate::check_tag(tag),
+        ["--try", tarball] => return release_gate::run_pod(Path::new(tarball)),
         ["--test"] => {
             let mut report = Report::default();
             report.run("packages", test);
@@ -359,6 +364,8 @@ pub fn test() -> Result<Verdict, Failure> {
         && ./install.sh --uninstall && test ! -e /usr/local/bin/kontiki \
         && for file in *.tar.gz; do echo damaged >> $file; done && ! ./install.sh kontiki-*.tar.gz",
     )?;
+
+    release_gate::run_pod(&packages.tarball)?;
     Ok(Verdict::Passed)
 }
 

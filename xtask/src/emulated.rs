@@ -19,7 +19,7 @@ use crate::{aarch64, rootfs, setup};
 /// Beside the base system.
 const PACKAGES: &str =
     "--include=linux-image-cloud-arm64,busybox-static,kubernetes-client,libstdc++6";
-const SCRIPT: &str = include_str!("emulated.sh");
+const SCRIPT: &str = include_str!("dist/try-tarball.sh");
 const POD: &str = include_str!("../../examples/pod.yaml");
 
 /// `cargo xtask aarch64-test [TARBALL]`

@@ -35,6 +35,7 @@ mod pinned;
 mod pods;
 mod process;
 mod programs;
+mod progress;
 mod public_items;
 mod release;
 mod release_check;
@@ -118,7 +119,8 @@ cargo xtask <command>
   figures  measure a release build against etcd and Kubernetes, and rewrite the tables and the chart of README and
            docs/reference/benchmarks.md (needs Go and micromamba); takes --program FILE, and --reuse for saved results
   dist     build the release, and pack it as a tarball for install.sh and as a Debian package; with --test, pack a debug
-           build and install it in a Debian; with --target aarch64-unknown-linux-gnu, cross-compile
+           build and install it in a Debian; with --target aarch64-unknown-linux-gnu, cross-compile; with --try TARBALL,
+           run a pod with that tarball; with --check-tag TAG, check that TAG names this tree's release
   fixtures record the data directories of a new format for tests/compatibility; takes its number, and a program
            other than this tree's or the number of a release
   oracle   record the answers of upstream's kube-apiserver for tests/kubernetes/api_conformance.rs; takes a kubeconfig

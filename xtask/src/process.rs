@@ -144,11 +144,16 @@ pub fn tools() -> PathBuf {
     cache().join("bin")
 }
 
-/// `PATH` with [`tools`] at its start.
+/// `PATH` with [`tools`] at its start, and at its end the directories that Debian gives only root.
 pub fn path_with_tools() -> OsString {
     let mut paths: Vec<PathBuf> =
         std::env::split_paths(&std::env::var_os("PATH").unwrap_or_default()).collect();
     paths.insert(0, tools());
+    for sbin in ["/usr/sbin", "/sbin"].map(PathBuf::from) {
+        if !paths.contains(&sbin) {
+            paths.push(sbin);
+        }
+    }
     std::env::join_paths(paths).unwrap_or_else(|_| std::env::var_os("PATH").unwrap_or_default())
 }
 

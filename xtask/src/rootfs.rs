@@ -1,12 +1,12 @@
-//! Builds the `debian` image of the demonstration: with debootstrap, or without root from this
-//! machine's programs.
+//! Builds root filesystems: a Debian with debootstrap, and the demonstration's small image from
+//! this machine's programs.
 
 use std::collections::BTreeSet;
 use std::fs;
 use std::path::{Path, PathBuf};
 use std::process::{Command, Stdio};
 
-use crate::process::{Failure, cache, create_dir, output, run, step};
+use crate::process::{Failure, cache, create_dir, on_path, output, path_with_tools, run, step};
 
 /// What the demonstration's pods run.
 const PROGRAMS: [&str; 5] = ["printenv", "sleep", "sh", "ls", "wc"];
@@ -86,6 +86,12 @@ pub fn of_this_machine() -> Result<PathBuf, Failure> {
 
 /// Runs debootstrap, with its output in a file that stays after a failure.
 pub fn debootstrap(options: &[&str], suite: &str, root: &Path) -> Result<(), Failure> {
+    if on_path("debootstrap").is_none() {
+        return Err(Failure::new(
+            "debootstrap is missing: `cargo xtask setup` says how to get it",
+        ));
+    }
+
     let log = root.with_added_extension("log");
     let file = fs::File::create(&log)
         .map_err(|e| Failure::new(format!("cannot create {}: {e}", log.display())))?;
@@ -95,6 +101,7 @@ pub fn debootstrap(options: &[&str], suite: &str, root: &Path) -> Result<(), Fai
 
     let mut command = Command::new("debootstrap");
     command
+        .env("PATH", path_with_tools())
         .args(options)
         .args(["--variant=minbase", suite])
         .arg(root)

@@ -1,11 +1,17 @@
-//! Installs missing packages as root on Debian and Ubuntu, and names them elsewhere.
+//! Installs missing packages as root on Debian and Ubuntu, and names them all at once elsewhere.
+
+mod advice;
+mod probes;
+pub mod test_tools;
 
 use std::fs;
 use std::path::Path;
 use std::process::{Command, Stdio};
 
+use self::advice::Distribution;
 use crate::pinned::{self, DEBIAN_12, DEBIAN_13, Release};
 use crate::process::{Failure, cache, create_dir, entries, on_path, run, step};
+use crate::runner::report::is_ci;
 
 /// What a command needs from the distribution, and which pinned programs.
 #[derive(Clone, Copy)]
@@ -19,19 +25,15 @@ pub const BUILD: Needs = Needs {
     packages: &[COMPILERS],
     pinned: &[],
 };
-/// Needed for the demonstration.
-pub const DEMO: Needs = Needs {
-    packages: &[COMPILERS, BOOTSTRAP],
-    pinned: &[DEBIAN_13],
-};
-pub const DEMO_WITHOUT_ROOT: Needs = Needs {
-    packages: &[COMPILERS],
-    pinned: &[DEBIAN_13],
-};
 /// Needed to test the packages.
 pub const PACKAGES: Needs = Needs {
     packages: &[COMPILERS, BOOTSTRAP],
     pinned: &[],
+};
+/// Needed to run a pod with a tarball.
+pub const TARBALL: Needs = Needs {
+    packages: &[BOOTSTRAP, &[IP]],
+    pinned: &[DEBIAN_13],
 };
 /// Needed for the tests of both tiers.
 pub const TESTS: Needs = Needs {
@@ -191,7 +193,7 @@ const COMPILERS: &[Need] = &[
     Need {
         what: "a C++ compiler",
         package: "g++",
-        sign: Sign::Program("g++"),
+        sign: Sign::Check(probes::has_cpp_compiler),
     },
     Need {
         what: "make",
@@ -201,7 +203,7 @@ const COMPILERS: &[Need] = &[
     Need {
         what: "libclang (RocksDB's bindings)",
         package: "libclang-dev",
-        sign: Sign::Check(has_libclang),
+        sign: Sign::Check(probes::has_libclang),
     },
 ];
 const BOOTSTRAP: &[Need] = &[
@@ -213,7 +215,7 @@ const BOOTSTRAP: &[Need] = &[
     Need {
         what: "Debian's signing keys",
         package: "debian-archive-keyring",
-        sign: Sign::Check(has_debians_keys),
+        sign: Sign::Check(probes::has_debians_keys),
     },
     Need {
         what: "xz (unpacks Debian's packages)",
@@ -221,6 +223,11 @@ const BOOTSTRAP: &[Need] = &[
         sign: Sign::Program("xz"),
     },
 ];
+const KUBECTL: Need = Need {
+    what: "kubectl, or debootstrap to download it",
+    package: "debootstrap debian-archive-keyring xz-utils",
+    sign: Sign::Check(|| on_path("kubectl").is_some() || probes::can_bootstrap()),
+};
 const TEST_TOOLS: &[Need] = &[
     BUSYBOX,
     MKE2FS,
@@ -254,12 +261,12 @@ const TEST_TOOLS: &[Need] = &[
     Need {
         what: "iptables (Docker's and ufw's rules)",
         package: "iptables",
-        sign: Sign::File("/usr/sbin/iptables-nft"),
+        sign: Sign::Program("iptables-nft"),
     },
     Need {
         what: "CNI plugins",
         package: "containernetworking-plugins",
-        sign: Sign::File("/usr/lib/cni/ptp"),
+        sign: Sign::Check(probes::has_cni_plugins),
     },
     RUNC,
     Need {
@@ -305,12 +312,12 @@ const PROTOC: &[Need] = &[
 const BUSYBOX: Need = Need {
     what: "a static busybox (the small test image)",
     package: "busybox-static",
-    sign: Sign::Check(|| fs::read("/bin/busybox").is_ok_and(|program| is_static(&program))),
+    sign: Sign::Check(probes::has_static_busybox),
 };
 const NFT: Need = Need {
     what: "nft (drops packets between machines)",
     package: "nftables",
-    sign: Sign::File("/usr/sbin/nft"),
+    sign: Sign::Program("nft"),
 };
 const IP: Need = Need {
     what: "ip (separate networks for tests and machines)",
@@ -335,24 +342,70 @@ const QEMU: Need = Need {
 const VENV: Need = Need {
     what: "Python with venv (runs Python clients)",
     package: "python3-venv",
-    sign: Sign::Check(has_venv),
+    sign: Sign::Check(probes::has_venv),
 };
 
 /// Installs what is missing.
 pub fn ensure(needs: Needs) -> Result<(), Failure> {
-    install(needs.packages)?;
+    install(needs.packages, None)?;
     needs.pinned.iter().try_for_each(Release::ensure)
 }
 
-fn install(needs: &[&[Need]]) -> Result<(), Failure> {
-    let missing: Vec<&Need> = needs
-        .iter()
-        .copied()
-        .flatten()
-        .filter(|need| !need.is_met())
-        .collect();
-    if missing.is_empty() {
+/// [`ensure`] for the demonstration, which takes any kubectl.
+pub fn ensure_demo() -> Result<(), Failure> {
+    install(&[COMPILERS, &[KUBECTL]], user_namespace_ban())?;
+    if on_path("kubectl").is_none() {
+        DEBIAN_13.ensure()?;
+    }
+    Ok(())
+}
+
+/// [`ensure`] for the tests. Where nothing can be installed, only the compilers are required, and
+/// [`test_tools`] says which tests to skip.
+pub fn ensure_tests() -> Result<(), Failure> {
+    if can_install() || is_ci() {
+        return ensure(TESTS);
+    }
+
+    ensure(BUILD)?;
+    for release in TESTS.pinned.iter().filter(|_| probes::can_bootstrap()) {
+        if let Err(failure) = release.ensure() {
+            eprintln!("xtask: warning: {failure}");
+        }
+    }
+
+    let missing = unmet(TESTS.packages);
+    if !missing.is_empty() {
+        let advice = Distribution::here().advice(&missing, None);
+        step(&format!("some tests will be skipped, because {advice}"));
+    }
+    Ok(())
+}
+
+fn can_install() -> bool {
+    is_root() && on_path("apt-get").is_some()
+}
+
+/// Root needs no user namespace.
+fn user_namespace_ban() -> Option<String> {
+    probes::user_namespace_ban().filter(|_| !is_root())
+}
+
+fn unmet<'a>(needs: &[&'a [Need]]) -> Vec<&'a Need> {
+    let all = needs.iter().copied().flatten();
+    all.filter(|need| !need.is_met()).collect()
+}
+
+/// `sysctl` is a setting that is missing too.
+fn install(needs: &[&[Need]], sysctl: Option<String>) -> Result<(), Failure> {
+    let missing = unmet(needs);
+    if missing.is_empty() && sysctl.is_none() {
         return Ok(());
+    }
+    if !can_install() {
+        return Err(Failure::new(
+            Distribution::here().advice(&missing, sysctl.as_deref()),
+        ));
     }
 
     for need in &missing {
@@ -361,14 +414,10 @@ fn install(needs: &[&[Need]]) -> Result<(), Failure> {
             need.what, need.package
         ));
     }
-    let packages: Vec<&str> = missing.iter().map(|need| need.package).collect();
-    if !is_root() || on_path("apt-get").is_none() {
-        return Err(Failure::new(format!(
-            "these packages are missing; as root on Debian or Ubuntu: apt-get install {}",
-            packages.join(" ")
-        )));
-    }
-
+    let packages: Vec<&str> = missing
+        .iter()
+        .flat_map(|need| need.package.split(' '))
+        .collect();
     update_package_lists()?;
     run(apt_get()
         .args(["--quiet", "--yes", "--no-install-recommends", "install"])
@@ -432,87 +481,4 @@ fn apt_get() -> Command {
 
 pub fn is_root() -> bool {
     fs::metadata("/proc/self").is_ok_and(|meta| std::os::unix::fs::MetadataExt::uid(&meta) == 0)
-}
-
-/// Debian's Python has a `venv` module that fails unless another package is installed.
-fn has_venv() -> bool {
-    let imports = Command::new("python3")
-        .args(["-c", "import ensurepip, venv"])
-        .stderr(Stdio::null())
-        .status();
-    imports.is_ok_and(|status| status.success())
-}
-
-/// Without them, debootstrap would download packages that it cannot verify.
-fn has_debians_keys() -> bool {
-    ["gpg", "pgp"].iter().any(|kind| {
-        Path::new(&format!(
-            "/usr/share/keyrings/debian-archive-keyring.{kind}"
-        ))
-        .is_file()
-    })
-}
-
-fn has_libclang() -> bool {
-    let name = |path: &Path| {
-        path.file_name()
-            .unwrap_or_default()
-            .to_string_lossy()
-            .into_owned()
-    };
-    let list = |dir: &Path| entries(dir).unwrap_or_default();
-    let llvm = list(Path::new("/usr/lib"))
-        .into_iter()
-        .filter(|path| name(path).starts_with("llvm-"));
-    let folders = llvm
-        .map(|path| path.join("lib"))
-        .chain(["/usr/lib64".into()]);
-
-    // `libclang-14.so.1` is the library; `libclang-cpp.so.14` is a different library that comes
-    // with compilers.
-    let is_libclang = |name: String| {
-        name.starts_with("libclang.so")
-            || (name.starts_with("libclang-") && !name.starts_with("libclang-cpp"))
-    };
-    std::env::var_os("LIBCLANG_PATH").is_some()
-        || folders
-            .flat_map(|folder| list(&folder))
-            .any(|file| is_libclang(name(&file)))
-}
-
-/// Whether a 64-bit little-endian ELF program names no dynamic loader, and so runs in an image
-/// without libraries.
-fn is_static(program: &[u8]) -> bool {
-    const PT_INTERP: usize = 3;
-    let number = |offset: usize, size: usize| {
-        let bytes = program.get(offset..offset.checked_add(size)?)?;
-        Some(
-            bytes
-                .iter()
-                .rev()
-                .fold(0, |number, byte| number << 8 | usize::from(*byte)),
-        )
-    };
-
-    // `e_phoff`, `e_phentsize` and `e_phnum` of elf(5).
-    let (Some(table), Some(size), Some(count)) = (number(32, 8), number(54, 2), number(56, 2))
-    else {
-        return false;
-    };
-    program.starts_with(b"\x7fELF\x02\x01")
-        && (0..count)
-            .all(|index| number(table + index * size, 4).is_some_and(|kind| kind != PT_INTERP))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn only_a_program_without_a_dynamic_loader_is_static() {
-        assert!(is_static(&fs::read("/bin/busybox").unwrap()));
-        assert!(!is_static(&fs::read("/usr/bin/env").unwrap()));
-        assert!(!is_static("#!/bin/sh\n".repeat(10).as_bytes()));
-        assert!(!is_static(b""));
-    }
 }

@@ -7,6 +7,7 @@ use crate::passed::{self, Check};
 use crate::process::{Failure, on_path, step};
 use crate::runner::report::Report;
 use crate::runner::{self, Test};
+use crate::setup::test_tools::Missing;
 use crate::verdict::Verdict;
 use crate::{aarch64, dist, etcd, pinned, programs, setup, suites, tiers, vm, web_view};
 
@@ -87,7 +88,7 @@ impl Everything {
 }
 
 fn build() -> Result<Vec<Test>, Failure> {
-    setup::ensure(setup::TESTS)?;
+    setup::ensure_tests()?;
     step("building the tests");
     let tests = runner::list(programs::build()?)?;
 
@@ -103,7 +104,7 @@ fn titles(tests: &[Test]) -> Vec<&str> {
 impl Selection {
     /// Selects the tests whose titles contain one of the filters, and builds no other programs.
     pub fn matching(filters: &[&str]) -> Result<Self, Failure> {
-        setup::ensure(setup::TESTS)?;
+        setup::ensure_tests()?;
         step("building the tests that can match");
         let mut tests = runner::list(programs::build_matching(filters)?)?;
 
@@ -207,6 +208,7 @@ impl Selection {
 
     pub fn run(mut self) -> Report {
         let mut report = Report::default();
+        let tools = Missing::here();
         self.tests.retain(|test| {
             let missing = self
                 .clients
@@ -218,7 +220,10 @@ impl Selection {
             let reason = match missing {
                 _ if lacks_root => "it needs root".to_owned(),
                 Some(toolchain) => format!("{toolchain} is not installed"),
-                None => return true,
+                None => match tools.reason_to_skip(&test.title) {
+                    Some(reason) => reason,
+                    None => return true,
+                },
             };
 
             report.run(&test.title, || Ok(Verdict::Skipped(reason)));

@@ -7,6 +7,7 @@
 //! Patterns are starts of titles, as the runner prints them.
 
 use crate::process::Failure;
+use crate::setup::test_tools;
 
 /// Tests of the `etcd-client` crate, which has to be built first.
 pub const ETCD_CLIENT: &str = "e2e store::etcd_client_suite::";
@@ -200,6 +201,7 @@ const ALONE: &[&str] = &[
 const ROOT: &[&str] = &[
     "e2e compatibility::old_data::",
     "e2e kubernetes::block_volumes::",
+    "e2e kubernetes::first_hour::",
     "e2e kubernetes::like_a_kubelet::",
     "e2e kubernetes::services::",
     "e2e store::full_disk::",
@@ -271,13 +273,14 @@ pub fn check(titles: &[&str]) -> Result<(), Failure> {
         .chain(ALONE)
         .chain(ON_REQUEST)
         .chain(ROOT)
+        .chain(test_tools::patterns())
         .filter(is_stale)
         .collect();
     if stale.is_empty() {
         Ok(())
     } else {
         Err(Failure::new(format!(
-            "xtask/src/tiers.rs: no test matches {stale:?}"
+            "xtask/src/tiers.rs or setup/test_tools.rs: no test matches {stale:?}"
         )))
     }
 }
@@ -335,6 +338,7 @@ mod tests {
     #[test]
     fn a_pattern_without_a_test_is_named() {
         let mut titles = [SLOW, GUARDS, LEFT_TO_VM, ALONE, ON_REQUEST, ROOT].concat();
+        titles.extend(test_tools::patterns());
         assert!(check(&titles).is_ok());
         titles.retain(|title| *title != PYTHON);
         assert!(check(&titles).is_err_and(|failure| failure.to_string().contains(PYTHON)));

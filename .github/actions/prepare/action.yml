@@ -9,6 +9,12 @@ inputs:
 runs:
   using: composite
   steps:
+  # Some tests run `kontiki dev` as an ordinary user, whom Ubuntu's runners forbid user namespaces.
+  - shell: bash
+    run: |
+      switch=/proc/sys/kernel/apparmor_restrict_unprivileged_userns
+      if [ -e $switch ]; then echo 0 >$switch; fi
+
   - uses: actions/setup-go@v6
     with: {go-version: "1.26", cache: false}
   - uses: actions/setup-node@v6

@@ -7,6 +7,7 @@ use std::process::Command;
 
 use serde_json::json;
 
+use crate::programs::busybox;
 use crate::{succeed, text};
 
 /// Builds a root filesystem with busybox, as a tar file.
@@ -15,9 +16,8 @@ pub fn busybox_image(dir: &Path) -> PathBuf {
     for folder in ["bin", "etc", "tmp", "root"] {
         fs::create_dir_all(root.join(folder)).unwrap();
     }
-    fs::copy("/bin/busybox", root.join("bin/busybox"))
-        .expect("busybox-static: `cargo xtask setup` installs it");
-    let applets = succeed(Command::new("/bin/busybox").arg("--list"));
+    fs::copy(busybox(), root.join("bin/busybox")).unwrap();
+    let applets = succeed(Command::new(busybox()).arg("--list"));
     for applet in text(&applets.stdout)
         .lines()
         .filter(|applet| *applet != "busybox")

@@ -30,14 +30,35 @@ pub fn tool_folders() -> Vec<PathBuf> {
         .collect()
 }
 
-/// The path of a pinned program. Fails the test if it is missing.
+/// The path of a pinned program. Ends the test if it is [`missing`].
 #[track_caller]
 pub fn pinned(name: &str) -> PathBuf {
     let found = tool_folders()
         .into_iter()
         .map(|folder| folder.join(name))
         .find(|file| file.is_file());
-    found.unwrap_or_else(|| panic!("{name} is missing: `cargo xtask setup` downloads it"))
+    found.unwrap_or_else(|| missing(name))
+}
+
+/// The path of a static busybox. Ends the test if it is [`missing`].
+pub fn busybox() -> &'static Path {
+    let program = Path::new("/bin/busybox");
+    if !program.is_file() {
+        missing("busybox");
+    }
+    program
+}
+
+/// The directory of the distribution's CNI plugins.
+pub fn cni_plugins() -> &'static str {
+    let mut folders = ["/usr/lib/cni", "/usr/libexec/cni", "/opt/cni/bin"].into_iter();
+    let found = folders.find(|folder| Path::new(folder).join("ptp").is_file());
+    found.unwrap_or_else(|| missing("the CNI plugin ptp"))
+}
+
+/// `cargo xtask test` reads the first line, and counts the test as skipped, except in CI.
+fn missing(name: &str) -> ! {
+    panic!("missing tool: {name}\n`cargo xtask setup` installs it")
 }
 
 /// The oldest and the newest kubectl: of the pinned ones, and of the one that the slow tier builds

@@ -7,13 +7,13 @@ use super::Target;
 use crate::process::{Failure, output};
 
 /// The oldest system on which packages should run.
-const BASELINE: &str = "Ubuntu 22.04";
-/// The newest symbol versions of its glibc and of the libraries of GCC 12.
+const BASELINE: &str = "RHEL 9";
+/// The newest symbol versions of its glibc and of the libraries of GCC 11.
 const BASELINE_VERSIONS: [(&str, &[u32]); 4] = [
-    ("GLIBC", &[2, 35]),
-    ("GLIBCXX", &[3, 4, 30]),
+    ("GLIBC", &[2, 34]),
+    ("GLIBCXX", &[3, 4, 29]),
     ("CXXABI", &[1, 3, 13]),
-    ("GCC", &[12, 0, 0]),
+    ("GCC", &[11, 0]),
 ];
 /// Releases of GCC, each with the last numbers of its newest `GLIBCXX_3.4.` and `CXXABI_1.3.`.
 const LIBSTDCXX: [(&str, u32, u32); 6] = [
@@ -146,11 +146,11 @@ mod tests {
     #[test]
     fn the_newest_symbol_versions_decide_what_a_package_depends_on() {
         let versions = needing(
-            "GLIBC_2.34 GLIBC_2.4 GCC_4.2.0 GLIBCXX_3.4 GLIBCXX_3.4.30 GLIBCXX_3.4.9 CXXABI_1.3.13",
+            "GLIBC_2.34 GLIBC_2.4 GCC_4.2.0 GLIBCXX_3.4 GLIBCXX_3.4.29 GLIBCXX_3.4.9 CXXABI_1.3.13",
         );
         assert_eq!(
             versions.depends(),
-            "libc6 (>= 2.34), libgcc-s1 (>= 4.2), libstdc++6 (>= 12)"
+            "libc6 (>= 2.34), libgcc-s1 (>= 4.2), libstdc++6 (>= 11)"
         );
         assert!(versions.check_baseline().is_ok());
         let versions = needing("GLIBC_2.34 GLIBC_ABI_DT_RELR GCC_3.0 GLIBCXX_3.4.30 CXXABI_1.3.15");
@@ -162,14 +162,14 @@ mod tests {
 
     #[test]
     fn versions_that_the_baseline_lacks_are_named() {
-        let failure = needing("GLIBC_2.35 GLIBC_2.36 GLIBCXX_3.4.31 ZLIB_1.2.0")
+        let failure = needing("GLIBC_2.34 GLIBC_2.35 GLIBCXX_3.4.30 ZLIB_1.2.0")
             .check_baseline()
             .err()
             .unwrap();
         assert!(
             failure
                 .to_string()
-                .contains("lack GLIBC_2.36, GLIBCXX_3.4.31, ZLIB_1.2.0:"),
+                .contains("lack GLIBC_2.35, GLIBCXX_3.4.30, ZLIB_1.2.0:"),
             "{failure}"
         );
     }

@@ -2,11 +2,15 @@
 //!
 //! With one thread, Rust's test harness prints `test NAME ... ` when a test starts, then whatever
 //! the test prints, then `ok`, `FAILED` or `ignored`. It has no way to skip at run time, so such a
-//! test prints `skipped: REASON` and returns.
+//! test prints `skipped: REASON` and returns. A helper that cannot return for its test panics with
+//! [`MISSING_TOOL`] instead.
 
 use std::time::Duration;
 
 use crate::verdict::Verdict;
+
+/// The tests' harness writes it, followed by the tool's name.
+const MISSING_TOOL: &str = "missing tool: ";
 
 pub struct Transcript<'a> {
     /// In the order of the harness, which is that of its listing.
@@ -81,7 +85,13 @@ impl<'a> Transcript<'a> {
                     failure.as_deref().unwrap_or("the test ended its process")
                 ))
             } else if has_failed {
-                Verdict::Failed(output.to_owned())
+                match output
+                    .lines()
+                    .find_map(|line| line.strip_prefix(MISSING_TOOL))
+                {
+                    Some(tool) => Verdict::Skipped(format!("{tool} is not installed")),
+                    None => Verdict::Failed(output.to_owned()),
+                }
             } else {
                 skip_reason(output).map_or(Verdict::Passed, |reason| {
                     Verdict::Skipped(reason.to_owned())
@@ -137,6 +147,18 @@ mod tests {
             output,
             None,
             &["skipped 2: no SCTP", "skipped 1: ignored", "passed 1"],
+        );
+    }
+
+    #[test]
+    fn a_test_that_panics_for_lack_of_a_tool_is_skipped() {
+        let output =
+            "test a ... panicked at a.rs:\nmissing tool: etcd\nFAILED\ntest result: FAILED.";
+
+        check(
+            output,
+            Some("exit status: 101"),
+            &["skipped 3: etcd is not installed"],
         );
     }
 

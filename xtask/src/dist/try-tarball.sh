@@ -1,11 +1,12 @@
 #!/bin/sh
-# Installs the tarball, and runs the demonstration's Pod on a cluster of one server and one node.
+# Installs the tarball in $FILES into $PREFIX, and runs the example Pod on one server and one node.
 set -eu
-cd /test
-export PATH="/usr/local/bin:$PATH"
+cd "${FILES:-/test}"
+prefix=${PREFIX:-/usr/local}
+export PATH="$prefix/bin:$PATH"
 
 if [ "${1:-}" != --in-cluster ]; then
-    ./install.sh kontiki.tar.gz
+    ./install.sh --prefix "$prefix" kontiki.tar.gz
     echo "$(kontiki --version) on $(uname -m)"
     # The default timers are too fast for an emulated machine.
     exec kontiki dev run --servers 1 --agents 1 --node-grace 600 --image debian=debian.tar -- "$0" --in-cluster

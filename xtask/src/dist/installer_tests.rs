@@ -1,0 +1,146 @@
+//! Tests of `install.sh`, with a tarball whose program is a shell script.
+
+use std::fs;
+use std::io::{BufRead as _, BufReader, Write as _};
+use std::net::TcpListener;
+use std::path::{Path, PathBuf};
+use std::process::Command;
+
+use super::{install, pack};
+use crate::process::{on_path, workspace};
+use crate::vm::Scratch;
+
+struct Fixture {
+    scratch: Scratch,
+    tarball: PathBuf,
+    checksum: String,
+}
+
+impl Fixture {
+    fn new(test: &str) -> Self {
+        let parent = std::env::current_exe()
+            .unwrap()
+            .with_file_name(format!("installer-{test}"));
+        let scratch = Scratch::new(&parent).ok().unwrap();
+        let tree = scratch.0.join("kontiki");
+        for (file, text) in [
+            ("bin/kontiki", "#!/bin/sh\necho kontiki 1.0.0\n"),
+            ("lib/systemd/system/kontiki.service", ""),
+            ("share/kontiki/apparmor-profile", ""),
+        ] {
+            install(&tree.join(file), text, 0o755).ok().unwrap();
+        }
+
+        let tarball = pack(&tree).ok().unwrap();
+        let checksum = fs::read_to_string(tarball.with_added_extension("sha256")).unwrap();
+        Self {
+            scratch,
+            tarball,
+            checksum: checksum[..64].to_owned(),
+        }
+    }
+
+    /// Whether the program is installed afterwards, and the script's complaints.
+    fn install(&self, source: impl AsRef<Path>) -> (bool, String) {
+        let prefix = self.scratch.0.join("prefix");
+        let _ = fs::remove_dir_all(&prefix);
+
+        let mut script = Command::new(workspace().join("install.sh"));
+        script
+            .env("no_proxy", "127.0.0.1")
+            .arg("--prefix")
+            .arg(&prefix);
+        let output = script.arg(source.as_ref()).output().unwrap();
+
+        let is_installed = prefix.join("bin/kontiki").exists();
+        assert_eq!(output.status.success(), is_installed, "{output:?}");
+        (is_installed, String::from_utf8(output.stderr).unwrap())
+    }
+
+    /// The URL of the tarball on a server that answers `status` and `body` for its checksum.
+    fn serve(&self, status: u16, body: &str) -> String {
+        let listener = TcpListener::bind("127.0.0.1:0").unwrap();
+        let url = format!("http://{}/kontiki.tar.gz", listener.local_addr().unwrap());
+        let tarball = fs::read(&self.tarball).unwrap();
+        let body = body.as_bytes().to_owned();
+
+        std::thread::spawn(move || {
+            for mut client in listener.incoming().flatten() {
+                let lines = BufReader::new(&client).lines().map_while(Result::ok);
+                let head: String = lines.take_while(|line| !line.is_empty()).collect();
+                let (status, body) = if head.contains(".sha256 ") {
+                    (status, &body)
+                } else {
+                    (200, &tarball)
+                };
+
+                let length = body.len();
+                let head = format!(
+                    "HTTP/1.1 {status} X\r\nContent-Length: {length}\r\nConnection: close\r\n\r\n"
+                );
+                let _ = client.write_all(&[head.as_bytes(), body].concat());
+            }
+        });
+        url
+    }
+}
+
+#[test]
+fn a_checksum_is_read_as_people_save_it() {
+    let fixture = Fixture::new("forms");
+    let sum = &fixture.checksum;
+    let file = fixture.tarball.with_added_extension("sha256");
+
+    for text in [
+        sum.clone(),
+        format!("\u{feff}{}  kontiki.tar.gz\r\n", sum.to_uppercase()),
+        format!("SHA256 (kontiki.tar.gz) = {sum}\n"),
+    ] {
+        fs::write(&file, &text).unwrap();
+        assert_eq!(
+            fixture.install(&fixture.tarball),
+            (true, String::new()),
+            "{text}"
+        );
+    }
+
+    for (text, expected) in [
+        ("0".repeat(64), "checksum mismatch"),
+        (String::new(), "holds no SHA-256"),
+    ] {
+        fs::write(&file, text).unwrap();
+        let (is_installed, complaints) = fixture.install(&fixture.tarball);
+        assert!(
+            !is_installed && complaints.contains(expected),
+            "{complaints}"
+        );
+    }
+
+    fs::remove_file(file).unwrap();
+    let (is_installed, complaints) = fixture.install(&fixture.tarball);
+    assert!(
+        is_installed && complaints.contains("not verified"),
+        "{complaints}"
+    );
+}
+
+#[test]
+fn a_download_is_never_left_unverified_in_silence() {
+    if on_path("curl").or(on_path("wget")).is_none() {
+        return eprintln!("skipped: neither curl nor wget is installed");
+    }
+    let fixture = Fixture::new("download");
+
+    for (status, body, installs, expected) in [
+        (200, &*fixture.checksum, true, ""),
+        (200, "<html>Log in</html>", false, "holds no SHA-256"),
+        (404, "", true, "not verified"),
+        (503, "", false, "cannot download the checksum"),
+    ] {
+        let (is_installed, complaints) = fixture.install(fixture.serve(status, body));
+        assert!(
+            is_installed == installs && complaints.contains(expected),
+            "{status}: {complaints}"
+        );
+    }
+}

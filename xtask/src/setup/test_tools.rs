@@ -1,0 +1,168 @@
+//! Says which tests need which of the distribution's packages, so that a machine without one skips
+//! them by name.
+//!
+//! The pinned programs are not listed: a test that asks the harness for one that is missing skips
+//! itself.
+
+use super::{TEST_TOOLS, unmet, user_namespace_ban};
+
+const REGISTRY: &str = "e2e kubernetes::node::registry::";
+const ROOTLESS: &str = "e2e kubernetes::dev::rootless::";
+const AGENT: &[&str] = &[
+    "node-agent/escapes ",
+    "node-agent/images ",
+    "node-agent/pod_network ",
+    "node-agent/pods ",
+    "node-agent/runtime ",
+];
+
+/// Debian's name of a package, with the starts of the titles of its tests.
+const USERS: &[(&str, &[&str])] = &[
+    ("busybox-static", AGENT),
+    (
+        "busybox-static",
+        &[
+            "e2e compatibility::",
+            "e2e store::etcd_client_suite::",
+            "node-agent/kontiki_node_agent image::export::",
+            "node-agent/kontiki_node_agent runtime::cgroup::devices::",
+        ],
+    ),
+    ("buildah", &[REGISTRY]),
+    (
+        "containernetworking-plugins",
+        &[
+            "e2e kubernetes::network::",
+            "e2e kubernetes::stock_kubelet::",
+        ],
+    ),
+    ("crun", &["e2e kubernetes::node::containers::"]),
+    (
+        "curl",
+        &[
+            "e2e kubernetes::host_network::",
+            "e2e kubernetes::ingress::",
+            "e2e kubernetes::join::",
+            "e2e kubernetes::network::",
+            "e2e operations::nodes::",
+            "e2e program::hostile_clients::strangers::",
+        ],
+    ),
+    (
+        "e2fsprogs",
+        &[
+            "e2e operations::drill::",
+            "e2e program::bench::",
+            "node-agent/pods quota::",
+        ],
+    ),
+    ("iproute2", AGENT),
+    (
+        "iproute2",
+        &[
+            "e2e compatibility::",
+            "e2e kubernetes::",
+            "e2e operations::",
+        ],
+    ),
+    ("iptables", &["e2e kubernetes::host_network::"]),
+    (
+        "nftables",
+        &[
+            "e2e kubernetes::dev::faults::",
+            "e2e kubernetes::host_network::",
+            "e2e kubernetes::network::",
+            "e2e operations::",
+        ],
+    ),
+    ("openssl", &[REGISTRY]),
+    (
+        "procps",
+        &[
+            "e2e kubernetes::dev::",
+            "e2e kubernetes::volumes::",
+            "node-agent/runtime ",
+        ],
+    ),
+    (
+        "python3",
+        &[
+            "control/controllers/kontiki_controllers stories::",
+            "e2e kubernetes::controllers::",
+        ],
+    ),
+    (
+        "redis-tools",
+        &["e2e examples::visits::", "e2e kubernetes::network::"],
+    ),
+    ("runc", &["e2e kubernetes::node::containers::"]),
+    ("skopeo", &[REGISTRY]),
+    ("slirp4netns", &[ROOTLESS]),
+    ("uidmap", &[ROOTLESS]),
+];
+
+/// Tests that start `kontiki dev` as whoever runs them.
+const IN_USER_NAMESPACES: &[&str] = &[];
+
+/// What this machine lacks.
+pub struct Missing {
+    packages: Vec<&'static str>,
+    user_namespaces: bool,
+}
+
+impl Missing {
+    pub fn here() -> Self {
+        Self {
+            packages: unmet(&[TEST_TOOLS])
+                .iter()
+                .map(|need| need.package)
+                .collect(),
+            user_namespaces: user_namespace_ban().is_some(),
+        }
+    }
+
+    pub fn reason_to_skip(&self, title: &str) -> Option<String> {
+        let is_among = |patterns: &[&str]| patterns.iter().any(|start| title.starts_with(start));
+        if self.user_namespaces && is_among(IN_USER_NAMESPACES) {
+            return Some("user namespaces are not allowed".to_owned());
+        }
+
+        let mut missing = USERS
+            .iter()
+            .filter(|(package, _)| self.packages.contains(package));
+        let (package, _) = missing.find(|(_, patterns)| is_among(patterns))?;
+        Some(format!("{package} is not installed"))
+    }
+}
+
+pub fn patterns() -> impl Iterator<Item = &'static &'static str> {
+    let of_packages = USERS.iter().flat_map(|(_, patterns)| *patterns);
+    of_packages.chain(IN_USER_NAMESPACES)
+}
+
+#[cfg(test)]
+mod tests {
+    use std::collections::BTreeSet;
+
+    use super::*;
+
+    #[test]
+    fn every_tool_names_its_tests() {
+        let installed = BTreeSet::from_iter(TEST_TOOLS.iter().map(|need| need.package));
+        let listed = BTreeSet::from_iter(USERS.iter().map(|(package, _)| *package));
+
+        assert_eq!(listed, installed);
+    }
+
+    #[test]
+    fn only_the_tests_of_a_missing_tool_are_skipped() {
+        let missing = Missing {
+            packages: vec!["skopeo"],
+            user_namespaces: false,
+        };
+
+        let reason = missing.reason_to_skip("e2e kubernetes::node::registry::a");
+        assert_eq!(reason.as_deref(), Some("skopeo is not installed"));
+        assert_eq!(missing.reason_to_skip("e2e kubernetes::network::a"), None);
+    }
+}
