@@ -75,7 +75,20 @@ pub fn cargo(subcommand: &str) -> Command {
     )
 }
 
-/// The same with the cargo of another toolchain.
+/// [`cargo`] for a debug build that runs none of our programs, whose jemalloc would read the
+/// variable too.
+///
+/// With huge pages that it keeps, rustc takes a tenth less CPU time, and an eighth more memory.
+pub fn cargo_for_debug_build(subcommand: &str) -> Command {
+    let mut command = cargo(subcommand);
+    command.env(
+        "MALLOC_CONF",
+        "thp:always,metadata_thp:always,dirty_decay_ms:-1",
+    );
+    command
+}
+
+/// [`cargo`] with the cargo of another toolchain.
 pub fn cargo_at(program: PathBuf, subcommand: &str) -> Command {
     let mut command = Command::new(program);
     command

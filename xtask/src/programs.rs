@@ -10,7 +10,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 
 use self::names::Names;
-use crate::process::{Failure, cargo, output, step, workspace};
+use crate::process::{Failure, cargo, cargo_for_debug_build, output, step, workspace};
 
 /// The packages with tests. The others would turn on features of shared dependencies, so that the
 /// tests could not reuse the build of the program.
@@ -43,7 +43,7 @@ impl Program {
 /// Builds all test programs, and the programs that they start.
 pub fn build() -> Result<Vec<Program>, Failure> {
     let targets = ["--no-run", "--lib", "--bins", "--test=*"];
-    let programs = built(cargo("test").args(TESTED).args(targets))?;
+    let programs = built(cargo_for_debug_build("test").args(TESTED).args(targets))?;
     match programs.iter().any(|program| program.is_test) {
         true => Ok(programs),
         false => Err(Failure::new("cargo named no test programs")),
@@ -54,7 +54,11 @@ pub fn build() -> Result<Vec<Program>, Failure> {
 pub fn build_matching(filters: &[&str]) -> Result<Vec<Program>, Failure> {
     let mut programs = Vec::new();
     for arguments in targets::arguments(&matching(filters)?) {
-        programs.extend(built(cargo("test").arg("--no-run").args(arguments))?);
+        programs.extend(built(
+            cargo_for_debug_build("test")
+                .arg("--no-run")
+                .args(arguments),
+        )?);
     }
     Ok(programs)
 }

@@ -9,7 +9,7 @@ use std::process::Stdio;
 use std::sync::mpsc::{self, RecvTimeoutError};
 use std::time::{Duration, Instant};
 
-use crate::process::{Failure, cargo, output};
+use crate::process::{Failure, cargo, cargo_for_debug_build, output};
 
 const TERMINAL_INTERVAL: Duration = Duration::from_secs(1);
 const LOG_INTERVAL: Duration = Duration::from_secs(60);
@@ -41,7 +41,7 @@ pub fn build(arguments: &[&str]) -> Result<(), Failure> {
     ];
     let mut progress = Progress::of(&output(cargo("tree").args(tree))?);
 
-    let mut command = cargo("build");
+    let mut command = cargo_for_debug_build("build");
     command
         .args(arguments)
         .args(["--quiet", "--message-format=json-render-diagnostics"]);

@@ -65,6 +65,7 @@ const SLOW: &[&str] = &[
     "e2e kubernetes::dev::",
     "e2e kubernetes::devices::",
     "e2e kubernetes::disabled_parts::",
+    "e2e kubernetes::first_hour::",
     "e2e kubernetes::guards::",
     "e2e kubernetes::history::",
     "e2e kubernetes::host_network::",
@@ -140,6 +141,8 @@ const GUARDS: &[&str] = &[
     "e2e program::hostile_clients::strangers::",
     "e2e store::etcdctl_auth::",
     "e2e store::tls::",
+    // What every new user does.
+    "e2e kubernetes::first_hour::",
     // All that guards stored data and acknowledged writes.
     "e2e compatibility::",
     "e2e kubernetes::devices::a_cdi_",
@@ -201,7 +204,6 @@ const ALONE: &[&str] = &[
 const ROOT: &[&str] = &[
     "e2e compatibility::old_data::",
     "e2e kubernetes::block_volumes::",
-    "e2e kubernetes::first_hour::",
     "e2e kubernetes::like_a_kubelet::",
     "e2e kubernetes::services::",
     "e2e store::full_disk::",
