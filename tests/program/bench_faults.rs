@@ -4,6 +4,8 @@
 use std::process::Command;
 use std::time::Duration;
 
+use kontiki_bench::access::Access;
+use kontiki_eventually::eventually;
 use serde_json::Value;
 
 use super::bench_report::read_report;
@@ -58,6 +60,33 @@ async fn only_named_loads_run_and_their_keys_go_even_after_a_signal() {
     });
     assert!(!filling.terminate(TIMEOUT).success());
     assert_eq!(keys(endpoints), ["bench/mine"]);
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_watchers_of_a_load_are_gone_during_the_next() {
+    let cluster = StoreCluster::start(1).await;
+    let endpoints = &cluster.endpoints();
+    let log = tempfile::NamedTempFile::new().unwrap();
+    let loads = [
+        "watch-latency:4",
+        "fill:1",
+        "--duration=500ms",
+        "--warm-up=0s",
+    ];
+    let mut running = Process::spawn("bench", &mut bench(endpoints, &loads), log.path());
+
+    wait_for("the second load", TIMEOUT, || {
+        keys(endpoints)
+            .iter()
+            .any(|key| key.starts_with("bench/fill/"))
+            .then_some(())
+    });
+    eventually("the watchers to be gone", async || {
+        let metrics = Access::default().metrics(endpoints).await.unwrap();
+        metrics.contains("\netcd_debugging_mvcc_watcher_total 0\n")
+    })
+    .await;
+    running.kill();
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]

@@ -3,11 +3,14 @@
 //! The load generator shares the CPU with the server: time that it spends on each of ten thousand
 //! responses to a put would be measured as the server's.
 
+use std::convert::Infallible;
+
 use futures::{Stream, StreamExt as _};
 use http::{HeaderValue, Request, header};
 use http_body_util::BodyExt as _;
 use kontiki_api::etcdserverpb as pb;
 use prost::encoding::{DecodeContext, WireType, decode_key, decode_varint, skip_field};
+use tokio::sync::oneshot;
 use tonic::body::Body;
 use tonic::codec::{Codec as _, EncodeBody};
 use tonic::{Code, Status};
@@ -36,14 +39,27 @@ pub(crate) enum Notification<'a> {
 pub(crate) struct Responses {
     body: Body,
     messages: Messages,
+    _open: KeepOpen,
+}
+
+/// Dropping it ends a stream of requests.
+pub(crate) type KeepOpen = oneshot::Sender<Infallible>;
+
+/// Keeps a stream open after its last request, because some servers end the call with it. A stream
+/// that never ended would keep its watchers on the server, where they slow every later run.
+pub(crate) fn kept_open<R: Stream>(requests: R) -> (impl Stream<Item = R::Item>, KeepOpen) {
+    let (open, dropped) = oneshot::channel();
+    let end = futures::stream::once(dropped).filter_map(|_| std::future::ready(None));
+    (requests.chain(end), open)
 }
 
 impl Responses {
-    /// Opens a stream that sends `requests`.
+    /// Opens a stream that sends `requests`, and lasts until it is dropped.
     pub(crate) async fn open<R>(connection: Connection, requests: R) -> Result<Self, Status>
     where
         R: Stream<Item = pb::WatchRequest> + Send + 'static,
     {
+        let (requests, open) = kept_open(requests);
         let encoder = ProstCodec::<_, pb::WatchResponse>::default().encoder();
         let messages = EncodeBody::new_client(encoder, requests.map(Ok), None, None);
         let request = Request::post(WATCH)
@@ -69,6 +85,7 @@ impl Responses {
             None => Ok(Self {
                 body,
                 messages: Messages::default(),
+                _open: open,
             }),
         }
     }

@@ -113,10 +113,7 @@ async fn request(
     let create = pb::WatchRequest {
         request_union: Some(RequestUnion::CreateRequest(create)),
     };
-    // Kept open: some servers end the stream with its requests.
-    let requests = futures::stream::repeat(create)
-        .take(watchers as usize)
-        .chain(futures::stream::pending());
+    let requests = futures::stream::repeat(create).take(watchers as usize);
     Responses::open(pinned.connection.clone(), requests).await
 }
 

@@ -14,7 +14,7 @@ use super::origin::Origin;
 use crate::units;
 
 /// Runs that follow each other agree better than runs of different hours do.
-const NOISE_MIN: f64 = 0.1;
+const NOISE_MIN: f64 = 0.2;
 /// The range of three runs is only a 75 % interval. Without this factor, a tenth of the figures of
 /// an unchanged program would count as changed.
 const NOISE_FACTOR: f64 = 2.0;

@@ -16,6 +16,7 @@ use super::data::{self, Data};
 use crate::access::Connection;
 use crate::connection::{RETRY_PAUSE, is_outage};
 use crate::measure::{Latency, histogram, micros};
+use crate::responses::kept_open;
 
 /// Between an answer and the client's next request.
 const THINK_TIME: Duration = Duration::from_millis(2);
@@ -105,9 +106,7 @@ impl<'a> Traffic<'a> {
         let create = pb::WatchRequest {
             request_union: Some(RequestUnion::CreateRequest(create)),
         };
-        let requests = futures::stream::repeat(create)
-            .take(WATCHERS)
-            .chain(futures::stream::pending());
+        let (requests, _open) = kept_open(futures::stream::repeat(create).take(WATCHERS));
 
         let mut client =
             WatchClient::new(self.connection.clone()).max_decoding_message_size(usize::MAX);
