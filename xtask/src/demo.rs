@@ -12,7 +12,7 @@ pub fn show(rest: &[String]) -> Result<(), Failure> {
     setup::ensure_demo()?;
     let image = rootfs::of_this_machine()?;
 
-    step("building kontiki; the first time, this takes 10 to 20 minutes on two cores");
+    step("building kontiki; the first time, this takes 15 to 20 minutes on two slow cores");
     progress::build(&["--package=kontiki", "--bin=kontiki", "--example=demo"])?;
 
     let demo = [

@@ -101,8 +101,11 @@ const USERS: &[(&str, &[&str])] = &[
     ("uidmap", &[ROOTLESS]),
 ];
 
-/// Tests that start `kontiki dev` as whoever runs them.
-const IN_USER_NAMESPACES: &[&str] = &[];
+/// Tests that start `kontiki dev` with nodes, as whoever runs them.
+const IN_USER_NAMESPACES: &[&str] = &[
+    "e2e compatibility::routes::",
+    "e2e kubernetes::service_cidrs::",
+];
 
 /// What this machine lacks.
 pub struct Missing {
