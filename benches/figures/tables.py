@@ -9,7 +9,7 @@ from typing import Any
 # The output of `kontiki bench --output=json`.
 Results = dict[str, Any]
 
-VERDICTS = {"better": "better", "worse": "**worse**", "not-shown": "no difference shown"}
+VERDICTS = {"better": "better", "worse": "**worse**", "not-shown": "within the noise"}
 FAULTS = {"kill": "kill -9", "term": "SIGTERM", "stop": "SIGSTOP"}
 
 # A row's title, the name of its results, its load and its measure.
@@ -76,18 +76,19 @@ def headlines(results: dict[str, Results]) -> list[Headline]:
         row = find(results[name], load, measure)
         return Headline(title, peer, row["first"], row["second"], row["unit"])
 
-    kontiki, etcd = (median_of(trials(results["failover"], "kill", server), "gap_us") for server in ["kontiki", "etcd"])
+    def pause(title: str, fault: str) -> Headline:
+        ours, theirs = (median_of(trials(results["failover"], fault, name), "gap_us") for name in ["kontiki", "etcd"])
+        return Headline(title, "etcd", ours, theirs, "µs")
 
     return [
+        headline("Write latency, one client", "etcd", "store", "put:1", "p50"),
+        headline("Watch latency, from a write to its event", "etcd", "store", "watch-latency:1", "p50"),
+        pause("Pause in writes after the leader is killed", "kill"),
+        pause("Pause in writes after the leader falls silent, as when its plug is pulled", "stop"),
         headline("Writes, 64 clients", "etcd", "store", "put:64", "operations"),
         headline("Memory under those writes", "etcd", "store", "put:64", "memory"),
-        headline("Memory with 200,000 keys", "etcd", "memory", "fill:64", "memory"),
-        headline("A write, members 100 ms apart, 300 clients", "etcd", "distance", "put:300", "p50"),
-        headline("A read, members 100 ms apart, 300 clients", "etcd", "distance", "get:300", "p50"),
-        Headline("Pause in writes after kill -9 of the leader", "etcd", kontiki, etcd, "µs"),
         headline("Creating pods, 32 clients", "Kubernetes", "api", "create pods, 32 clients", "rate"),
-        headline("Starting 1,000 pods on simulated nodes", "Kubernetes", "rollout", "run 1000 pods on 100 nodes", "time"),
-        headline("Memory after rolling them", "Kubernetes", "rollout", "memory of servers after that", "all"),
+        headline("Memory after rolling 1,000 pods", "Kubernetes", "rollout", "memory of servers after that", "all"),
     ]
 
 
