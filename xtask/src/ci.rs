@@ -5,9 +5,9 @@ use std::process::Command;
 
 use crate::clients::examples;
 use crate::process::{
-    Failure, cache, cargo, entries, in_background, on_path, output, run, step, timed, workspace,
+    Failure, cache, cargo, entries, in_background, is_ci, on_path, output, run, step, timed,
+    workspace,
 };
-use crate::runner::report::is_ci;
 use crate::test::Selection;
 use crate::{demo, layers, pinned, setup, suites, tiers, web_view};
 

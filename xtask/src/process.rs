@@ -21,6 +21,11 @@ impl fmt::Display for Failure {
     }
 }
 
+/// In CI, only a test that the virtual machine runs may be skipped.
+pub fn is_ci() -> bool {
+    std::env::var("CI").is_ok_and(|ci| ci == "true")
+}
+
 /// Reports progress.
 pub fn step(what: &str) {
     eprintln!("==> {what}");

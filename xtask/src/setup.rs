@@ -10,8 +10,7 @@ use std::process::{Command, Stdio};
 
 use self::advice::Distribution;
 use crate::pinned::{self, DEBIAN_12, DEBIAN_13, Release};
-use crate::process::{Failure, cache, create_dir, entries, on_path, run, step};
-use crate::runner::report::is_ci;
+use crate::process::{Failure, cache, create_dir, entries, is_ci, on_path, run, step};
 
 /// What a command needs from the distribution, and which pinned programs.
 #[derive(Clone, Copy)]

@@ -4,7 +4,7 @@
 use std::cmp::Reverse;
 use std::time::{Duration, Instant};
 
-use crate::process::Failure;
+use crate::process::{Failure, is_ci};
 use crate::verdict::Verdict;
 use crate::{passed, tiers};
 
@@ -46,11 +46,6 @@ fn panic_in(output: &str) -> String {
         .take(LINES)
         .map(|line| format!("    {line:.COLUMNS$}\n"))
         .collect::<String>()
-}
-
-/// In CI, only a test that the virtual machine runs may be skipped.
-pub fn is_ci() -> bool {
-    std::env::var("CI").is_ok_and(|ci| ci == "true")
 }
 
 #[derive(Default)]
