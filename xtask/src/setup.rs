@@ -251,6 +251,11 @@ const TEST_TOOLS: &[Need] = &[
         sign: Sign::Program("python3"),
     },
     Need {
+        what: "git",
+        package: "git",
+        sign: Sign::Program("git"),
+    },
+    Need {
         what: "curl",
         package: "curl",
         sign: Sign::Program("curl"),

@@ -56,6 +56,13 @@ const USERS: &[(&str, &[&str])] = &[
             "node-agent/pods quota::",
         ],
     ),
+    (
+        "git",
+        &[
+            "xtask/xtask limits::tests::the_page_",
+            "xtask/xtask passed::",
+        ],
+    ),
     ("iproute2", AGENT),
     (
         "iproute2",
