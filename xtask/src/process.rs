@@ -83,7 +83,7 @@ pub fn cargo(subcommand: &str) -> Command {
 /// [`cargo`] for a debug build that runs none of our programs, whose jemalloc would read the
 /// variable too.
 ///
-/// With huge pages that it keeps, rustc takes a tenth less CPU time, and an eighth more memory.
+/// Huge pages that rustc keeps trade memory for fewer page faults.
 pub fn cargo_for_debug_build(subcommand: &str) -> Command {
     let mut command = cargo(subcommand);
     command.env(

@@ -129,7 +129,7 @@ impl Arguments {
         self.start || self.etcd_bin.is_some()
     }
 
-    /// Whether all loads run although none is named, as they always have with these flags.
+    /// Whether all loads run although none is named. Scripts that use these flags rely on it.
     fn implies_all(&self) -> bool {
         let names_servers = self.store.endpoints.is_some() || self.vs.is_some();
         self.loads.is_empty() && (self.starts_servers() || names_servers)
