@@ -19,6 +19,7 @@ use std::sync::Arc;
 use std::sync::atomic::Ordering;
 use std::time::Duration;
 
+use futures::FutureExt as _;
 use futures::future::BoxFuture;
 use k8s_openapi::api::apps::v1::ReplicaSet;
 use k8s_openapi::api::core::v1::ReplicationController;
@@ -169,6 +170,57 @@ pub fn run(
     Box::pin(async move { lead(&clients, &config, &Watchdog::default(), &shutdown).await })
 }
 
+/// Like [`run`], with only the controllers of these [`names`]. Kubernetes' integration tests start
+/// the controllers that they test, and play the part of the others.
+#[inline(never)]
+pub fn run_only(
+    names: Vec<String>,
+    clients: ClientFactory,
+    config: ControllersConfig,
+    shutdown: CancellationToken,
+) -> BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let selection = Selection::Only(&names);
+        lead_selected(
+            &clients,
+            &config,
+            selection,
+            &Watchdog::default(),
+            &shutdown,
+        )
+        .await;
+    })
+}
+
+/// What [`run_only`] can run: the controllers by their service accounts, and the scheduler.
+pub fn names() -> Vec<&'static str> {
+    let controllers = controllers(&ControllersConfig::default());
+    let others = [
+        certificate_request::CertificateRequests.name(),
+        kontiki_scheduler::NAME,
+    ];
+    controllers
+        .iter()
+        .map(|controller| controller.name())
+        .chain(others)
+        .collect()
+}
+
+#[derive(Clone, Copy)]
+enum Selection<'a> {
+    All,
+    Only(&'a [String]),
+}
+
+impl Selection<'_> {
+    fn includes(self, name: &str) -> bool {
+        match self {
+            Self::All => true,
+            Self::Only(names) => names.iter().any(|selected| selected == name),
+        }
+    }
+}
+
 /// Like [`run`], and shows through `watchdog` that they work.
 ///
 /// # Panics
@@ -176,6 +228,16 @@ pub fn run(
 pub async fn lead(
     clients: &ClientFactory,
     config: &ControllersConfig,
+    watchdog: &Watchdog,
+    shutdown: &CancellationToken,
+) {
+    lead_selected(clients, config, Selection::All, watchdog, shutdown).await;
+}
+
+async fn lead_selected(
+    clients: &ClientFactory,
+    config: &ControllersConfig,
+    selection: Selection<'_>,
     watchdog: &Watchdog,
     shutdown: &CancellationToken,
 ) {
@@ -188,7 +250,7 @@ pub async fn lead(
             steady_revision: steady_revision.take(),
             ..config.clone()
         };
-        run_boxed(clients, config, watchdog, clock, stop)
+        run_boxed(clients, config, selection, watchdog, clock, stop)
     };
 
     clock::follow(clock::wall, shutdown, run).await;
@@ -201,16 +263,18 @@ pub async fn lead(
 fn run_boxed<'a>(
     clients: &'a ClientFactory,
     config: ControllersConfig,
+    selection: Selection<'a>,
     watchdog: &'a Watchdog,
     clock: Clock,
     shutdown: CancellationToken,
 ) -> BoxFuture<'a, ()> {
-    Box::pin(async move { run_with(clients, &config, watchdog, clock, shutdown).await })
+    Box::pin(async move { run_with(clients, &config, selection, watchdog, clock, shutdown).await })
 }
 
 async fn run_with(
     clients: &ClientFactory,
     config: &ControllersConfig,
+    selection: Selection<'_>,
     watchdog: &Watchdog,
     clock: Clock,
     shutdown: CancellationToken,
@@ -244,8 +308,11 @@ async fn run_with(
         controllers_tx,
     ));
 
+    let mut controllers = controllers(config);
+    controllers.retain(|controller| selection.includes(controller.name()));
+
     // Each controller writes under its own service account, so that RBAC and audit tell it apart.
-    let controllers = controllers(config).into_iter().map(|controller| {
+    let controllers = controllers.into_iter().map(|controller| {
         let client = clients.client(controller.name());
         let executor = Executor::new(
             client.clone(),
@@ -265,14 +332,20 @@ async fn run_with(
     let scheduler = clients.client(SCHEDULER);
     let recorder = EventRecorder::new(scheduler.clone(), &events);
     let profiles = config.scheduler_profiles.clone();
-    let scheduler = kontiki_scheduler::run(
-        scheduler,
-        recorder,
-        clock,
-        profiles,
-        scheduler_events,
-        shutdown.clone(),
-    );
+    let scheduler = if selection.includes(kontiki_scheduler::NAME) {
+        let shutdown = shutdown.clone();
+        kontiki_scheduler::run(
+            scheduler,
+            recorder,
+            clock,
+            profiles,
+            scheduler_events,
+            shutdown,
+        )
+        .left_future()
+    } else {
+        discard(scheduler_events, shutdown.clone()).right_future()
+    };
 
     // This task asks and the scheduler's feeds the watchdog, so it starves when either event loop
     // is stuck.
@@ -298,6 +371,11 @@ async fn run_with(
         shutdown.run_until_cancelled(supervise),
     );
     tasks.shutdown().await;
+}
+
+/// The watches wait for each subscriber, also for a scheduler that does not run.
+async fn discard<T>(mut events: mpsc::Receiver<T>, shutdown: CancellationToken) {
+    while let Some(Some(_)) = shutdown.run_until_cancelled(events.recv()).await {}
 }
 
 /// Runs an event loop in a task of its own, which feeds the watchdog on request. Its panic is the

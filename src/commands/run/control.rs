@@ -1,5 +1,6 @@
 //! `kontiki control`: the control plane alone, on any etcd v3 cluster.
 
+pub mod access;
 mod audit;
 mod shared;
 mod token_webhook;
@@ -11,14 +12,11 @@ use std::time::{Duration, SystemTime};
 use anyhow::{Context, Result};
 use kontiki_admin::local::{encryption_configuration, read_text};
 use kontiki_admin::{machine, net};
-use kontiki_auth::authentication::configuration as authentication;
-use kontiki_auth::authorization::chain;
-use kontiki_auth::authorization::chain::Authorizer;
 use kontiki_auth::limits::CERTIFICATE_LIFETIME;
 use kontiki_auth::pki;
 use kontiki_control::cluster_settings::{self, Flags};
 use kontiki_control::join::client::API_PORT;
-use kontiki_control::server::{AdmissionConfiguration, ControlConfig, ControlPlane, Running};
+use kontiki_control::server::{ControlConfig, ControlPlane, Running};
 use kontiki_control::storage::{Storage, encryption};
 use kontiki_scheduler::profile::Profiles;
 use tokio::sync::watch;
@@ -47,22 +45,8 @@ pub struct Settings {
     /// admin.kubeconfig in --data-dir].
     #[arg(long)]
     pub kubeconfig: Option<PathBuf>,
-    /// File with the OpenID Connect providers whose tokens are accepted: an
-    /// AuthenticationConfiguration, as for kube-apiserver.
-    #[arg(long, value_name = "FILE", value_parser = file(authentication::read))]
-    pub authentication_config: Option<authentication::Configuration>,
     #[command(flatten)]
-    token_webhook: token_webhook::Settings,
-    /// File with webhooks that authorize requests before or after RBAC: an
-    /// AuthorizationConfiguration, as for kube-apiserver.
-    #[arg(long, value_name = "FILE", value_parser = file(chain::read))]
-    pub authorization_config: Option<List<Authorizer>>,
-    /// File with the defaults and exemptions of PodSecurity: an AdmissionConfiguration, as for
-    /// kube-apiserver.
-    #[arg(long, value_name = "FILE", value_parser = admission_configuration)]
-    pub admission_control_config_file: Option<AdmissionConfiguration>,
-    #[command(flatten)]
-    audit: audit::Settings,
+    access: access::Settings,
     /// File with your own keys for encryption at rest: an EncryptionConfiguration, as for
     /// kube-apiserver. Give all servers the same [default: a server encrypts the Secrets of a new
     /// cluster with a key in --data-dir].
@@ -81,20 +65,9 @@ pub struct Settings {
     pub end_with_parent: bool,
 }
 
-/// A list that is one value of a flag. clap would take a plain `Vec` for a repeated flag.
-type List<T> = Vec<T>;
-
 /// Parses the file that a flag names.
-fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
+pub fn file<T>(parse: fn(&str) -> Result<T, String>) -> impl Fn(&str) -> Result<T, String> + Clone {
     move |path| parse(&read_text(Path::new(path))?)
-}
-
-/// Paths in the file are relative to its directory.
-fn admission_configuration(path: &str) -> Result<AdmissionConfiguration, String> {
-    let directory = Path::new(path).parent().unwrap_or(Path::new(""));
-    AdmissionConfiguration::read(&read_text(Path::new(path))?, |other| {
-        read_text(&directory.join(other))
-    })
 }
 
 #[derive(clap::Args, Clone, Debug)]
@@ -145,21 +118,10 @@ impl Settings {
         config.listen_for_pods = self.api_listen_for_pods;
         config.advertise.clone_from(&self.api_advertise);
 
-        let authentication = self.authentication_config.clone().unwrap_or_default();
-        config.providers = authentication.providers;
-        config.anonymous = authentication.anonymous;
+        self.access.configure(&mut config);
         config
             .encryption
             .clone_from(&self.encryption_provider_config);
-        config.token_webhook = self.token_webhook.webhook();
-        config.admission = self
-            .admission_control_config_file
-            .clone()
-            .unwrap_or_default();
-        config.authorizers = self
-            .authorization_config
-            .clone()
-            .unwrap_or_else(chain::built_in);
         config.certificate_lifetime = self.certificate_lifetime();
         config.controllers.scheduler_profiles = self.scheduler_config.clone().unwrap_or_default();
         config
@@ -173,7 +135,7 @@ impl Settings {
         leads: watch::Receiver<bool>,
         shutdown: &CancellationToken,
     ) -> Result<Option<Running>> {
-        config.audit = self.audit.open()?;
+        config.audit = self.access.open_audit_log()?;
 
         let server = format!("{}:{}", net::host_name()?, config.listen.port());
         let check = |flags: &Flags| shared::apply(flags, &mut config.clone());

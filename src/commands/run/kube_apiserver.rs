@@ -3,6 +3,8 @@
 //! It takes the flags that envtest and common suites pass. Any other is refused, so that no suite
 //! passes while a setting that it relies on is ignored.
 
+mod controllers;
+
 use std::ffi::OsString;
 use std::net::{IpAddr, SocketAddr};
 use std::path::{Path, PathBuf};
@@ -78,8 +80,12 @@ struct Arguments {
     /// OwnerReferencesPermissionEnforcement, and those that are on anyway.
     #[arg(long, value_delimiter = ',')]
     enable_admission_plugins: Vec<String>,
-    #[arg(long, value_delimiter = ',', value_parser = ["Node", "RBAC"])]
+    #[arg(long, value_delimiter = ',', value_parser = ["Node", "RBAC"], conflicts_with = "authorization_config")]
     authorization_mode: Vec<String>,
+    #[command(flatten)]
+    access: control::access::Settings,
+    #[command(flatten)]
+    controllers: controllers::Settings,
     /// Only true.
     #[arg(long, num_args = 0..=1, require_equals = true, default_missing_value = "true")]
     allow_privileged: Option<String>,
@@ -130,12 +136,10 @@ pub fn run(words: Vec<OsString>) -> Result<()> {
             let Some(running) = shutdown.run_until_cancelled(starting).await else {
                 return Ok(());
             };
-            control::serve(
-                &running.context("cannot start the API server")?,
-                &shutdown,
-                std::future::pending::<()>(),
-            )
-            .await
+            let running = running.context("cannot start the API server")?;
+
+            let controllers = arguments.controllers.run(&running, &shutdown);
+            control::serve(&running, &shutdown, controllers).await
         })
 }
 
@@ -156,6 +160,8 @@ impl Arguments {
             privileged.is_none_or(|value| TRUE.contains(&value)),
             "--allow-privileged: only true is supported"
         );
+
+        self.controllers.check()?;
 
         // An empty value is an empty list.
         let is_given = |name: &&String| !name.is_empty();
@@ -205,7 +211,10 @@ impl Arguments {
         );
         config.given_tls = Some(self.tls()?);
 
-        config.run_controllers = false;
+        self.access.configure(&mut config);
+        config.audit = self.access.open_audit_log()?;
+
+        config.run_controllers = self.controllers.includes_all();
         config.controllers.disabled = Disabled::from_iter([Part::Dns, Part::Metrics]);
         config.history_size_max = 0;
         // Upstream's controller manager assigns the ranges of Nodes.
@@ -277,6 +286,8 @@ mod tests {
                 "in both",
             ),
             ("--allow-privileged --allow-privileged=false", "only true"),
+            ("--controllers=job-controller,jobs", "\"jobs\" is unknown"),
+            ("--audit-log-path=a", "--audit-policy-file"),
         ] {
             let error = parse(flags).unwrap_err().to_string();
             assert!(error.contains(expected), "{flags}: {error}");
