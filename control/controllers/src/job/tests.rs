@@ -623,3 +623,15 @@ fn a_finished_pod_is_confirmed_before_it_is_listed() {
         );
     }
 }
+
+#[test]
+fn a_suspended_job_without_completions_is_complete() {
+    let mut empty = job(json!({"completions": 0, "suspend": true}));
+    empty["status"] = json!({});
+
+    let summary = summary(&planned([empty]));
+    assert!(
+        summary[0].ends_with("Complete=CompletionsReached"),
+        "{summary:?}"
+    );
+}

@@ -60,7 +60,8 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
 
     let waiting = |uids: &Option<Vec<String>>| uids.as_ref().map_or(0, |u| u.len() as i64);
     tally.succeeded = i64::from(succeeded) + waiting(&uncounted.succeeded);
-    tally.failed = i64::from(failed) + waiting(&uncounted.failed);
+    tally.failed =
+        i64::from(failed) + waiting(&uncounted.failed) + held_failures(view, &uncounted, &tally);
 
     status.succeeded = (succeeded != 0).then_some(succeeded);
     status.failed = (failed != 0).then_some(failed);
@@ -68,6 +69,19 @@ pub(super) fn count(view: &View<'_>, status: &mut JobStatus) -> Tally {
     uncounted.failed = uncounted.failed.filter(|u| !u.is_empty());
     status.uncounted_terminated_pods = Some(uncounted);
     tally
+}
+
+/// These are not in the status yet, but already count for `backoffLimit`.
+fn held_failures(view: &View<'_>, uncounted: &UncountedTerminatedPods, tally: &Tally) -> i64 {
+    let is_listed = |pod: &Pod| {
+        uncounted
+            .failed
+            .iter()
+            .flatten()
+            .any(|uid| uid == pod.uid())
+    };
+    let held = view.tracked().filter(|pod| tally.held.contains(pod.uid()));
+    super::count(held.filter(|pod| needs_counting(view, pod) && !is_listed(pod))).into()
 }
 
 /// Adds newly finished indexes to the status.

@@ -32,7 +32,7 @@ pub(super) fn decide(
     if recorded(status).is_none() {
         if let Some((reason, message)) = failure(view, status, tally) {
             set_condition(status, "FailureTarget", "True", reason, &message, view.now);
-        } else if status.start_time.is_some()
+        } else if may_succeed(view, status)
             && let Some((reason, message)) = success(view, tally)
         {
             set_condition(
@@ -46,6 +46,11 @@ pub(super) fn decide(
         }
     }
     recorded(status)
+}
+
+/// As upstream, a finished Job has a start time, unless it had nothing to do.
+fn may_succeed(view: &View<'_>, status: &JobStatus) -> bool {
+    status.start_time.is_some() || view.spec.completions == Some(0)
 }
 
 /// The type of the condition that holds the verdict.

@@ -89,6 +89,10 @@ fn policies_decide_how_an_indexed_job_ends() {
             json!(["FailedIndexes", "1,2", 4]),
         ),
         (
+            json!({"backoffLimitPerIndex": 2, "backoffLimit": 1}),
+            json!(["BackoffLimitExceeded", "", 2]),
+        ),
+        (
             json!({"backoffLimitPerIndex": 0, "maxFailedIndexes": 1}),
             json!(["MaxFailedIndexesExceeded", "1,2", 2]),
         ),
