@@ -69,7 +69,9 @@ impl Strategy for Service {
             json_fields::set_default_zero(port, "targetPort", number);
         }
 
-        if core_v1::ServiceSpec::of(spec).type_() != "ExternalName" {
+        if core_v1::ServiceSpec::of(spec).type_() == "ExternalName" {
+            json_fields::remove(spec, "internalTrafficPolicy");
+        } else {
             json_fields::set_default(spec, "internalTrafficPolicy", "Cluster");
         }
         if is_external(core_v1::ServiceSpec::of(spec)) {

@@ -464,6 +464,12 @@ fn keep_node_ports(new: &mut Value, old: core_v1::ServiceSpec<'_>) {
         return;
     }
 
+    // Without automatic allocation, leaving a node port out is the way to release it.
+    let spec = core_v1::ServiceSpec::of(new);
+    if spec.type_() == "LoadBalancer" && spec.allocate_load_balancer_node_ports() == Some(false) {
+        return;
+    }
+
     // A port is recognised by its name, or else by its number.
     let identities: [fn(core_v1::ServicePort<'_>) -> String; 2] = [
         |port| port.name().to_owned(),

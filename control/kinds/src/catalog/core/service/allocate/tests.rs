@@ -237,3 +237,21 @@ fn the_protocols_of_a_port_share_its_node_port_if_they_can() {
         [31681, 30053, 30053]
     );
 }
+
+#[test]
+fn a_load_balancer_without_automatic_node_ports_can_release_them() {
+    let old = object("{type: LoadBalancer, ports: [{port: 1, nodePort: 30001}]}");
+    let mut new =
+        object("{type: LoadBalancer, allocateLoadBalancerNodePorts: false, ports: [{port: 1}]}");
+
+    keep_allocated(&mut new, core_v1::ServiceSpec::of(&old));
+    assert_eq!(new["ports"], object("[{port: 1}]"));
+}
+
+#[test]
+fn an_external_name_has_no_internal_traffic_policy() {
+    let mut service = object("{spec: {type: ExternalName, internalTrafficPolicy: Cluster}}");
+
+    kind("", "services").strategy.default(&mut service);
+    assert_eq!(service["spec"].get("internalTrafficPolicy"), None);
+}
