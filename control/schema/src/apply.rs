@@ -69,7 +69,7 @@ pub struct Writer<'a> {
 impl<'a> Writer<'a> {
     /// For requests to the object itself: they cannot change its status.
     pub const MAIN_RESETS: &'static [&'static [&'static str]] = &[&["status"]];
-    /// For requests to `status` of most kinds.
+    /// For requests to `status` that cannot change metadata.
     pub const STATUS_RESETS: &'static [&'static [&'static str]] = &[&["metadata"], &["spec"]];
 
     fn entry(&self, is_apply: bool, fields: FieldSet<'a>) -> Entry<'a> {
@@ -82,7 +82,8 @@ impl<'a> Writer<'a> {
             is_apply,
             api_version: self.api_version,
             subresource: self.subresource,
-            time: Some(self.now),
+            // Upstream loses the time when it copies an entry from a Scale to its object.
+            time: (self.subresource != "scale").then_some(self.now),
             fields,
         }
     }
@@ -119,6 +120,13 @@ pub fn without_managed_fields(object: &Value) -> Value {
         _ => (name.clone(), value.clone()),
     };
     members.iter().map(copy).collect()
+}
+
+/// Puts `before` back if the object's `managedFields` cannot be read, and returns why not.
+pub fn restore_invalid_managers(object: &mut Value, before: Option<Value>) -> Option<String> {
+    let why = managed::decode(managed_fields(object)).err()?;
+    set_managed_fields(object, before);
+    Some(why)
 }
 
 fn managed_fields(object: &Value) -> Option<&Value> {

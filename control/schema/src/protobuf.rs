@@ -318,7 +318,8 @@ fn decode_element(
         Element::IntOrString => special::int_or_string(wire.bytes(tag)?)?,
         Element::Time => return special::time(wire.bytes(tag)?, 0),
         Element::MicroTime => return special::time(wire.bytes(tag)?, 6),
-        Element::Raw | Element::Fields => return special::raw(wire.bytes(tag)?),
+        Element::Raw => return special::raw(wire.bytes(tag)?),
+        Element::Fields => return special::fields(wire.bytes(tag)?),
         Element::Message(id) => {
             let mut object = Map::new();
             decode_fields(

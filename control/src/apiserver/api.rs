@@ -19,6 +19,7 @@ mod next_record;
 mod optimistic;
 mod past;
 mod recorder;
+mod repair;
 mod rewrite;
 mod roles;
 mod size;

@@ -153,9 +153,10 @@ fn drop_empty(object: &mut Value) {
     let Some(metadata) = object.get_mut("metadata").and_then(Value::as_object_mut) else {
         return;
     };
-    metadata.retain(|_, value| match value {
+    metadata.retain(|name, value| match value {
         Value::Object(map) => !map.is_empty(),
-        Value::Array(items) => !items.is_empty(),
+        // An empty list of managers asks to forget them.
+        Value::Array(items) => !items.is_empty() || name == "managedFields",
         Value::String(text) => !text.is_empty(),
         Value::Null => false,
         Value::Bool(_) | Value::Number(_) => true,

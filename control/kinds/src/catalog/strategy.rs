@@ -44,9 +44,18 @@ pub trait Strategy: Sync + Send + std::fmt::Debug {
         keep_field(new, old, "status");
     }
 
+    /// Whether a write to `status` may also change labels and other metadata, as in the older kinds.
+    fn status_writes_metadata(&self) -> bool {
+        true
+    }
+
     /// Restores everything that a status update must not change: all but `status` and some of the
     /// metadata.
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
+        if !self.status_writes_metadata() {
+            return keep_all_but_status(new, old);
+        }
+
         let status = new.get("status").cloned();
         let metadata = new.get("metadata").cloned();
         *new = old.clone();

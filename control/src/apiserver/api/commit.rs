@@ -74,25 +74,13 @@ impl Api {
 
         // Whether a quota applies decides about the fence.
         self.cache(core_kind("resourcequotas")).wait_ready().await?;
-        let outcome = match self.fence(&commit, &mut object) {
-            None => self.store(&commit, &object).await?,
-            Some(fence) => {
-                let (mut allocated, outcome) = self.store_behind(fence, &commit, &object).await?;
-                if write.dry_run {
-                    key.kind
-                        .strategy
-                        .hide_allocated(&mut allocated, &object, &self.inner.ranges);
-                }
-                if write.old.is_none() {
-                    write.warnings.extend(
-                        key.kind
-                            .strategy
-                            .allocation_warning(&allocated, &self.inner.ranges),
-                    );
-                }
-                object = allocated;
-                outcome
+        let outcome = match self.allocate_and_store(&commit, &mut object).await {
+            // Managers can be half of an object, and only an apply depends on them.
+            Err(error) if error.code == 413 && !commit.options.is_apply => {
+                verbs::set_meta(&mut object, "managedFields", None);
+                self.allocate_and_store(&commit, &mut object).await?
             }
+            outcome => outcome?,
         };
 
         Ok(match outcome {
@@ -100,6 +88,31 @@ impl Api {
             Outcome::DryRun => Committed::DryRun(object),
             Outcome::Conflict => Committed::Conflict,
         })
+    }
+
+    async fn allocate_and_store(
+        &self,
+        commit: &Commit<'_>,
+        object: &mut Value,
+    ) -> Result<Outcome, ApiError> {
+        let Some(fence) = self.fence(commit, object) else {
+            return self.store(commit, object).await;
+        };
+        let (mut allocated, outcome) = self.store_behind(fence, commit, object).await?;
+
+        let write = commit.write;
+        let strategy = &commit.key.kind.strategy;
+        if write.dry_run {
+            strategy.hide_allocated(&mut allocated, object, self.ranges());
+        }
+        if write.old.is_none() {
+            write
+                .warnings
+                .extend(strategy.allocation_warning(&allocated, self.ranges()));
+        }
+
+        *object = allocated;
+        Ok(outcome)
     }
 
     /// The fence of a write that competes with others. Otherwise the object is ready to be stored.

@@ -46,6 +46,11 @@ impl Admission {
         object: &mut Value,
     ) -> Result<(), ApiError> {
         let hooks = self.hooks(phase, write);
+        if hooks.is_empty() {
+            return Ok(());
+        }
+
+        let managers = object["metadata"].get("managedFields").cloned();
         let mut reinvoked = Vec::new();
         // How many of them ran before the last change.
         let mut outdated = None;
@@ -71,6 +76,8 @@ impl Admission {
                 is_changed |= self.mutate_by(hook, write, object).await? == Outcome::Changed;
             }
         }
+
+        super::repair::restore_managers(object, managers, write.warnings);
         Ok(())
     }
 

@@ -18,6 +18,7 @@ use serde_json::Value;
 use super::commit::{Commit, Committed};
 use super::optimistic::Base;
 use super::recorder::Transaction;
+use super::repair::{Stage, merge_owners};
 use super::{Api, ObjectKey};
 use crate::apiserver::revocation::records;
 use crate::history::Restoration;
@@ -72,8 +73,9 @@ impl WriteOptions {
         api_version: &'a str,
         now: &'a str,
     ) -> apply::Writer<'a> {
-        let resets = match self.subresource.as_str() {
+        let resets: &[&[&str]] = match self.subresource.as_str() {
             "" if kind.subresource("status").is_some() => apply::Writer::MAIN_RESETS,
+            "status" if kind.strategy.status_writes_metadata() => &[&["spec"]],
             "status" => apply::Writer::STATUS_RESETS,
             _ => &[],
         };
@@ -189,6 +191,7 @@ impl Api {
         // Checked while the body is at hand, but reported after the errors of admission.
         let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
+        merge_owners(&mut object, None, Stage::Requested, &options.warnings);
         options.track(kind, None, &mut object, &ctx.now);
 
         let name = typed::metadata(&object).name().to_owned();
@@ -196,6 +199,7 @@ impl Api {
         let admission = self.admission();
         let write = options.attributes(Operation::Create, key, None);
         admission.mutate(options, &write, &mut object).await?;
+        merge_owners(&mut object, None, Stage::Mutated, &options.warnings);
 
         // Admission may have chosen another name.
         let name = typed::metadata(&object).name().to_owned();
@@ -305,8 +309,12 @@ impl Api {
             verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
 
         let write = options.attributes(Operation::Update, key, Some(old));
+        if !options.is_patch {
+            merge_owners(&mut new, Some(old), Stage::Requested, &options.warnings);
+        }
         options.track(kind, Some(old), &mut new, &ctx.now);
         self.admission().mutate(options, &write, &mut new).await?;
+        merge_owners(&mut new, Some(old), Stage::Mutated, &options.warnings);
 
         let mut update = verbs::finish_update(kind, old, new, target)?;
         if let Update::Unchanged = update {

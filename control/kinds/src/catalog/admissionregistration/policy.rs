@@ -11,8 +11,7 @@ use serde_json::{Value, json};
 use super::rules::{self, FAILURE_POLICIES, REINVOCATION_POLICIES};
 use crate::catalog::expressions::{self, Scope};
 use crate::catalog::json_fields::{object_mut, set_default};
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const REASONS: [&str; 3] = ["Forbidden", "Invalid", "RequestEntityTooLarge"];
 const ANNOTATIONS_MAX: usize = 20;
@@ -31,8 +30,8 @@ impl Strategy for Policy {
         rules::default_match_resources(spec, "matchConstraints");
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn allows_unconditional_update(&self) -> bool {

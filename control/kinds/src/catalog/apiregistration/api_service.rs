@@ -11,7 +11,6 @@ use serde_json::{Value, json};
 
 use super::priority::Priority;
 use crate::catalog::json_fields::set_default;
-use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{
     AGE_COLUMN, Column, Context, NAME_COLUMN, Strategy, age_cell, checks, field_rules, kinds,
     name_cell,
@@ -78,8 +77,8 @@ impl Strategy for ApiService {
         }
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn has_generation(&self) -> bool {

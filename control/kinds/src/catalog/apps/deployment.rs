@@ -53,6 +53,13 @@ impl Strategy for Deployment {
         }
     }
 
+    fn unmanaged_fields(&self, subresource: &str) -> Option<&'static [&'static [&'static str]]> {
+        match subresource {
+            "status" => Some(&[&["spec"], &["metadata", "labels"]]),
+            _ => None,
+        }
+    }
+
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
         keep_field(&mut new["metadata"], typed::metadata(old).json(), "labels");

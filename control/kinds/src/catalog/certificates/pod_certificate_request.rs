@@ -8,8 +8,7 @@ use kontiki_schema::typed::certificates_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{labels_text, set_default};
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, checks, name_cell, published};
 
 pub(crate) const LIFETIME_S: std::ops::RangeInclusive<i64> = 3600..=91 * 86_400;
 /// Each renewal creates a request, which is of no use once the node has read it.
@@ -25,8 +24,8 @@ impl Strategy for PodCertificateRequest {
         }
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn has_generation(&self) -> bool {

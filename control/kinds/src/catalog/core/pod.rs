@@ -93,6 +93,17 @@ impl Strategy for Pod {
         }
     }
 
+    fn unmanaged_fields(&self, subresource: &str) -> Option<&'static [&'static [&'static str]]> {
+        match subresource {
+            "status" => Some(&[
+                &["spec"],
+                &["metadata", "deletionTimestamp"],
+                &["metadata", "ownerReferences"],
+            ]),
+            _ => None,
+        }
+    }
+
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_field(new, old, "spec");
         let old = core_v1::Pod::of(old);

@@ -199,17 +199,8 @@ impl Strategy for CustomResource {
         }
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        let managed_fields = new["metadata"].get("managedFields").cloned();
-        let status = std::mem::replace(new, old.clone())
-            .get_mut("status")
-            .map(Value::take);
-        crate::catalog::json_fields::set_meta(new, "managedFields", managed_fields);
-        match (status, new.as_object_mut()) {
-            (Some(status), Some(new)) => new.insert("status".to_owned(), status),
-            (None, Some(new)) => new.shift_remove("status"),
-            (_, None) => None,
-        };
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -7,8 +7,7 @@ use serde_json::{Value, json};
 
 use crate::catalog::field_rules::unsupported;
 use crate::catalog::json_fields::{object_mut, or_none, set_default_zero};
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const PRECEDENCE_MAX: i64 = 10_000;
 const VERBS: [&str; 9] = [
@@ -39,8 +38,8 @@ impl Strategy for FlowSchema {
         }
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -6,8 +6,7 @@ use kontiki_schema::typed::flowcontrol_v1;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{integer, set_default, set_default_zero, text};
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const QUEUES_MAX: i64 = 10_000_000;
 
@@ -29,8 +28,8 @@ impl Strategy for PriorityLevelConfiguration {
         }
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn validate(&self, object: &Value) -> Vec<FieldError> {

@@ -6,8 +6,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::networking_v1;
 use serde_json::Value;
 
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, addresses, age_cell, name_cell, published};
+use crate::catalog::{Column, Strategy, addresses, age_cell, name_cell, published};
 
 const PATH: &str = "spec.cidrs";
 
@@ -15,8 +14,8 @@ const PATH: &str = "spec.cidrs";
 pub(crate) struct ServiceCidr;
 
 impl Strategy for ServiceCidr {
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn has_generation(&self) -> bool {

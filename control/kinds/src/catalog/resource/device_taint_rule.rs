@@ -7,7 +7,6 @@ use serde_json::Value;
 
 use super::fields;
 use crate::catalog::json_fields::{drop_status, keep_field, set, set_default};
-use crate::catalog::strategy::keep_all_but_status;
 use crate::catalog::{Column, Context, Strategy, age, age_cell, checks, name_cell, published};
 
 #[derive(Debug)]
@@ -31,8 +30,8 @@ impl Strategy for DeviceTaintRule {
         }
     }
 
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn allows_unconditional_update(&self) -> bool {

@@ -50,6 +50,10 @@ impl Strategy for ResourceClaim {
         self.drop_gated(new, old);
     }
 
+    fn status_writes_metadata(&self) -> bool {
+        false
+    }
+
     fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
         keep_all_but_status(new, old);
         gated::drop_new(gated::OF_CLAIM_STATUS, new, old);

@@ -9,8 +9,7 @@ use serde_json::{Value, json};
 
 use super::duplicates;
 use crate::catalog::json_fields::remove;
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const NODE_ID_LENGTH_MAX: usize = 256;
 
@@ -18,8 +17,8 @@ const NODE_ID_LENGTH_MAX: usize = 256;
 pub(crate) struct CsiNode;
 
 impl Strategy for CsiNode {
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn has_generation(&self) -> bool {

@@ -5,8 +5,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::storage_v1;
 use serde_json::Value;
 
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, age_cell, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, age_cell, checks, name_cell, published};
 
 const ERROR_LENGTH_MAX: usize = 1024;
 
@@ -14,8 +13,8 @@ const ERROR_LENGTH_MAX: usize = 1024;
 pub(crate) struct VolumeAttachment;
 
 impl Strategy for VolumeAttachment {
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn has_generation(&self) -> bool {

@@ -6,15 +6,14 @@ use kontiki_schema::status::{FieldError, qualified_resource};
 use kontiki_schema::typed::storagemigration_v1;
 use serde_json::Value;
 
-use crate::catalog::strategy::keep_all_but_status;
-use crate::catalog::{Column, Context, Strategy, checks, name_cell, published};
+use crate::catalog::{Column, Strategy, checks, name_cell, published};
 
 #[derive(Debug)]
 pub(crate) struct StorageVersionMigration;
 
 impl Strategy for StorageVersionMigration {
-    fn prepare_for_status_update(&self, new: &mut Value, old: &Value, _ctx: &Context) {
-        keep_all_but_status(new, old);
+    fn status_writes_metadata(&self) -> bool {
+        false
     }
 
     fn has_generation(&self) -> bool {
