@@ -55,7 +55,8 @@ pub const WATCH_TIMEOUT_MIN_S: u64 = 1800;
 /// Size of a chunk of watch events.
 pub const WATCH_CHUNK_SIZE: usize = 64 << 10;
 
-/// Attempts of a patch or delete without a precondition that loses races. Then 409.
+/// Attempts of an eviction, or of an apply or PUT whose object others keep creating and deleting.
+/// Other writes that lose races are repeated until their timeout.
 pub const CONFLICT_RETRIES_MAX: usize = 16;
 /// Random suffixes tried for a `generateName`. Then 409.
 pub const GENERATED_NAME_TRIES_MAX: usize = 8;

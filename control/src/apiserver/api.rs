@@ -9,6 +9,7 @@ mod admission;
 mod caches;
 pub(super) mod cluster_ips;
 mod commit;
+mod contention;
 mod definitions;
 mod dynamic;
 mod fence;
@@ -66,6 +67,7 @@ struct Inner {
     journal: Arc<Journal>,
     ranges: Ranges,
     fences: fence::Fences,
+    contention: contention::Contention,
     recent_writes: optimistic::RecentWrites,
 }
 
@@ -145,6 +147,7 @@ impl Api {
             journal,
             ranges,
             fences: fence::Fences::default(),
+            contention: contention::Contention::default(),
             recent_writes: optimistic::RecentWrites::default(),
         };
         Self {

@@ -258,7 +258,8 @@ impl Api {
         edit: Edit<'_>,
     ) -> Result<Value, ApiError> {
         let mut cached = self.cached_base(key);
-        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+        let mut turn = None;
+        loop {
             let mut base = match cached.take() {
                 Some(base) => base,
                 None => self
@@ -285,12 +286,8 @@ impl Api {
             if let Some(object) = done {
                 return Ok(object);
             }
+            turn = Some(self.inner.contention.retry(key, turn).await?);
         }
-        Err(ApiError::stale(
-            &key.kind.group,
-            &key.kind.resource,
-            key.name,
-        ))
     }
 
     /// Takes an update through admission and validation. `None` if `base` has turned out to be
@@ -470,7 +467,8 @@ impl Api {
         options: &WriteOptions,
     ) -> Result<Removed, ApiError> {
         let mut cached = self.cached_base(key);
-        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+        let mut turn = None;
+        loop {
             let (base, is_readable) = match cached.take() {
                 Some(base) => (base, true),
                 None => self
@@ -511,12 +509,8 @@ impl Api {
             if let Some(removed) = done {
                 return Ok(removed);
             }
+            turn = Some(self.inner.contention.retry(key, turn).await?);
         }
-        Err(ApiError::stale(
-            &key.kind.group,
-            &key.kind.resource,
-            key.name,
-        ))
     }
 
     async fn plan_deletion(

@@ -18,7 +18,7 @@ use super::{Resources, apply};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::apiserver::http::negotiate::media_type;
 use crate::apiserver::http::{Call, HandlerResult, body, respond};
-use crate::{clock, limits};
+use crate::clock;
 
 /// The body of a write.
 enum Change<'a> {
@@ -66,7 +66,10 @@ impl Resources {
             ..write_options(call, "scale")?
         };
 
-        for _ in 0..limits::CONFLICT_RETRIES_MAX {
+        let stale = ApiError::stale(&key.kind.group, &key.kind.resource, key.name);
+
+        // The request's timeout ends the retries.
+        loop {
             let mut object = self.api.get(key, false).await?;
             let present = scale_of(key.kind, &object)?;
             let mut wanted = match &change {
@@ -92,7 +95,7 @@ impl Resources {
             };
             if !is_current {
                 // A conflict with the client's own version is final.
-                break;
+                return Err(stale);
             }
 
             let options = self
@@ -114,15 +117,10 @@ impl Resources {
                 .modify(key, Target::Main, &options, |_, _| Ok(object.clone()))
                 .await
             {
-                Err(error) if error.code == 409 => {}
+                Err(error) if error.message == stale.message => {}
                 written => return written,
             }
         }
-        Err(ApiError::stale(
-            &key.kind.group,
-            &key.kind.resource,
-            key.name,
-        ))
     }
 }
 
