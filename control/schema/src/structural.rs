@@ -117,6 +117,34 @@ pub fn validate_further(
     old: Option<&Value>,
 ) -> Vec<FieldError> {
     errors.extend(validate(object, schema, "", old));
+    validate_beyond_schema(errors, object, schema, rules, scale, old)
+}
+
+/// [`validate_further`] for an update that changes nothing but the status. Its messages name
+/// fields from there.
+pub fn validate_status(
+    mut errors: Vec<FieldError>,
+    object: &Value,
+    schema: &Schema,
+    rules: &Rules,
+    scale: Option<&ScalePaths>,
+    old: &Value,
+) -> Vec<FieldError> {
+    if let Some((status, schema)) = object.get("status").zip(schema.property("status")) {
+        errors.extend(validate(status, schema, "status", old.get("status")));
+    }
+    validate_beyond_schema(errors, object, schema, rules, scale, Some(old))
+}
+
+/// Replicas, embedded objects, list types and rules.
+fn validate_beyond_schema(
+    mut errors: Vec<FieldError>,
+    object: &Value,
+    schema: &Schema,
+    rules: &Rules,
+    scale: Option<&ScalePaths>,
+    old: Option<&Value>,
+) -> Vec<FieldError> {
     errors.extend(scale.into_iter().flat_map(|scale| scale.validate(object)));
     errors.extend(validate_embedded(object, schema));
     // A stored object that has duplicates already must stay writable.

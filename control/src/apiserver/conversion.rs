@@ -53,16 +53,59 @@ impl Converter {
         stored: &Stored,
     ) -> Result<Option<Value>, StoreFailure> {
         let plain = self.decrypt(kind, stored)?;
-        let Some(mut object) = parse(&plain) else {
+        self.decode_plain(kind, &plain, stored.mod_revision).await
+    }
+
+    async fn decode_plain(
+        &self,
+        kind: &Kind,
+        plain: &[u8],
+        revision: i64,
+    ) -> Result<Option<Value>, StoreFailure> {
+        let Some(mut object) = parse(plain) else {
             return Ok(None);
         };
 
-        if let Some(webhook) = webhook(kind) {
-            let objects = std::slice::from_mut(&mut object);
-            self.convert(kind, webhook, &kind.api_version(), objects)
-                .await?;
+        self.convert_stored(kind, std::slice::from_mut(&mut object))
+            .await?;
+        Ok(Some(complete(kind, object, revision)))
+    }
+
+    /// Turns a written object into what a read of it would return: with the defaults of the stored
+    /// version, and with what the conversions there and back do to it. `encoded` is from
+    /// [`Self::encode`]; a dry run has none.
+    ///
+    /// # Errors
+    /// If its webhook fails. The object is then unchanged.
+    pub(crate) async fn read_back(
+        &self,
+        kind: &Kind,
+        object: &mut Value,
+        encoded: Option<Bytes>,
+    ) -> Result<(), StoreFailure> {
+        let Some(custom) = kind.strategy.custom() else {
+            return Ok(());
+        };
+        if !custom.is_stored_otherwise() {
+            // A create drops the status, which may have a default.
+            let status = custom.schema().property("status");
+            if object.get("status").is_none()
+                && status.is_some_and(|status| status.default.is_some())
+            {
+                custom.decode_stored(object);
+            }
+            return Ok(());
         }
-        Ok(Some(complete(kind, object, stored.mod_revision)))
+
+        let encoded = match encoded {
+            Some(encoded) => encoded,
+            None => self.encode(kind, object).await?,
+        };
+        if let Some(mut read) = self.decode_plain(kind, &encoded, 0).await? {
+            keep_resource_version(&mut read, object);
+            *object = read;
+        }
+        Ok(())
     }
 
     /// # Errors
@@ -92,20 +135,19 @@ impl Converter {
         // A missing key is logged once, not for each object.
         let texts = plain.iter().map(Option::as_deref);
 
-        let Some(webhook) = webhook(kind) else {
+        if webhook(kind).is_none() {
             let entry = |(stored, plain): (&Stored, Option<&[u8]>)| {
                 let plain = plain?;
                 Entry::from_text(kind, stored, plain)
                     .or_else(|| Entry::from_stored(kind, stored, parse(plain).unwrap_or_default()))
             };
             return Ok(stored.iter().zip(texts).map(entry).collect());
-        };
+        }
 
         let mut objects: Vec<Value> = texts
             .map(|plain| plain.and_then(parse).unwrap_or_default())
             .collect();
-        self.convert(kind, webhook, &kind.api_version(), &mut objects)
-            .await?;
+        self.convert_stored(kind, &mut objects).await?;
         let entry = |(at, object): (usize, Value)| {
             plain[at]
                 .as_ref()
@@ -133,18 +175,15 @@ impl Converter {
     /// # Errors
     /// If its webhook fails.
     pub(crate) async fn encode(&self, kind: &Kind, object: &Value) -> Result<Bytes, StoreFailure> {
-        let Some((custom, webhook)) = kind
-            .strategy
-            .custom()
-            .and_then(|custom| Some((custom, custom.webhook()?)))
-        else {
+        let custom = kind.strategy.custom();
+        let Some(custom) = custom.filter(|custom| custom.webhook().is_some()) else {
             return Ok(encode(kind, object));
         };
 
         let mut object = object.clone();
         set_meta(&mut object, "resourceVersion", None);
         let objects = std::slice::from_mut(&mut object);
-        self.convert(kind, webhook, custom.stored_api_version(), objects)
+        self.convert(kind, custom.stored_api_version(), objects)
             .await?;
         Ok(encode(kind, &object))
     }
@@ -160,32 +199,44 @@ impl Converter {
         object: &Value,
     ) -> Result<Value, StoreFailure> {
         let mut new = object.clone();
-        match webhook(to) {
-            Some(webhook) => {
-                let objects = std::slice::from_mut(&mut new);
-                self.convert(to, webhook, &to.api_version(), objects)
-                    .await?;
-            }
-            None => from.strategy.convert_to_storage(&mut new),
+        if let Some(custom) = to.strategy.custom() {
+            let api_version = to.api_version();
+            self.convert(to, &api_version, std::slice::from_mut(&mut new))
+                .await?;
+            custom.finish_conversion(&mut new, &api_version);
+            return Ok(new);
         }
 
+        from.strategy.convert_to_storage(&mut new);
         let mut new = complete(to, new, 0);
-        set_meta(
-            &mut new,
-            "resourceVersion",
-            object["metadata"].get("resourceVersion").cloned(),
-        );
+        keep_resource_version(&mut new, object);
         Ok(new)
     }
 
-    /// Converts those objects that are in another API version.
-    async fn convert(
+    /// Lets the kind's webhook, if it has one, convert stored objects to the kind's version.
+    async fn convert_stored(&self, kind: &Kind, objects: &mut [Value]) -> Result<(), StoreFailure> {
+        let custom = kind.strategy.custom();
+        let Some(custom) = custom.filter(|custom| custom.webhook().is_some()) else {
+            return Ok(());
+        };
+
+        for object in objects.iter_mut().filter(|object| object.is_object()) {
+            custom.decode_stored(object);
+        }
+        self.convert(kind, &kind.api_version(), objects).await
+    }
+
+    /// Lets the kind's webhook, if it has one, convert those objects that are in another API version.
+    pub(crate) async fn convert(
         &self,
         kind: &Kind,
-        webhook: &ConversionWebhook,
         api_version: &str,
         objects: &mut [Value],
     ) -> Result<(), StoreFailure> {
+        let Some(webhook) = webhook(kind) else {
+            return Ok(());
+        };
+
         let is_other =
             |object: &&mut Value| object.is_object() && text(object, "/apiVersion") != api_version;
         let mut others: Vec<&mut Value> = objects.iter_mut().filter(is_other).collect();
@@ -225,6 +276,11 @@ impl Converter {
         let answer = answer.map_err(|why| format!("failed: {why}"))?;
         webhook.converted(&uid, api_version, objects, answer)
     }
+}
+
+fn keep_resource_version(new: &mut Value, old: &Value) {
+    let version = old["metadata"].get("resourceVersion").cloned();
+    set_meta(new, "resourceVersion", version);
 }
 
 fn webhook(kind: &Kind) -> Option<&ConversionWebhook> {

@@ -10,6 +10,7 @@ mod definition;
 mod known_definitions;
 pub mod names;
 mod resource;
+mod schemas;
 pub mod version;
 
 pub use conversion::ConversionWebhook;

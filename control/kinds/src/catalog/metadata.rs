@@ -1,5 +1,7 @@
 //! Rules for `metadata` that apply to all kinds: server-set fields, immutable fields, validation.
 
+use std::collections::BTreeSet;
+
 use kontiki_rules::names;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, meta_v1};
@@ -298,8 +300,6 @@ fn validate_finalizers(
 ) {
     let finalizers = metadata.finalizers().as_slice();
     for (index, finalizer) in finalizers.iter().enumerate() {
-        let is_unqualified =
-            |name: &str| !name.contains('/') && !STANDARD_FINALIZERS.contains(&name);
         match finalizer.as_str().map(names::qualified_name) {
             Some(None) if is_strict && finalizer.as_str().is_some_and(is_unqualified) => {
                 let path = format!("metadata.finalizers[{index}]");
@@ -326,6 +326,33 @@ fn validate_finalizers(
             why,
         ));
     }
+}
+
+fn is_unqualified(finalizer: &str) -> bool {
+    !finalizer.contains('/') && !STANDARD_FINALIZERS.contains(&finalizer)
+}
+
+/// About the added finalizers of a custom resource that a built-in kind would refuse.
+pub(crate) fn finalizer_warnings(new: &Value, old: &Value) -> Vec<String> {
+    let [new, old] = [new, old].map(|object| {
+        let finalizers = typed::metadata(object).finalizers().iter();
+        finalizers
+            .filter(|name| is_unqualified(name))
+            .collect::<BTreeSet<&str>>()
+    });
+
+    let warning = |name: &&str| {
+        let path = if name.contains('.') {
+            " including a path (/)"
+        } else {
+            ""
+        };
+        format!(
+            "metadata.finalizers: {name:?}: prefer a domain-qualified finalizer name{path} to \
+             avoid accidental conflicts with other finalizer writers"
+        )
+    };
+    new.difference(&old).map(warning).collect()
 }
 
 fn validate_owners(metadata: meta_v1::ObjectMeta<'_>, errors: &mut Vec<FieldError>) {

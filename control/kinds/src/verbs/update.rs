@@ -68,8 +68,15 @@ pub fn prepare_update(
         }
         Target::Exact => {}
     }
-    kind.strategy.default(&mut new);
+    set_defaults(kind, &mut new, target);
     Ok(new)
+}
+
+fn set_defaults(kind: &Kind, new: &mut Value, target: Target) {
+    match kind.strategy.custom() {
+        Some(custom) => custom.default_update(new, target),
+        None => kind.strategy.default(new),
+    }
 }
 
 /// The second half: defaults for what admission has added, validation, and the generation.
@@ -82,7 +89,7 @@ pub fn finish_update(
     mut new: Value,
     target: Target,
 ) -> Result<Update, ApiError> {
-    kind.strategy.default(&mut new);
+    set_defaults(kind, &mut new, target);
     kind.strategy.choose_unset(&mut new);
     kind.type_ref().complete(&mut new);
 
@@ -90,6 +97,11 @@ pub fn finish_update(
     errors.extend(added_finalizers(&new, old));
     match kind.strategy.custom() {
         _ if target == Target::Exact => {}
+        Some(custom)
+            if target == Target::Status && differ_only_in(&new, old, &["metadata", "status"]) =>
+        {
+            errors = custom.validate_status(errors, &new, old);
+        }
         Some(custom) => errors = custom.validate_all(errors, &new, Some(old)),
         None => errors.extend(validate_change(kind, &new, old, target)),
     }
@@ -151,7 +163,7 @@ fn is_release(kind: &Kind, new: &Value, old: &Value) -> bool {
     // Defaults that are newer than the stored object must not count as changes.
     let mut old = old.clone();
     drop_absent(kind, &mut old);
-    kind.strategy.default(&mut old);
+    set_defaults(kind, &mut old, Target::Main);
     kind.strategy.choose_unset(&mut old);
     kind.type_ref().complete(&mut old);
 

@@ -11,6 +11,7 @@
 
 use std::sync::Arc;
 
+use bytes::Bytes;
 use kontiki_kinds::admission::resource_quota::{self, Usage, devices};
 use kontiki_kinds::admission::{Attributes, ownership};
 use kontiki_kinds::catalog::service_ranges::ClusterIps;
@@ -50,7 +51,8 @@ pub(super) enum Committed {
 
 /// How an attempt has ended, unless it has to be repeated.
 enum Outcome {
-    Stored(i64),
+    /// The new revision, and the encoded object before encryption.
+    Stored(i64, Bytes),
     DryRun,
     Conflict,
 }
@@ -83,9 +85,19 @@ impl Api {
             outcome => outcome?,
         };
 
+        let converter = &self.inner.converter;
         Ok(match outcome {
-            Outcome::Stored(revision) => Committed::Stored(object, revision),
-            Outcome::DryRun => Committed::DryRun(object),
+            Outcome::Stored(revision, encoded) => {
+                // The write has taken effect, so a webhook that fails now must not fail it.
+                let _ = converter
+                    .read_back(key.kind, &mut object, Some(encoded))
+                    .await;
+                Committed::Stored(object, revision)
+            }
+            Outcome::DryRun => {
+                converter.read_back(key.kind, &mut object, None).await?;
+                Committed::DryRun(object)
+            }
             Outcome::Conflict => Committed::Conflict,
         })
     }
@@ -251,7 +263,7 @@ impl Api {
                 token: round.token.clone(),
             };
             if let Some(outcome) = self.attempt(commit, &object, Some(taken), is_retry).await? {
-                if matches!(outcome, Outcome::Stored(_)) {
+                if matches!(outcome, Outcome::Stored(..)) {
                     turn.open(round);
                 }
                 return Ok((object, outcome));
@@ -408,7 +420,8 @@ impl Api {
             return Ok(Some(Outcome::DryRun));
         }
 
-        let (bytes, with_these_keys) = self.seal(key, self.encode(key.kind, object).await?).await?;
+        let encoded = self.encode(key.kind, object).await?;
+        let (bytes, with_these_keys) = self.seal(key, encoded.clone()).await?;
         preconditions.extend(with_these_keys);
         let transaction = Transaction {
             key,
@@ -420,7 +433,7 @@ impl Api {
         };
 
         Ok(match self.inner.journal.transact(transaction).await? {
-            Written::Done(revision) => Some(Outcome::Stored(revision)),
+            Written::Done(revision) => Some(Outcome::Stored(revision, encoded)),
             Written::Conflict(_) => Some(Outcome::Conflict),
             Written::PreconditionFailed => None,
         })

@@ -7,8 +7,9 @@ use kontiki_schema::typed::{Items, apiextensions_v1 as v1};
 use serde_json::Value;
 
 use super::conditions::is_true;
+use super::schemas::Schemas;
 use super::{CLEANUP, ConversionWebhook, CustomResource};
-use crate::catalog::{Kind, Strategy, Subresource};
+use crate::catalog::{Kind, Strategy, Subresource, group_version};
 
 #[derive(Debug)]
 pub(super) struct Definition {
@@ -58,10 +59,15 @@ impl Definition {
             return definition;
         };
 
+        let api_versions = versions
+            .iter()
+            .map(|version| group_version(definition.group(), version.name()));
+        let schemas = Arc::new(Schemas::new(json.clone(), api_versions));
+
         for version in versions {
             let name = version.name();
             let known = before.and_then(|before| before.kind(name));
-            let kind = definition.make_kind(version, storage.name(), json, known);
+            let kind = definition.make_kind(version, storage.name(), &schemas, known);
             let kind = match known {
                 Some(known) if is_same(known, &kind) => known.clone(),
                 _ => Arc::new(kind),
@@ -106,7 +112,7 @@ impl Definition {
         &self,
         version: v1::CustomResourceDefinitionVersion<'_>,
         storage: &str,
-        json: &Bytes,
+        schemas: &Arc<Schemas>,
         known: Option<&Arc<Kind>>,
     ) -> Kind {
         let spec = self.typed().spec();
@@ -134,7 +140,7 @@ impl Definition {
                     spec.names().list_kind(),
                     identity,
                     webhook,
-                    json.clone(),
+                    schemas.clone(),
                 ))
             }
         };

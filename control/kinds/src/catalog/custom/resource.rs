@@ -1,18 +1,19 @@
 //! The behaviour of custom resources in one version, which follows from its schema.
 
 use std::borrow::Cow;
-use std::sync::OnceLock;
+use std::sync::{Arc, OnceLock};
 
-use bytes::Bytes;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::structural::{self, Columns, Origin, Rules, ScalePaths, Schema};
-use kontiki_schema::typed::apiextensions_v1 as v1;
-use serde_json::Value;
+use kontiki_schema::typed::{Items, apiextensions_v1 as v1};
+use serde_json::{Value, json};
 
 use super::ConversionWebhook;
-use crate::catalog::json_fields::{drop_status, keep_field};
+use super::schemas::Schemas;
+use super::version::by_preference;
+use crate::catalog::json_fields::{drop_status, keep_field, remove, set_meta, text};
 use crate::catalog::{
-    Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, name_cell,
+    Column, Context, NAME_COLUMN, Strategy, Target, age, group_version, metadata, name_cell,
 };
 
 /// A version of a custom resource. The schema is compiled when it is first needed, because many are
@@ -29,14 +30,13 @@ pub struct CustomResource {
     identity: String,
     /// Converts from and to other versions.
     webhook: Option<ConversionWebhook>,
-    /// The CustomResourceDefinition as JSON.
-    definition: Bytes,
+    schemas: Arc<Schemas>,
     compiled: OnceLock<Compiled>,
 }
 
 #[derive(Debug)]
 struct Compiled {
-    schema: Schema,
+    schema: Arc<Schema>,
     rules: Rules,
     has_status: bool,
     scale: Option<ScalePaths>,
@@ -46,6 +46,8 @@ struct Compiled {
     selectable: Vec<String>,
     /// Of a deprecated version; empty for the usual warning.
     deprecation: Option<String>,
+    /// The best version that is newer, served and not deprecated.
+    successor: Option<String>,
 }
 
 impl CustomResource {
@@ -56,7 +58,7 @@ impl CustomResource {
         list_kind: &str,
         identity: String,
         webhook: Option<ConversionWebhook>,
-        definition: Bytes,
+        schemas: Arc<Schemas>,
     ) -> Self {
         Self {
             api_version: group_version(group, version),
@@ -65,7 +67,7 @@ impl CustomResource {
             list_kind: list_kind.to_owned(),
             identity,
             webhook,
-            definition,
+            schemas,
             compiled: OnceLock::new(),
         }
     }
@@ -102,25 +104,99 @@ impl CustomResource {
         &self.compiled().schema
     }
 
+    /// The schema of any version of the definition, served or not.
+    pub fn schema_in(&self, api_version: &str) -> Option<&Schema> {
+        self.schemas.get(api_version).map(Arc::as_ref)
+    }
+
+    /// Whether objects are stored in another version than this one.
+    pub fn is_stored_otherwise(&self) -> bool {
+        self.api_version != self.stored_api_version
+    }
+
+    /// Prunes and defaults a stored object by the version that it is stored in, so that all
+    /// versions show the same values. Comes before any conversion.
+    pub fn decode_stored(&self, object: &mut Value) {
+        let schema = self
+            .schema_in(text(object, "/apiVersion"))
+            .unwrap_or_else(|| self.schema());
+
+        // Defaults first, because those of embedded metadata may have unknown fields.
+        structural::apply_defaults(object, schema);
+        // What is malformed in the store is dropped, so there is no error to report.
+        let _ = structural::decode(object, schema, Origin::Store);
+
+        if object["metadata"]["generation"].is_null() {
+            set_meta(object, "generation", Some(1.into()));
+        }
+    }
+
+    /// The last step of a conversion, and the only one without a webhook. It sets no defaults.
+    pub fn finish_conversion(&self, object: &mut Value, api_version: &str) {
+        object["apiVersion"] = api_version.into();
+        if let Some(schema) = self.schema_in(api_version) {
+            structural::prune(object, schema);
+            structural::prune_nulls(object, schema);
+        }
+    }
+
+    /// Sets defaults in the part that an update can change. The rest has those of the stored
+    /// version, and must stay as it is.
+    pub(crate) fn default_update(&self, object: &mut Value, target: Target) {
+        if !self.compiled().has_status {
+            return self.default(object);
+        }
+
+        let mut status = remove(object, "status");
+        if target == Target::Status {
+            let mut part = json!({});
+            if let Some(status) = status {
+                part["status"] = status;
+            }
+            self.default(&mut part);
+            status = remove(&mut part, "status");
+        } else {
+            self.default(object);
+        }
+
+        match status {
+            Some(status) => object["status"] = status,
+            None => drop_status(object),
+        }
+    }
+
     /// The entry of this version in `spec.versions`.
     pub fn version(&self) -> Value {
-        let definition: Value =
-            serde_json::from_slice(&self.definition).expect("definitions are JSON");
-        let spec = v1::CustomResourceDefinition::of(&definition).spec();
-        let found = spec.versions().iter().find(|it| it.name() == self.version);
-        found.map_or(Value::Null, |it| it.json().clone())
+        self.find_version(&self.schemas.versions()).clone()
+    }
+
+    fn find_version<'a>(&self, versions: &'a Value) -> &'a Value {
+        let mut all = versions.as_array().into_iter().flatten();
+        all.find(|version| version["name"] == self.version)
+            .unwrap_or(&Value::Null)
     }
 
     /// Warning for each request to a deprecated version.
     pub fn deprecation(&self, kind: &str) -> Option<String> {
-        match self.compiled().deprecation.as_deref()? {
-            "" => Some(format!("{} {kind} is deprecated", self.api_version)),
-            warning => Some(warning.to_owned()),
-        }
+        let Compiled {
+            deprecation,
+            successor,
+            ..
+        } = self.compiled();
+        let own = &self.api_version;
+
+        Some(match (deprecation.as_deref()?, successor) {
+            ("", None) => format!("{own} {kind} is deprecated"),
+            ("", Some(successor)) => {
+                let (group, _) = own.split_once('/')?;
+                format!("{own} {kind} is deprecated; use {group}/{successor} {kind}")
+            }
+            (warning, _) => warning.to_owned(),
+        })
     }
 
     fn compiled(&self) -> &Compiled {
-        self.compiled.get_or_init(|| Compiled::new(&self.version()))
+        self.compiled.get_or_init(|| Compiled::new(self))
     }
 
     /// Validates an object, or the update of `old`, and returns all errors. Its metadata has
@@ -139,13 +215,35 @@ impl CustomResource {
         } = self.compiled();
         structural::validate_further(errors, object, schema, rules, scale.as_ref(), old)
     }
+
+    /// Like [`Self::validate_all`], for an update that changes nothing but the status.
+    pub(crate) fn validate_status(
+        &self,
+        errors: Vec<FieldError>,
+        object: &Value,
+        old: &Value,
+    ) -> Vec<FieldError> {
+        let Compiled {
+            schema,
+            rules,
+            scale,
+            ..
+        } = self.compiled();
+        structural::validate_status(errors, object, schema, rules, scale.as_ref(), old)
+    }
 }
 
 impl Compiled {
-    fn new(version: &Value) -> Self {
+    fn new(resource: &CustomResource) -> Self {
+        let versions = resource.schemas.versions();
+        let version = resource.find_version(&versions);
         let typed = v1::CustomResourceDefinitionVersion::of(version);
-        // Checked when the definition was written.
-        let schema = Schema::parse(typed.schema().open_apiv3_schema().json()).unwrap_or_default();
+        let schema = resource
+            .schemas
+            .get(&resource.api_version)
+            .cloned()
+            .unwrap_or_default();
+
         let cells = Columns::new(version);
         let columns = cells.definitions().map(column);
         Self {
@@ -162,9 +260,20 @@ impl Compiled {
             deprecation: typed
                 .deprecated()
                 .then(|| typed.deprecation_warning().unwrap_or_default().to_owned()),
+            successor: successor(&versions, typed.name()),
             schema,
         }
     }
+}
+
+fn successor(versions: &Value, of: &str) -> Option<String> {
+    Items::<v1::CustomResourceDefinitionVersion<'_>>::of(versions)
+        .iter()
+        .filter(|version| version.served() && !version.deprecated())
+        .map(|version| version.name())
+        .min_by(|a, b| by_preference(a, b))
+        .filter(|best| by_preference(best, of).is_lt())
+        .map(str::to_owned)
 }
 
 fn column(definition: &Value) -> Column {
@@ -211,6 +320,14 @@ impl Strategy for CustomResource {
         self.validate_all(Vec::new(), new, Some(old))
     }
 
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        metadata::finalizer_warnings(object, &Value::Null)
+    }
+
+    fn update_warnings(&self, new: &Value, old: &Value) -> Vec<String> {
+        metadata::finalizer_warnings(new, old)
+    }
+
     /// Any change outside the metadata counts. The status has been restored before, if it has its
     /// own endpoint.
     fn bumps_generation(&self, new: &Value, old: &Value) -> bool {
@@ -227,15 +344,20 @@ impl Strategy for CustomResource {
     }
 
     fn convert_from_storage(&self, object: &mut Value) {
-        object["apiVersion"] = self.api_version.as_str().into();
-        let schema = &self.compiled().schema;
-        // What is malformed in the store is dropped, so there is no error to report.
-        let _ = structural::decode(object, schema, Origin::Store);
-        structural::apply_defaults(object, schema);
+        // With a webhook, the server has decoded the object before it called that.
+        if self.webhook.is_none() {
+            self.decode_stored(object);
+            if object["apiVersion"] == self.api_version {
+                return;
+            }
+        }
+        self.finish_conversion(object, &self.api_version);
     }
 
     fn convert_to_storage(&self, object: &mut Value) {
-        object["apiVersion"] = self.stored_api_version.as_str().into();
+        if self.is_stored_otherwise() {
+            self.finish_conversion(object, &self.stored_api_version);
+        }
     }
 
     fn scale(&self, object: &Value) -> Option<Value> {
