@@ -2,8 +2,7 @@
 //! configurations.
 //!
 //! Pure functions over JSON. They behave as `k8s.io/apimachinery/pkg/util/managedfields`, which
-//! `apply/tests` checks with answers recorded from it. An entry in another API version is compared
-//! by its paths: versions of a kind name most fields alike.
+//! `apply/tests` checks with answers recorded from it.
 
 mod configuration;
 mod conflict;
@@ -12,22 +11,27 @@ mod handover;
 mod last_applied;
 mod managed;
 mod merge;
+mod prune;
 mod set;
 mod validate;
+mod versions;
 mod walk;
 
 use std::sync::LazyLock;
 
 use serde_json::{Map, Value};
 
+use crate::status::ApiError;
 use crate::types::TypeRef;
-pub use configuration::apply;
+pub use configuration::{apply, apply_across};
 pub use handover::{inherit_owners, owners, taken_over};
 pub use last_applied::{
     ANNOTATION as LAST_APPLIED, encode as encode_last_applied, read as read_last_applied,
 };
 use managed::Entry;
 use set::FieldSet;
+pub use versions::Versions;
+use versions::{Changes, SamePaths, Scheme};
 use walk::{Comparison, compare, reconciled};
 
 /// Fields that never have owners.
@@ -92,17 +96,31 @@ impl<'a> Writer<'a> {
 /// Records a create (`old` is `None`), update or patch in `new`'s `metadata.managedFields`. Never
 /// fails a write: if `new` does not match its type, the managers stay as they were.
 pub fn track_update(type_: TypeRef<'_>, old: Option<&Value>, new: &mut Value, writer: &Writer<'_>) {
-    let Some(Value::Object(metadata)) = new.get_mut("metadata") else {
-        return;
-    };
+    let managers = managers_after(&SamePaths, type_, old, new, writer);
+    set_managed_fields(new, managers);
+}
+
+/// The `managedFields` that [`track_update`] sets, for a kind whose `versions` may name a field
+/// differently. They also stay as they were if a conversion fails. `new` is left as it is.
+pub fn managers_after(
+    versions: &dyn Versions,
+    type_: TypeRef<'_>,
+    old: Option<&Value>,
+    new: &mut Value,
+    writer: &Writer<'_>,
+) -> Option<Value> {
+    // Set aside, so that the comparison does not walk through them.
+    let metadata = new.get_mut("metadata")?.as_object_mut()?;
     let given = metadata
         .shift_remove("managedFields")
         .filter(|list| !list.is_null());
 
+    let scheme = Scheme::new(type_, writer, versions);
     let before = old.and_then(managed_fields);
-    let tracked =
-        tracked(type_, old, new, given, before, writer).unwrap_or_else(|_| before.cloned());
-    set_managed_fields(new, tracked);
+    let managers = tracked(scheme, old, new, given.as_ref(), before, writer);
+
+    set_managed_fields(new, given);
+    managers.unwrap_or_else(|_| before.cloned())
 }
 
 /// A copy to edit. [`track_update`] puts `managedFields` back, which are often half of an object.
@@ -146,23 +164,24 @@ fn set_managed_fields(object: &mut Value, list: Option<Value>) {
 }
 
 fn tracked(
-    type_: TypeRef<'_>,
+    scheme: Scheme<'_>,
     old: Option<&Value>,
     new: &Value,
-    given: Option<Value>,
+    given: Option<&Value>,
     before: Option<&Value>,
     writer: &Writer<'_>,
-) -> Result<Option<Value>, String> {
+) -> Result<Option<Value>, ApiError> {
     // Clients change managers directly only through the object itself.
     let given = if writer.subresource.is_empty() {
         given
     } else {
         None
     };
-    if old.is_some() && managed::is_reset(given.as_ref()) {
+    if old.is_some() && managed::is_reset(given) {
         return Ok(None);
     }
 
+    let type_ = scheme.own.type_;
     let created;
     let from = match old {
         Some(old) => old,
@@ -172,15 +191,15 @@ fn tracked(
         }
     };
     let difference = visible(
-        compare(type_, Some(from), Some(new)).map_err(|error| error.to_string())?,
+        compare(type_, Some(from), Some(new)).map_err(|why| failed("compare objects", &why))?,
         writer,
     );
-    if difference.is_empty() && (given.is_none() || given.as_ref() == before) {
+    if difference.is_empty() && (given.is_none() || given == before) {
         return Ok(before.cloned());
     }
 
     // A client that drops or garbles the list does not change it.
-    let mut entries = managed::decode(given.as_ref()).unwrap_or_default();
+    let mut entries = managed::decode(given).unwrap_or_default();
     if entries.is_empty() {
         entries = managed::decode(before).unwrap_or_default();
     }
@@ -189,7 +208,12 @@ fn tracked(
         return Ok(None);
     }
 
-    record_update(type_, &mut entries, difference, writer);
+    let converted = match old {
+        Some(old) => scheme.convert_for(&entries, old, new)?,
+        None => Vec::new(),
+    };
+    let changes = Changes::new(scheme.own, difference, &converted, writer)?;
+    record_update(&mut entries, changes, writer);
     managed::join_ancient(&mut entries);
     Ok(managed::encode(entries))
 }
@@ -206,25 +230,20 @@ fn visible<'a>(difference: Comparison<'a>, writer: &Writer<'_>) -> Comparison<'a
 }
 
 /// Gives changed fields to the writer, and takes them from all others.
-fn record_update<'a>(
-    type_: TypeRef<'_>,
-    entries: &mut Vec<Entry<'a>>,
-    difference: Comparison<'a>,
-    writer: &Writer<'a>,
-) {
-    let Comparison {
-        removed,
-        modified,
-        added,
-    } = difference;
-    let changed = modified.union(added);
-
+fn record_update<'a>(entries: &mut Vec<Entry<'a>>, changes: Changes<'a>, writer: &Writer<'a>) {
     for entry in &mut *entries {
-        let fields = reconciled(std::mem::take(&mut entry.fields), type_);
-        entry.fields = fields.without(&changed).without(&removed);
+        let change = changes.in_version(entry.api_version);
+        let fields = reconciled(std::mem::take(&mut entry.fields), change.version.type_);
+        entry.fields = fields.without(&change.changed).without(&change.removed);
     }
+
+    let changed = changes.own.changed;
     if !changed.is_empty() {
         managed::add_update(entries, writer.entry(false, changed));
     }
     entries.retain(|entry| !entry.fields.is_empty());
+}
+
+fn failed(what: &str, why: &dyn std::fmt::Display) -> ApiError {
+    ApiError::new(500, "", format!("failed to {what}: {why}"))
 }

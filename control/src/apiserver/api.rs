@@ -25,6 +25,7 @@ mod rewrite;
 mod roles;
 mod size;
 mod unreadable;
+mod versions;
 mod webhooks;
 mod writes;
 

@@ -4,13 +4,14 @@ use serde_json::Value;
 
 use super::conflict::{self, Conflict};
 use super::element::is_same;
-use super::managed::{self, Entry};
-use super::merge::{merge, remove};
+use super::merge::merge;
+use super::prune::prune;
 use super::set::FieldSet;
-use super::walk::{Comparison, NoIdentity, compare, field_set, with_parents};
+use super::versions::{Changes, SamePaths, Scheme, Versions};
+use super::walk::{compare, field_set};
 use super::{
-    Writer, last_applied, managed_fields, record_update, set_managed_fields, unowned, validate,
-    visible,
+    Writer, failed, last_applied, managed, managed_fields, record_update, set_managed_fields,
+    unowned, validate, visible,
 };
 use crate::status::ApiError;
 use crate::types::TypeRef;
@@ -32,14 +33,24 @@ pub fn apply(
     writer: &Writer<'_>,
     force: bool,
 ) -> Result<Value, ApiError> {
+    apply_across(&SamePaths, type_, live, applied, writer, force)
+}
+
+/// [`apply`] for a kind whose `versions` may name a field differently.
+pub fn apply_across(
+    versions: &dyn Versions,
+    type_: TypeRef<'_>,
+    live: Option<&Value>,
+    applied: &Value,
+    writer: &Writer<'_>,
+    force: bool,
+) -> Result<Value, ApiError> {
     if managed_fields(applied).is_some() {
         return Err(ApiError::bad_request("metadata.managedFields must be nil"));
     }
     validate::check(type_, applied)?;
 
-    let failed = |what: &str, why: &dyn std::fmt::Display| {
-        ApiError::new(500, "", format!("failed to {what}: {why}"))
-    };
+    let scheme = Scheme::new(type_, writer, versions);
     let created = type_.empty();
     let mut base = live.unwrap_or(&created).clone();
     set_managed_fields(&mut base, None);
@@ -54,7 +65,8 @@ pub fn apply(
         let difference = compare(type_, Some(&created), Some(&base));
         let difference =
             difference.map_err(|e| failed("create manager for existing fields", &e))?;
-        record_update(type_, &mut entries, visible(difference, writer), &existing);
+        let changes = Changes::new(scheme.own, visible(difference, writer), &[], writer)?;
+        record_update(&mut entries, changes, &existing);
     }
 
     let own = field_set(type_, applied).map_err(|e| failed("get field set", &e))?;
@@ -69,22 +81,24 @@ pub fn apply(
     let merged = merge(type_, Some(&base), Some(applied))
         .map_err(|e| failed("merge config", &e))?
         .unwrap_or_default();
+    let owners: Vec<_> = entries.iter().chain([&entry]).collect();
     let mut object = match &last {
-        Some(last) => prune(type_, merged, &last.fields, &entries, &entry)
-            .map_err(|e| failed("prune fields", &e))?,
+        Some(last) => prune(scheme, &merged, last, &owners)?.unwrap_or(merged),
         None => merged,
     };
 
     let difference =
         compare(type_, Some(&base), Some(&object)).map_err(|e| failed("compare objects", &e))?;
-    let Comparison {
-        removed,
-        modified,
-        added,
-    } = visible(difference, writer);
-    let changed = modified.union(added);
+    let difference = visible(difference, writer);
+    let converted = if difference.is_empty() {
+        Vec::new()
+    } else {
+        scheme.convert_for(&entries, &base, &object)?
+    };
+    let changes = Changes::new(scheme.own, difference, &converted, writer)?;
+
     if !force {
-        let mut conflicts = conflict::find(&entries, &changed);
+        let mut conflicts = conflict::find(&entries, &changes);
         if writer.manager == KUBECTL && !conflicts.is_empty() {
             last_applied::allow(type_, &base, writer, &mut conflicts);
         }
@@ -94,9 +108,10 @@ pub fn apply(
     }
 
     for other in &mut entries {
+        let change = changes.in_version(other.api_version);
         other.fields = std::mem::take(&mut other.fields)
-            .without(&changed)
-            .without(&removed);
+            .without(&change.changed)
+            .without(&change.removed);
     }
 
     entry.fields = entry.fields.without(unowned());
@@ -113,35 +128,4 @@ pub fn apply(
     }
     set_managed_fields(&mut object, managers);
     Ok(object)
-}
-
-/// Removes what the manager applied last time (`last`), but not this time, and what nobody else
-/// owns.
-fn prune(
-    type_: TypeRef<'_>,
-    merged: Value,
-    last: &FieldSet<'_>,
-    others: &[Entry<'_>],
-    entry: &Entry<'_>,
-) -> Result<Value, NoIdentity> {
-    if last.is_empty() {
-        return Ok(merged);
-    }
-
-    let last = with_parents(last.clone(), type_);
-    let all = with_parents(field_set(type_, &merged)?, type_);
-    let owned = FieldSet::union_of(others.iter().map(|other| other.fields.clone()).collect())
-        .union(entry.fields.clone());
-
-    let without_last = remove(type_, &merged, &last);
-    let kept =
-        with_parents(field_set(type_, &without_last)?, type_).union(with_parents(owned, type_));
-    let without_unowned = remove(type_, &merged, &all.clone().without(&kept));
-    let kept = with_parents(field_set(type_, &without_unowned)?, type_);
-    // Items that nobody owns stay unless this manager applied them.
-    Ok(remove(
-        type_,
-        &merged,
-        &all.without(&kept).intersection(&last),
-    ))
 }

@@ -4,6 +4,7 @@ use serde_json::{Value, json};
 
 use super::managed::Entry;
 use super::set::FieldSet;
+use super::versions::Changes;
 use crate::status::ApiError;
 
 /// Fields of one manager that the configuration would change.
@@ -14,10 +15,11 @@ pub(super) struct Conflict<'a> {
 }
 
 /// What the managers would lose, sorted by manager.
-pub(super) fn find<'a>(entries: &[Entry<'a>], changed: &FieldSet<'_>) -> Vec<Conflict<'a>> {
-    let conflicts = entries
-        .iter()
-        .map(|entry| (entry, entry.fields.intersection(changed)));
+pub(super) fn find<'a>(entries: &[Entry<'a>], changes: &Changes<'_>) -> Vec<Conflict<'a>> {
+    let conflicts = entries.iter().map(|entry| {
+        let changed = &changes.in_version(entry.api_version).changed;
+        (entry, entry.fields.intersection(changed))
+    });
     let mut conflicts: Vec<_> = conflicts.filter(|(_, fields)| !fields.is_empty()).collect();
     conflicts.sort_unstable_by_key(|(entry, _)| entry.identity());
     conflicts

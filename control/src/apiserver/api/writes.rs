@@ -10,7 +10,7 @@ use kontiki_kinds::catalog::json_fields::set_meta;
 use kontiki_kinds::catalog::{Context, Kind, Target, User};
 use kontiki_kinds::verbs;
 use kontiki_kinds::verbs::{DeleteOptions, Deletion, Update};
-use kontiki_schema::apply;
+use kontiki_schema::apply::{self, Versions};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::Value;
@@ -97,23 +97,6 @@ impl WriteOptions {
         }
     }
 
-    /// Runs before admission: what the server fills in belongs to no manager, so any apply may set
-    /// it later.
-    fn track(&self, kind: &Kind, old: Option<&Value>, new: &mut Value, now: &str) {
-        let has_managers = self
-            .restoration
-            .as_ref()
-            .is_some_and(|undo| undo.has_managers);
-        if !self.is_apply && !has_managers {
-            apply::track_update(
-                kind.type_ref(),
-                old,
-                new,
-                &self.writer(kind, &kind.api_version(), now),
-            );
-        }
-    }
-
     pub(super) fn attributes<'a>(
         &'a self,
         operation: Operation,
@@ -136,7 +119,7 @@ impl WriteOptions {
     }
 }
 
-type Edit<'a> = &'a (dyn Fn(&Value, &Context) -> Result<Value, ApiError> + Sync);
+type Edit<'a> = &'a (dyn Fn(&Value, &Context, &dyn Versions) -> Result<Value, ApiError> + Sync);
 
 /// Result of a deletion.
 #[derive(Debug)]
@@ -192,7 +175,7 @@ impl Api {
         let unversioned = verbs::check_unversioned(&body);
         let mut object = verbs::prepare_create(kind, namespace, body, &ctx)?;
         merge_owners(&mut object, None, Stage::Requested, &options.warnings);
-        options.track(kind, None, &mut object, &ctx.now);
+        self.track(kind, options, None, &mut object, &ctx.now).await;
 
         let name = typed::metadata(&object).name().to_owned();
         let key = ObjectKey::new(kind, if kind.namespaced { namespace } else { None }, &name);
@@ -225,6 +208,31 @@ impl Api {
         }
     }
 
+    /// Records the writer in `managedFields`. Runs before admission: what the server fills in
+    /// belongs to no manager, so any apply may set it later.
+    async fn track(
+        &self,
+        kind: &Kind,
+        options: &WriteOptions,
+        old: Option<&Value>,
+        new: &mut Value,
+        now: &str,
+    ) {
+        let restoration = options.restoration.as_ref();
+        if options.is_apply || restoration.is_some_and(|undo| undo.has_managers) {
+            return;
+        }
+
+        let api_version = kind.api_version();
+        let writer = options.writer(kind, &api_version, now);
+        let managers = self
+            .with_versions(kind, |versions| {
+                apply::managers_after(versions, kind.type_ref(), old, new, &writer)
+            })
+            .await;
+        set_meta(new, "managedFields", managers);
+    }
+
     async fn create_dry(&self, key: ObjectKey<'_>, object: Value) -> Result<Value, ApiError> {
         match self.read(key).await {
             Ok(_) => Err(ApiError::already_exists(
@@ -246,11 +254,13 @@ impl Api {
         options: &WriteOptions,
         edit: impl Fn(&Value, &Context) -> Result<Value, ApiError> + Sync,
     ) -> Result<Value, ApiError> {
-        self.modify_by(key, target, options, &edit).await
+        self.modify_by(key, target, options, &|old, ctx, _| edit(old, ctx))
+            .await
     }
 
-    /// Not generic, so that it is compiled once instead of once per caller.
-    async fn modify_by(
+    /// [`Self::modify`] for an edit that converts objects. Not generic, so that it is compiled once
+    /// instead of once per caller.
+    pub(crate) async fn modify_by(
         &self,
         key: ObjectKey<'_>,
         target: Target,
@@ -302,14 +312,17 @@ impl Api {
     ) -> Result<Option<Update>, ApiError> {
         let kind = key.kind;
         let old = &base.object;
-        let mut new =
-            verbs::prepare_update(kind, key.namespace, old, edit(old, ctx)?, target, ctx)?;
+        let edited = self
+            .with_versions(kind, |versions| edit(old, ctx, versions))
+            .await?;
+        let mut new = verbs::prepare_update(kind, key.namespace, old, edited, target, ctx)?;
 
         let write = options.attributes(Operation::Update, key, Some(old));
         if !options.is_patch {
             merge_owners(&mut new, Some(old), Stage::Requested, &options.warnings);
         }
-        options.track(kind, Some(old), &mut new, &ctx.now);
+        self.track(kind, options, Some(old), &mut new, &ctx.now)
+            .await;
         self.admission().mutate(options, &write, &mut new).await?;
         merge_owners(&mut new, Some(old), Stage::Mutated, &options.warnings);
 

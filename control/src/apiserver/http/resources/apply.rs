@@ -40,14 +40,21 @@ impl Resources {
         let applied = configuration(call, key, &key.kind.gvk(), &raw)?;
 
         let api_version = key.kind.api_version();
-        let merge = |live: Option<&Value>, ctx: &Context| {
+        let merge = |live: Option<&Value>, ctx: &Context, versions: &dyn apply::Versions| {
             match live {
                 Some(live) => check_patched_uid(key.kind, &applied, live)?,
                 None => refuse_uid(key, &applied)?,
             }
             let writer = options.writer(key.kind, &api_version, &ctx.now);
             body::blocking(raw.len(), || {
-                apply::apply(key.kind.type_ref(), live, &applied, &writer, force)
+                apply::apply_across(
+                    versions,
+                    key.kind.type_ref(),
+                    live,
+                    &applied,
+                    &writer,
+                    force,
+                )
             })
         };
 
@@ -56,7 +63,9 @@ impl Resources {
             _ => (
                 StatusCode::OK,
                 self.api
-                    .modify(key, target, &options, |old, ctx| merge(Some(old), ctx))
+                    .modify_by(key, target, &options, &|old, ctx, versions| {
+                        merge(Some(old), ctx, versions)
+                    })
                     .await?,
             ),
         };

@@ -12,6 +12,7 @@ use kontiki_kinds::verbs::list::{ListOptions, Query, WatchOptions, flag, number,
 use kontiki_kinds::verbs::table::Include;
 use kontiki_kinds::verbs::{DeleteOptions, check_uid, set_meta};
 use kontiki_scheduler::epoch;
+use kontiki_schema::apply::Versions;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed;
 use serde_json::{Value, json};
@@ -24,7 +25,8 @@ use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
 use crate::{clock, limits};
 
 /// Derives the object to write from the current one, if there is any.
-type EditOrCreate<'a> = &'a (dyn Fn(Option<&Value>, &Context) -> Result<Value, ApiError> + Sync);
+type EditOrCreate<'a> =
+    &'a (dyn Fn(Option<&Value>, &Context, &dyn Versions) -> Result<Value, ApiError> + Sync);
 
 impl Resources {
     pub(crate) async fn resource(
@@ -236,7 +238,7 @@ impl Resources {
         }
 
         let (code, object) = if target == Target::Main && kind.strategy.allows_create_on_update() {
-            let edit = |old: Option<&Value>, _: &Context| {
+            let edit = |old: Option<&Value>, _: &Context, _: &dyn Versions| {
                 if old.is_none() {
                     check_uid(kind, key.name, &object, "")?;
                 }
@@ -263,7 +265,9 @@ impl Resources {
         for _ in 0..limits::CONFLICT_RETRIES_MAX {
             match self
                 .api
-                .modify(key, Target::Main, options, |old, ctx| edit(Some(old), ctx))
+                .modify_by(key, Target::Main, options, &|old, ctx, versions| {
+                    edit(Some(old), ctx, versions)
+                })
                 .await
             {
                 Err(error) if error.code == 404 => {}
@@ -271,7 +275,11 @@ impl Resources {
             }
 
             self.authorize_create(call, key).await?;
-            let mut new = edit(None, &clock::context(&call.user))?;
+            let ctx = clock::context(&call.user);
+            let mut new = self
+                .api
+                .with_versions(key.kind, |versions| edit(None, &ctx, versions))
+                .await?;
             // As upstream: only a UID ties the request to an object that is gone.
             set_meta(&mut new, "resourceVersion", None);
             match self.api.create(key.kind, key.namespace, new, options).await {

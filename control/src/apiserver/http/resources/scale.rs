@@ -8,6 +8,7 @@ use kontiki_kinds::catalog::{Kind, Target};
 use kontiki_kinds::verbs::list::flag;
 use kontiki_kinds::verbs::{check_path, check_type_of, check_uid};
 use kontiki_schema::Gvk;
+use kontiki_schema::apply::{Versions, apply_across};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
@@ -75,13 +76,14 @@ impl Resources {
             let mut wanted = match &change {
                 Change::Replace(scale) => scale.clone(),
                 Change::Patch(patch) => patch.apply(&present, &gvk)?,
-                Change::Apply(applied) => merge(
-                    key.kind,
-                    &mut object,
-                    applied,
-                    &options,
-                    flag(&call.query, "force"),
-                )?,
+                Change::Apply(applied) => {
+                    let force = flag(&call.query, "force");
+                    self.api
+                        .with_versions(key.kind, |versions| {
+                            merge(versions, key.kind, &mut object, applied, &options, force)
+                        })
+                        .await?
+                }
             };
 
             check_type_of("autoscaling", "v1", "Scale", &mut wanted)?;
@@ -128,6 +130,7 @@ impl Resources {
 /// managers compete with those of the object. Updates the object's managed fields, and returns the
 /// new Scale.
 fn merge(
+    versions: &dyn Versions,
     kind: &Kind,
     object: &mut Value,
     applied: &Value,
@@ -143,7 +146,8 @@ fn merge(
     }
 
     let writer = options.writer(kind, &api_version, &now);
-    let merged = kontiki_schema::apply::apply(
+    let merged = apply_across(
+        versions,
         kind.type_ref(),
         Some(object),
         &configuration,
