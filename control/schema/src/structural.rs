@@ -37,7 +37,9 @@ use serde_json::Value;
 
 pub use self::columns::Columns;
 pub use self::defaults::apply_defaults;
-pub use self::definition::{default_definition, definition_warnings, validate_definition};
+pub use self::definition::{
+    Approval, default_definition, definition_warnings, validate_definition,
+};
 pub use self::lists::validate_lists;
 pub use self::metadata::{Origin, validate_embedded};
 pub use self::prune::{prune, prune_nulls};

@@ -14,6 +14,7 @@ mod schemas;
 pub mod version;
 
 pub use conversion::ConversionWebhook;
+pub(crate) use conversion::invalid_ca_bundle;
 pub use known_definitions::KnownDefinitions;
 pub use resource::CustomResource;
 

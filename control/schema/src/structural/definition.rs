@@ -10,6 +10,8 @@ mod versions;
 
 mod conversion;
 
+mod approval;
+
 mod schema;
 mod structure;
 
@@ -22,6 +24,7 @@ use std::collections::HashSet;
 
 use serde_json::{Map, Value, json};
 
+pub use approval::Approval;
 pub use warnings::definition_warnings;
 
 use super::errors;
@@ -30,8 +33,6 @@ use crate::typed::apiextensions_v1 as v1;
 
 type Definition<'a> = v1::CustomResourceDefinition<'a>;
 type Spec<'a> = v1::CustomResourceDefinitionSpec<'a>;
-
-const APPROVAL: &str = "api-approved.kubernetes.io";
 
 /// Fills in a definition's defaults. The storage version also becomes one of the stored versions.
 pub fn default_definition(definition: &mut Value) {
@@ -114,7 +115,7 @@ pub fn validate_definition(definition: &Value, old: Option<&Value>) -> Vec<Field
         &mut errors,
     );
     check_stored_versions(definition, &mut errors);
-    check_approval(definition, old, &mut errors);
+    approval::check(definition, old, &mut errors);
 
     // A definition that has it already may keep it.
     if spec.preserve_unknown_fields()
@@ -185,62 +186,6 @@ fn check_stored_versions(definition: Definition<'_>, errors: &mut Vec<FieldError
             );
             errors.push(invalid(format!("{field}[{at}]"), name, &why));
         }
-    }
-}
-
-/// Groups of the Kubernetes project need an approval.
-fn check_approval(
-    definition: Definition<'_>,
-    old: Option<Definition<'_>>,
-    errors: &mut Vec<FieldError>,
-) {
-    let group = definition.spec().group();
-    let is_protected = ["k8s.io", "kubernetes.io"].iter().any(|domain| {
-        group
-            .strip_suffix(domain)
-            .is_some_and(|rest| rest.is_empty() || rest.ends_with('.'))
-    });
-    let approval = approval(definition);
-    if !is_protected || old.is_some_and(|old| self::approval(old) == approval) {
-        return;
-    }
-
-    let field = format!("metadata.annotations[{APPROVAL}]");
-    let see = "see https://github.com/kubernetes/enhancements/pull/1111";
-    let must = format!("protected groups must have approval annotation {APPROVAL:?}");
-    match approval {
-        Approval::Given => {}
-        Approval::Missing => errors.push(FieldError::required(field, &format!("{must}, {see}"))),
-        Approval::Invalid => {
-            let why = format!(
-                r#"{must} with either a URL or a reason starting with "unapproved", {see}"#
-            );
-            let given = definition.metadata().annotations().get(APPROVAL);
-            errors.push(invalid(field, given, &why));
-        }
-    }
-}
-
-#[derive(Clone, Copy, Debug, PartialEq, Eq)]
-enum Approval {
-    /// Or bypassed, with a reason.
-    Given,
-    Missing,
-    Invalid,
-}
-
-fn approval(definition: Definition<'_>) -> Approval {
-    let annotations = definition.metadata().annotations();
-    let text = annotations.get(APPROVAL).unwrap_or_default();
-    let has_host = text
-        .split_once("://")
-        .is_some_and(|(_, rest)| !rest.is_empty() && !rest.starts_with('/'));
-    match text {
-        "" => Approval::Missing,
-        _ if text.starts_with("unapproved") || (has_host && super::formats::is_uri(text)) => {
-            Approval::Given
-        }
-        _ => Approval::Invalid,
     }
 }
 

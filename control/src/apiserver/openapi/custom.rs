@@ -1,17 +1,30 @@
 //! Schemas of custom resources, from the `openAPIV3Schema` of their definition.
 
 use kontiki_kinds::catalog::Kind;
+use kontiki_schema::typed::apiextensions_v1::CustomResourceDefinitionVersion;
 use serde_json::{Map, Value, json};
 
 use super::built_in::OBJECT_META;
 use super::components::REFERENCE;
 
+pub(super) const SELECTABLE_FIELDS: &str = "x-kubernetes-selectable-fields";
+
 /// The schema of a custom kind and its name; `None` for a built-in one.
 pub(super) fn schema(kind: &Kind) -> Option<(String, Value)> {
-    let mut schema = kind.strategy.custom()?.version()["schema"]["openAPIV3Schema"].take();
+    let mut version = kind.strategy.custom()?.version();
+    let mut schema = version["schema"]["openAPIV3Schema"].take();
     let group: Vec<&str> = kind.group.split('.').rev().collect();
     add_embedded(&mut schema);
     add_type_and_metadata(schema.as_object_mut()?);
+
+    let selectable = CustomResourceDefinitionVersion::of(&version).selectable_fields();
+    if !selectable.is_empty() {
+        let paths = selectable
+            .iter()
+            .map(|field| field.json_path().trim_start_matches('.'));
+        schema[SELECTABLE_FIELDS] = paths.map(|path| json!({"fieldPath": path})).collect();
+    }
+
     Some((
         format!("{}.{}.{}", group.join("."), kind.version, kind.kind),
         schema,

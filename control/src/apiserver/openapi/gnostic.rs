@@ -194,7 +194,13 @@ fn extension(out: &mut Vec<u8>, tag: u32, name: &str, value: &Value) {
     assert!(name.starts_with("x-"), "unsupported keyword {name}");
     message(out, tag, |out| {
         bytes(out, 1, name.as_bytes());
-        any(out, 2, value);
+        if name == super::custom::SELECTABLE_FIELDS {
+            // Kubernetes' tests compare this one as text. JSON is faster to write for the others.
+            let yaml = kontiki_schema::yaml::to_string(value);
+            message(out, 2, |out| bytes(out, 2, yaml.as_bytes()));
+        } else {
+            any(out, 2, value);
+        }
     });
 }
 

@@ -5,7 +5,7 @@ use kontiki_schema::structural::{default_definition, validate_definition};
 use kontiki_schema::typed::{self, apiextensions_v1};
 use serde_json::{Value, json};
 
-use crate::catalog::custom::{CLEANUP, conditions};
+use crate::catalog::custom::{CLEANUP, conditions, invalid_ca_bundle};
 use crate::catalog::json_fields::{keep_field, set_meta};
 use crate::catalog::{Context, Strategy, Target};
 
@@ -41,7 +41,17 @@ impl Strategy for CustomResourceDefinition {
             return Vec::new();
         }
 
-        validate_definition(new, Some(old))
+        let mut errors = validate_definition(new, Some(old));
+        // A placeholder must not replace the bundle of a kind that is in use.
+        if conditions::is_true(old, "Established") && invalid_ca_bundle(old).is_none() {
+            errors.extend(invalid_ca_bundle(new));
+        }
+        errors
+    }
+
+    /// Upstream marks a definition on a path of its own, which ignores the policy.
+    fn propagates_deletion(&self) -> bool {
+        false
     }
 
     fn allows_unconditional_update(&self) -> bool {

@@ -1,9 +1,12 @@
 //! Conditions of a CustomResourceDefinition.
 
+use kontiki_schema::structural::Approval;
 use kontiki_schema::typed::apiextensions_v1::{
     CustomResourceDefinition, CustomResourceDefinitionCondition as Condition,
 };
 use serde_json::{Value, json};
+
+const APPROVED: &str = "KubernetesAPIApprovalPolicyConformant";
 
 /// Whether a condition has the status `True`.
 pub fn is_true(definition: &Value, condition: &str) -> bool {
@@ -51,4 +54,26 @@ pub fn set(
         Some(found) => *found = new,
         None => conditions.push(new),
     }
+}
+
+/// Whether [`set_approval`] has nothing to change.
+pub(super) fn shows_approval(definition: &Value) -> bool {
+    Approval::of(CustomResourceDefinition::of(definition)).is_none_or(|(_, message)| {
+        find(definition, APPROVED).is_some_and(|found| Condition::of(found).message() == message)
+    })
+}
+
+/// Says whether a definition in a group of the Kubernetes project is approved.
+pub(super) fn set_approval(definition: &mut Value, now: &str) {
+    let Some((approval, message)) = Approval::of(CustomResourceDefinition::of(definition)) else {
+        return;
+    };
+
+    let (status, reason) = match approval {
+        Approval::Given => ("True", "ApprovedAnnotation"),
+        Approval::Bypassed => ("False", "UnapprovedAnnotation"),
+        Approval::Missing => ("False", "MissingAnnotation"),
+        Approval::Invalid => ("False", "InvalidAnnotation"),
+    };
+    set(definition, APPROVED, status, reason, &message, now);
 }

@@ -1,8 +1,12 @@
 //! Conversion between the versions of a custom resource by a webhook: `ConversionReview` requests,
 //! and the checks of its answers. The API server sends them.
 
+use base64::Engine as _;
+use base64::engine::general_purpose::STANDARD;
 use kontiki_encodings::invalid::Invalid;
+use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{apiextensions_v1, meta_v1};
+use kontiki_tls::Roots;
 use serde_json::{Value, json};
 
 use crate::catalog::json_fields::{meta, set_meta, text};
@@ -149,6 +153,19 @@ impl ConversionWebhook {
             (_, message) => Err(ReviewError::Refused(message.to_owned())),
         }
     }
+}
+
+/// The error if a definition's `caBundle` holds no certificate, as is usual until one is injected.
+pub(crate) fn invalid_ca_bundle(definition: &Value) -> Option<FieldError> {
+    let spec = apiextensions_v1::CustomResourceDefinition::of(definition).spec();
+    let bundle = spec.conversion().webhook().client_config().ca_bundle();
+    let is_valid = STANDARD
+        .decode(bundle)
+        .is_ok_and(|pem| pem.is_empty() || Roots::from_pem(&pem).is_ok());
+
+    let field = "spec.conversion.webhookClientConfig.caBundle";
+    let why = "unable to load root certificates: unable to parse bytes as PEM block";
+    (!is_valid).then(|| FieldError::invalid(field, &bundle.into(), why))
 }
 
 fn check(new: &Value, old: &Value, api_version: &str) -> Result<(), Invalid> {

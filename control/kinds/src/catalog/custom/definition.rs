@@ -121,7 +121,9 @@ impl Definition {
         let name = version.name();
         let kind = names.kind();
         let resource = names.plural();
-        let verbs = if is_true(&self.head, "Terminating") {
+        // The condition ends with the last object, but other finalizers may hold the definition.
+        let is_deleted = self.typed().metadata().deletion_timestamp().is_some();
+        let verbs = if is_deleted || is_true(&self.head, "Terminating") {
             &FINAL_VERBS[..]
         } else {
             &VERBS[..]

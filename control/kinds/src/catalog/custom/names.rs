@@ -8,6 +8,7 @@ use kontiki_schema::typed::apiextensions_v1::{
 use serde_json::{Map, Value};
 
 use super::conditions::{self, is_true};
+use super::invalid_ca_bundle;
 
 /// The names in use in a group.
 #[derive(Debug, Default)]
@@ -38,11 +39,14 @@ pub fn is_settled(definition: &Value) -> bool {
     view.spec().names() == view.status().accepted_names()
         && is_true(definition, "NamesAccepted")
         && is_true(definition, "Established")
+        && conditions::shows_approval(definition)
 }
 
-/// Accepts the requested names that are free, and sets the conditions `NamesAccepted` and
-/// `Established`.
+/// Accepts the requested names that are free, and sets the conditions: `NamesAccepted`,
+/// `Established`, and that of the approval.
 pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
+    conditions::set_approval(definition, now);
+
     let view = CustomResourceDefinition::of(definition);
     let requested = view.spec().names().json().clone();
     let accepted = view.status().accepted_names().json().clone();
@@ -76,15 +80,7 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
             now,
         );
         if !is_true(definition, "Established") {
-            let message = "the initial names have been accepted";
-            conditions::set(
-                definition,
-                "Established",
-                "True",
-                "InitialNamesAccepted",
-                message,
-                now,
-            );
+            establish(definition, now);
         }
         return;
     };
@@ -101,6 +97,22 @@ pub fn accept(definition: &mut Value, used: &UsedNames, now: &str) {
             now,
         );
     }
+}
+
+fn establish(definition: &mut Value, now: &str) {
+    let (status, reason, message) = match invalid_ca_bundle(definition) {
+        Some(_) => (
+            "False",
+            "InvalidCABundle",
+            "The conversion webhook CABundle is invalid",
+        ),
+        None => (
+            "True",
+            "InitialNamesAccepted",
+            "the initial names have been accepted",
+        ),
+    };
+    conditions::set(definition, "Established", status, reason, message, now);
 }
 
 fn copy(from: &Value, field: &str, to: &mut Map<String, Value>) {

@@ -117,7 +117,10 @@ impl Resources {
             }
             "watch" => self.watch(&call, kind, namespace, None).await,
             // Across namespaces, objects can only be read.
-            _ if kind.namespaced && namespace.is_none() => Err(ApiError::method_not_allowed()),
+            _ if kind.namespaced && namespace.is_none() => Err(match kind.strategy.custom() {
+                Some(_) => ApiError::unknown_resource(),
+                None => ApiError::method_not_allowed(),
+            }),
             "create" => self.create(call, kind, namespace, body).await,
             "deletecollection" => self.delete_collection(call, kind, namespace, body).await,
             _ => Err(ApiError::method_not_allowed()),
@@ -275,6 +278,7 @@ impl Resources {
             }
 
             self.authorize_create(call, key).await?;
+            check_verb(key.kind, "create")?;
             let ctx = clock::context(&call.user);
             let mut new = self
                 .api
