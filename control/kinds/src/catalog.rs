@@ -74,6 +74,7 @@ pub use self::columns::{
 };
 pub use self::definition::{Kind, Subresource};
 pub use self::pod_network::PodNetwork;
+pub use self::scale::SCALE;
 pub use self::strategy::Strategy;
 pub use self::target::Target;
 pub use self::user::User;

@@ -30,6 +30,7 @@ mod route;
 mod seats;
 mod undo;
 mod websocket;
+mod yaml;
 
 use std::net::{IpAddr, Ipv4Addr};
 use std::sync::Arc;

@@ -56,7 +56,7 @@ pub fn table(
         .collect();
     let rows: Vec<Value> = objects
         .iter()
-        .map(|object| row(kind, object, include, now))
+        .map(|object| row(kind, version, object, include, now))
         .collect();
 
     json!({
@@ -68,7 +68,7 @@ pub fn table(
     })
 }
 
-fn row(kind: &Kind, object: &Value, include: Include, now: &str) -> Value {
+fn row(kind: &Kind, version: &str, object: &Value, include: Include, now: &str) -> Value {
     let mut row = Map::new();
     row.insert(
         "cells".into(),
@@ -81,7 +81,7 @@ fn row(kind: &Kind, object: &Value, include: Include, now: &str) -> Value {
 
     let shown = match include {
         Include::None => Value::Null,
-        Include::Metadata => partial(object, "v1"),
+        Include::Metadata => partial(object, version),
         Include::Object => object.clone(),
     };
     row.insert("object".into(), shown);

@@ -19,19 +19,13 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     let mut raw = Vec::new();
     match (table.kind(gvk), gvk.kind.strip_suffix("List")) {
         (Some(message), _) => fields(&mut raw, message, object, &[])?,
+        (None, _) if gvk.group == "meta.k8s.io" => raw = partial(object, gvk)?,
         // Lists are not in the table. Each is {1: ListMeta, 2: items}.
         (None, Some(item)) => {
             let item = table.kind(&Gvk::new(&gvk.group, &gvk.version, item))?;
-            let metadata = object.get("metadata").and_then(Value::as_object);
-            let mut bytes = Vec::new();
-            fields(
-                &mut bytes,
-                table.named("meta.v1.ListMeta")?,
-                metadata.unwrap_or(&Map::new()),
-                &[],
-            )?;
-            put_bytes(&mut raw, 1, &bytes);
+            raw = metadata(1, "meta.v1.ListMeta", object)?;
 
+            let mut bytes = Vec::new();
             for object in object
                 .get("items")
                 .and_then(Value::as_array)
@@ -58,6 +52,39 @@ pub fn encode(object: &Value, gvk: &Gvk) -> Option<Vec<u8>> {
     let mut out = MAGIC.to_vec();
     put_bytes(&mut out, 1, &type_meta);
     put_bytes(&mut out, 2, &raw);
+    Some(out)
+}
+
+/// `PartialObjectMetadata` and its list, which are not in the table either.
+fn partial(object: &Map<String, Value>, gvk: &Gvk) -> Option<Vec<u8>> {
+    const OBJECT_META: &str = "meta.v1.ObjectMeta";
+    let (metadata_tag, items_tag) = match (gvk.kind.as_str(), gvk.version.as_str()) {
+        ("PartialObjectMetadata", _) => return metadata(1, OBJECT_META, object),
+        ("PartialObjectMetadataList", "v1beta1") => (2, 1),
+        ("PartialObjectMetadataList", _) => (1, 2),
+        _ => return None,
+    };
+
+    let mut out = metadata(metadata_tag, "meta.v1.ListMeta", object)?;
+    for item in object.get("items")?.as_array()? {
+        put_bytes(
+            &mut out,
+            items_tag,
+            &metadata(1, OBJECT_META, item.as_object()?)?,
+        );
+    }
+    Some(out)
+}
+
+/// The `metadata` of an object or a list, as the field `tag` of the type `message`.
+fn metadata(tag: u16, message: &str, object: &Map<String, Value>) -> Option<Vec<u8>> {
+    let mut bytes = Vec::new();
+    if let Some(Value::Object(metadata)) = object.get("metadata") {
+        fields(&mut bytes, Table::get().named(message)?, metadata, &[])?;
+    }
+
+    let mut out = Vec::new();
+    put_bytes(&mut out, tag, &bytes);
     Some(out)
 }
 

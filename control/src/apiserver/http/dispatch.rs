@@ -23,9 +23,10 @@ use kontiki_schema::status::ApiError;
 use super::audit::Trail;
 use super::gate::session::Session;
 use super::metrics::Labels;
+use super::negotiate::{self, Encoding};
 use super::route::{ResourcePath, Route, route, verb};
 use super::undo::Undoing;
-use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats};
+use super::{Call, HandlerResult, HttpServer, Peer, body, gzip, protobuf, respond, seats, yaml};
 use crate::apiserver::fairness::Schema;
 use crate::join::client::messages;
 use crate::{clock, limits};
@@ -57,8 +58,8 @@ impl HttpServer {
     pub(crate) async fn handle(self, request: Request<Body>, peer: Peer) -> Response<Body> {
         let method = request.method().clone();
         let uri = request.uri().clone();
-        // The body that another server sends may have any size.
-        let needs_protobuf = protobuf::is_required(request.headers()) && !self.is_forwarded(&uri);
+        let response_encoding = negotiate::response_encoding(request.headers());
+        let error_encoding = negotiate::error_encoding(request.headers());
         let accepts_gzip = gzip::is_accepted(request.headers());
 
         let mut exchange = Exchange {
@@ -87,9 +88,16 @@ impl HttpServer {
         if let Some(trail) = exchange.trail.take() {
             response = trail.response(response, error.as_ref());
         }
-        if needs_protobuf && error.is_none() {
-            response = protobuf::convert(response).await;
-        }
+        let encoding = if error.is_some() {
+            error_encoding
+        } else {
+            response_encoding
+        };
+        response = match encoding {
+            Encoding::Protobuf if self.is_own_api(&uri) => protobuf::convert(response).await,
+            Encoding::Yaml if self.is_own_api(&uri) => yaml::convert(response).await,
+            _ => response,
+        };
         if accepts_gzip {
             response = gzip::compress(response).await;
         }
@@ -373,10 +381,14 @@ impl HttpServer {
         })
     }
 
-    fn is_forwarded(&self, uri: &Uri) -> bool {
+    /// Whether this server answers with an API object. The body that another server sends may have
+    /// any size.
+    fn is_own_api(&self, uri: &Uri) -> bool {
         match route(uri.path()) {
-            Route::Resource(path) if path.subresource.as_deref() == Some("proxy") => true,
-            other => self.inner.aggregator.aggregated(&other).is_some(),
+            Route::Resource(path) if path.subresource.as_deref() == Some("proxy") => false,
+            other => {
+                uri.path().starts_with("/api") && self.inner.aggregator.aggregated(&other).is_none()
+            }
         }
     }
 

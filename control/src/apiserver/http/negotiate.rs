@@ -5,21 +5,24 @@ use http::header::{ACCEPT, CONTENT_TYPE};
 use kontiki_kinds::verbs::table::Include;
 use kontiki_schema::status::ApiError;
 
-use super::protobuf;
+use super::protobuf::{self, PROTOBUF};
 use crate::apiserver::openapi;
 
-/// The format of a response.
+pub(super) const JSON: &str = "application/json";
+pub(super) const YAML: &str = "application/yaml";
+
+/// What a response shows. Handlers write it as JSON; see [`response_encoding`].
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Format {
+    /// The object itself.
     Json,
-    Yaml,
     /// API version (`v1` or `v1beta1`), and how much of the object each row contains.
     Table(&'static str, Include),
-    /// API version, and whether the items of a list name their kind.
-    Partial(&'static str, bool),
+    /// Only the metadata, in this API version.
+    Partial(&'static str),
 }
 
-/// The encoding of a request body.
+/// The encoding of a body.
 #[derive(Clone, Copy, Debug, PartialEq, Eq)]
 pub(crate) enum Encoding {
     Json,
@@ -32,50 +35,102 @@ pub(crate) enum Encoding {
 /// # Errors
 /// 406 if there is none.
 pub(crate) fn response_format(headers: &HeaderMap, include: Include) -> Result<Format, ApiError> {
-    let accept = headers
-        .get(ACCEPT)
-        .and_then(|v| v.to_str().ok())
-        .unwrap_or("*/*");
-    for clause in accept.split(',') {
-        let mut parts = clause.split(';').map(str::trim);
-        let media = parts.next().unwrap_or_default();
-        let parameter = |name: &str| {
-            clause
-                .split(';')
-                .skip(1)
-                .map(str::trim)
-                .find_map(|p| p.strip_prefix(name)?.strip_prefix('='))
-        };
-
-        let yaml = media == "application/yaml";
-        // `protobuf` converts the response if the client does not accept JSON.
-        let is_json = matches!(media, "" | "*/*" | "application/*" | "application/json");
-        if !yaml && !is_json && !protobuf::is_required(headers) {
-            continue;
-        }
-
-        let version = match parameter("v") {
-            None | Some("v1") => "v1",
-            Some("v1beta1") => "v1beta1",
-            Some(_) => continue,
-        };
-        match parameter("as") {
-            None if yaml => return Ok(Format::Yaml),
-            None => return Ok(Format::Json),
-            Some("Table") => return Ok(Format::Table(version, include)),
-            Some("PartialObjectMetadata" | "PartialObjectMetadataList") => {
-                // In protobuf, items carry no kind, so clients that prefer it expect none.
-                return Ok(Format::Partial(
-                    version,
-                    !accept.starts_with(protobuf::PROTOBUF),
-                ));
-            }
-            Some(_) => {}
-        }
+    match choices(headers).next() {
+        Some((Format::Table(version, _), _)) => Ok(Format::Table(version, include)),
+        Some((format, _)) => Ok(format),
+        None => Err(not_acceptable(&[JSON, YAML, PROTOBUF])),
     }
+}
 
-    let why = "only the following media types are accepted: application/json, application/yaml";
-    Err(ApiError::new(406, "NotAcceptable", why))
+/// The encoding to which a successful response is converted.
+pub(super) fn response_encoding(headers: &HeaderMap) -> Encoding {
+    choices(headers)
+        .next()
+        .map_or(Encoding::Json, |(_, encoding)| encoding)
+}
+
+/// The same for an error, which cannot be shown as a Table or as metadata.
+pub(super) fn error_encoding(headers: &HeaderMap) -> Encoding {
+    choices(headers)
+        .find(|(format, _)| *format == Format::Json)
+        .map_or(Encoding::Json, |(_, encoding)| encoding)
+}
+
+/// For custom resources, of which only the metadata exist in protobuf.
+///
+/// # Errors
+/// 406 if the client needs more than that.
+pub(super) fn refuse_protobuf(headers: &HeaderMap) -> Result<(), ApiError> {
+    match choices(headers).next() {
+        Some((Format::Json, Encoding::Protobuf)) => Err(not_acceptable(&[JSON, YAML])),
+        _ => Ok(()),
+    }
+}
+
+/// For watches.
+///
+/// # Errors
+/// 406 for YAML, which has no framing for events.
+pub(super) fn refuse_yaml(headers: &HeaderMap) -> Result<(), ApiError> {
+    match response_encoding(headers) {
+        Encoding::Yaml => Err(not_acceptable(&[
+            "application/json;stream=watch",
+            protobuf::STREAM,
+        ])),
+        Encoding::Json | Encoding::Protobuf => Ok(()),
+    }
+}
+
+pub(super) fn not_acceptable(supported: &[&str]) -> ApiError {
+    let supported = supported.join(", ");
+    let why = format!("only the following media types are accepted: {supported}");
+    ApiError::new(406, "NotAcceptable", why)
+}
+
+/// The clauses of `Accept` that are served, in the client's order.
+fn choices(headers: &HeaderMap) -> impl Iterator<Item = (Format, Encoding)> {
+    let accept = headers.get(ACCEPT).and_then(|value| value.to_str().ok());
+    let clauses = accept.unwrap_or("*/*").split(',');
+
+    clauses
+        .filter_map(parse_clause)
+        .filter(move |choice| match choice {
+            (Format::Table(..), Encoding::Protobuf) => false,
+            // The caches hold whole objects ready as JSON.
+            (Format::Json, Encoding::Protobuf) => protobuf::is_required(headers),
+            _ => true,
+        })
+}
+
+fn parse_clause(clause: &str) -> Option<(Format, Encoding)> {
+    let mut parts = clause.split(';').map(str::trim);
+    let encoding = match parts.next()? {
+        "" | "*/*" | "application/*" | JSON => Encoding::Json,
+        YAML => Encoding::Yaml,
+        PROTOBUF => Encoding::Protobuf,
+        _ => return None,
+    };
+
+    let parameter = |name: &str| {
+        parts
+            .clone()
+            .find_map(|part| part.strip_prefix(name)?.strip_prefix('='))
+    };
+    let version = match parameter("v") {
+        None | Some("v1") => "v1",
+        Some("v1beta1") => "v1beta1",
+        Some(_) => return None,
+    };
+    let format = match (parameter("as"), parameter("g")) {
+        (None, None) => Format::Json,
+        (_, Some(group)) if group != "meta.k8s.io" => return None,
+        (Some("Table"), _) => Format::Table(version, Include::default()),
+        (Some("PartialObjectMetadata" | "PartialObjectMetadataList"), _) => {
+            Format::Partial(version)
+        }
+        _ => return None,
+    };
+    Some((format, encoding))
 }
 
 /// For resources without columns.
@@ -188,6 +243,30 @@ mod tests {
         assert_eq!(refuse_table(&accept(table)).unwrap_err().code, 406);
         assert!(refuse_table(&accept(&format!("{table},application/json"))).is_ok());
         assert!(refuse_table(&HeaderMap::new()).is_ok());
+    }
+
+    #[test]
+    fn metadata_come_in_protobuf_if_that_is_preferred_and_their_errors_in_json() {
+        let headers = accept(&format!(
+            "{PROTOBUF};as=PartialObjectMetadata;g=meta.k8s.io;v=v1,{JSON}"
+        ));
+
+        assert_eq!(response_encoding(&headers), Encoding::Protobuf);
+        assert_eq!(error_encoding(&headers), Encoding::Json);
+        assert!(refuse_protobuf(&headers).is_ok());
+        assert!(refuse_protobuf(&accept(PROTOBUF)).is_err());
+    }
+
+    #[test]
+    fn transformations_that_do_not_exist_are_refused() {
+        for clause in [
+            "application/json;as=Table;g=example.com;v=v1",
+            "application/json;g=meta.k8s.io;v=v1",
+            "application/vnd.kubernetes.protobuf;as=Table;g=meta.k8s.io;v=v1",
+        ] {
+            let format = response_format(&accept(clause), Include::Metadata);
+            assert_eq!(format.unwrap_err().code, 406, "{clause}");
+        }
     }
 
     #[test]

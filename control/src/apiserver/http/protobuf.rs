@@ -1,4 +1,4 @@
-//! Responses in protobuf, for clients that accept nothing else.
+//! Responses in protobuf, for clients that accept nothing else, or ask only for metadata.
 //!
 //! Most Go clients ask for protobuf but also accept JSON, which the caches hold ready. Here, the
 //! finished JSON response is converted, so that no other part of the server needs to know.
@@ -6,17 +6,20 @@
 use axum::body::Body;
 use bytes::Bytes;
 use futures::TryStreamExt as _;
+use http::Response;
 use http::header::{ACCEPT, CONTENT_LENGTH, CONTENT_TYPE, HeaderMap, HeaderValue};
-use http::{Response, StatusCode};
 use http_body_util::BodyExt as _;
 use kontiki_schema::Gvk;
 use kontiki_schema::protobuf;
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
 
+use super::body::blocking;
+use super::negotiate::{JSON, YAML, not_acceptable};
 use super::{respond, seats};
 
 pub(super) const PROTOBUF: &str = "application/vnd.kubernetes.protobuf";
+pub(super) const STREAM: &str = "application/vnd.kubernetes.protobuf;stream=watch";
 
 /// Marks the response of a watch, whose body consists of events.
 #[derive(Clone, Copy, Debug)]
@@ -36,21 +39,16 @@ pub(super) fn is_required(headers: &HeaderMap) -> bool {
 
 /// Converts a JSON response. Others, such as logs, stay as they are.
 pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
-    let is_json = response
-        .headers()
-        .get(CONTENT_TYPE)
-        .is_some_and(|found| found == "application/json");
-    if !is_json {
+    if !respond::is_json(&response) {
         return response;
     }
 
     let (mut parts, mut body) = response.into_parts();
     parts.headers.remove(CONTENT_LENGTH);
     if parts.extensions.get::<IsWatch>().is_some() {
-        parts.headers.insert(
-            CONTENT_TYPE,
-            HeaderValue::from_static("application/vnd.kubernetes.protobuf;stream=watch"),
-        );
+        parts
+            .headers
+            .insert(CONTENT_TYPE, HeaderValue::from_static(STREAM));
         let events = body.into_data_stream().map_ok(|chunk| events(&chunk));
         return Response::from_parts(parts, Body::from_stream(events));
     }
@@ -58,10 +56,8 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
     let Ok(collected) = (&mut body).collect().await else {
         return respond::failure(&ApiError::internal("no response"));
     };
-    match serde_json::from_slice(&collected.to_bytes())
-        .ok()
-        .and_then(|object| encoded(&object))
-    {
+    let json = collected.to_bytes();
+    match blocking(json.len(), || encoded(&serde_json::from_slice(&json).ok()?)) {
         Some(bytes) => {
             parts
                 .headers
@@ -69,15 +65,7 @@ pub(super) async fn convert(response: Response<Body>) -> Response<Body> {
             // The original body holds the request's seat.
             seats::holding(Response::from_parts(parts, Body::from(bytes)), body)
         }
-        None => {
-            let why =
-                "only the following media types are accepted: application/json, application/yaml";
-            respond::failure(&ApiError::new(
-                StatusCode::NOT_ACCEPTABLE.as_u16(),
-                "NotAcceptable",
-                why,
-            ))
-        }
+        None => respond::failure(&not_acceptable(&[JSON, YAML])),
     }
 }
 
@@ -109,6 +97,8 @@ fn events(chunk: &Bytes) -> Bytes {
 #[cfg(test)]
 mod tests {
     use std::sync::Arc;
+
+    use http::StatusCode;
 
     use super::*;
 

@@ -5,7 +5,6 @@ use bytes::Bytes;
 use http::header::{CACHE_CONTROL, CONTENT_TYPE, HeaderName, HeaderValue, RETRY_AFTER};
 use http::{Response, StatusCode};
 use kontiki_kinds::catalog::Kind;
-use kontiki_kinds::catalog::json_fields::items_mut;
 use kontiki_kinds::verbs::table;
 use kontiki_schema::status::{ApiError, truncated};
 use serde_json::{Value, json};
@@ -32,6 +31,11 @@ pub(crate) fn bytes(code: StatusCode, content_type: HeaderValue, body: Bytes) ->
 /// A JSON response.
 pub(crate) fn json(code: StatusCode, value: &Value) -> Response<Body> {
     bytes(code, JSON, encoded(value))
+}
+
+pub(super) fn is_json(response: &Response<Body>) -> bool {
+    let content_type = response.headers().get(CONTENT_TYPE);
+    content_type.is_some_and(|found| found == super::negotiate::JSON)
 }
 
 /// A plain text response.
@@ -93,10 +97,9 @@ pub(crate) fn object(
     object: &Value,
     format: Format,
 ) -> Response<Body> {
-    // Other kinds, such as Status or Scale, have no table or metadata format.
+    // Other kinds, such as Status, have no table or metadata format.
     let foreign = object["kind"] != kind.kind;
     match format {
-        Format::Yaml => yaml(code, object),
         Format::Table(version, include) if !foreign => {
             let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
             let list = std::slice::from_ref(object);
@@ -105,17 +108,9 @@ pub(crate) fn object(
                 &table::table(kind, version, metadata, list, include, &clock::now()),
             )
         }
-        Format::Partial(version, _) if !foreign => json(code, &table::partial(object, version)),
+        Format::Partial(version) if !foreign => json(code, &table::partial(object, version)),
         Format::Json | Format::Table(..) | Format::Partial(..) => json(code, object),
     }
-}
-
-fn yaml(code: StatusCode, value: &Value) -> Response<Body> {
-    bytes(
-        code,
-        HeaderValue::from_static("application/yaml"),
-        kontiki_schema::yaml::to_string(value).into(),
-    )
 }
 
 /// A list in the requested format.
@@ -132,21 +127,14 @@ pub(crate) fn list(kind: &Kind, list: &List, format: Format) -> Response<Body> {
     let size = list.items.iter().map(|entry| entry.json.len()).sum();
     body::blocking(size, || match format {
         Format::Json => bytes(StatusCode::OK, JSON, joined(kind, list, &metadata)),
-        Format::Yaml => match serde_json::from_slice(&joined(kind, list, &metadata)) {
-            Ok(value) => yaml(StatusCode::OK, &value),
-            Err(error) => failure(&ApiError::internal(error)),
-        },
         Format::Table(version, include) => json(
             StatusCode::OK,
             &table::table(kind, version, metadata, &objects(), include, &clock::now()),
         ),
-        Format::Partial(version, has_kinds) => {
-            let mut list = table::partial_list(metadata, &objects(), version);
-            if !has_kinds {
-                items_mut(&mut list, "items").for_each(drop_type);
-            }
-            json(StatusCode::OK, &list)
-        }
+        Format::Partial(version) => json(
+            StatusCode::OK,
+            &table::partial_list(metadata, &objects(), version),
+        ),
     })
 }
 

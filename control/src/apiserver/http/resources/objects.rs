@@ -50,6 +50,9 @@ impl Resources {
         if path.subresource.is_none() {
             check_verb(kind, verb)?;
         }
+        if kind.strategy.custom().is_some() && path.subresource.as_deref() != Some("scale") {
+            negotiate::refuse_protobuf(&call.headers)?;
+        }
 
         // These kinds are not stored: their objects are computed for each request.
         if kind.group == metrics::GROUP && path.subresource.is_none() {

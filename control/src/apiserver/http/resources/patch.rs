@@ -85,7 +85,7 @@ fn reject_force(call: &Call) -> Result<(), ApiError> {
 }
 
 /// Custom resources have no strategic merge patch.
-fn check_media_type(kind: &Kind, media_type: &str) -> Result<(), ApiError> {
+pub(super) fn check_media_type(kind: &Kind, media_type: &str) -> Result<(), ApiError> {
     if kind.strategy.custom().is_none() || matches!(media_type, JSON_PATCH | MERGE_PATCH) {
         return Ok(());
     }

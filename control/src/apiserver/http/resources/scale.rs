@@ -4,17 +4,16 @@ use axum::body::Body;
 use http::StatusCode;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::json_fields::set_meta;
-use kontiki_kinds::catalog::{Kind, Target};
+use kontiki_kinds::catalog::{Kind, SCALE, Target};
 use kontiki_kinds::verbs::list::flag;
 use kontiki_kinds::verbs::{check_path, check_type_of, check_uid};
-use kontiki_schema::Gvk;
 use kontiki_schema::apply::{Versions, apply_across};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
-use super::objects::write_options;
-use super::patch::Patch;
+use super::objects::{response_format, write_options};
+use super::patch::{Patch, check_media_type};
 use super::{Resources, apply};
 use crate::apiserver::api::{ObjectKey, WriteOptions};
 use crate::apiserver::http::negotiate::media_type;
@@ -36,6 +35,7 @@ impl Resources {
         verb: &str,
         body: Body,
     ) -> HandlerResult {
+        let format = response_format(call)?;
         let object = match verb {
             "get" => self.api.get(key, false).await?,
             _ => {
@@ -43,7 +43,9 @@ impl Resources {
                     .await?
             }
         };
-        Ok(respond::json(StatusCode::OK, &scale_of(key.kind, &object)?))
+
+        let scale = scale_of(key.kind, &object)?;
+        Ok(respond::object(StatusCode::OK, &SCALE, &scale, format))
     }
 
     /// Returns the scaled object.
@@ -54,12 +56,15 @@ impl Resources {
         verb: &str,
         raw: &[u8],
     ) -> Result<Value, ApiError> {
-        let gvk = Gvk::new("autoscaling", "v1", "Scale");
+        let gvk = SCALE.gvk();
         let change = match (verb, media_type(&call.headers)) {
             ("patch", apply::MEDIA_TYPE) => {
                 Change::Apply(apply::configuration(call, key, &gvk, raw)?)
             }
-            ("patch", format) => Change::Patch(Patch::parse(format, raw)?),
+            ("patch", format) => {
+                check_media_type(key.kind, format)?;
+                Change::Patch(Patch::parse(format, raw)?)
+            }
             _ => Change::Replace(body::plain(&call.headers, raw)?),
         };
         let options = WriteOptions {

@@ -19,7 +19,7 @@ use tokio_util::sync::WaitForCancellationFutureOwned;
 
 use super::Resources;
 use super::objects::{response_format, watch_options};
-use crate::apiserver::http::negotiate::Format;
+use crate::apiserver::http::negotiate::{self, Format};
 use crate::apiserver::http::protobuf::IsWatch;
 use crate::apiserver::http::websocket::Handshake;
 use crate::apiserver::http::{Call, HandlerResult, respond};
@@ -75,6 +75,8 @@ impl Resources {
     ) -> HandlerResult {
         let options = watch_options(&call.query, kind, name)?;
         let format = response_format(call)?;
+        negotiate::refuse_yaml(&call.headers)?;
+
         let start = match self
             .api
             .watch(kind, namespace, &options, call.undecryptable(kind))
@@ -277,8 +279,8 @@ fn encode_object(
 ) -> Bytes {
     let json = entry.json_at(revision);
     match format {
-        Format::Json | Format::Yaml => json,
-        Format::Partial(version, _) if table::shows_all_metadata(kind) => {
+        Format::Json => json,
+        Format::Partial(version) if table::shows_all_metadata(kind) => {
             let head = format!(
                 r#"{{"kind":"PartialObjectMetadata","apiVersion":"meta.k8s.io/{version}","metadata":"#
             );
@@ -293,8 +295,8 @@ fn encode_object(
 
 fn formatted(kind: &Kind, format: Format, object: Value, columns_sent: &mut bool) -> Value {
     match format {
-        Format::Json | Format::Yaml => object,
-        Format::Partial(version, _) => table::partial(&object, version),
+        Format::Json => object,
+        Format::Partial(version) => table::partial(&object, version),
         Format::Table(version, include) => {
             let metadata = json!({"resourceVersion": object["metadata"]["resourceVersion"]});
             let mut made = table::table(kind, version, metadata, &[object], include, &clock::now());
