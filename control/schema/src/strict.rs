@@ -16,9 +16,9 @@ use kontiki_encodings::yaml;
 use serde::de::{DeserializeSeed, IgnoredAny};
 use serde_json::Value;
 
-use crate::Gvk;
 use crate::status::ApiError;
 use crate::table::{Message, Table};
+use crate::{Gvk, limits};
 use walk::{Expect, Node, Walk};
 
 /// A decoded body and its strict decoding errors.
@@ -26,7 +26,7 @@ use walk::{Expect, Node, Walk};
 pub struct Decoded {
     /// Without unknown fields. The last duplicate wins, but in JSON, typed objects and maps merge.
     pub value: Value,
-    /// `unknown field "spec.foo"` or `duplicate field "spec.replicas"`, in document order. `Warn`
+    /// `unknown field "spec.foo"` or `duplicate field "spec.replicas"`. `Warn`
     /// returns them as `Warning` headers, `Strict` as an error.
     pub strict_errors: Vec<String>,
 }
@@ -46,7 +46,7 @@ pub enum StrictError {
     DuplicateKey(String),
 }
 
-/// A body without its unknown fields, and its strict decoding errors in document order.
+/// A body without its unknown fields, and its strict decoding errors.
 pub type Checked = (Value, Vec<StrictError>);
 
 impl From<Checked> for Decoded {
@@ -91,20 +91,35 @@ fn read_typed_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Checked, ApiError> {
     let mut walk = Walk::default();
     let value = read_yaml(raw, &mut walk, expectation(gvk))?;
 
-    // Go reports duplicates before the unknown fields.
-    let count = walk
-        .strict_errors
-        .extract_if(.., |error| matches!(error, StrictError::Duplicate(_)))
-        .count();
-    if count > 0 {
-        walk.strict_errors.splice(
-            ..0,
-            yaml::duplicates(raw, count)
-                .iter()
-                .map(|key| StrictError::DuplicateKey(key.to_string())),
-        );
-    }
+    report_as_yaml(raw, &mut walk.strict_errors);
     finish(gvk, walk, value)
+}
+
+/// In YAML, Go names duplicates by their lines, also those of unknown fields, and reports them
+/// first.
+fn report_as_yaml(raw: &[u8], errors: &mut Vec<StrictError>) {
+    if errors.is_empty() {
+        return;
+    }
+    sort_by_path(errors);
+
+    let duplicates = yaml::duplicates(raw, limits::STRICT_ERRORS_MAX);
+    if !duplicates.is_empty() {
+        errors.retain(|error| !matches!(error, StrictError::Duplicate(_)));
+        let keys = duplicates.iter().map(ToString::to_string);
+        errors.splice(..0, keys.map(StrictError::DuplicateKey));
+    }
+}
+
+/// Go turns YAML and patched objects into JSON with sorted keys before it decodes them.
+fn sort_by_path(errors: &mut [StrictError]) {
+    errors.sort_by_cached_key(|error| match error {
+        StrictError::Unknown(path) | StrictError::Duplicate(path) => path
+            .split(['.', '[', ']'])
+            .map(|step| (step.parse::<usize>().ok(), step.to_owned()))
+            .collect(),
+        StrictError::DuplicateKey(_) => Vec::new(),
+    });
 }
 
 /// Decodes a YAML body that is probably JSON, as those of server-side apply are. JSON is faster to
@@ -117,7 +132,11 @@ pub fn check_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Decoded, ApiError> {
 pub fn read_json_or_yaml(gvk: &Gvk, raw: &[u8]) -> Result<Checked, ApiError> {
     match read_json(gvk, raw, Walk::default()) {
         Err(_) if serde_json::from_slice::<IgnoredAny>(raw).is_err() => read_typed_yaml(gvk, raw),
-        decoded => decoded,
+        Err(error) => Err(error),
+        Ok((value, mut errors)) => {
+            report_as_yaml(raw, &mut errors);
+            Ok((value, errors))
+        }
     }
 }
 
@@ -134,15 +153,42 @@ fn read_yaml(raw: &[u8], walk: &mut Walk, expect: Expect) -> Result<Option<Value
 
 /// Duplicate fields in a body without a schema, such as a patch.
 pub fn duplicates(raw: &[u8]) -> Vec<String> {
+    texts(&read_untyped(raw).1)
+}
+
+/// Duplicate and unknown fields in the operations of a JSON patch.
+pub fn check_json_patch(raw: &[u8]) -> Vec<String> {
+    let (patch, mut errors) = read_untyped(raw);
+
+    let operations = patch.as_array().into_iter().flatten().enumerate();
+    let unknown = operations.flat_map(|(at, operation)| {
+        let names = operation
+            .as_object()
+            .into_iter()
+            .flat_map(|fields| fields.keys());
+        names
+            .filter(|name| !matches!(name.as_str(), "op" | "path" | "from" | "value"))
+            .map(move |name| StrictError::Unknown(format!("[{at}].{name}")))
+    });
+    errors.extend(unknown.take(limits::STRICT_ERRORS_MAX));
+
+    sort_by_path(&mut errors);
+    errors
+        .iter()
+        .map(|error| format!("json patch {error}"))
+        .collect()
+}
+
+fn read_untyped(raw: &[u8]) -> Checked {
     let mut walk = Walk::default();
     let mut text = serde_json::Deserializer::from_slice(raw);
     // The actual parser reports invalid JSON.
-    let _ = Node {
+    let value = Node {
         walk: &mut walk,
         expect: Expect::Anything,
     }
     .deserialize(&mut text);
-    texts(&walk.strict_errors)
+    (value.ok().flatten().unwrap_or_default(), walk.strict_errors)
 }
 
 /// Removes and reports unknown fields of a patched object. 400 for a wrong type.
@@ -155,6 +201,8 @@ pub fn prune(gvk: &Gvk, object: &mut Value) -> Result<Vec<String>, ApiError> {
     let value = node
         .deserialize(object.take())
         .map_err(|e| decoding_error(gvk, &e))?;
+    sort_by_path(&mut walk.strict_errors);
+
     let decoded = Decoded::from(finish(gvk, walk, value)?);
     *object = decoded.value;
     Ok(decoded.strict_errors)
@@ -193,8 +241,34 @@ pub(crate) fn read_message(
 pub fn strict_decoding_error(gvk: &Gvk, strict_errors: &[String]) -> ApiError {
     decoding_error(
         gvk,
-        &format!("strict decoding error: {}", strict_errors.join(", ")),
+        &format!("strict decoding error: {}", joined(strict_errors)),
     )
+}
+
+/// The same for the configuration of a server-side apply.
+pub fn strict_apply_error(strict_errors: &[String]) -> ApiError {
+    let errors = joined(strict_errors);
+    ApiError::bad_request(format!(
+        "error strict decoding patch: error converting YAML to JSON: {errors}"
+    ))
+}
+
+/// The duplicate keys of YAML come first, and are one error with a line for each.
+fn joined(errors: &[String]) -> String {
+    let count = errors
+        .iter()
+        .take_while(|error| error.starts_with("line "))
+        .count();
+    let (keys, others) = errors.split_at(count);
+
+    let mut parts = others.to_vec();
+    if !keys.is_empty() {
+        parts.insert(
+            0,
+            format!("yaml: unmarshal errors:\n  {}", keys.join("\n  ")),
+        );
+    }
+    parts.join(", ")
 }
 
 fn expectation(gvk: &Gvk) -> Expect {

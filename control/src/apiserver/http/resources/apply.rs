@@ -145,8 +145,12 @@ pub(crate) fn configuration(
         );
         return Err(ApiError::new(500, "", why));
     }
-    call.warnings
-        .extend(validation.enforce(gvk, strict::texts(&errors))?);
+
+    let errors = strict::texts(&errors);
+    if validation == FieldValidation::Strict && !errors.is_empty() {
+        return Err(strict::strict_apply_error(&errors));
+    }
+    call.warnings.extend(validation.enforce(gvk, errors)?);
 
     match typed::metadata(&applied).name() {
         "" => set_meta(&mut applied, "name", Some(key.name.into())),

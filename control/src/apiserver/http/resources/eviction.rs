@@ -6,7 +6,7 @@ use kontiki_auth::authentication::user::node_name;
 use kontiki_kinds::admission::Operation;
 use kontiki_kinds::catalog::policy::eviction::{self, Eviction};
 use kontiki_kinds::catalog::{self, Context, Target};
-use kontiki_kinds::verbs::{DeleteOptions, check_preconditions};
+use kontiki_kinds::verbs::{DeleteOptions, check_preconditions, check_type_of};
 use kontiki_schema::status::ApiError;
 use kontiki_schema::typed::{self, core_v1};
 use serde_json::{Value, json};
@@ -20,6 +20,12 @@ use crate::limits;
 impl Resources {
     pub(crate) async fn evict(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let mut eviction = body::plain(&call.headers, &body::read(call, body).await?)?;
+        // Older clients still send the beta version, which has the same fields.
+        if eviction["apiVersion"] == "policy/v1beta1" {
+            eviction["apiVersion"] = "policy/v1".into();
+        }
+        check_type_of("policy", "v1", "Eviction", &mut eviction)?;
+
         if typed::metadata(&eviction).name() != key.name {
             return Err(ApiError::bad_request(
                 "name in URL does not match name in Eviction object",

@@ -161,12 +161,18 @@ impl Resources {
         body: Body,
     ) -> HandlerResult {
         let write = write_options(&call, "")?;
-        let options = delete_options(&call, kind, body).await?;
+        let options = delete_options(&call, kind, &delete_body(&call, body).await?)?;
         let list_options = ListOptions::parse(kind, &call.query)?;
         let mut list = self
             .api
             .list(kind, namespace, &list_options, call.undecryptable(kind))
             .await?;
+
+        // The system's classes stay, but must not keep the others from being deleted.
+        if kind.resource == "priorityclasses" {
+            list.items
+                .retain(|entry| kind.strategy.check_delete(&entry.object()).is_ok());
+        }
 
         for entry in &list.items {
             let namespace = kind.namespaced.then_some(&*entry.namespace);
@@ -198,6 +204,11 @@ impl Resources {
     /// GET of an object or its status. With a `resourceVersion`, the watch cache answers as soon as
     /// it has reached that.
     pub(crate) async fn get(&self, call: &Call, key: ObjectKey<'_>) -> HandlerResult {
+        if flag(&call.query, "export") {
+            let why = "the export parameter, deprecated since v1.14, is no longer supported";
+            return Err(ApiError::bad_request(why));
+        }
+
         let api = &self.api;
         let format = response_format(call)?;
         let revision = oldest_revision(&call.query)?;
@@ -319,7 +330,8 @@ impl Resources {
     }
 
     async fn delete(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
-        let options = delete_options(call, key.kind, body).await?;
+        let document = delete_body(call, body).await?;
+        let options = delete_options(call, key.kind, &document)?;
         let format = response_format(call)?;
         let write = write_options(call, "")?;
 
@@ -330,7 +342,14 @@ impl Resources {
             Removed::Deleted(last) => {
                 respond::json(StatusCode::OK, &respond::deleted(key.kind, &last))
             }
-            Removed::Marked(object) => respond::object(StatusCode::OK, key.kind, &object, format),
+            Removed::Marked(object) => {
+                // Only this old way to ask for a cascade gets 202. Other clients do not expect it.
+                let code = match orphan_parameter(call).or(document["orphanDependents"].as_bool()) {
+                    Some(false) => StatusCode::ACCEPTED,
+                    Some(true) | None => StatusCode::OK,
+                };
+                respond::object(code, key.kind, &object, format)
+            }
         })
     }
 }
@@ -349,8 +368,7 @@ fn check_verb(kind: &Kind, verb: &str) -> Result<(), ApiError> {
     }
 }
 
-/// Merges the delete options in body and query, and warns of a default that may surprise.
-async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOptions, ApiError> {
+async fn delete_body(call: &Call, body: Body) -> Result<Value, ApiError> {
     let document = body::plain(&call.headers, &body::read(call, body).await?)?;
     if let Some(other) = document["kind"]
         .as_str()
@@ -362,12 +380,19 @@ async fn delete_options(call: &Call, kind: &Kind, body: Body) -> Result<DeleteOp
         )));
     }
 
-    let mut options = DeleteOptions::from_body(&document)?;
+    Ok(document)
+}
+
+fn orphan_parameter(call: &Call) -> Option<bool> {
+    let given = call.query.param("orphanDependents");
+    given.map(|_| flag(&call.query, "orphanDependents"))
+}
+
+/// Merges the delete options in body and query, and warns of a default that may surprise.
+fn delete_options(call: &Call, kind: &Kind, document: &Value) -> Result<DeleteOptions, ApiError> {
+    let mut options = DeleteOptions::from_body(document)?;
     options.grace_period_s = number(&call.query, "gracePeriodSeconds")?.or(options.grace_period_s);
-    let orphan = call
-        .query
-        .param("orphanDependents")
-        .map(|_| flag(&call.query, "orphanDependents"));
+    let orphan = orphan_parameter(call);
     let query = json!({"propagationPolicy": call.query.param("propagationPolicy"), "orphanDependents": orphan});
     options.propagation = DeleteOptions::from_body(&query)?
         .propagation

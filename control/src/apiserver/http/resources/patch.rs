@@ -44,10 +44,13 @@ impl Resources {
         check_media_type(key.kind, media_type(&call.headers))?;
         let patch = Patch::parse(media_type(&call.headers), &raw)?;
         // Parsing loses duplicate keys, so look for them in the raw body.
-        let duplicates = body::blocking(raw.len(), || strict::duplicates(&raw));
+        let of_patch = body::blocking(raw.len(), || match patch {
+            Patch::Json(_) => strict::check_json_patch(&raw),
+            Patch::Merge(_) | Patch::Strategic(_) => strict::duplicates(&raw),
+        });
 
         let decode = |new: &mut Value, old: &Value| {
-            let mut strict_errors = duplicates.clone();
+            let mut strict_errors = of_patch.clone();
             strict_errors.extend(verbs::prune_patched(key.kind, new, old)?);
             verbs::check_type(key.kind, new)?;
             validation.enforce(&gvk, strict_errors)
