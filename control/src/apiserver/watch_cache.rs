@@ -6,6 +6,7 @@
 //! and delays nobody. For consistent reads, the reader asks the store for its revision and waits
 //! until the feed has reached it.
 
+mod backfill;
 mod entry;
 mod feed;
 pub(crate) mod index;
@@ -85,6 +86,7 @@ pub(crate) struct WatchCache {
     progress_wanted: Notify,
     /// Set when the feed stops for good.
     has_ended: AtomicBool,
+    backfilling: tokio::sync::Mutex<()>,
 }
 
 impl std::fmt::Debug for WatchCache {
@@ -115,6 +117,9 @@ struct State {
     epoch: u64,
     /// When that was, and from which of the store's clusters.
     listed: Option<(Instant, u64)>,
+    listed_revision: i64,
+    /// The window has lost no change since the first list, so it has room for earlier ones.
+    may_backfill: bool,
 }
 
 impl State {
@@ -133,6 +138,7 @@ impl State {
             self.first_position += 1;
             self.complete_after = oldest.revision;
             self.window.pop_front();
+            self.may_backfill = false;
         }
     }
 
@@ -225,6 +231,7 @@ impl WatchCache {
             obstacle,
             progress_wanted: Notify::new(),
             has_ended: AtomicBool::new(false),
+            backfilling: tokio::sync::Mutex::new(()),
         }
     }
 
@@ -509,7 +516,9 @@ impl WatchCache {
         let is_restored =
             revision < self.revision() || state.items.iter().any(|(key, old)| is_newer((key, old)));
 
+        state.may_backfill = state.listed.is_none();
         state.listed = Some(listed);
+        state.listed_revision = revision;
         state.unreadable = unreadable;
         state.indexes = index::Indexes::default();
         state.by_node.clear();
@@ -519,7 +528,7 @@ impl WatchCache {
         state.items = items;
 
         // The changes between the old list and this one are unknown, so no watch can go on.
-        state.first_position += state.window.len() as u64;
+        state.first_position += state.window.len() as u64 + backfill::ROOM;
         state.window.clear();
         state.window_bytes = 0;
         state.complete_after = revision;

@@ -245,7 +245,8 @@ async fn reads_wait_for_a_future_version_and_refuse_a_forgotten_one() {
     let first = version(&create(admin, MAPS, json!({"metadata": {"name": "a"}})).await);
     create(admin, MAPS, json!({"metadata": {"name": "b"}})).await;
 
-    // The watch cache starts with the first list, and knows no earlier changes.
+    // The watch cache starts with the first list, and the store has no earlier changes for it.
+    world.compact().await;
     let (_, page) = get("?limit=1".to_owned()).await;
     let (_, event) = get(format!(
         "?watch=true&timeoutSeconds=10&resourceVersion={first}"

@@ -152,6 +152,16 @@ impl Caches {
         Ok(())
     }
 
+    /// Whether this server has served the kind, as it is now, since `revision`. A client from before
+    /// that must list again: the store may have been restored, or the schema may have changed.
+    pub(super) fn was_served_at(&self, served: &Kind, revision: i64) -> bool {
+        let started = self.definitions().listed_revision();
+        let name = format!("{}.{}", served.resource, served.group);
+        let defined = self.with_definitions(|known| known.revision(&name));
+
+        (1..=revision).contains(&started) && defined.is_none_or(|defined| defined <= revision)
+    }
+
     /// Those that have been started.
     pub(super) fn all(&self) -> Vec<Arc<WatchCache>> {
         self.open

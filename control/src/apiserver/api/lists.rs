@@ -237,6 +237,11 @@ impl Api {
             Some(revision) => {
                 // Upstream waits here without an error, so after a restore its clients miss events.
                 cache.check_reached(revision).await?;
+                if revision < cache.listed_revision() && self.caches().was_served_at(kind, revision)
+                {
+                    Box::pin(cache.backfill(revision)).await;
+                }
+
                 let watcher = Watcher::after(cache.clone(), namespace, labels, fields, revision)?;
                 Ok(WatchStart {
                     watcher,

@@ -107,13 +107,24 @@ impl WatchCache {
         std::future::pending().await
     }
 
-    /// Lists all objects at one revision.
-    async fn load(&self, cluster_id: u64) -> Result<(), StoreFailure> {
+    /// Fills a new cache as of `from`, and follows the store. Returns whether it has reached `until`.
+    pub(super) async fn replay(&self, cluster_id: u64, from: i64, until: i64) -> bool {
+        if self.load(cluster_id, from).await.is_err() {
+            return false;
+        }
+
+        tokio::select! {
+            _ = self.follow(Next::Resume) => false,
+            reached = self.wait_for(until) => reached.is_ok(),
+        }
+    }
+
+    /// Lists all objects at one revision; 0 for the latest.
+    async fn load(&self, cluster_id: u64, mut revision: i64) -> Result<(), StoreFailure> {
         let prefix = self.prefix();
         let mut items = BTreeMap::new();
         let mut unreadable = BTreeMap::new();
         let mut start = prefix.clone();
-        let mut revision = 0;
 
         loop {
             let page = self
@@ -163,7 +174,7 @@ impl WatchCache {
                 if !watch.next().await.is_ok_and(|first| first.is_created) {
                     return Ok(None);
                 }
-                self.load(watch.position.cluster_id).await?;
+                self.load(watch.position.cluster_id, 0).await?;
                 Ok(Some(watch))
             }
         }
