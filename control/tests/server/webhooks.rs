@@ -23,7 +23,7 @@ pub fn serve(answer: fn(&Value) -> Value) -> (String, String) {
     (url, authority)
 }
 
-fn configuration(kind: &str, url: &str, authority: &str) -> String {
+pub fn configuration(kind: &str, url: &str, authority: &str) -> String {
     json!({
         "apiVersion": "admissionregistration.k8s.io/v1",
         "kind": format!("{kind}WebhookConfiguration"),

@@ -15,7 +15,7 @@ use crate::support::world::{Reply, World, call, create, send};
 
 const MAPS: &str = "/api/v1/namespaces/default/configmaps";
 
-async fn apply(client: &Client, path: &str, configuration: &Value) -> Reply {
+pub async fn apply(client: &Client, path: &str, configuration: &Value) -> Reply {
     let request = Request::patch(path).header(CONTENT_TYPE, "application/apply-patch+yaml");
     send(
         client,
@@ -539,5 +539,102 @@ async fn a_create_for_an_outdated_version_of_its_job_conflicts() {
     assert_eq!(call(admin, "PUT", &format!("{jobs}/sum"), job).await.0, 200);
     let (_, refusal) = call(admin, "POST", &path, owned("late")).await;
     assert_eq!(refusal["reason"], "Conflict");
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn concurrent_patches_without_a_precondition_all_succeed() {
+    const WRITERS: usize = 60;
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    create(admin, MAPS, json!({"metadata": {"name": "a"}})).await;
+    let path = &format!("{MAPS}/a");
+
+    let patches =
+        (0..WRITERS).map(|at| call(admin, "PATCH", path, json!({"data": {at.to_string(): "x"}})));
+    for (code, answer) in join_all(patches).await {
+        assert_eq!(code, 200, "{answer}");
+    }
+
+    let (_, map) = call(admin, "GET", path, Value::Null).await;
+    assert_eq!(map["data"].as_object().unwrap().len(), WRITERS);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_first_watch_of_a_kind_can_start_in_the_past() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let created = create(admin, MAPS, json!({"metadata": {"name": "a"}})).await;
+    call(admin, "DELETE", &format!("{MAPS}/a"), Value::Null).await;
+
+    let version = created["metadata"]["resourceVersion"].as_str().unwrap();
+    let watch = format!("{MAPS}?watch=true&timeoutSeconds=1&resourceVersion={version}");
+    let (_, event) = call(admin, "GET", &watch, Value::Null).await;
+    assert_eq!(event["type"], "DELETED", "{event}");
+    assert_eq!(
+        event["object"]["metadata"]["uid"],
+        created["metadata"]["uid"]
+    );
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn deleting_all_priority_classes_keeps_those_of_the_system() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let path = "/apis/scheduling.k8s.io/v1/priorityclasses";
+    let code_of = async |name: &str| {
+        call(admin, "GET", &format!("{path}/{name}"), Value::Null)
+            .await
+            .0
+    };
+    eventually("the system's classes", async || {
+        code_of("system-node-critical").await == 200
+    })
+    .await;
+    create(
+        admin,
+        path,
+        json!({"metadata": {"name": "urgent"}, "value": 1}),
+    )
+    .await;
+
+    assert_eq!(call(admin, "DELETE", path, Value::Null).await.0, 200);
+    assert_eq!(code_of("urgent").await, 404);
+    assert_eq!(code_of("system-node-critical").await, 200);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn outdated_options_and_versions_get_upstreams_codes() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let held = json!({"metadata": {"name": "a", "finalizers": ["test.io/hold"]}});
+    create(admin, MAPS, held).await;
+
+    let eviction = |version| json!({"apiVersion": version, "metadata": {"name": "gone"}});
+    for (method, path, body, expected) in [
+        ("GET", "configmaps/a?export=true", Value::Null, 400),
+        ("GET", "configmaps/a?export=false", Value::Null, 200),
+        (
+            "DELETE",
+            "configmaps/a",
+            json!({"orphanDependents": false}),
+            202,
+        ),
+        ("DELETE", "configmaps/a", Value::Null, 200),
+        ("POST", "pods/gone/eviction", eviction("policy/v2"), 400),
+        (
+            "POST",
+            "pods/gone/eviction",
+            eviction("policy/v1beta1"),
+            404,
+        ),
+    ] {
+        let path = format!("/api/v1/namespaces/default/{path}");
+        let (code, answer) = call(admin, method, &path, body).await;
+        assert_eq!(code, expected, "{method} {path}: {answer}");
+    }
     world.stop().await;
 }

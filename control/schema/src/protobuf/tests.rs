@@ -231,3 +231,11 @@ fn lists_and_events_are_encoded() {
     );
     assert!(encode(&json!({}), &Gvk::new("example.com", "v1", "Widget")).is_none());
 }
+
+#[test]
+fn malformed_json_fails_a_body_unless_it_is_a_field_set() {
+    let trailing_data = b"\x0a\x04{}{}";
+
+    assert!(special::raw(trailing_data).is_err());
+    assert!(!special::fields(trailing_data).unwrap().unwrap().is_object());
+}

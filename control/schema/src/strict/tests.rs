@@ -331,3 +331,25 @@ fn schemas_of_custom_resources_have_simpler_forms() {
         error.message
     );
 }
+
+#[test]
+fn yaml_reports_its_duplicate_keys_as_one_error_and_sorts_unknown_fields() {
+    let decoded = check_yaml(&pod(), b"z: 1\nz: 2\na: 3\n").unwrap();
+    let message = strict_decoding_error(&pod(), &decoded.strict_errors).message;
+
+    let expected = r#"yaml: unmarshal errors:
+  line 2: key "z" already set in map, unknown field "a", unknown field "z""#;
+    assert!(message.ends_with(expected), "{message}");
+}
+
+#[test]
+fn odd_fields_of_a_json_patch_are_reported_by_operation() {
+    let patch = br#"[{"op": "remove", "why": 1}, {"op": "add", "op": "test"}]"#;
+    assert_eq!(
+        check_json_patch(patch),
+        [
+            r#"json patch unknown field "[0].why""#,
+            r#"json patch duplicate field "[1].op""#
+        ]
+    );
+}

@@ -236,3 +236,20 @@ pub async fn create(client: &Client, path: &str, body: Value) -> Value {
     assert_eq!(code, 201, "POST {path}: {answer}");
     answer
 }
+
+/// The whole response, for tests that look at its headers or its encoding.
+pub async fn exchange(
+    client: &Client,
+    request: http::request::Builder,
+    body: &Value,
+) -> http::Response<Vec<u8>> {
+    let request = request.body(body.to_string().into_bytes().into()).unwrap();
+    let (parts, body) = client.send(request).await.unwrap().into_parts();
+    http::Response::from_parts(parts, body.collect_bytes().await.unwrap().to_vec())
+}
+
+/// The first `Warning` of a response.
+pub fn warning<B>(response: &http::Response<B>) -> &str {
+    let header = response.headers().get("warning");
+    header.map_or("", |text| text.to_str().unwrap())
+}
