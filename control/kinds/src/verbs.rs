@@ -172,6 +172,13 @@ pub fn check_type_of(
         ));
     };
 
+    // The core group's name is empty, and clients that join group and version write it so.
+    if let Some(given) = map.get_mut("apiVersion")
+        && *given == "/v1"
+    {
+        *given = "v1".into();
+    }
+
     let is =
         |field: &str, wanted: &str| json::member(map, field).is_some_and(|value| value == wanted);
     let is_expected = is("apiVersion", &wanted_version) && is("kind", kind);

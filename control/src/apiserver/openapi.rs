@@ -29,7 +29,7 @@ use sha2::{Digest as _, Sha256};
 
 /// Increment when the documents change without a change of version or kinds, to invalidate clients'
 /// caches.
-const REVISION: u32 = 1;
+const REVISION: u32 = 2;
 
 /// The documents of a set of kinds, built on first use and kept compressed.
 #[derive(Debug)]

@@ -47,5 +47,8 @@ async fn answers_come_in_the_accepted_form() {
         assert_eq!(content_type.split(';').next(), accept.split(';').next());
         assert!(body.contains(content), "{path} as {accept}: {body}");
     }
+
+    let unknown = Request::get("/api").header(ACCEPT, "text/html");
+    assert_eq!(exchange(admin, unknown, &Value::Null).await.status(), 406);
     world.stop().await;
 }

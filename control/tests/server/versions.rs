@@ -12,6 +12,9 @@ use crate::writes::apply;
 
 const DEFINITIONS: &str = "/apis/apiextensions.k8s.io/v1/customresourcedefinitions";
 
+/// A size that the webhook refuses.
+const UNCONVERTIBLE: u32 = 13;
+
 /// A sail has a `size` in v1, which is stored, and an `area` in the others. The default of its
 /// `cloth` differs.
 pub fn versions_of_sails() -> Value {
@@ -51,6 +54,9 @@ fn conversion() -> Value {
         };
 
         let mut objects = request["objects"].clone();
+        if objects[0]["spec"][from] == UNCONVERTIBLE {
+            return json!({"result": {"status": "Failure"}});
+        }
         for object in objects.as_array_mut().unwrap() {
             object["apiVersion"] = version.clone();
             object["metadata"]["labels"]["converted"] = "yes".into();
@@ -318,5 +324,41 @@ async fn bad_writes_of_custom_resources_are_refused_as_upstream() {
 
     let (code, _) = call(admin, "DELETE", "/apis/test.io/v1/sails", Value::Null).await;
     assert_eq!(code, 404);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_object_that_cannot_be_converted_fails_no_list_of_another_namespace() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    define_with_webhook(admin).await;
+    create(
+        admin,
+        &sails("v1"),
+        sail("v1", json!({"size": UNCONVERTIBLE})),
+    )
+    .await;
+
+    let other = sails("v2").replace("default", "other");
+    assert_eq!(call(admin, "GET", &sails("v2"), Value::Null).await.0, 500);
+    assert_eq!(call(admin, "GET", &other, Value::Null).await.0, 200);
+    world.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_definition_never_replaces_a_built_in_schema() {
+    let world = World::single().await;
+    let admin = &world.admin(0).await;
+    let mut definition = versions_of_sails();
+    definition["spec"]["group"] = "core.api.k8s.io".into();
+    definition["spec"]["names"]["kind"] = "Secret".into();
+    definition["metadata"] = json!({
+        "name": "sails.core.api.k8s.io", "annotations": {"api-approved.kubernetes.io": "unapproved"},
+    });
+    define(admin, definition).await;
+
+    let (_, document) = call(admin, "GET", "/openapi/v2", Value::Null).await;
+    let secret = &document["definitions"]["io.k8s.api.core.v1.Secret"];
+    assert!(secret["properties"]["data"].is_object(), "{secret}");
     world.stop().await;
 }

@@ -610,7 +610,8 @@ async fn deleting_all_priority_classes_keeps_those_of_the_system() {
 async fn outdated_options_and_versions_get_upstreams_codes() {
     let world = World::single().await;
     let admin = &world.admin(0).await;
-    let held = json!({"metadata": {"name": "a", "finalizers": ["test.io/hold"]}});
+    let held =
+        json!({"apiVersion": "/v1", "metadata": {"name": "a", "finalizers": ["test.io/hold"]}});
     create(admin, MAPS, held).await;
 
     let eviction = |version| json!({"apiVersion": version, "metadata": {"name": "gone"}});

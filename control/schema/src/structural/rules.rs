@@ -252,7 +252,11 @@ impl<'v> Evaluation<'v> {
                     .map(|items| MapList::new(cursor.schema, items));
                 for (at, item) in items.iter().enumerate() {
                     let old = old.as_ref().and_then(|old| old.get(cursor.schema, item));
-                    self.node(node, cursor.part(item, old, schema), &path.index(at));
+                    if cursor.schema.type_ == SchemaType::Object {
+                        self.untyped_item(node, schema, &path.index(at));
+                    } else {
+                        self.node(node, cursor.part(item, old, schema), &path.index(at));
+                    }
                 }
             }
             Json::Object(map) => {
@@ -273,6 +277,20 @@ impl<'v> Evaluation<'v> {
                 }
             }
             _ => {}
+        }
+    }
+
+    /// A stored list whose schema has become an object, but has kept its `items`. Upstream finds no
+    /// type for their rules.
+    fn untyped_item(&mut self, node: &Node, schema: &Schema, path: &Path<'_>) {
+        if !node.rules.is_empty() && self.errors.len() < limits::FIELD_ERRORS_FOUND_MAX {
+            let why = "rule compiler initialization error: failed to convert to declType for CEL \
+                       validation rules";
+            self.errors.push(errors::invalid(
+                shown_path(path),
+                &schema.type_.name().into(),
+                why,
+            ));
         }
     }
 
@@ -414,6 +432,19 @@ fn shown_path(path: &Path<'_>) -> String {
 
 #[cfg(test)]
 mod tests {
+    #[test]
+    fn rules_for_the_items_of_an_object_refuse_a_stored_list() {
+        use serde_json::json;
+
+        let item = json!({"type": "integer", "x-kubernetes-validations": [{"rule": "true"}]});
+        let schema = json!({"properties": {"a": {"type": "object", "items": item}}});
+        let schema = super::Schema::parse(&schema).unwrap();
+        let stored = json!({"a": [1]});
+
+        let errors = super::Rules::compile(&schema).validate(&stored, &schema, Some(&stored));
+        assert_eq!((errors.len(), errors[0].field.as_str()), (1, "a[0]"));
+    }
+
     #[test]
     fn null_is_no_old_value() {
         use serde_json::json;

@@ -55,7 +55,11 @@ impl Api {
             (Some(token), _) if token.revision > 0 => return from_store(token.revision).await,
             (None, At::Exact(revision)) => return from_store(revision).await,
             (Some(_), _) | (None, At::Latest) => {
-                cache.wait_ready().await?;
+                match cache.wait_ready().await {
+                    // A webhook fails to convert some object, perhaps in another namespace.
+                    Err(error) if error.code == 500 => return from_store(0).await,
+                    ready => ready?,
+                }
                 match cache.wait_for_latest().await {
                     // The cache lags and does not catch up, so fall back to the store.
                     Err(error) if error.code == 504 => return from_store(0).await,

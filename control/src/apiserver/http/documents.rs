@@ -10,6 +10,7 @@ use kontiki_auth::authentication::token;
 use kontiki_auth::authentication::token::SigningKey;
 use kontiki_kinds::catalog::Catalog;
 use kontiki_kinds::verbs::list::Query as _;
+use kontiki_kinds::verbs::table::Include;
 use kontiki_schema::status::ApiError;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
@@ -49,6 +50,10 @@ pub(super) struct Documents {
 
 impl Documents {
     pub(super) async fn document(&self, call: &Call, found: &Route) -> HandlerResult {
+        if call.uri.path().starts_with("/api") && negotiate::aggregated(&call.headers).is_none() {
+            negotiate::response_format(&call.headers, Include::default())?;
+        }
+
         let plain = |value| Ok(respond::json(StatusCode::OK, &value));
         let catalog = self.api.catalog();
         match found {

@@ -34,6 +34,10 @@ pub(super) fn schema_name(gvk: &Gvk) -> Option<&'static str> {
     INDEX.kinds.get(key.as_str()).copied()
 }
 
+pub(super) fn has_schema(name: &str) -> bool {
+    INDEX.schemas.contains_key(name)
+}
+
 /// The schemas with these names, and all that they refer to.
 pub(super) fn schemas<'a>(names: impl Iterator<Item = &'a str>) -> Map<String, Value> {
     let mut pending: Vec<_> = names.map(str::to_owned).collect();

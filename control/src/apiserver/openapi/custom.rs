@@ -4,7 +4,7 @@ use kontiki_kinds::catalog::Kind;
 use kontiki_schema::typed::apiextensions_v1::CustomResourceDefinitionVersion;
 use serde_json::{Map, Value, json};
 
-use super::built_in::OBJECT_META;
+use super::built_in::{OBJECT_META, has_schema};
 use super::components::REFERENCE;
 
 pub(super) const SELECTABLE_FIELDS: &str = "x-kubernetes-selectable-fields";
@@ -25,10 +25,12 @@ pub(super) fn schema(kind: &Kind) -> Option<(String, Value)> {
         schema[SELECTABLE_FIELDS] = paths.map(|path| json!({"fieldPath": path})).collect();
     }
 
-    Some((
-        format!("{}.{}.{}", group.join("."), kind.version, kind.kind),
-        schema,
-    ))
+    let mut name = format!("{}.{}.{}", group.join("."), kind.version, kind.kind);
+    // A definition must not replace the schema by which clients check a built-in kind.
+    if has_schema(&name) {
+        name.push_str("_v2");
+    }
+    Some((name, schema))
 }
 
 fn add_type_and_metadata(schema: &mut Map<String, Value>) {

@@ -64,7 +64,7 @@ pub(crate) enum OutgoingError {
     TooManyRedirects,
     #[error("{0}")]
     Body(BoxError),
-    #[error("the server responded with status {0}: {1}")]
+    #[error("the server rejected our request with status {0}: {1}")]
     Status(StatusCode, String),
     #[error("the response is not JSON: {0}")]
     NotJson(#[from] serde_json::Error),
