@@ -11,11 +11,14 @@ mod invariants;
 mod leader;
 mod node;
 mod planted;
+mod races;
 mod state;
 mod story;
+mod trace;
 mod watch;
 mod world;
 
+use std::collections::VecDeque;
 use std::time::{Duration, Instant};
 
 use k8s_openapi::jiff::Timestamp;
@@ -32,7 +35,7 @@ const ARGUMENTS: &str = "KONTIKI_SIMULATE";
 /// Longer than faults and the backoffs after them. A progress deadline of ten minutes expires in
 /// the middle of a step, and so in the same step with and without faults.
 const STEP: Duration = Duration::from_secs(140);
-/// Seeds that have found a bug.
+/// Seeds that have found a bug or a race.
 const REGRESSIONS: &[u64] = &[
     835_245_210,
     312_684_982,
@@ -46,6 +49,13 @@ const REGRESSIONS: &[u64] = &[
     936_036_971,
     936_037_642,
     936_037_710,
+    437_896_160,
+    437_896_836,
+    437_897_756,
+    437_898_020,
+    437_898_556,
+    467_202_569,
+    643_238_674,
 ];
 
 #[test]
@@ -131,22 +141,38 @@ fn find(bug: Bug) {
 
 /// Plays a story three times.
 fn check(story: &Story, bug: Option<Bug>, timeline: &mut Vec<String>) -> Result<(), String> {
-    let mut expected = Vec::new();
+    let mut expected = VecDeque::new();
     let mut world = World::new("without faults", Faults::default(), bug, timeline);
     for step in &story.steps {
-        world.play(step, STEP)?;
-        expected.push(State::of(&world.api));
+        expected.push_back(world.play(step, STEP)?);
     }
     expect_rest(world)?;
 
     let mut world = World::new("with faults", Faults::draw(story.seed), bug, timeline);
     let mut may_differ = false;
-    for (step, expected) in story.steps.iter().zip(&expected) {
+    for (index, step) in story.steps.iter().enumerate() {
         may_differ |= state::has_rivals(&world.api);
-        world.play(step, STEP)?;
-        if !may_differ && let Some(difference) = expected.difference(&State::of(&world.api)) {
-            return Err(format!("faults change {:?}:{difference}", step.say));
+        let faulty = world.play(step, STEP)?;
+        if may_differ {
+            continue;
         }
+
+        let calm = expected.pop_front().unwrap();
+        let races = races::compare([&calm, &faulty])
+            .map_err(|difference| format!("faults change {:?}:{difference}", step.say))?;
+        if races.is_empty() {
+            continue;
+        }
+        if State::of(&calm.after)
+            .difference(&State::of(&faulty.after))
+            .is_some()
+        {
+            println!("seed {} has another end after {races:?}", story.seed);
+        }
+
+        // The remaining steps are compared in full, with what follows from this end. It may differ
+        // in what shows only later, such as a deadline.
+        expected = world.foresee(&story.steps[index + 1..], STEP)?;
     }
     expect_rest(world)?;
 

@@ -77,7 +77,7 @@ impl std::fmt::Display for Request {
     }
 }
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Api {
     /// The number of the user's current step. The uids of new objects begin with it.
     pub step: usize,

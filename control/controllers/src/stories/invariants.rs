@@ -10,10 +10,11 @@ use serde_json::Value;
 use super::api::{Api, Request};
 use super::node::{has_ended, is_on_node, is_ready};
 use super::state;
+use super::trace::is_terminating;
 
 type Verdict = Result<(), &'static str>;
 
-#[derive(Default)]
+#[derive(Clone, Default)]
 pub(super) struct Invariants {
     /// The user does not wait for the controllers, which may therefore act on an earlier step.
     pub is_hurried: bool,
@@ -164,10 +165,6 @@ fn is_past_deadline(object: &Value) -> bool {
 
 fn is_running(pod: &Value) -> bool {
     Pod::of(pod).status().phase() == "Running"
-}
-
-fn is_terminating(object: &Value) -> bool {
-    metadata(object).deletion_timestamp().is_some()
 }
 
 fn owns(owner: &Value, object: &Value) -> bool {

@@ -17,7 +17,16 @@ pub(super) fn is_ready(pod: &Value) -> bool {
 }
 
 pub(super) fn is_on_node(pod: &Value) -> bool {
-    !Pod::of(pod).spec().node_name().is_empty()
+    !name(pod).is_empty()
+}
+
+/// Of the pod's node.
+pub(super) fn name(pod: &Value) -> &str {
+    Pod::of(pod).spec().node_name()
+}
+
+pub(super) fn fate(pod: &Value) -> Option<&str> {
+    Pod::of(pod).metadata().annotations().get("fate")
 }
 
 /// What the pod's node does next.
@@ -32,7 +41,7 @@ pub(super) fn next_request(pod: &Value) -> Option<Request> {
         return must_stop.then(|| Request::new("node", "DELETE", &path, options));
     }
 
-    let (phase, ready, exit_code) = match annotations.get("fate") {
+    let (phase, ready, exit_code) = match fate(pod) {
         _ if must_stop => ("Failed", false, Some(143)),
         Some("failed") => ("Failed", false, Some(1)),
         Some("succeeded") => ("Succeeded", false, Some(0)),

@@ -1,6 +1,8 @@
 //! What faults must not change: which objects exist and since which step, their owners, and their
 //! statuses. Generated names, uids, addresses, times and messages may differ.
 
+use std::sync::Arc;
+
 use kontiki_schema::typed::metadata;
 use serde_json::Value;
 
@@ -41,8 +43,8 @@ const PROGRESS: [&str; 3] = [
 pub(super) struct State(Vec<String>);
 
 impl State {
-    pub(super) fn of(api: &Api) -> Self {
-        Self(api.all().map(|object| line(object)).collect())
+    pub(super) fn of(objects: &[Arc<Value>]) -> Self {
+        Self(objects.iter().map(|object| line(object)).collect())
     }
 
     /// The lines that `other` lacks or adds.

@@ -1,7 +1,7 @@
 //! Carries requests, answers and watch events between the API, the leaders and the nodes, in the
 //! order of simulated time. All faults strike here.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, VecDeque};
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -19,14 +19,13 @@ use super::invariants::{self, Invariants};
 use super::leader::{Leader, Reply};
 use super::planted::Bug;
 use super::story::Step;
+use super::trace::{Term, Trace, Write};
 use super::{clock, node, watch};
 
 const START: &str = "2026-06-01T00:00:00Z";
 /// A step that takes more ticks is in an endless loop.
 const TICKS_MAX: usize = 5000;
-
-/// Leaders are numbered from 1.
-type Term = usize;
+const WARM_UP: Duration = Duration::from_secs(1);
 
 enum Input {
     Request(Term, Request, Reply),
@@ -47,6 +46,8 @@ pub(super) struct World<'a> {
     leaders: BTreeMap<Term, Leader>,
     term: Term,
     inputs: BTreeMap<Timestamp, Vec<Input>>,
+    /// Of the current step.
+    trace: Trace,
     timeline: &'a mut Vec<String>,
 }
 
@@ -58,9 +59,19 @@ impl<'a> World<'a> {
         timeline: &'a mut Vec<String>,
     ) -> Self {
         clock::set(START.parse().unwrap());
-        timeline.push(format!("# {name}"));
+        let mut world = Self::without_leader(name, faults, bug, timeline);
+        world.elect(Duration::ZERO);
+        world
+    }
 
-        let mut world = Self {
+    fn without_leader(
+        name: &'static str,
+        faults: Faults,
+        bug: Option<Bug>,
+        timeline: &'a mut Vec<String>,
+    ) -> Self {
+        timeline.push(format!("# {name}"));
+        Self {
             api: Api::default(),
             faults,
             invariants: Invariants::default(),
@@ -69,13 +80,39 @@ impl<'a> World<'a> {
             leaders: BTreeMap::new(),
             term: 0,
             inputs: BTreeMap::new(),
+            trace: Trace::default(),
             timeline,
-        };
-        world.elect(Duration::ZERO);
-        world
+        }
     }
 
-    pub(super) fn play(&mut self, step: &Step, duration: Duration) -> Result<(), String> {
+    /// Plays the steps on a copy of this world that has no faults.
+    pub(super) fn foresee(
+        &mut self,
+        steps: &[Step],
+        duration: Duration,
+    ) -> Result<VecDeque<Trace>, String> {
+        let now = clock::now();
+        // Its leader has listed everything by the time of the next step.
+        clock::set(now - WARM_UP);
+        let mut copy = World::without_leader(
+            "without further faults",
+            Faults::default(),
+            self.bug,
+            self.timeline,
+        );
+        copy.api = self.api.clone();
+        copy.invariants = self.invariants.clone();
+        copy.elect(Duration::ZERO);
+        copy.run_for(WARM_UP)?;
+
+        let traces = steps.iter().map(|step| copy.play(step, duration)).collect();
+        clock::set(now);
+        self.timeline.push(format!("# {}, continued", self.name));
+        traces
+    }
+
+    pub(super) fn play(&mut self, step: &Step, duration: Duration) -> Result<Trace, String> {
+        self.trace.before = self.api.all().cloned().collect();
         self.api.step += 1;
         self.timeline
             .push(format!("## {}: {}", self.api.step, step.say));
@@ -93,7 +130,10 @@ impl<'a> World<'a> {
         if step.edits_schedule() {
             self.elect(Duration::ZERO);
         }
-        self.run_for(duration)
+        self.run_for(duration)?;
+
+        self.trace.after = self.api.all().cloned().collect();
+        Ok(std::mem::take(&mut self.trace))
     }
 
     /// Starts a new leader. The old one goes on for `overlap`.
@@ -209,11 +249,15 @@ impl<'a> World<'a> {
             Err(error) => error.reason,
         };
         self.log(term, &format!("{request}: {outcome} {}", request.body));
+        if request.method == "POST" && matches!(outcome, "Forbidden" | "InternalError") {
+            self.trace.refused.push(request.body.clone());
+        }
 
         for (plural, change) in std::mem::take(&mut self.api.changes) {
             let verdict = self.invariants.check(&self.api, request, plural, &change);
             verdict.map_err(|what| format!("{}, {request} {what}", self.name))?;
             self.publish(plural, &change);
+            self.trace.writes.push(Write { term, change });
         }
         Ok(answer)
     }

@@ -1,0 +1,53 @@
+//! The races after which a step has several correct ends, in Kubernetes too.
+//!
+//! A recogniser looks at one object in the traces of two runs. If the race has taken place and has
+//! gone differently, it says what that leaves [`Open`]. Everything else is still compared.
+
+mod cascades;
+mod open;
+#[cfg(test)]
+mod tests;
+mod workloads;
+
+use serde_json::Value;
+
+use self::open::Open;
+use super::state::State;
+use super::trace::Trace;
+
+/// The same step without faults and with them.
+type Runs<'a> = [&'a Trace; 2];
+type Recogniser = fn(&Value, Runs<'_>) -> Option<Vec<Open>>;
+
+const RACES: [(&str, Recogniser); 7] = [
+    ("surplus replica", workloads::surplus_replica),
+    ("two owners", cascades::two_owners),
+    ("refused daemon", workloads::refused_daemon),
+    ("fullest node", workloads::fullest_node),
+    ("regrown set", workloads::regrown_set),
+    ("non-blocking dependent", cascades::non_blocking_dependent),
+    ("unseen progress", workloads::unseen_progress),
+];
+
+/// Returns the names of the races that have gone differently.
+///
+/// # Errors
+/// The difference between the two ends that those do not explain.
+pub(super) fn compare(runs: Runs<'_>) -> Result<Vec<&'static str>, String> {
+    let mut races = Vec::new();
+    let mut open = Vec::new();
+    for (name, recognise) in RACES {
+        for touched in runs[0].before.iter().filter_map(|it| recognise(it, runs)) {
+            races.push(name);
+            open.extend(touched);
+        }
+    }
+    races.dedup();
+
+    let [expected, found] = runs.map(|run| State::of(&open::remainder(run, &open)));
+    expected.difference(&found).map_or(Ok(races), Err)
+}
+
+fn differs<'a, T: PartialEq>([calm, faulty]: Runs<'a>, fact: impl Fn(&'a Trace) -> T) -> bool {
+    fact(calm) != fact(faulty)
+}

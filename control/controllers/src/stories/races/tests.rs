@@ -1,0 +1,245 @@
+//! For each race: its other end is accepted, the same end without the race is not, and neither is
+//! a difference that the race does not touch.
+
+use std::sync::Arc;
+
+use kontiki_informers::cache::Change;
+use serde_json::{Value, json};
+
+use super::compare;
+use crate::stories::trace::{Id, Term, Trace, Write};
+
+/// The first letter of a name gives the kind.
+fn kind(name: &str) -> &'static str {
+    match &name[..1] {
+        "d" => "Deployment",
+        "r" => "ReplicaSet",
+        "a" => "DaemonSet",
+        "p" => "Pod",
+        _ => "ConfigMap",
+    }
+}
+
+fn references(owners: &[&str]) -> Value {
+    let reference =
+        |name: &&str| json!({"kind": kind(name), "name": name, "blockOwnerDeletion": true});
+    owners.iter().map(reference).collect()
+}
+
+fn object(name: &str, owners: &[&str]) -> Value {
+    let metadata =
+        json!({"name": name, "uid": format!("01-{name}"), "ownerReferences": references(owners)});
+    json!({"kind": kind(name), "metadata": metadata})
+}
+
+fn pod(name: &str, owner: &str, node: &str) -> Value {
+    let mut pod = object(name, &[owner]);
+    pod["spec"]["nodeName"] = node.into();
+    pod
+}
+
+impl Trace {
+    fn starting_with(objects: impl IntoIterator<Item = Value>) -> Self {
+        let before: Vec<_> = objects.into_iter().map(Arc::new).collect();
+        Self {
+            after: before.clone(),
+            before,
+            ..Self::default()
+        }
+    }
+
+    fn write(&self, term: Term, name: &str, edit: impl FnOnce(Value) -> Option<Value>) -> Self {
+        let mut trace = self.clone();
+        let old = trace
+            .after
+            .extract_if(.., |it| Id::of(it).name == name)
+            .next();
+        let new = edit(old.as_deref().cloned().unwrap_or_default()).map(Arc::new);
+
+        trace.after.extend(new.clone());
+        trace.writes.push(Write {
+            term: Some(term),
+            change: Change { old, new },
+        });
+        trace
+    }
+
+    fn create(&self, term: Term, name: &str, owner: &str) -> Self {
+        let mut pod = object(name, &[owner]);
+        pod["metadata"]["uid"] = format!("02-{name}").into();
+        self.write(term, name, |_| Some(pod))
+    }
+
+    fn set(&self, name: &str, [part, field]: [&str; 2], value: impl Into<Value>) -> Self {
+        self.write(1, name, |mut object| {
+            object[part][field] = value.into();
+            Some(object)
+        })
+    }
+
+    fn terminate(&self, name: &str, finalizer: &str) -> Self {
+        self.set(name, ["metadata", "finalizers"], json!([finalizer]))
+            .set(
+                name,
+                ["metadata", "deletionTimestamp"],
+                "2026-06-01T00:00:00Z",
+            )
+    }
+
+    fn remove(&self, name: &str) -> Self {
+        self.write(1, name, |_| None)
+    }
+}
+
+#[track_caller]
+fn assert_race(calm: &Trace, faulty: &Trace, name: &'static str) {
+    assert_eq!(compare([calm, faulty]), Ok(vec![name]));
+
+    let [calm, faulty] = [calm, faulty].map(|run| Trace {
+        writes: Vec::new(),
+        ..run.clone()
+    });
+    assert!(compare([&calm, &faulty]).is_err(), "the ends are the same");
+}
+
+#[track_caller]
+fn assert_differs(calm: &Trace, faulty: &Trace, line: &str) {
+    let difference = compare([calm, faulty]).unwrap_err();
+    assert!(difference.contains(line), "{difference}");
+}
+
+#[test]
+fn only_the_surplus_of_two_leaders_may_cost_an_older_pod() {
+    let calm = Trace::starting_with([object("r", &[]), pod("p1", "r", "a")]).create(1, "p2", "r");
+    let surplus_by = |term| calm.create(term, "p3", "r").remove("p1");
+
+    assert_race(&calm, &surplus_by(2), "surplus replica");
+    assert_differs(&calm, &surplus_by(1), "- Pod * of step 01");
+    assert_differs(&calm, &surplus_by(2).remove("p2"), "- Pod");
+    assert_differs(
+        &calm,
+        &surplus_by(2).set("r", ["status", "replicas"], 3),
+        "+ ReplicaSet",
+    );
+}
+
+#[test]
+fn only_a_set_that_was_shrunk_may_replace_its_pods() {
+    let replicas = ["spec", "replicas"];
+    let steady =
+        Trace::starting_with([object("r", &["d"]), pod("p1", "r", "a")]).set("r", replicas, 1);
+    let regrown = steady.set("r", replicas, 0).set("r", replicas, 1);
+    let replace = |run: &Trace| run.remove("p1").create(1, "p2", "r");
+
+    assert_race(&regrown, &replace(&regrown), "regrown set");
+    assert_differs(&steady, &replace(&steady), "- Pod * of step 01");
+    assert_differs(&regrown, &regrown.remove("p1"), "- Pod");
+}
+
+#[test]
+fn only_a_binding_leaves_open_which_node_loses_a_pod() {
+    let objects = [
+        object("r1", &["d"]),
+        object("r2", &["d"]),
+        pod("p1", "r1", "a"),
+        pod("p2", "r1", "b"),
+    ];
+    let pending = Trace::starting_with(objects).create(1, "p3", "r2");
+    let bound = |node| pending.set("p3", ["spec", "nodeName"], node);
+    let calm = bound("b").remove("p1");
+
+    assert_race(&calm, &bound("b").remove("p2"), "fullest node");
+    assert_differs(&pending.remove("p1"), &pending.remove("p2"), "owned by r1");
+    assert_differs(&calm, &bound("a").remove("p2"), "owned by r2");
+}
+
+#[test]
+fn only_a_refusal_may_stop_a_rollout_of_daemons() {
+    let objects = [
+        object("agent", &[]),
+        pod("p1", "agent", "a"),
+        pod("p2", "agent", "b"),
+    ];
+    let begun = Trace::starting_with(objects).remove("p1");
+    let mut refused = begun.clone();
+    refused.refused.push(object("p3", &["agent"]));
+
+    assert_race(&refused.remove("p2"), &refused, "refused daemon");
+    assert_differs(&begun.remove("p2"), &begun, "+ Pod * of step 01");
+    assert_differs(
+        &refused.remove("p2"),
+        &refused.create(1, "p4", "agent"),
+        "+ Pod * of step 02",
+    );
+}
+
+#[test]
+fn a_deployment_may_miss_only_the_progress_that_it_has_not_counted() {
+    let updated = ["status", "updatedReplicas"];
+    let progressing = |reason| json!([{"type": "Progressing", "reason": reason}]);
+    let mut deployment = object("d", &[]);
+    deployment["status"] =
+        json!({"updatedReplicas": 1, "conditions": progressing("ProgressDeadlineExceeded")});
+
+    let unseen = Trace::starting_with([deployment, object("r", &["d"])]).create(1, "p", "r");
+    let counted = unseen.set("d", updated, 0).set("d", updated, 1);
+    let calm = counted.set(
+        "d",
+        ["status", "conditions"],
+        progressing("ReplicaSetUpdated"),
+    );
+
+    assert_race(&calm, &unseen, "unseen progress");
+    assert_differs(&calm, &counted, "ProgressDeadlineExceeded");
+    assert_differs(&calm, &unseen.set("d", updated, 0), "updatedReplicas=0");
+}
+
+#[test]
+fn only_two_deleted_owners_leave_open_which_was_the_last() {
+    let objects = [
+        object("one", &[]),
+        object("two", &[]),
+        object("shared", &["one", "two"]),
+        object("other", &[]),
+    ];
+    let one_gone = Trace::starting_with(objects).remove("one");
+    let both_gone = one_gone.remove("two");
+    let last = |run: &Trace, owner| {
+        run.set(
+            "shared",
+            ["metadata", "ownerReferences"],
+            references(&[owner]),
+        )
+        .terminate("shared", "hold")
+    };
+    let calm = last(&both_gone, "one");
+
+    assert_race(&calm, &last(&both_gone, "two"), "two owners");
+    assert_differs(&last(&one_gone, "one"), &last(&one_gone, "two"), "shared");
+    assert_differs(&calm, &both_gone, "shared");
+    assert_differs(&calm, &last(&both_gone, "two").remove("other"), "other");
+}
+
+#[test]
+fn only_a_dependent_that_does_not_block_may_outlast_its_owner() {
+    const FOREGROUND: &str = "foregroundDeletion";
+    let deleted = |blocks: bool| {
+        let mut child = object("child", &["owner"]);
+        child["metadata"]["ownerReferences"][0]["blockOwnerDeletion"] = blocks.into();
+        Trace::starting_with([object("owner", &[]), child]).terminate("owner", FOREGROUND)
+    };
+    let before = |blocks| {
+        deleted(blocks)
+            .terminate("child", FOREGROUND)
+            .remove("owner")
+    };
+    let after = |blocks| deleted(blocks).remove("owner").remove("child");
+
+    assert_race(&before(false), &after(false), "non-blocking dependent");
+    assert_differs(&before(true), &after(true), "- ConfigMap child");
+    assert_differs(
+        &before(false),
+        &deleted(false).remove("owner"),
+        "+ ConfigMap child",
+    );
+}

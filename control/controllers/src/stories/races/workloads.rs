@@ -1,0 +1,148 @@
+//! Races between a workload's controller and its pods.
+
+use std::collections::BTreeSet;
+
+use kontiki_schema::typed::{apps_v1, metadata};
+use serde_json::Value;
+
+use super::{Open, Runs, differs};
+use crate::stories::node;
+use crate::stories::trace::{Id, Trace, Write, owners};
+
+/// Two leaders replace one replica under different names, and the surplus costs an older pod.
+pub(super) fn surplus_replica(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["ReplicaSet", "ReplicationController"])?;
+    let creators = |run: &Trace| -> Vec<_> {
+        let creations = run.pod_writes(&id).filter(|write| write.creates());
+        creations.map(|write| write.term).collect()
+    };
+
+    let [needed, created] = runs.map(creators);
+    let has_two_creators = created.iter().any(|term| *term != created[0]);
+    let has_surplus = has_two_creators && created.len() > needed.len();
+    (has_surplus && differs(runs, |run| run.victims(&id).len())).then(|| replaced_pods(set, runs))
+}
+
+/// A Deployment shrinks a ReplicaSet and grows it again, before or after its pods are deleted.
+pub(super) fn regrown_set(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["ReplicaSet"])?;
+    let regrows = |run: &Trace| {
+        let changes = run.writes_to(&id).map(|it| it.increase("/spec/replicas"));
+        changes.skip_while(|by| *by >= 0).any(|by| by > 0)
+    };
+
+    let is_race = runs.into_iter().all(regrows) && differs(runs, |run| run.victims(&id).len());
+    is_race.then(|| replaced_pods(set, runs))
+}
+
+/// A rollout deletes old pods from the fullest node, before or after the new ones are bound.
+pub(super) fn fullest_node(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["ReplicaSet"])?;
+    let deployment = owners(set).pop_first()?;
+    let binds_new_pod = |run: &Trace| {
+        let mut siblings = sets_of(&deployment, run).filter(|other| *other != id);
+        siblings.any(|other| {
+            run.pod_writes(&other)
+                .any(|it| it.ends(|pod| !node::is_on_node(pod)))
+        })
+    };
+
+    let [one, other] = runs.map(|run| nodes_of_victims(&id, run));
+    let is_race = one.len() == other.len() && one != other && runs.into_iter().all(binds_new_pod);
+    is_race.then(|| vec![Open::Survivors(id)])
+}
+
+/// A refused pod stops a DaemonSet's rollout, after more or fewer of its deletions.
+pub(super) fn refused_daemon(set: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(set, &["DaemonSet"])?;
+    let [one, other]: [BTreeSet<_>; 2] =
+        runs.map(|run| nodes_of_victims(&id, run).into_iter().collect());
+    let has_begun = !one.is_empty() && !other.is_empty();
+    if !has_begun || one == other || !runs.iter().all(|run| run.has_refusal(&id)) {
+        return None;
+    }
+
+    // An old revision stays for as long as one of its pods does.
+    let revisions = runs[0]
+        .after
+        .iter()
+        .filter_map(|it| it["revision"].as_i64());
+    Some(vec![
+        Open::Pods(id.clone(), &one ^ &other),
+        Open::Counts(id),
+        Open::RevisionsBelow(revisions.max().unwrap_or(0)),
+    ])
+}
+
+/// A pod is replaced between two writes of a status, so that a stalled Deployment sees no progress.
+pub(super) fn unseen_progress(deployment: &Value, runs: Runs<'_>) -> Option<Vec<Open>> {
+    let id = id_if(deployment, &["Deployment"])?;
+    let is_stalled = |run: &Trace| {
+        run.after
+            .iter()
+            .any(|it| Id::of(it) == id && !is_rolled_out(it))
+    };
+    let replaces_pod = |run: &Trace| {
+        sets_of(&id, run).any(|set| run.pod_writes(&set).any(|it| it.creates() || it.deletes()))
+    };
+
+    let is_race = differs(runs, |run| run.writes_to(&id).any(counts_progress))
+        && runs.into_iter().all(is_stalled)
+        && runs.into_iter().any(replaces_pod);
+    is_race.then(|| vec![Open::Progress(id)])
+}
+
+/// What is open if a set has replaced more of its pods in one run than in the other.
+fn replaced_pods(set: &Value, runs: Runs<'_>) -> Vec<Open> {
+    let id = Id::of(set);
+    let victims = runs.map(|run| run.victims(&id)).concat();
+    let hangs = |pod: &Value| metadata(pod).annotations().get("hangs").is_some();
+    let has_own_fate = |pod: &Value| node::fate(pod) != node::fate(&set["spec"]["template"]);
+
+    let mut open = vec![Open::Survivors(id.clone())];
+    if victims.iter().any(|pod| hangs(pod)) || runs.iter().any(|run| run.has_refusal(&id)) {
+        // A victim stays, or gets no successor.
+        let successors = runs.iter().flat_map(|run| run.pod_writes(&id));
+        let nodes = successors.map(|write| node::name(write.object()).to_owned());
+        open.push(Open::Pods(id.clone(), nodes.collect()));
+    } else if victims.iter().any(|pod| has_own_fate(pod)) {
+        open.push(Open::Readiness(id.clone()));
+    } else {
+        return open;
+    }
+
+    open.extend(owners(set).into_iter().chain([id]).map(Open::Counts));
+    open
+}
+
+fn id_if(object: &Value, kinds: &[&str]) -> Option<Id> {
+    Some(Id::of(object)).filter(|id| kinds.contains(&id.kind.as_str()))
+}
+
+fn sets_of(deployment: &Id, run: &Trace) -> impl Iterator<Item = Id> {
+    let sets = run.after.iter().filter(|it| deployment.owns(it));
+    sets.map(|set| Id::of(set))
+}
+
+fn nodes_of_victims(owner: &Id, run: &Trace) -> Vec<String> {
+    let victims = run.victims(owner).into_iter();
+    let mut nodes: Vec<_> = victims.map(|pod| node::name(pod).to_owned()).collect();
+    nodes.sort();
+    nodes
+}
+
+fn is_rolled_out(deployment: &Value) -> bool {
+    let mut conditions = apps_v1::Deployment::of(deployment)
+        .status()
+        .conditions()
+        .iter();
+    conditions.any(|it| it.reason() == "NewReplicaSetAvailable")
+}
+
+/// More new or ready pods, or fewer old ones.
+fn counts_progress(write: &Write) -> bool {
+    let updated = write.increase("/status/updatedReplicas");
+    updated > 0
+        || write.increase("/status/readyReplicas") > 0
+        || write.increase("/status/replicas") < updated
+}
