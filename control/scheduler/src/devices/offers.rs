@@ -74,19 +74,26 @@ impl<'a> Offers<'a> {
     }
 
     fn add(&mut self, pool: &'a Pool, node: &Node) -> Result<(), Flaw> {
-        let generation = |slice: &Slice| slice.object.spec.pool.generation;
         let all = pool.slices.values().map(AsRef::as_ref);
-        let newest = all.clone().map(generation).max();
-        let current: Vec<&Slice> = all
-            .filter(|slice| Some(generation(slice)) == newest)
-            .collect();
-
-        let mut near = current.clone();
-        near.retain(|slice| reaches(&slice.object.spec, node));
-        let Some(first) = near.first() else {
+        let near = newest(
+            all.clone()
+                .filter(|slice: &&Slice| reaches(&slice.object.spec, node)),
+        );
+        let Some(declared) = near.first().map(|slice| &slice.object.spec.pool) else {
             return Ok(());
         };
-        if first.object.spec.pool.resource_slice_count != current.len() as i64 {
+        let is_complete = |slices: &[&Slice]| slices.len() as i64 == declared.resource_slice_count;
+
+        // Any node can name this pool in a slice, so those of others count only if they are needed.
+        let current = if is_complete(&near) {
+            near.clone()
+        } else {
+            newest(all)
+        };
+        if current[0].object.spec.pool.generation > declared.generation {
+            return Ok(());
+        }
+        if !is_complete(&current) {
             return Err(Flaw::Incomplete);
         }
 
@@ -121,6 +128,15 @@ impl<'a> Offers<'a> {
         self.counters.push(counters);
         Ok(())
     }
+}
+
+/// The slices of the highest generation.
+fn newest<'a>(slices: impl Iterator<Item = &'a Slice>) -> Vec<&'a Slice> {
+    let generation = |slice: &&Slice| slice.object.spec.pool.generation;
+    let mut slices: Vec<_> = slices.collect();
+    let highest = slices.iter().map(generation).max();
+    slices.retain(|slice| Some(generation(slice)) == highest);
+    slices
 }
 
 pub(super) fn devices(slice: &Slice) -> &[Device] {
@@ -255,4 +271,43 @@ fn attribute(value: &DeviceAttribute) -> Option<Attribute<'_>> {
         .or(value.bool.map(Attribute::Bool))
         .or(value.string.as_deref().map(Attribute::String))
         .or(value.version.as_deref().map(Attribute::Version))
+}
+
+#[cfg(test)]
+mod tests {
+    use std::sync::Arc;
+
+    use kontiki_informers::cache::WatchEvent;
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    /// The number of devices on the node `own`, whose slice has the generation 1.
+    fn offered(slice_count: i64, other_generation: i64) -> usize {
+        let mut inventory = Inventory::default();
+        for (node, generation) in [("own", 1), ("other", other_generation)] {
+            let pool =
+                json!({"name": "p", "generation": generation, "resourceSliceCount": slice_count});
+            let spec =
+                json!({"driver": "d", "nodeName": node, "pool": pool, "devices": [{"name": node}]});
+            let slice = from_value(json!({"metadata": {"name": node}, "spec": spec})).unwrap();
+            inventory.feed_slice(WatchEvent::Apply(Arc::new(slice)));
+        }
+
+        let node = from_value(json!({"metadata": {"name": "own"}})).unwrap();
+        Offers::on(&node, &inventory).devices.len()
+    }
+
+    #[test]
+    fn another_node_cannot_hide_a_complete_pool() {
+        assert_eq!([0, 1, 2].map(|generation| offered(1, generation)), [1; 3]);
+    }
+
+    #[test]
+    fn a_pool_across_nodes_needs_all_slices_of_its_generation() {
+        assert_eq!(
+            [0, 1, 2].map(|generation| offered(2, generation)),
+            [0, 1, 0]
+        );
+    }
 }
