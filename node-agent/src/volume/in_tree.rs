@@ -120,11 +120,16 @@ impl Plugin {
         }
     }
 
+    /// Whether the two are staged apart, although they lead to the same disk.
+    pub(super) fn collides_with(&self, other: &Self) -> bool {
+        matches!((self, other), (Self::Iscsi(one), Self::Iscsi(other)) if one != other && one.overlaps(other))
+    }
+
     /// Pods share the disk of volumes with the same identity. One iSCSI LUN can have several
-    /// handles, which differ in the portal.
+    /// handles, which differ in the spelling or the order of its portals.
     pub(super) fn identity(&self, volume: &InTreeVolume) -> String {
         match self {
-            Self::Iscsi(lun) => lun.name(),
+            Self::Iscsi(lun) => lun.identity(),
             Self::Fc(_) | Self::Flex(_) => volume.handle.clone(),
         }
     }

@@ -1,6 +1,7 @@
 //! Records and attaches the volumes of [in-tree plugins](crate::volume::in_tree).
 
 use std::collections::BTreeMap;
+use std::path::{Path, PathBuf};
 
 use k8s_openapi::ByteString;
 use k8s_openapi::api::core::v1::Pod;
@@ -25,10 +26,7 @@ impl Csi {
         let plugin = Plugin::find(volume, &self.kubelet_dir, &self.node_name).await?;
         let pod_uid = pod.uid().unwrap_or_default();
         let directory = plugin.directory();
-        let staging = format!(
-            "plugins/{directory}/{}/globalmount",
-            hash(&[&plugin.identity(volume)])
-        );
+        let staging = staging(&plugin, volume, &self.records, &self.kubelet_dir);
         let targets = self
             .kubelet_dir
             .join(format!("pods/{pod_uid}/volumes/{directory}"));
@@ -41,7 +39,7 @@ impl Csi {
                 Access::Mount { group } => group,
                 Access::Block => None,
             },
-            staging: &self.kubelet_dir.join(staging),
+            staging: &staging,
             target: &targets.join(component(volume.name.as_ref())?),
         };
         let record = Record {
@@ -64,6 +62,10 @@ impl Csi {
         }
 
         let _volume = self.volumes.lock(record.lock_key()).await;
+        if is_staged_otherwise(&plugin, &self.records) {
+            return Err(InTreeError::OtherSession.into());
+        }
+
         let path = match access {
             Access::Block => plugin.map(&request).await?,
             Access::Mount { .. } => plugin.publish(&request).await.map(|()| record.target)?,
@@ -76,14 +78,6 @@ impl Csi {
 
     async fn reserve(&self, record: &Record) -> Result<(), CsiError> {
         let _volume = self.volumes.lock(record.lock_key()).await;
-
-        // The last pod's record has to lead to the sessions of the first.
-        let differs =
-            |other: &Record| other.staging == record.staging && other.plugin != record.plugin;
-        if matches!(record.plugin, Some(Plugin::Iscsi(_))) && !self.records.find(differs).is_empty()
-        {
-            return Err(InTreeError::OtherSession.into());
-        }
         self.save(record, true).await
     }
 
@@ -128,7 +122,115 @@ pub(super) async fn release(
 ) -> Result<(), InTreeError> {
     plugin.unpublish(&record.target).await?;
     match records.sole_staging(record) {
-        Some(staging) => plugin.unstage(staging).await,
-        None => Ok(()),
+        // A pod that has only waited must leave the disk to its user.
+        Some(staging) if !is_staged_otherwise(plugin, records) => plugin.unstage(staging).await,
+        _ => Ok(()),
+    }
+}
+
+/// The mount point that the node's pods share.
+fn staging(
+    plugin: &Plugin,
+    volume: &InTreeVolume,
+    records: &Records,
+    kubelet_dir: &Path,
+) -> PathBuf {
+    // An earlier release has named that of a LUN without its portals.
+    if matches!(plugin, Plugin::Iscsi(_))
+        && let Some(user) = records
+            .find(|other| other.plugin.as_ref() == Some(plugin))
+            .pop()
+        && let Some(staging) = user.staging
+    {
+        return staging;
+    }
+
+    let name = hash(&[&plugin.identity(volume)]);
+    kubelet_dir.join(format!("plugins/{}/{name}/globalmount", plugin.directory()))
+}
+
+/// Whether the disk is in use through other portals or another initiator. A record alone does not
+/// count: any pod can name a LUN to which it cannot log in.
+fn is_staged_otherwise(plugin: &Plugin, records: &Records) -> bool {
+    let rivals = records.find(|other| {
+        other
+            .plugin
+            .as_ref()
+            .is_some_and(|it| it.collides_with(plugin))
+    });
+    rivals
+        .into_iter()
+        .filter_map(|rival| rival.staging)
+        .any(|staging| staging.exists())
+}
+
+#[cfg(test)]
+#[allow(clippy::disallowed_methods, reason = "uses the disk")]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    struct Node {
+        dir: tempfile::TempDir,
+        records: Records,
+    }
+
+    impl Node {
+        fn new() -> Self {
+            let dir = tempfile::tempdir().unwrap();
+            let records = Records::open(dir.path().join("records")).unwrap();
+            Self { dir, records }
+        }
+
+        /// Records a pod that wants the same target and number as all others, at these portals.
+        async fn reserve(&self, portals: &[&str]) -> Record {
+            let iscsi =
+                json!({"targetPortal": portals[0], "portals": portals, "iqn": "iqn.a", "lun": 0});
+            let spec = from_value(json!({"iscsi": iscsi})).unwrap();
+            let volume = InTreeVolume::persistent("v", &spec).unwrap();
+            let plugin = Plugin::find(&volume, self.dir.path(), "n").await.unwrap();
+
+            let record = Record {
+                pod_uid: portals.concat(),
+                driver: IN_TREE_ATTACHER.to_owned(),
+                target: self.dir.path().join(portals.concat()),
+                staging: Some(staging(&plugin, &volume, &self.records, self.dir.path())),
+                handle: volume.handle,
+                needs_attachment: false,
+                needs_republish: false,
+                plugin: Some(plugin),
+            };
+            self.records.set(record.clone(), true).unwrap();
+            record
+        }
+
+        fn refuses(&self, record: &Record) -> bool {
+            is_staged_otherwise(record.plugin.as_ref().unwrap(), &self.records)
+        }
+    }
+
+    #[tokio::test]
+    async fn only_a_pod_that_has_the_disk_keeps_a_lun_from_others() {
+        let node = Node::new();
+        let waiting = node.reserve(&["a", "b"]).await;
+        let elsewhere = node.reserve(&["c"]).await;
+        let owner = node.reserve(&["a"]).await;
+        assert!(!node.refuses(&owner));
+        assert_ne!(owner.staging, elsewhere.staging);
+
+        std::fs::create_dir_all(owner.staging.as_ref().unwrap()).unwrap();
+        assert!(node.refuses(&waiting));
+        assert!(!node.refuses(&owner) && !node.refuses(&elsewhere));
+    }
+
+    #[tokio::test]
+    async fn a_lun_stays_where_an_earlier_release_has_staged_it() {
+        let node = Node::new();
+        let mut old = node.reserve(&["a", "b"]).await;
+        old.staging = Some(node.dir.path().join("old"));
+        node.records.set(old.clone(), true).unwrap();
+
+        assert_eq!(node.reserve(&["b:3260", "a"]).await.staging, old.staging);
     }
 }

@@ -85,7 +85,18 @@ impl Lun {
         &self.iqn
     }
 
-    pub(super) fn name(&self) -> String {
+    /// Two arrays may give their targets the same name, so the portals count too.
+    pub(super) fn identity(&self) -> String {
+        let portals = self.portals.join(",");
+        format!("{} at {portals} by {}", self.name(), self.session_iface())
+    }
+
+    pub(super) fn overlaps(&self, other: &Self) -> bool {
+        let shares_portal = self.portals.iter().any(|it| other.portals.contains(it));
+        shares_portal && self.name() == other.name()
+    }
+
+    fn name(&self) -> String {
         format!("LUN {} of {}", self.number, self.iqn)
     }
 
@@ -98,7 +109,7 @@ impl Lun {
         let iface = self.session_iface();
 
         if let Some(initiator) = &self.initiator_name
-            && self.sessions().is_empty()
+            && !has_session(&iface)
         {
             self.clone_iface(&iface, initiator).await?;
         }
@@ -145,7 +156,7 @@ impl Lun {
             }
         }
 
-        if self.initiator_name.is_some() && self.sessions().is_empty() {
+        if self.initiator_name.is_some() && !has_session(&iface) {
             delete(&["-m", "iface", "-I", &iface]).await;
         }
         Ok(())
@@ -220,6 +231,12 @@ impl Session {
         }
         disks
     }
+}
+
+/// Targets of the same name share a cloned iface, whatever their portals are.
+fn has_session(iface: &str) -> bool {
+    let uses_it = |name: &String| attribute(format!("{SESSIONS}/{name}/ifacename")) == iface;
+    names(SESSIONS).iter().any(uses_it)
 }
 
 async fn log_in(node: [&str; 8], settings: &[Setting<'_>]) -> Result<(), InTreeError> {
