@@ -21,3 +21,5 @@ pub const LINK: &str = "kontiki/link";
 /// On a pod: when the scheduler learned of it and when it chose a node, separated by a space. Other
 /// timestamps in the API have only whole seconds.
 pub const TIMELINE: &str = "kontiki/timeline";
+/// On a Node: its public key for WireGuard, in base64.
+pub const WIREGUARD_KEY: &str = "kontiki/wireguard-key";

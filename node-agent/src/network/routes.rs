@@ -11,8 +11,5 @@ mod link;
 pub(crate) mod objects;
 pub mod table;
 
-pub use kontiki_rules::annotations::LINK;
+pub use kontiki_rules::annotations::{LINK, WIREGUARD_KEY};
 pub use kontiki_rules::network::{Family, Network, Networks};
-
-/// Annotation of a Node with its public key for WireGuard, in base64.
-pub const WIREGUARD_KEY: &str = "kontiki/wireguard-key";

@@ -3,6 +3,8 @@
 //! Every write passes the stored object and its replacement after defaulting, so the kind of
 //! request makes no difference. Other users always pass.
 
+mod rivalry;
+
 use std::collections::BTreeSet;
 
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View};
@@ -50,6 +52,13 @@ impl Plugin for NodeRestriction {
             operation,
             ..
         } = *write;
+        if node_name(user).is_some()
+            && (kind.group.as_str(), kind.resource.as_str()) == ("", "nodes")
+            && let Some(why) = rivalry::refusal(write.old.unwrap_or(&Value::Null), object, view)
+        {
+            return Err(write.forbidden(&why));
+        }
+
         let Some(old) = write.old else {
             if let Some(node) = node_name(user)
                 && write.is("certificates.k8s.io", "podcertificaterequests")

@@ -165,7 +165,7 @@ pub fn conflict(
 }
 
 /// As upstream, a ServiceCIDR without the condition is ready.
-pub(crate) fn is_ready(cidr: &Value) -> bool {
+pub fn is_ready(cidr: &Value) -> bool {
     let conditions = networking_v1::ServiceCIDR::of(cidr).status().conditions();
     let ready = conditions
         .iter()
