@@ -358,6 +358,21 @@ mod tests {
     }
 
     #[test]
+    fn a_node_cannot_take_the_address_of_another_from_a_service() {
+        let has = json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]);
+        let web = service("web", "LoadBalancer", 80, &has);
+        let mut twin = node("1", "True");
+        twin["metadata"]["name"] = "twin".into();
+        twin["status"]["daemonEndpoints"] = json!({"kubeletEndpoint": {"Port": 80}});
+
+        assert_eq!(
+            planned([node("1", "True"), twin.clone(), web.clone()]),
+            None
+        );
+        assert_eq!(planned([twin, web]), Some(Value::Null));
+    }
+
+    #[test]
     fn the_owner_of_a_port_keeps_it() {
         let (none, has) = (Value::Null, json!([{"ip": "192.0.2.1", "ipMode": "VIP"}]));
         let with = |mut object: Value, pointer: &str, field: &str, value: Value| {

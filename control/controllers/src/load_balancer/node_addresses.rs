@@ -68,11 +68,13 @@ pub(super) fn addresses(
         .filter_map(|pod| pods::node_name(pod))
         .collect();
     // By address, because several nodes may be on one machine.
-    let mut listening = BTreeSet::new();
+    let listens = |node: &Node| own_ports(node).any(|port| wanted.contains(&(port, "TCP")));
+    let mut vacant = BTreeSet::new();
     for node in cluster.nodes.iter() {
-        if own_ports(node).any(|port| wanted.contains(&(port, "TCP"))) {
-            listening.extend(served_at(node));
-        } else if with_pods.contains(node.name()) {
+        if !listens(node) {
+            vacant.extend(served_at(node));
+        }
+        if listens(node) || with_pods.contains(node.name()) {
             taken.extend(served_at(node));
         }
     }
@@ -93,9 +95,10 @@ pub(super) fn addresses(
         .collect();
     let has_candidate = !candidates.is_empty();
 
-    // Pods and external IPs that came later do not have the port.
+    // Pods and external IPs that came later do not have the port. Nor does a node that claims the
+    // address of another.
     let is_free = |address: &&str| {
-        !listening.contains(*address) && (current.contains(*address) || !taken.contains(*address))
+        vacant.contains(*address) && (current.contains(*address) || !taken.contains(*address))
     };
     let free: BTreeSet<String> = candidates
         .into_iter()
