@@ -12,6 +12,7 @@ pub(crate) mod storage;
 pub mod threshold;
 
 use k8s_openapi::api::core::v1::Pod;
+use kube::ResourceExt as _;
 use tokio::sync::oneshot;
 
 /// The reason of evicted pods, in their status and Events.
@@ -19,6 +20,10 @@ pub const EVICTED: &str = "Evicted";
 
 /// Pods of at least this priority are never evicted, because the cluster depends on them.
 const CRITICAL_PRIORITY: i32 = 2_000_000_000;
+
+/// The annotation that says where a pod comes from.
+pub(crate) const SOURCE: &str = "kubernetes.io/config.source";
+pub(crate) const FROM_FILE: &str = "file";
 
 /// Why the node stops a pod.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -41,7 +46,25 @@ pub fn is_critical(pod: &Pod) -> bool {
     priority(pod) >= CRITICAL_PRIORITY
 }
 
-fn priority(pod: &Pod) -> i32 {
+/// Such a pod is admitted under pressure, preempts others, and is never evicted.
+pub(crate) fn is_critical_or_static(pod: &Pod) -> bool {
+    is_critical(pod) || is_static(pod)
+}
+
+/// Anybody can write the annotation, so the agent corrects it in its own copy when a pod arrives.
+pub(crate) fn is_static(pod: &Pod) -> bool {
+    pod.annotations()
+        .get(SOURCE)
+        .is_some_and(|source| source == FROM_FILE)
+}
+
+pub(crate) fn set_static(pod: &mut Pod, is_static: bool) {
+    let source = if is_static { FROM_FILE } else { "api" };
+    pod.annotations_mut()
+        .insert(SOURCE.to_owned(), source.to_owned());
+}
+
+pub(crate) fn priority(pod: &Pod) -> i32 {
     pod.spec
         .as_ref()
         .and_then(|spec| spec.priority)
@@ -96,3 +119,37 @@ pub(crate) struct Order {
 
 /// Dropped when the pod has left the node, except for its logs.
 pub(crate) type Stopped = oneshot::Sender<()>;
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::pressure::Pressure;
+    use super::threshold::Resource;
+    use super::*;
+
+    #[test]
+    fn critical_and_static_pods_are_neither_refused_nor_evicted() {
+        for (priority, is_static, is_at_risk) in [
+            (0, false, true),
+            (0, true, false),
+            (CRITICAL_PRIORITY, false, false),
+        ] {
+            let volumes = json!([{"name": "v", "emptyDir": {"sizeLimit": "1"}}]);
+            let spec = json!({"priority": priority, "containers": [], "volumes": volumes});
+            let mut pod: Pod = from_value(json!({"spec": spec})).unwrap();
+            set_static(&mut pod, is_static);
+
+            assert_eq!(
+                pressure::refusal(&pod, &[Pressure::Disk]).is_some(),
+                is_at_risk
+            );
+            assert_eq!(storage::is_limited(&pod), is_at_risk);
+            let pods = [(pod, PodUse::default())];
+            assert_eq!(
+                ranking::choose(Resource::Memory, &pods).is_some(),
+                is_at_risk
+            );
+        }
+    }
+}

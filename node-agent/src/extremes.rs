@@ -25,8 +25,9 @@ use crate::limits::SERVICE_CHOICES_MAX;
 use crate::network::services::routes::{NodeView, routes};
 use crate::network::services::{ServiceName, host_ports};
 use crate::network::{ingress, policies};
-use crate::pod::admission::{Usage, rejection};
+use crate::pod::admission;
 use crate::pod::machine::{Input, Machine};
+use crate::pod::room::{Grant, Room};
 use crate::pod::status;
 use crate::spec::name_resolution::NodeNames;
 use crate::spec::{name_resolution, resources, spec_of};
@@ -252,13 +253,9 @@ fn any_pod_is_admitted_or_rejected_and_gets_plain_files() {
         let now = Timestamp::UNIX_EPOCH;
         let spec = spec_of(&pod);
         let node = NodeNames::default();
-        rejection(
-            Usage::of(&pod),
-            Usage::of(&pod),
-            &resources::Allocatable::default(),
-        );
-        // The results do not matter: these calls only must not panic.
 
+        // The results do not matter: these calls only must not panic.
+        let _ = admission::decide(&pod, &[&Grant::new(pod.clone())], &Room::default(), None);
         let _ = (
             resources::pod_limits(spec),
             resources::ephemeral_storage(spec),

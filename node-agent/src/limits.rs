@@ -340,6 +340,8 @@ pub const INGRESS_REPORT_INTERVAL: Duration = Duration::from_secs(5 * 60);
 pub const SHUTDOWN_REPORT_TIME: Duration = Duration::from_secs(3);
 /// How often the manifests of static pods are read.
 pub const MANIFEST_POLL_INTERVAL: Duration = Duration::from_secs(2);
+/// How long a static pod that the node has rejected shows the reason, before it is created again.
+pub(crate) const STATIC_POD_RETRY: Duration = Duration::from_secs(30);
 
 /// Lifetime of a service account token, unless a pod or a driver specifies one.
 pub const TOKEN_LIFETIME_S: i64 = 3600;

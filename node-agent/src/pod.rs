@@ -19,8 +19,10 @@ mod former_paths;
 mod go_duration;
 pub(crate) mod log_file;
 mod mirror;
+mod preemption;
 pub(crate) mod probe;
 pub mod pull_secrets;
+pub(crate) mod room;
 pub mod timeline;
 
 #[doc(hidden)]

@@ -6,7 +6,7 @@ use std::collections::BTreeMap;
 use k8s_openapi::api::core::v1::{Pod, Toleration};
 use k8s_openapi::jiff::Timestamp;
 
-use super::is_critical;
+use super::is_critical_or_static;
 use crate::limits::PRESSURE_TRANSITION;
 use crate::runtime::plan::QosClass;
 use crate::spec::resources::qos_class;
@@ -103,7 +103,7 @@ impl Pressures {
 
 /// Why a node under pressure refuses a new pod. `None` if it takes it.
 pub(crate) fn refusal(pod: &Pod, pressures: &[Pressure]) -> Option<String> {
-    if pressures.is_empty() || is_critical(pod) {
+    if pressures.is_empty() || is_critical_or_static(pod) {
         return None;
     }
 

@@ -6,13 +6,13 @@ use std::cmp::Reverse;
 use k8s_openapi::api::core::v1::Pod;
 
 use super::threshold::Resource;
-use super::{PodUse, is_critical, priority};
+use super::{PodUse, is_critical_or_static, priority};
 use crate::spec::resources::{ephemeral_storage, pod_amounts};
 use crate::spec::spec_of;
 
 /// The pod to evict so that the node regains the resource. `None` if every pod is critical.
 pub(crate) fn choose(resource: Resource, pods: &[(Pod, PodUse)]) -> Option<&(Pod, PodUse)> {
-    let candidates = pods.iter().filter(|(pod, _)| !is_critical(pod));
+    let candidates = pods.iter().filter(|(pod, _)| !is_critical_or_static(pod));
     candidates.min_by_key(|(pod, used)| rank(resource, pod, used))
 }
 

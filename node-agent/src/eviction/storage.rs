@@ -4,13 +4,17 @@
 
 use k8s_openapi::api::core::v1::{Pod, Volume};
 
-use super::PodUse;
+use super::{PodUse, is_critical_or_static};
 use crate::spec::quantity::units;
 use crate::spec::resources::ephemeral_storage;
 use crate::spec::{ContainerKind, containers_of, spec_of};
 
 /// Whether the pod has any limit to check.
 pub(crate) fn is_limited(pod: &Pod) -> bool {
+    if is_critical_or_static(pod) {
+        return false;
+    }
+
     let spec = spec_of(pod);
     ephemeral_storage(spec).limit_bytes.is_some()
         || spec

@@ -44,9 +44,10 @@ use crate::limits::{
 use crate::network::host::driver::Obstacle;
 use crate::network::routes::driver::{Outcome, has_bad_link, published_link, wireguard_key};
 use crate::network::routes::{LINK, WIREGUARD_KEY};
-use crate::pod::admission::{forbidden_sysctl, other_node};
+use crate::pod::admission::{self, forbidden_sysctl};
 use crate::pod::driver::pods::OwnNode;
 use crate::pod::driver::sandbox::runtime_handlers;
+use crate::pod::driver::static_pods;
 use crate::spec::resources::Allocatable;
 use crate::spec::{apparmor, huge_pages};
 
@@ -141,7 +142,7 @@ pub(crate) struct NodeReporter {
     disk_problem: watch::Sender<Option<String>>,
     /// Of the Node that this agent has registered.
     uid: OnceLock<Option<String>>,
-    /// Name and labels of the Node, as last seen.
+    /// Name, labels and spec of the Node, as last seen.
     seen: Mutex<Node>,
 }
 
@@ -318,6 +319,7 @@ impl NodeReporter {
             let Some(node) = node else {
                 return std::future::ready(true);
             };
+            self.seen.lock().spec.clone_from(&node.spec);
             self.seen.lock().metadata = ObjectMeta {
                 name: node.metadata.name.clone(),
                 labels: node.metadata.labels.clone(),
@@ -474,13 +476,18 @@ impl NodeReporter {
 impl OwnNode for NodeReporter {
     fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)> {
         let shortage = refusal(pod, &self.pressures.borrow()).map(|message| (EVICTED, message));
-        forbidden_sysctl(pod, &self.config.unsafe_sysctls)
+        shortage
+            .or_else(|| forbidden_sysctl(pod, &self.config.unsafe_sysctls))
             .or_else(|| apparmor::rejection(pod, crate::runtime::apparmor::obstacle()))
-            .or(shortage)
     }
 
-    fn is_selected_by(&self, pod: &Pod) -> bool {
-        other_node(pod, &self.seen.lock()).is_none()
+    fn matches(&self, pod: &Pod) -> bool {
+        admission::matches(pod, &self.seen.lock())
+    }
+
+    fn has_manifest(&self, pod: &Pod) -> bool {
+        let dir = self.config.manifest_dir.as_ref();
+        dir.is_some_and(|dir| static_pods::has_manifest(dir, &self.config.node_name, pod))
     }
 
     fn is_shutting_down(&self) -> bool {

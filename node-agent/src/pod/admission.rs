@@ -1,94 +1,118 @@
 //! Checks whether the node can run a pod that was bound to it.
 //!
-//! The scheduler's view may have been stale, or the pod may have been bound by hand. A pod that is
-//! resized needs room again.
+//! The scheduler's view may have been stale, or the pod may have been bound by hand. Reasons and
+//! messages are those of a kubelet.
 
 use std::collections::{HashMap, HashSet};
-use std::sync::Arc;
 
 use k8s_openapi::api::core::v1::{ContainerPort, Node, Pod};
-use kontiki_rules::affinity;
 use kontiki_rules::sysctls::SAFE_SYSCTLS;
+use kontiki_rules::{affinity, taints};
+use kube::ResourceExt as _;
 
-use super::allocation::Allocation;
-use crate::spec::resources::{Allocatable, Amounts, pod_amounts};
-use crate::spec::{ContainerKind, containers_of};
+use super::preemption;
+use super::room::{Grant, Room};
+use crate::eviction::is_critical_or_static;
+use crate::spec::{host_ports, spec_of};
 
-/// Resources requested by one or more pods.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub(crate) struct Usage {
-    pub cpu_milli: i64,
-    pub memory_bytes: i64,
-    pub pods: i64,
-}
+/// The start of the message of a rejected pod.
+pub(crate) const REJECTED: &str = "Pod was rejected: ";
+const OS: &str = "linux";
 
-impl Usage {
-    pub(crate) fn of(pod: &Pod) -> Self {
-        let amounts = pod.spec.as_ref().map_or_else(Amounts::default, pod_amounts);
-        let signed = |value: Option<u64>| i64::try_from(value.unwrap_or(0)).unwrap_or(i64::MAX);
-        Self {
-            cpu_milli: signed(amounts.cpu_request_milli),
-            memory_bytes: signed(amounts.memory_request_bytes),
-            pods: 1,
-        }
+/// Reason and message.
+pub(crate) type Rejection = (&'static str, String);
+
+/// Admits a new pod beside the `others`, and returns those that must make room for it. Labels and
+/// taints are checked only if there is a `node`.
+pub(crate) fn decide<'a>(
+    pod: &Pod,
+    others: &[&'a Grant],
+    capacity: &Room,
+    node: Option<&Node>,
+) -> Result<Vec<&'a Grant>, Rejection> {
+    check_os(pod)?;
+
+    let shortages = Room::of_pod(pod).shortages(others, capacity);
+    let may_preempt = is_critical_or_static(pod) && pod.metadata.deletion_timestamp.is_none();
+    if !may_preempt && let Some(shortage) = shortages.first() {
+        return Err(rejection(shortage.resource.reason(), &shortage.to_string()));
     }
 
-    pub(crate) fn plus(self, other: Self) -> Self {
-        Self {
-            cpu_milli: self.cpu_milli.saturating_add(other.cpu_milli),
-            memory_bytes: self.memory_bytes.saturating_add(other.memory_bytes),
-            pods: self.pods + other.pods,
-        }
+    // Before preemption, which cannot help with these.
+    let failed = |name, why| {
+        Err(rejection(
+            name,
+            &format!("Predicate {name} failed: node(s) {why}"),
+        ))
+    };
+    if node.is_some_and(|node| !affinity::accepts(pod, node)) {
+        return failed("NodeAffinity", "didn't match Pod's node affinity/selector");
     }
-}
-
-/// What the node has granted to a pod.
-#[derive(Debug, Clone, Default)]
-pub(crate) struct Grant {
-    pub usage: Usage,
-    pub allocation: Allocation,
-    /// The pod and the reason, while its resize waits for room.
-    pub deferred: Option<(Arc<Pod>, String)>,
-}
-
-impl Grant {
-    /// Grants what the pod asks for, if there is room beside what other pods have `used`. Returns
-    /// the pod with what it has been granted.
-    pub(crate) fn update(&mut self, pod: Arc<Pod>, used: Usage, node: &Allocatable) -> Arc<Pod> {
-        let wanted = Allocation::of(&pod);
-        let shortage = if wanted == self.allocation {
-            None
-        } else {
-            shortage(Usage::of(&pod), used, node)
-        };
-
-        self.deferred = shortage.map(|(_, why)| (pod.clone(), why));
-        if self.deferred.is_none() {
-            self.allocation = wanted;
-        }
-
-        let granted = self.allocation.apply(pod);
-        self.usage = Usage::of(&granted);
-        granted
+    if has_port_conflict(pod, others) {
+        return failed(
+            "NodePorts",
+            "didn't have free ports for the requested pod ports",
+        );
     }
+    if node.is_some_and(|node| !tolerates(pod, node)) {
+        return failed("TaintToleration", "had taints that the pod didn't tolerate");
+    }
+
+    if shortages.is_empty() {
+        return Ok(Vec::new());
+    }
+    preemption::victims(pod, others, &shortages).map_err(|deficit| {
+        let missing: String = deficit
+            .iter()
+            .map(|(resource, amount)| format!("(res: {}, q: {amount}), ", resource.name()))
+            .collect();
+        let why = format!(
+            "Unexpected error while attempting to recover from admission failure: preemption: \
+             error finding a set of pods to preempt: no set of running pods found to reclaim \
+             resources: [{missing}]"
+        );
+        rejection("UnexpectedAdmissionError", &why)
+    })
 }
 
-/// Reason and message for a pod that is for another operating system.
-pub(crate) fn other_os(pod: &Pod) -> Option<(&'static str, String)> {
-    let os = &pod.spec.as_ref()?.os.as_ref()?.name;
-    let message = "Pod was rejected: Failed to admit pod as the OS field doesn't match node OS";
-    (os != "linux").then(|| ("PodOSNotSupported", message.to_owned()))
+/// Whether the node's labels and taints allow the pod.
+pub(crate) fn matches(pod: &Pod, node: &Node) -> bool {
+    affinity::accepts(pod, node) && tolerates(pod, node)
 }
 
-/// Reason and message for a pod that does not select this node.
-pub(crate) fn other_node(pod: &Pod, node: &Node) -> Option<(&'static str, String)> {
-    let message = "Pod was rejected: Predicate NodeAffinity failed: node(s) didn't match Pod's node affinity/selector";
-    (!affinity::accepts(pod, node)).then(|| ("NodeAffinity", message.to_owned()))
+pub(crate) fn rejection(reason: &'static str, why: &str) -> Rejection {
+    (reason, format!("{REJECTED}{why}"))
+}
+
+/// The other effects concern only the scheduler.
+fn tolerates(pod: &Pod, node: &Node) -> bool {
+    let all = node
+        .spec
+        .iter()
+        .flat_map(|spec| spec.taints.iter().flatten());
+    all.filter(|taint| taint.effect == "NoExecute")
+        .all(|taint| taints::matching(pod, taint).next().is_some())
+}
+
+fn check_os(pod: &Pod) -> Result<(), Rejection> {
+    if pod
+        .labels()
+        .get("kubernetes.io/os")
+        .is_some_and(|os| os != OS)
+    {
+        let why = "Failed to admit pod as the `kubernetes.io/os` label doesn't match node label";
+        return Err(rejection("PodOSSelectorNodeLabelDoesNotMatch", why));
+    }
+    if spec_of(pod).os.as_ref().is_some_and(|os| os.name != OS) {
+        let why = "Failed to admit pod as the OS field doesn't match node OS";
+        return Err(rejection("PodOSNotSupported", why));
+    }
+    Ok(())
 }
 
 /// Reason and message for a pod with a sysctl that is neither safe nor `allowed`. Patterns may end
 /// in `*`.
-pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'static str, String)> {
+pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<Rejection> {
     let is_allowed = |name: &str| {
         // Names may have dots or slashes as separators.
         let name = name.replace('/', ".");
@@ -122,11 +146,7 @@ pub(crate) fn forbidden_sysctl(pod: &Pod, allowed: &[String]) -> Option<(&'stati
     Some(("SysctlForbidden", message))
 }
 
-/// Reason and message for a pod that wants a `hostPort` of one of the `others`.
-pub(crate) fn port_conflict(
-    pod: &Pod,
-    others: impl FnOnce() -> Vec<Pod>,
-) -> Option<(&'static str, String)> {
+fn has_port_conflict(pod: &Pod, others: &[&Grant]) -> bool {
     // Indexed, because a pod can list tens of thousands.
     let mut wanted: HashMap<_, HashSet<_>> = HashMap::new();
     for port in host_ports(pod) {
@@ -135,26 +155,20 @@ pub(crate) fn port_conflict(
             .or_default()
             .insert(host_ip(port));
     }
-    // Most pods have none, which saves copying the other pods.
     if wanted.is_empty() {
-        return None;
+        return false;
     }
 
-    let collides = |taken: &&ContainerPort| {
+    let collides = |taken: &ContainerPort| {
         let ips = wanted.get(&(taken.host_port, taken.protocol.clone()));
         let ip = host_ip(taken);
         ips.is_some_and(|ips| ip.is_none() || ips.contains(&None) || ips.contains(&ip))
     };
 
-    let port = others()
+    others
         .iter()
-        .flat_map(host_ports)
-        .find(collides)?
-        .host_port?;
-    Some((
-        "NodePorts",
-        format!("Pod was rejected: another pod has the hostPort {port}"),
-    ))
+        .flat_map(|other| host_ports(&other.pod))
+        .any(collides)
 }
 
 /// `None` is every address of the node.
@@ -164,150 +178,71 @@ fn host_ip(port: &ContainerPort) -> Option<&str> {
         .filter(|ip| !matches!(*ip, "" | "0.0.0.0"))
 }
 
-/// The host ports of main containers and sidecars.
-pub(crate) fn host_ports(pod: &Pod) -> Vec<&ContainerPort> {
-    let containers = pod
-        .spec
-        .iter()
-        .flat_map(containers_of)
-        .filter(|(kind, _)| *kind != ContainerKind::Init);
-    containers
-        .flat_map(|(_, container)| container.ports.iter().flatten())
-        .filter(|port| port.host_port > Some(0))
-        .collect()
-}
-
-/// Reason and message of the rejection; `None` if the pod fits.
-pub(crate) fn rejection(
-    pod: Usage,
-    used: Usage,
-    node: &Allocatable,
-) -> Option<(&'static str, String)> {
-    shortage(pod, used, node).map(|(reason, why)| (reason, format!("Pod was rejected: {why}")))
-}
-
-fn shortage(pod: Usage, used: Usage, node: &Allocatable) -> Option<(&'static str, String)> {
-    let checks = [
-        ("OutOfpods", "pods", pod.pods, used.pods, node.pods),
-        (
-            "OutOfcpu",
-            "cpu",
-            pod.cpu_milli,
-            used.cpu_milli,
-            node.cpu_milli,
-        ),
-        (
-            "OutOfmemory",
-            "memory",
-            pod.memory_bytes,
-            used.memory_bytes,
-            node.memory_bytes,
-        ),
-    ];
-
-    // A pod that requests none of a resource fits even if that is overcommitted.
-    let full = checks.into_iter().find(|(.., requested, used, capacity)| {
-        *requested > 0 && requested.saturating_add(*used) > *capacity
-    });
-    full.map(|(reason, resource, requested, used, capacity)| {
-        let why = format!(
-            "Node didn't have enough resource: {resource}, requested: {requested}, used: {used}, capacity: {capacity}"
-        );
-        (reason, why)
-    })
-}
-
 #[cfg(test)]
 mod tests {
-    use serde_json::json;
+    use std::sync::Arc;
+
+    use serde_json::{Value, from_value, json};
 
     use super::*;
+    use crate::pod::room::tests::{node, pod};
 
-    #[test]
-    fn pods_that_exceed_the_allocatable_resources_are_rejected() {
-        let node = Allocatable {
-            cpu_milli: 2000,
-            memory_bytes: 100,
-            pods: 2,
-            ..Allocatable::default()
-        };
-        let pod = Usage {
-            cpu_milli: 500,
-            memory_bytes: 0,
-            pods: 1,
-        };
-        assert_eq!(
-            rejection(
-                pod,
-                Usage {
-                    cpu_milli: 1500,
-                    memory_bytes: 500,
-                    pods: 1
-                },
-                &node
-            ),
-            None
-        );
-        let (reason, message) = rejection(
-            pod,
-            Usage {
-                cpu_milli: 1501,
-                memory_bytes: 0,
-                pods: 1,
-            },
-            &node,
-        )
-        .unwrap();
-        assert_eq!(reason, "OutOfcpu");
-        assert_eq!(
-            message,
-            "Pod was rejected: Node didn't have enough resource: cpu, requested: 500, used: 1501, capacity: 2000"
-        );
-        assert_eq!(
-            rejection(
-                pod,
-                Usage {
-                    pods: 2,
-                    ..Usage::default()
-                },
-                &node
-            )
-            .unwrap()
-            .0,
-            "OutOfpods"
-        );
+    /// The number of victims or the reason, for a pod that wants CPU on a full node.
+    fn outcome(metadata: &Value, mut spec: Value, taint: &str) -> Result<usize, &'static str> {
+        spec["containers"] = json!(spec_of(&pod("cpu", "1")).containers);
+        let new = from_value(json!({"metadata": metadata, "spec": spec})).unwrap();
+        let tainted =
+            from_value(json!({"spec": {"taints": [{"key": "k", "effect": taint}]}})).unwrap();
+        let filler = Grant::new(pod("cpu", "2"));
+
+        let decision = decide(&new, &[&filler], &node(), Some(&tainted));
+        decision
+            .map(|victims| victims.len())
+            .map_err(|(reason, _)| reason)
     }
 
     #[test]
-    fn a_resize_waits_for_room() {
-        let node = Allocatable {
-            cpu_milli: 2000,
-            memory_bytes: 1000,
-            pods: 10,
-            ..Allocatable::default()
-        };
-        let pod = |cpu: &str| -> Arc<Pod> {
-            let containers = json!([{"name": "c", "resources": {"requests": {"cpu": cpu}}}]);
-            Arc::new(
-                serde_json::from_value(json!({"metadata": {}, "spec": {"containers": containers}}))
-                    .unwrap(),
-            )
-        };
-        let used = |cpu_milli| Usage {
-            cpu_milli,
-            memory_bytes: 0,
-            pods: 1,
-        };
-        let mut grant = Grant::default();
-        assert_eq!(grant.update(pod("1"), used(1000), &node), pod("1"));
-        // The pod keeps what it has.
-        assert_eq!(grant.update(pod("1500m"), used(1000), &node), pod("1"));
-        assert_eq!(grant.usage.cpu_milli, 1000);
-        assert_eq!(
-            grant.deferred.clone().unwrap().1,
-            "Node didn't have enough resource: cpu, requested: 1500, used: 1000, capacity: 2000"
-        );
-        assert_eq!(grant.update(pod("1500m"), used(500), &node), pod("1500m"));
-        assert!(grant.deferred.is_none() && grant.usage.cpu_milli == 1500);
+    fn only_a_critical_pod_that_can_then_run_preempts() {
+        let critical = json!({"priority": 2_000_000_000});
+        let tolerant = json!({"priority": 2_000_000_000, "tolerations": [{"key": "k"}]});
+        let selective = json!({"priority": 2_000_000_000, "nodeSelector": {"a": "b"}});
+
+        for (spec, taint, expected) in [
+            (
+                json!({"priority": 1_000_000_000}),
+                "NoExecute",
+                Err("OutOfcpu"),
+            ),
+            (critical.clone(), "NoSchedule", Ok(1)),
+            (critical.clone(), "NoExecute", Err("TaintToleration")),
+            (tolerant, "NoExecute", Ok(1)),
+            (selective, "NoExecute", Err("NodeAffinity")),
+        ] {
+            assert_eq!(outcome(&json!({}), spec, taint), expected);
+        }
+
+        for (metadata, expected) in [
+            (json!({"labels": {"kubernetes.io/os": "linux"}}), Ok(1)),
+            (
+                json!({"labels": {"kubernetes.io/os": "windows"}}),
+                Err("PodOSSelectorNodeLabelDoesNotMatch"),
+            ),
+            (
+                json!({"deletionTimestamp": "2026-01-01T00:00:00Z"}),
+                Err("OutOfcpu"),
+            ),
+        ] {
+            assert_eq!(outcome(&metadata, critical.clone(), "NoSchedule"), expected);
+        }
+    }
+
+    #[test]
+    fn a_static_pod_that_exceeds_the_node_is_rejected() {
+        let mut huge = pod("cpu", "3");
+        crate::eviction::set_static(Arc::make_mut(&mut huge), true);
+
+        let (reason, message) = decide(&huge, &[], &node(), None).unwrap_err();
+        assert_eq!(reason, "UnexpectedAdmissionError");
+        assert!(message.ends_with("[(res: cpu, q: 1000), ]"), "{message}");
     }
 }

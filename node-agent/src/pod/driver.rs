@@ -6,6 +6,7 @@
 pub(crate) mod api;
 pub mod context;
 mod grpc_probe;
+mod handover;
 pub(crate) mod hooks;
 pub(crate) mod http_probe;
 pub(crate) mod image_pull;

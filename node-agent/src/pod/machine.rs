@@ -254,6 +254,8 @@ pub struct Machine {
     pub disruption: Option<String>,
     /// The driver keeps it up to date.
     pub(crate) devices: PodDevices,
+    /// Nothing starts until the pods that this one has preempted have left.
+    pub(crate) awaits_room: bool,
     policy: RestartPolicy,
     stop_grace_s: i64,
     /// When the grace period of the whole pod ends.
@@ -293,6 +295,7 @@ impl Machine {
             resizing: Resizing::of(spec),
             disruption: None,
             devices: PodDevices::default(),
+            awaits_room: false,
             stop_grace_s: spec
                 .termination_grace_period_seconds
                 .unwrap_or(GRACE_DEFAULT_S),
@@ -317,7 +320,7 @@ impl Machine {
 
         if self.ending.is_some() || self.finished.is_some() {
             self.shut_down(now, &mut next);
-        } else {
+        } else if !self.awaits_room {
             self.start_up(now, &mut next);
         }
         self.assert_invariants();

@@ -6,13 +6,15 @@ use kube::ResourceExt as _;
 use serde_json::{Value, json};
 use sha2::{Digest as _, Sha256};
 
+use crate::eviction::{FROM_FILE, SOURCE};
+
 const MIRROR: &str = "kubernetes.io/config.mirror";
 const FILE: &str = "kontiki/manifest";
 
 #[derive(Debug)]
 pub(crate) struct Mirror {
     /// Of the manifest's contents.
-    pub hash: String,
+    hash: String,
     /// Untyped, so that the API server sees and rejects unknown fields.
     pod: Value,
 }
@@ -45,7 +47,7 @@ impl Mirror {
             .collect();
         for (key, value) in [
             (FILE, file),
-            ("kubernetes.io/config.source", "file"),
+            (SOURCE, FROM_FILE),
             ("kubernetes.io/config.hash", &hash),
             (MIRROR, &hash),
         ] {
@@ -69,24 +71,39 @@ impl Mirror {
             .unwrap_or("default")
     }
 
+    fn name(&self, node: &str) -> String {
+        let name = self.pod["metadata"]["name"].as_str().unwrap_or_default();
+        format!("{name}-{node}")
+    }
+
+    /// Whether the pod has the namespace and the name of this manifest's pod.
+    pub(crate) fn names(&self, pod: &Pod, node: &str) -> bool {
+        pod.metadata.namespace.as_deref() == Some(self.namespace())
+            && pod.name_any() == self.name(node)
+    }
+
+    /// Whether the pod was made from this version of the manifest.
+    pub(crate) fn describes(&self, pod: &Pod, node: &str) -> bool {
+        self.names(pod, node) && pod.annotations().get(MIRROR) == Some(&self.hash)
+    }
+
     /// The pod to create for a node.
     pub(crate) fn on(&self, node: &Node) -> Value {
         let mut pod = self.pod.clone();
         let name = node.name_any();
-        pod["metadata"]["name"] = format!(
-            "{}-{name}",
-            pod["metadata"]["name"].as_str().unwrap_or_default()
-        )
-        .into();
+        pod["metadata"]["name"] = self.name(&name).into();
         pod["metadata"]["ownerReferences"] = json!([{"apiVersion": "v1", "kind": "Node", "name": name, "uid": node.uid(), "controller": true}]);
         pod["spec"]["nodeName"] = name.into();
         pod
     }
 }
 
-/// The file and the hash of the manifest, if this is a mirror pod.
-pub(crate) fn origin(pod: &Pod) -> Option<(&str, &str)> {
-    Some((pod.annotations().get(FILE)?, pod.annotations().get(MIRROR)?))
+/// The file of the manifest, if the pod claims to be a mirror pod.
+pub(crate) fn origin(pod: &Pod) -> Option<&String> {
+    let annotations = pod.annotations();
+    annotations
+        .get(FILE)
+        .filter(|_| annotations.contains_key(MIRROR))
 }
 
 #[cfg(test)]

@@ -1,11 +1,10 @@
-//! The huge pages that a pod asks for: its limits, the page sizes of its volumes, and whether the
-//! node has enough.
+//! The huge pages that a pod asks for: its limits, and the page sizes of its volumes.
 //!
 //! Only limits are read, because the API requires requests to equal them.
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use k8s_openapi::api::core::v1::{Container, Pod, PodSpec, ResourceRequirements, Volume};
+use k8s_openapi::api::core::v1::{Container, PodSpec, ResourceRequirements, Volume};
 use k8s_openapi::apimachinery::pkg::api::resource::Quantity;
 
 use super::{containers_of, quantity, resources};
@@ -15,7 +14,7 @@ const RESOURCE_PREFIX: &str = "hugepages-";
 const MEDIUM: &str = "HugePages";
 
 /// The bytes that a node has, by the bytes of a page.
-type Pools = BTreeMap<u64, u64>;
+pub(crate) type Pools = BTreeMap<u64, u64>;
 
 /// In the words of a kubelet.
 #[derive(Debug, PartialEq, Eq, thiserror::Error)]
@@ -52,41 +51,10 @@ pub(crate) fn container_limits(
     })
 }
 
-/// Reason and message for a pod that needs more than the `others` have left.
-pub(crate) fn rejection(
-    pod: &Pod,
-    others: impl Fn() -> Vec<Pod>,
-    pools: &Pools,
-) -> Option<(&'static str, String)> {
-    let spec = pod.spec.as_ref()?;
-    let wanted: BTreeSet<_> = entries(spec)
-        .filter(|(_, amount)| bytes(amount) > Some(0))
-        .map(|(name, _)| name)
-        .collect();
-
-    wanted.into_iter().find_map(|name| {
-        let pool = pools.iter().find(|(page, _)| resource(**page) == *name);
-        let capacity = pool.map_or(0, |(_, total)| *total);
-        let requested = pod_total(spec, name);
-        let used = others()
-            .iter()
-            .filter_map(|other| Some(pod_total(other.spec.as_ref()?, name)))
-            .fold(0, u64::saturating_add);
-        if pool.is_some() && requested.saturating_add(used) <= capacity {
-            return None;
-        }
-
-        let reason = match name.as_str() {
-            "hugepages-2Mi" => "OutOfhugepages-2Mi",
-            "hugepages-1Gi" => "OutOfhugepages-1Gi",
-            _ => "OutOfhugepages",
-        };
-        let message = format!(
-            "Pod was rejected: Node didn't have enough resource: {name}, \
-             requested: {requested}, used: {used}, capacity: {capacity}"
-        );
-        Some((reason, message))
-    })
+/// The bytes that the pod asks for, by the name of the resource.
+pub(crate) fn requests(spec: &PodSpec) -> impl Iterator<Item = (&String, u64)> {
+    let names: BTreeSet<_> = entries(spec).map(|(name, _)| name).collect();
+    names.into_iter().map(|name| (name, pod_total(spec, name)))
 }
 
 /// The volume's medium, if that is `HugePages` or `HugePages-SIZE`.
@@ -134,7 +102,7 @@ fn entries(spec: &PodSpec) -> impl Iterator<Item = (&String, &Quantity)> {
         .filter(|(name, _)| name.starts_with(RESOURCE_PREFIX))
 }
 
-fn resource(page_bytes: u64) -> String {
+pub(crate) fn resource(page_bytes: u64) -> String {
     format!("{RESOURCE_PREFIX}{}", quantity::binary(page_bytes))
 }
 
@@ -148,6 +116,7 @@ fn bytes(amount: &Quantity) -> Option<u64> {
 
 #[cfg(test)]
 mod tests {
+    use k8s_openapi::api::core::v1::Pod;
     use serde_json::{Value, from_value, json};
 
     use super::*;
@@ -172,20 +141,6 @@ mod tests {
 
         spec.resources = from_value(json!({"limits": {"hugepages-2Mi": "6Mi"}})).unwrap();
         assert_eq!(mebibytes(&spec), [6, 4, 6]);
-    }
-
-    #[test]
-    fn a_pool_is_not_overcommitted() {
-        let others = || vec![pod(json!({"hugepages-2Mi": "4Mi"}))];
-        for (name, amount, expected) in [
-            ("hugepages-2Mi", "4Mi", None),
-            ("hugepages-2Mi", "6Mi", Some("OutOfhugepages-2Mi")),
-            ("hugepages-1Gi", "0", None),
-            ("hugepages-1Gi", "1Gi", Some("OutOfhugepages-1Gi")),
-        ] {
-            let found = rejection(&pod(json!({name: amount})), others, &POOLS.into());
-            assert_eq!(found.map(|(reason, _)| reason), expected, "{amount}");
-        }
     }
 
     #[test]

@@ -8,6 +8,7 @@ use kontiki_rules::network::Family;
 
 use super::routes::{Owner, Route};
 use super::{Backend, Frontend, Origin, Protocol, ServiceName};
+use crate::spec;
 
 #[derive(Debug)]
 pub enum PodPorts {
@@ -26,16 +27,8 @@ pub struct HostPorts {
 
 /// The routes to a pod with this address. It sees its clients' addresses.
 pub fn host_ports(pod: &Pod, address: IpAddr) -> BTreeMap<Frontend, Route> {
-    let spec = pod.spec.iter();
-    let containers = spec.flat_map(|spec| {
-        spec.init_containers
-            .iter()
-            .flatten()
-            .chain(&spec.containers)
-    });
-
     let mut out = BTreeMap::new();
-    for port in containers.flat_map(|container| container.ports.iter().flatten()) {
+    for port in spec::host_ports(pod) {
         let Some(on_host) = port
             .host_port
             .and_then(|port| u16::try_from(port).ok())
@@ -120,5 +113,19 @@ mod tests {
                 "Outside 127.0.0.1:53 Udp -> 53",
             ]
         );
+    }
+
+    #[test]
+    fn an_init_container_takes_no_port_unless_it_is_a_sidecar() {
+        for (policy, is_opened) in [(None, false), (Some("Always"), true)] {
+            let ports = json!([{"containerPort": 80, "hostPort": 8080}]);
+            let init = json!({"name": "i", "restartPolicy": policy, "ports": ports});
+            let pod = serde_json::from_value(
+                json!({"spec": {"containers": [], "initContainers": [init]}}),
+            );
+
+            let routes = host_ports(&pod.unwrap(), IpAddr::from([10, 1, 0, 2]));
+            assert_eq!(!routes.is_empty(), is_opened);
+        }
     }
 }

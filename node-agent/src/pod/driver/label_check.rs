@@ -1,5 +1,5 @@
-//! Holds back new pods that do not select this node until its labels have been read again: the
-//! scheduler may have seen a new label before the agent.
+//! Holds back new pods that do not match this node's labels or taints until those have been read
+//! again: the scheduler may have seen a change before the agent.
 //!
 //! Any tenant can create such pods. So they share one request, which runs in the background.
 

@@ -57,6 +57,11 @@ impl PodTable {
         sender
     }
 
+    /// Evictions go by the requests that a pod has now.
+    pub(super) fn update(&self, pod: &Arc<Pod>) {
+        self.edit(pod, |entry| entry.pod = pod.clone());
+    }
+
     /// Tells that no pod of this node is missing any more.
     pub fn complete(&self) {
         self.complete.cancel();

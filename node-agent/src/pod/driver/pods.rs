@@ -5,6 +5,7 @@
 
 #![allow(clippy::disallowed_methods, reason = "reads the clock")]
 
+use std::cmp::Reverse;
 use std::collections::{HashMap, HashSet};
 use std::sync::Arc;
 
@@ -14,39 +15,45 @@ use k8s_openapi::api::core::v1::{Node, Pod};
 use k8s_openapi::jiff::Timestamp;
 use kube::Client;
 use kube::runtime::watcher::{self, Event};
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, oneshot};
 use tokio::task::JoinSet;
 
 use super::context::Context;
+use super::handover::Victim;
 use super::label_check::LabelCheck;
 use super::worker::{Message, Worker};
 use super::{leftovers, quarantine};
 use crate::client::watch::watch_all;
-use crate::eviction::Order;
+use crate::eviction::{Order, Stopped, is_static, priority, set_static};
 use crate::io::clock;
 use crate::io::machine::HUGE_PAGE_POOLS;
 use crate::limits::POD_QUEUE_LEN;
 use crate::network::pod_rules::OwnPod;
-use crate::pod::admission::{Grant, Usage, other_node, other_os, port_conflict, rejection};
+use crate::pod::admission::{self, Rejection, rejection};
 use crate::pod::allocation::Allocation;
 use crate::pod::machine::{Input, Machine, Restored};
+use crate::pod::room::{Grant, Room};
 use crate::runtime::RuntimeEvent;
-use crate::spec::{huge_pages, is_terminal};
+use crate::runtime::plan::QosClass;
+use crate::spec::resources::qos_class;
+use crate::spec::{is_terminal, spec_of};
 use crate::supervision::{Panic, contain_async};
 
 struct Handle {
     inbox: mpsc::Sender<Message>,
-    grant: Grant,
-    /// The pod is gone from the API, so the scheduler considers its host ports free.
-    is_deleted: bool,
-    /// The pod holds nothing, even before the API says that it has failed.
-    is_rejected: bool,
+    /// `None` once the pod is rejected, preempted, finished or gone from the API. Its containers
+    /// may still be stopping, but others can have its resources and host ports.
+    grant: Option<Grant>,
+    preemption: Option<oneshot::Sender<Stopped>>,
+    /// A static pod stays one while its manifest changes.
+    is_static: bool,
 }
 
 pub(crate) struct Pods {
     evictions: mpsc::Receiver<Order>,
     node: Arc<dyn OwnNode>,
     context: Arc<Context>,
+    capacity: Room,
     workers: HashMap<String, Handle>,
     tasks: JoinSet<String>,
     label_check: LabelCheck,
@@ -55,7 +62,7 @@ pub(crate) struct Pods {
     /// Events of pods without a worker, until the first list is complete.
     buffered: Vec<RuntimeEvent>,
     listed: HashSet<String>,
-    /// New pods of a repeated list. They wait for its end, which tells whose host ports are free.
+    /// New pods of a list. They wait for its end, which tells how much room is free.
     arrived: Vec<Pod>,
     is_listed: bool,
     /// Pods that the node controller has marked as not ready. While the disk hangs, it would do so
@@ -73,6 +80,7 @@ impl Pods {
         Self {
             evictions,
             node,
+            capacity: Room::of_node(&context.allocatable, &HUGE_PAGE_POOLS),
             context,
             restored,
             workers: HashMap::new(),
@@ -145,7 +153,7 @@ impl Pods {
             Event::InitApply(pod) => {
                 let uid = pod.metadata.uid.clone().unwrap_or_default();
                 self.listed.insert(uid.clone());
-                if self.is_listed && !self.workers.contains_key(&uid) {
+                if !self.workers.contains_key(&uid) && (self.is_listed || self.is_new(&uid, &pod)) {
                     return self.arrived.push(pod);
                 }
 
@@ -160,9 +168,10 @@ impl Pods {
                 let uid = pod.metadata.uid.unwrap_or_default();
                 self.label_check.waiting.remove(&uid);
                 if let Some(handle) = self.workers.get_mut(&uid) {
-                    handle.is_deleted = true;
+                    handle.grant = None;
                 }
                 self.send(&uid, Message::Gone).await;
+                self.retry_resizes().await;
             }
         }
     }
@@ -189,6 +198,15 @@ impl Pods {
         let Some(uid) = pod.metadata.uid.clone() else {
             return;
         };
+
+        let was_static = self
+            .workers
+            .get(&uid)
+            .is_some_and(|handle| handle.is_static);
+        if is_static(&pod) && !was_static && !self.node.has_manifest(&pod) {
+            set_static(&mut pod, false);
+        }
+
         let pod = Arc::new(pod);
         if let Err(panic) = contain_async(self.dispatch(uid.clone(), pod.clone())).await {
             self.quarantine(uid, pod, panic);
@@ -210,9 +228,9 @@ impl Pods {
         let context = self.context.clone();
         let handle = Handle {
             inbox,
-            grant: Grant::default(),
-            is_deleted: false,
-            is_rejected: false,
+            grant: None,
+            preemption: None,
+            is_static: is_static(&pod),
         };
         self.workers.insert(uid.clone(), handle);
         self.tasks.spawn(async move {
@@ -232,16 +250,15 @@ impl Pods {
                 self.overruled.insert(uid.clone());
             }
 
-            let before = self.workers[&uid].grant.usage;
+            let before = self.room_of(&uid);
             self.update(&uid, pod).await;
-            let after = self.workers[&uid].grant.usage;
-            if after.cpu_milli < before.cpu_milli || after.memory_bytes < before.memory_bytes {
+            if before.exceeds(&self.room_of(&uid)) {
                 self.retry_resizes().await;
             }
             return;
         }
 
-        if self.is_new(&uid, &pod) && !self.node.is_selected_by(&pod) {
+        if self.is_new(&uid, &pod) && !self.node.matches(&pod) {
             self.label_check.waiting.insert(uid, pod);
         } else {
             self.label_check.waiting.remove(&uid);
@@ -257,7 +274,7 @@ impl Pods {
             && !self.restored.contains_key(uid)
     }
 
-    /// Starts a worker. A new pod must select the `node`, if there is one to check against.
+    /// Starts a worker. A new pod must match the `node`, if there is one to check against.
     async fn add(&mut self, uid: &str, pod: Arc<Pod>, node: Option<&Node>) {
         let ips = self
             .restored
@@ -275,15 +292,10 @@ impl Pods {
 
         // Admission runs once: a restart of the agent must not fail a running pod.
         let is_new = self.is_new(uid, &pod);
-        let usage = if is_terminal(&pod) {
-            Usage::default()
+        let admitted = if is_new && !is_terminal(&pod) {
+            self.admit(uid, &pod, node)
         } else {
-            Usage::of(&pod)
-        };
-        let rejected = if is_new {
-            self.reject(uid, &pod, usage, node)
-        } else {
-            None
+            Ok(Vec::new())
         };
         let allocation = if is_new {
             Allocation::of(&pod)
@@ -301,16 +313,7 @@ impl Pods {
         restored.containers.extend(traces.starts);
         restored.log_attempts = traces.log_attempts;
 
-        self.spawn(
-            uid,
-            allocation.apply(pod.clone()),
-            Grant {
-                usage,
-                allocation,
-                deferred: None,
-            },
-            rejected,
-        );
+        self.spawn(uid, allocation.apply(pod.clone()), admitted);
         // A resize arrived, or was still waiting, while no agent ran.
         if is_resized {
             self.update(uid, pod).await;
@@ -326,65 +329,64 @@ impl Pods {
         }
     }
 
-    /// Reason and message, if the node cannot run this new pod.
-    fn reject(
-        &self,
+    /// Decides about a new pod, and preempts the pods that must make room for it.
+    fn admit(
+        &mut self,
         uid: &str,
         pod: &Pod,
-        usage: Usage,
         node: Option<&Node>,
-    ) -> Option<(&'static str, String)> {
-        let refusal = self.node.refusal(pod).or_else(|| other_node(pod, node?));
-        let is_live = |uid: &String| {
-            self.workers
-                .get(uid)
-                .is_some_and(|handle| !handle.is_deleted && !handle.is_rejected)
-        };
-        let is_active =
-            |other: &Pod| !is_terminal(other) && other.metadata.uid.as_ref().is_some_and(is_live);
-        let others = || {
-            self.context
-                .pod_table
-                .all()
-                .into_iter()
-                .filter(is_active)
-                .collect::<Vec<_>>()
-        };
+    ) -> Result<Vec<Victim>, Rejection> {
+        if self.node.is_shutting_down() {
+            let why = "Pod was rejected as the node is shutting down.";
+            return Err(rejection("NodeShutdown", why));
+        }
 
-        let conflict = port_conflict(pod, others)
-            .or_else(|| self.context.devices.rejection(pod, others))
-            .or_else(|| huge_pages::rejection(pod, others, &HUGE_PAGE_POOLS));
+        let others = self.grants_except(uid);
+        let pods = || others.iter().map(|other| Pod::clone(&other.pod)).collect();
+        let refusal = self.node.refusal(pod);
+        if let Some(refusal) = refusal.or_else(|| self.context.devices.rejection(pod, pods)) {
+            return Err(refusal);
+        }
 
-        let shortage = || rejection(usage, self.used_by_others(uid), &self.context.allocatable);
-        other_os(pod).or(refusal).or(conflict).or_else(shortage)
+        let victims = admission::decide(pod, &others, &self.capacity, node)?;
+        let victims: Vec<_> = victims.iter().map(|grant| grant.pod.clone()).collect();
+        Ok(victims.iter().filter_map(|pod| self.preempt(pod)).collect())
     }
 
-    fn used_by_others(&self, uid: &str) -> Usage {
-        let others = self
-            .workers
-            .iter()
-            .filter(|(other, handle)| *other != uid && !handle.is_rejected);
-        others.fold(Usage::default(), |sum, (_, handle)| {
-            sum.plus(handle.grant.usage)
-        })
+    fn preempt(&mut self, pod: &Pod) -> Option<Victim> {
+        let handle = self.workers.get_mut(pod.metadata.uid.as_ref()?)?;
+        handle.grant = None;
+        Some(Victim::preempt(pod, handle.preemption.take()?))
+    }
+
+    fn grant(&self, uid: &str) -> Option<&Grant> {
+        self.workers.get(uid)?.grant.as_ref()
+    }
+
+    fn room_of(&self, uid: &str) -> Room {
+        self.grant(uid)
+            .map(|grant| grant.room.clone())
+            .unwrap_or_default()
+    }
+
+    fn grants_except(&self, uid: &str) -> Vec<&Grant> {
+        let others = self.workers.iter().filter(|(other, _)| *other != uid);
+        others
+            .filter_map(|(_, handle)| handle.grant.as_ref())
+            .collect()
     }
 
     /// Passes on a changed pod, with the resources that the node can give it.
     async fn update(&mut self, uid: &str, pod: Arc<Pod>) {
-        let used = self.used_by_others(uid);
-        let Some(handle) = self.workers.get_mut(uid) else {
-            return;
-        };
-        if handle.is_rejected || is_terminal(&pod) {
-            handle.grant.usage = Usage::default();
-            handle.grant.deferred = None;
-            return self.send(uid, Message::Pod(pod)).await;
-        }
+        let old = self.grant(uid).filter(|_| !is_terminal(&pod));
+        let new = old.map(|old| old.updated(pod.clone(), &self.grants_except(uid), &self.capacity));
+        let before = old.and_then(Grant::why_deferred);
+        let after = new.as_ref().and_then(Grant::why_deferred);
 
-        let reason = |grant: &Grant| grant.deferred.as_ref().map(|(_, reason)| reason.clone());
-        let before = reason(&handle.grant);
-        let pod = handle.grant.update(pod, used, &self.context.allocatable);
-        let after = reason(&handle.grant);
+        let pod = new.as_ref().map_or(pod, |grant| grant.pod.clone());
+        if let Some(handle) = self.workers.get_mut(uid) {
+            handle.grant = new;
+        }
 
         self.send(uid, Message::Pod(pod)).await;
         if before != after {
@@ -392,24 +394,23 @@ impl Pods {
         }
     }
 
-    /// Tries again what had to wait for room.
+    /// Tries again what had to wait for room, the most important pods first.
     async fn retry_resizes(&mut self) {
         let deferred = |(uid, handle): (&String, &Handle)| {
-            Some((uid.clone(), handle.grant.deferred.clone()?.0))
+            Some((uid.clone(), handle.grant.as_ref()?.deferred.clone()?.0))
         };
-        let waiting: Vec<(String, Arc<Pod>)> = self.workers.iter().filter_map(deferred).collect();
+        let mut waiting: Vec<_> = self.workers.iter().filter_map(deferred).collect();
+        waiting.sort_by_key(|(_, pod)| {
+            let is_guaranteed = qos_class(spec_of(pod)) == QosClass::Guaranteed;
+            Reverse((priority(pod), is_guaranteed))
+        });
+
         for (uid, pod) in waiting {
             self.update(&uid, pod).await;
         }
     }
 
-    fn spawn(
-        &mut self,
-        uid: &str,
-        pod: Arc<Pod>,
-        grant: Grant,
-        rejected: Option<(&'static str, String)>,
-    ) {
+    fn spawn(&mut self, uid: &str, pod: Arc<Pod>, admitted: Result<Vec<Victim>, Rejection>) {
         let now = Timestamp::now();
         let mut restored = self.restored.remove(uid).unwrap_or_default();
         // Pods on the host network have the node's addresses.
@@ -417,29 +418,31 @@ impl Pods {
             ips.clone_from(&self.context.host_ips);
         }
 
-        let mut machine = Machine::new(pod, now);
+        let needs_room = admitted.is_ok() && !is_terminal(&pod);
+        let grant = needs_room.then(|| Grant::new(pod.clone()));
+        let mut machine = Machine::new(pod.clone(), now);
         machine.restore(&restored, now);
-        let is_rejected = rejected.is_some();
-        if let Some((reason, message)) = rejected {
+        let victims = admitted.unwrap_or_else(|(reason, message)| {
             machine.handle(Input::Rejected { reason, message }, now);
-        }
+            Vec::new()
+        });
 
         let (inbox, messages) = mpsc::channel(POD_QUEUE_LEN);
-        let worker = Worker::new(self.context.clone(), machine, messages, now);
-        let name = uid.to_owned();
+        let mut worker = Worker::new(self.context.clone(), machine, messages, now);
+        worker.start_after(victims);
+        let handle = Handle {
+            inbox,
+            grant,
+            preemption: Some(worker.preemption()),
+            is_static: is_static(&pod),
+        };
+
+        let uid = uid.to_owned();
+        self.workers.insert(uid.clone(), handle);
         self.tasks.spawn(async move {
             worker.run().await;
-            name
+            uid
         });
-        self.workers.insert(
-            uid.to_owned(),
-            Handle {
-                inbox,
-                grant,
-                is_deleted: false,
-                is_rejected,
-            },
-        );
     }
 
     /// Stops pods that are not in the now complete list and, the first time, removes orphans.
@@ -450,10 +453,13 @@ impl Pods {
         // These were deleted while the watch was down.
         for (uid, handle) in &mut self.workers {
             if !self.listed.contains(uid) {
-                handle.is_deleted = true;
+                handle.grant = None;
                 let _ = handle.inbox.send(Message::Gone).await;
             }
         }
+
+        self.arrived
+            .sort_by_key(|pod| pod.metadata.creation_timestamp.clone());
         for pod in std::mem::take(&mut self.arrived) {
             self.apply(pod).await;
         }
@@ -493,7 +499,7 @@ impl Pods {
         }
     }
 
-    async fn handle_runtime_event(&mut self, event: RuntimeEvent) {
+    pub(super) async fn handle_runtime_event(&mut self, event: RuntimeEvent) {
         let uid = uid_of(&event).to_owned();
         if !self.workers.contains_key(&uid) && !self.is_listed {
             return self.buffered.push(event);
@@ -540,9 +546,11 @@ fn uid_of(event: &RuntimeEvent) -> &str {
 #[async_trait]
 pub(crate) trait OwnNode: Send + Sync {
     /// The reason and message with which the node rejects a new pod, whatever its labels.
-    fn refusal(&self, pod: &Pod) -> Option<(&'static str, String)>;
-    /// Whether the pod selects the Node as it was last seen.
-    fn is_selected_by(&self, pod: &Pod) -> bool;
+    fn refusal(&self, pod: &Pod) -> Option<Rejection>;
+    /// Whether the labels and taints of the Node, as it was last seen, allow the pod.
+    fn matches(&self, pod: &Pod) -> bool;
+    /// Whether the pod mirrors one of the manifests of static pods.
+    fn has_manifest(&self, pod: &Pod) -> bool;
     fn is_shutting_down(&self) -> bool;
     async fn await_working_disk(self: Arc<Self>);
     /// The current Node, if the API responds in time.

@@ -13,11 +13,11 @@ use super::context::Context;
 use crate::client::api_backoff::retry;
 use crate::client::pod_api::ApiFailure;
 use crate::io::{id_map, machine};
-use crate::pod::admission::host_ports;
 use crate::runtime::RuntimeError;
 use crate::runtime::plan::{
     BANDWIDTH_ANNOTATIONS, CgroupLimits, NetworkMode, PortMapping, SandboxPlan, TmpfsPlan,
 };
+use crate::spec::host_ports;
 use crate::spec::{huge_pages, name_resolution, resources, spec_of};
 use crate::volume::claim::ClaimError;
 use crate::volume::disk::empty_dir_mode;

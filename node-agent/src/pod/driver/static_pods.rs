@@ -1,22 +1,33 @@
 //! Keeps a mirror pod in the API for each manifest in a directory. The node runs them like any
 //! other pod.
 
-#![allow(clippy::disallowed_methods, reason = "uses the disk")]
+#![allow(clippy::disallowed_methods, reason = "uses the disk and the clock")]
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::io;
 use std::path::Path;
 
 use k8s_openapi::api::core::v1::{Node, Pod};
+use k8s_openapi::jiff::Timestamp;
 use kube::api::{DeleteParams, Preconditions};
 use kube::{Api, Client, ResourceExt as _};
 
 use super::pod_table::PodTable;
-use crate::limits::MANIFEST_POLL_INTERVAL;
+use crate::eviction::{EVICTED, is_static};
+use crate::limits::{MANIFEST_POLL_INTERVAL, STATIC_POD_RETRY};
+use crate::pod::admission::REJECTED;
 use crate::pod::mirror::{Mirror, origin};
+use crate::pod::preemption::PREEMPTING;
 
 /// By file name; the error says what is wrong with the file.
 type Manifests = BTreeMap<String, Result<Mirror, String>>;
+
+enum Action<'a> {
+    Create(&'a Mirror),
+    Replace(&'a Mirror, &'a Pod),
+    Delete(&'a Pod),
+    Report(&'a str),
+}
 
 /// Polls the directory. Never returns.
 pub(crate) async fn follow(client: Client, dir: &Path, node: &str, pod_table: &PodTable) {
@@ -39,6 +50,15 @@ pub(crate) async fn follow(client: Client, dir: &Path, node: &str, pod_table: &P
     }
 }
 
+/// Whether the pod mirrors a manifest in the directory. Its annotations alone prove nothing.
+pub(crate) fn has_manifest(dir: &Path, node: &str, pod: &Pod) -> bool {
+    let manifests = read(dir).unwrap_or_default();
+    manifests
+        .values()
+        .flatten()
+        .any(|mirror| mirror.describes(pod, node))
+}
+
 fn read(dir: &Path) -> io::Result<Manifests> {
     let mut manifests = Manifests::new();
     for entry in std::fs::read_dir(dir)? {
@@ -59,45 +79,78 @@ async fn sync(
     manifests: &Manifests,
     pods: &[Pod],
 ) -> BTreeSet<String> {
-    let existing: BTreeMap<&str, (&str, &Pod)> = pods
-        .iter()
-        .filter_map(|pod| origin(pod).map(|(file, hash)| (file, (hash, pod))))
-        .collect();
-    let files: BTreeSet<&str> = manifests
-        .keys()
-        .map(String::as_str)
-        .chain(existing.keys().copied())
-        .collect();
-
     let mut errors = BTreeSet::new();
-    for file in files {
-        let result = match (manifests.get(file), existing.get(file)) {
-            // A file that cannot be parsed may be half written, so its pod stays.
-            (Some(Err(error)), _) => Err(error.clone()),
-            (Some(Ok(mirror)), Some((hash, pod))) if mirror.hash == *hash && !was_stopped(pod) => {
-                Ok(())
+    for (file, action) in plan(node, manifests, pods, Timestamp::now()) {
+        let result = match action {
+            Action::Create(mirror) => create(client, node, mirror, "").await,
+            Action::Replace(mirror, pod) => make_way(client, node, mirror, pod).await,
+            Action::Delete(pod) => delete(client, pod).await,
+            Action::Report(error) => {
+                errors.insert(format!("{file}: {error}"));
+                continue;
             }
-            (Some(Ok(mirror)), Some((_, pod))) => make_way(client, node, mirror, pod)
-                .await
-                .map_err(|error| error.to_string()),
-            (None, Some((_, pod))) => delete(client, pod).await.map_err(|error| error.to_string()),
-            (Some(Ok(mirror)), None) => create(client, node, mirror, "")
-                .await
-                .map_err(|error| error.to_string()),
-            (None, None) => Ok(()),
         };
         errors.extend(result.err().map(|error| format!("{file}: {error}")));
     }
     errors
 }
 
-/// Whether the node has ended the pod, by an eviction or a shutdown.
-fn was_stopped(pod: &Pod) -> bool {
+/// What to do, and for which file.
+fn plan<'a>(
+    node: &str,
+    manifests: &'a Manifests,
+    pods: &'a [Pod],
+    now: Timestamp,
+) -> Vec<(&'a String, Action<'a>)> {
+    let mut actions = Vec::new();
+    let mut occupied = BTreeSet::new();
+
+    for pod in pods {
+        let Some(file) = origin(pod) else { continue };
+        match manifests.get(file) {
+            None => actions.push((file, Action::Delete(pod))),
+            // A file that cannot be parsed may be half written, so its pod stays.
+            Some(Err(_)) => {}
+            Some(Ok(mirror)) => {
+                if !mirror.describes(pod, node) || needs_restart(pod, now) {
+                    actions.push((file, Action::Replace(mirror, pod)));
+                }
+                // Any pod can name the file, and refuse to go. The static pod does not wait for it.
+                if is_static(pod) || mirror.names(pod, node) {
+                    occupied.insert(file);
+                }
+            }
+        }
+    }
+
+    for (file, manifest) in manifests {
+        match manifest {
+            Err(error) => actions.push((file, Action::Report(error))),
+            Ok(_) if occupied.contains(file) => {}
+            Ok(mirror) => actions.push((file, Action::Create(mirror))),
+        }
+    }
+    actions
+}
+
+/// Whether the node has stopped the pod, or rejected it a while ago.
+fn needs_restart(pod: &Pod, now: Timestamp) -> bool {
+    let Some(status) = &pod.status else {
+        return false;
+    };
+
+    if status
+        .message
+        .as_ref()
+        .is_some_and(|text| text.starts_with(REJECTED))
+    {
+        let since = status.start_time.as_ref();
+        return since
+            .is_none_or(|time| now.duration_since(time.0).unsigned_abs() >= STATIC_POD_RETRY);
+    }
     matches!(
-        pod.status
-            .as_ref()
-            .and_then(|status| status.reason.as_deref()),
-        Some("Evicted" | "Terminated")
+        status.reason.as_deref(),
+        Some(EVICTED | PREEMPTING | "Terminated")
     )
 }
 
@@ -146,4 +199,60 @@ async fn delete(client: &Client, pod: &Pod) -> Result<(), kube::Error> {
     });
     let pods = Api::<Pod>::namespaced(client.clone(), &pod.namespace().unwrap_or_default());
     pods.delete(&pod.name_any(), &options).await.map(drop)
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+    use crate::eviction::set_static;
+
+    const MANIFEST: &str = "{metadata: {name: vip, namespace: system}, spec: {containers: []}}";
+    const START: Timestamp = Timestamp::UNIX_EPOCH;
+
+    fn mirror() -> Mirror {
+        Mirror::parse("vip.yaml", MANIFEST.as_bytes()).unwrap()
+    }
+
+    fn mirror_pod() -> Pod {
+        let node = from_value(json!({"metadata": {"name": "n", "uid": "1"}})).unwrap();
+        from_value(mirror().on(&node)).unwrap()
+    }
+
+    fn manifests() -> Manifests {
+        [("vip.yaml".to_owned(), Ok(mirror()))].into()
+    }
+
+    #[test]
+    fn a_copy_in_another_namespace_does_not_take_the_place_of_a_static_pod() {
+        let dir = tempfile::tempdir().unwrap();
+        std::fs::write(dir.path().join("vip.yaml"), MANIFEST).unwrap();
+        let mut pod = mirror_pod();
+        assert!(has_manifest(dir.path(), "n", &pod));
+
+        pod.metadata.namespace = Some("other".to_owned());
+        assert!(!has_manifest(dir.path(), "n", &pod));
+
+        set_static(&mut pod, false);
+        assert!(matches!(
+            plan("n", &manifests(), &[pod], START)[..],
+            [(_, Action::Replace(..)), (_, Action::Create(_))]
+        ));
+    }
+
+    #[test]
+    fn a_rejected_static_pod_is_replaced_after_a_while() {
+        let mut pods = [mirror_pod()];
+        let later = START + STATIC_POD_RETRY;
+        assert!(plan("n", &manifests(), &pods, later).is_empty());
+
+        let status = json!({"message": REJECTED, "startTime": START.to_string()});
+        pods[0].status = from_value(status).unwrap();
+        assert!(plan("n", &manifests(), &pods, START).is_empty());
+        assert!(matches!(
+            plan("n", &manifests(), &pods, later)[..],
+            [(_, Action::Replace(..))]
+        ));
+    }
 }

@@ -1,6 +1,7 @@
 //! Runs pod workers against a fake runtime, image store and API, and checks the order of their
 //! actions.
 
+mod admission;
 mod claims;
 mod hooks;
 mod lists;
@@ -47,6 +48,7 @@ struct Fakes {
     plans: Mutex<Vec<ContainerPlan>>,
     statuses: Mutex<Vec<Value>>,
     is_api_down: Mutex<bool>,
+    is_shutting_down: Mutex<bool>,
     config_maps: Mutex<BTreeMap<String, ConfigMap>>,
     secrets: Mutex<BTreeMap<String, Secret>>,
     claims: Mutex<BTreeMap<String, PersistentVolumeClaim>>,

@@ -14,14 +14,15 @@ use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
-use futures::future::BoxFuture;
+use futures::future::{BoxFuture, join_all};
 use futures::stream::{FuturesUnordered, StreamExt as _};
 use k8s_openapi::api::core::v1::{Pod, PodStatus};
 use k8s_openapi::jiff::{SignedDuration, Timestamp};
 use kube::ResourceExt as _;
-use tokio::sync::{mpsc, watch};
+use tokio::sync::{mpsc, oneshot, watch};
 
 use super::context::Context;
+use super::handover::Victim;
 use super::hooks::Hooks;
 use super::image_pull::{ensure_image, image_ref};
 use super::probes::Probes;
@@ -72,6 +73,8 @@ enum Done {
     ClaimsFailed(String),
     Saved(Saved),
     Refreshed,
+    Preempted(Stopped),
+    RoomMade,
     Nothing,
 }
 
@@ -90,8 +93,8 @@ pub struct Worker {
     /// Steps that wait until the API is up to date.
     deferred: Vec<Step>,
     probes: Probes,
-    /// Whoever has evicted the pod waits for it.
-    evicted: Option<Stopped>,
+    /// Whoever has evicted or preempted the pod waits for it.
+    evicted: Vec<Stopped>,
 }
 
 impl Worker {
@@ -114,12 +117,34 @@ impl Worker {
             is_refreshing: false,
             deferred: Vec::new(),
             probes: Probes::default(),
-            evicted: None,
+            evicted: Vec::new(),
             published_status,
             context,
             machine,
             inbox,
         }
+    }
+
+    /// Delays the start of the pod until the pods that it has preempted have left.
+    pub(super) fn start_after(&mut self, victims: Vec<Victim>) {
+        if victims.is_empty() {
+            return;
+        }
+
+        self.machine.awaits_room = true;
+        self.in_flight.push(Box::pin(async move {
+            join_all(victims.into_iter().map(Victim::await_departure)).await;
+            Done::RoomMade
+        }));
+    }
+
+    /// Opens the channel through which this pod can be preempted.
+    pub(super) fn preemption(&mut self) -> oneshot::Sender<Stopped> {
+        let (sender, order) = oneshot::channel();
+        self.in_flight.push(Box::pin(async move {
+            order.await.map_or(Done::Nothing, Done::Preempted)
+        }));
+        sender
     }
 
     /// Runs until the pod is removed from node and API. If the inbox closes, returns early and
@@ -150,7 +175,7 @@ impl Worker {
 
             // Dropping the sender reports that the pod's resources are free.
             if matches!(self.machine.volumes, Volumes::Removed | Volumes::TornDown) {
-                self.evicted = None;
+                self.evicted.clear();
             }
             self.report_status(now);
             self.start_deferred();
@@ -211,6 +236,7 @@ impl Worker {
                 {
                     self.refresh_at = now;
                 }
+                self.context.pod_table.update(&pod);
                 self.handle(Input::Pod(pod), now);
             }
             Message::Gone => self.handle(Input::Gone, now),
@@ -218,7 +244,8 @@ impl Worker {
             Message::ResizeDeferred(reason) => self.handle(Input::ResizeDeferred(reason), now),
             Message::Evicted { eviction, stopped } => {
                 self.handle(Input::Evicted(eviction), now);
-                self.evicted = Some(stopped);
+                self.evicted.retain(|earlier| !earlier.is_closed());
+                self.evicted.push(stopped);
             }
             Message::ClockStepped => self.refresh_at = now,
             Message::SandboxLost => self.handle(Input::SandboxLost, now),
@@ -301,6 +328,11 @@ impl Worker {
                 self.acknowledge(outcome.acknowledge);
             }
             Done::Refreshed => self.is_refreshing = false,
+            Done::Preempted(stopped) => {
+                self.machine.on_preempted();
+                self.evicted.push(stopped);
+            }
+            Done::RoomMade => self.machine.awaits_room = false,
             Done::Nothing => {}
         }
     }

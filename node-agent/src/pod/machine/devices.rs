@@ -16,10 +16,12 @@ impl Machine {
     }
 
     /// The end that the status may show. A terminal phase lets the cluster give the pod's devices
-    /// to others, so it waits until they are unprepared.
+    /// to others, so it waits until they are unprepared. It also waits for the containers of a
+    /// preempted pod, which a StatefulSet would otherwise run twice.
     pub(crate) fn reported_end(&self) -> Option<&Finished> {
         let is_preparing = self.sandbox == Sandbox::Creating && has_claims(&self.pod);
-        let is_early = (is_preparing || self.devices.holds_claims) && !is_terminal(&self.pod);
+        let is_busy = is_preparing || self.devices.holds_claims || self.is_making_room();
+        let is_early = is_busy && !is_terminal(&self.pod);
         self.finished.as_ref().filter(|_| !is_early)
     }
 }

@@ -6,6 +6,7 @@ use super::{Ending, Finished, Machine, Next, Phase, Sandbox, Step, Volumes};
 use crate::eviction::{Cause, EVICTED, Eviction};
 use crate::limits::EVICTION_GRACE_S;
 use crate::pod::backoff::after;
+use crate::pod::preemption::PREEMPTING;
 use crate::pod::termination::DEADLINE_EXCEEDED;
 use crate::spec::ContainerKind;
 
@@ -47,10 +48,6 @@ impl Machine {
 
     /// Stops the pod, almost at once if the node needs what it uses.
     pub(super) fn on_evicted(&mut self, eviction: Eviction) {
-        if self.finished.is_some() {
-            return;
-        }
-
         let Eviction { message, cause } = eviction;
         let (reason, grace_max_s) = match cause {
             Cause::Pressure | Cause::Limit => (EVICTED, EVICTION_GRACE_S),
@@ -63,15 +60,37 @@ impl Machine {
         }
         self.stop_grace_s = self.stop_grace_s.min(grace_max_s);
 
-        // A pod that is being deleted just ends earlier.
-        if self.ending.is_some() {
+        // A pod that exceeds its own limit is at fault itself, which is no disruption.
+        let disruption = (cause != Cause::Limit).then(|| message.clone());
+        self.expel(reason, message, disruption);
+    }
+
+    /// Stops the pod within its own grace period, to make room for a critical one.
+    pub(crate) fn on_preempted(&mut self) {
+        let message = "Preempted in order to admit critical pod";
+        let disruption = "Pod was preempted by Kubelet to accommodate a critical pod.";
+        self.expel(PREEMPTING, message.to_owned(), Some(disruption.to_owned()));
+    }
+
+    /// Whether a preempted pod still runs.
+    pub(super) fn is_making_room(&self) -> bool {
+        let reason = self.finished.as_ref().and_then(|end| end.reason.as_deref());
+        reason == Some(PREEMPTING)
+            && self
+                .containers
+                .iter()
+                .any(super::ContainerRecord::is_active)
+    }
+
+    fn expel(&mut self, reason: &'static str, message: String, disruption: Option<String>) {
+        // A pod that is stopping already keeps its reason.
+        if self.ending.is_some() || self.finished.is_some() {
             return;
         }
 
         self.note(None, true, reason, message.clone());
         self.ending = Some(Ending::Evicted);
-        // A pod that exceeds its own limit is at fault itself, which is no disruption.
-        self.disruption = (cause != Cause::Limit).then(|| message.clone());
+        self.disruption = disruption;
         self.finished = Some(Finished {
             phase: Phase::Failed,
             reason: Some(reason.to_owned()),

@@ -507,6 +507,25 @@ fn an_evicted_pod_fails_and_frees_what_it_used() {
 }
 
 #[test]
+fn a_preempted_pod_has_its_grace_period_until_the_node_runs_short() {
+    let mut replay = Replay::new(one("Always"));
+    replay.prepared(0).started(1, 0, 0);
+    replay.script.clear();
+
+    replay.machine.on_preempted();
+    replay.run(2).see(3, evicted(Cause::Pressure));
+    replay.script(expect![[r#"
+        2: "Preempting: Preempted in order to admit critical pod"
+        2: "Killing: Stopping container c"
+        2: Stop { container: 0, grace_s: 30 }
+        3: Stop { container: 0, grace_s: 1 }
+    "#]]);
+
+    assert!(replay.status(3).starts_with("Running"));
+    assert!(replay.exited(4, 0, 0, 0).status(4).starts_with("Failed"));
+}
+
+#[test]
 fn eviction_hurries_a_pod_that_is_being_deleted() {
     let mut replay = Replay::new(one("Always"));
     replay.prepared(0).started(1, 0, 0).deleted_by_user(2, 30);

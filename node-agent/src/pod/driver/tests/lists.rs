@@ -12,12 +12,16 @@ impl OwnNode for Fakes {
         None
     }
 
-    fn is_selected_by(&self, _: &Pod) -> bool {
+    fn has_manifest(&self, pod: &Pod) -> bool {
+        pod.metadata.name.as_deref() == Some("static")
+    }
+
+    fn matches(&self, _: &Pod) -> bool {
         true
     }
 
     fn is_shutting_down(&self) -> bool {
-        false
+        *self.is_shutting_down.lock()
     }
 
     async fn await_working_disk(self: Arc<Self>) {}

@@ -1,0 +1,166 @@
+//! Which pods get the room of a node with four cores.
+
+use kube::runtime::watcher::Event;
+
+use super::*;
+use crate::eviction::set_static;
+use crate::pod::driver::pods::Pods;
+use crate::pod::room::{Resource, Room};
+use crate::runtime::RuntimeEvent;
+
+struct Agent {
+    fakes: Arc<Fakes>,
+    pods: Pods,
+    table: Arc<PodTable>,
+    _dir: tempfile::TempDir,
+}
+
+impl Agent {
+    async fn start(listed: &[Pod]) -> Self {
+        let dir = tempfile::tempdir().unwrap();
+        let fakes = Arc::new(Fakes::default());
+        let mut context = context(&fakes, dir.path());
+        Arc::get_mut(&mut context).unwrap().allocatable = Allocatable {
+            cpu_milli: 4000,
+            pods: 9,
+            ..Allocatable::default()
+        };
+
+        let table = context.pod_table.clone();
+        let mut pods = Pods::new(context, [].into(), mpsc::channel(1).1, fakes.clone());
+        for event in listed
+            .iter()
+            .cloned()
+            .map(Event::InitApply)
+            .chain([Event::InitDone])
+        {
+            pods.handle_watch_event(event).await;
+        }
+        Self {
+            fakes,
+            pods,
+            table,
+            _dir: dir,
+        }
+    }
+
+    async fn full() -> Self {
+        let agent = Self::start(&[with_cores("filler", 4)]).await;
+        agent.fakes.wait_for("status Running").await;
+        agent
+    }
+
+    async fn apply(&mut self, pod: Pod) {
+        self.pods.handle_watch_event(Event::Apply(pod)).await;
+    }
+
+    async fn delete_by_force(&mut self, name: &str) {
+        self.pods
+            .handle_watch_event(Event::Delete(with_cores(name, 0)))
+            .await;
+    }
+
+    async fn end_first_container(&mut self) {
+        let plan = self.fakes.plans.lock()[0].clone();
+        let container = ContainerKey {
+            pod_uid: plan.name.clone(),
+            name: plan.name,
+            attempt: plan.attempt,
+            id: plan.id,
+        };
+        let exit = Exit {
+            code: 0,
+            signal: None,
+            oom: false,
+            started_at: SystemTime::now(),
+            finished_at: SystemTime::now(),
+        };
+        self.pods
+            .handle_runtime_event(RuntimeEvent::Exited { container, exit })
+            .await;
+    }
+}
+
+fn with_cores(name: &str, cores: u8) -> Pod {
+    let resources = json!({"requests": {"cpu": cores.to_string()}});
+    let mut pod =
+        pod(json!({"containers": [{"name": name, "image": "a:1", "resources": resources}]}));
+    pod.metadata.name = Some(name.to_owned());
+    pod.metadata.uid = Some(name.to_owned());
+    pod
+}
+
+fn annotated_as_static(name: &str) -> Pod {
+    let mut pod = with_cores(name, 1);
+    set_static(&mut pod, true);
+    pod
+}
+
+#[tokio::test]
+async fn a_pod_that_has_left_the_api_leaves_its_room_to_a_new_one() {
+    let mut agent = Agent::full().await;
+    agent.delete_by_force("filler").await;
+    agent.apply(with_cores("successor", 4)).await;
+    agent.fakes.wait_for("start successor").await;
+}
+
+#[tokio::test]
+async fn a_static_pod_starts_once_its_victim_has_left() {
+    let mut agent = Agent::full().await;
+    agent.apply(annotated_as_static("static")).await;
+    agent.fakes.wait_for("stop filler 30").await;
+
+    // Other pods do not wait.
+    agent.apply(with_cores("later", 0)).await;
+    agent.fakes.wait_for("start later").await;
+    agent.fakes.assert_never("start static");
+
+    agent.end_first_container().await;
+    agent.fakes.wait_for("start static").await;
+}
+
+#[tokio::test]
+async fn an_annotation_does_not_make_a_pod_static() {
+    let mut agent = Agent::full().await;
+    agent.apply(annotated_as_static("copy")).await;
+    agent.fakes.wait_for("event OutOfcpu").await;
+}
+
+#[tokio::test]
+async fn a_restarted_agent_counts_the_admitted_pods_before_new_ones() {
+    let mut admitted = with_cores("admitted", 3);
+    admitted.status = serde_json::from_value(json!({"startTime": "2026-01-01T00:00:00Z"})).unwrap();
+
+    let agent = Agent::start(&[with_cores("new", 2), admitted]).await;
+    agent.fakes.wait_for("requested: 2000, used: 3000").await;
+}
+
+#[tokio::test]
+async fn a_node_that_shuts_down_admits_nothing() {
+    let mut agent = Agent::start(&[]).await;
+    *agent.fakes.is_shutting_down.lock() = true;
+    agent.apply(with_cores("late", 0)).await;
+    agent.fakes.wait_for("event NodeShutdown").await;
+}
+
+#[tokio::test]
+async fn freed_room_goes_to_the_resize_of_the_highest_priority() {
+    let mut agent = Agent::full().await;
+    for priority in 0..8 {
+        for cores in [0, 3] {
+            let mut pod = with_cores(&format!("p{priority}"), cores);
+            pod.spec.as_mut().unwrap().priority = Some(priority);
+            agent.apply(pod).await;
+        }
+    }
+    agent.delete_by_force("filler").await;
+
+    let (_, mut status) = agent.table.find("ns", "p7").unwrap();
+    let has_grown =
+        || Room::of_pod(&agent.table.find("ns", "p7").unwrap().0).get(&Resource::Cpu) > 0;
+    let growth = status.wait_for(|_| has_grown());
+    tokio::time::timeout(Duration::from_secs(30), growth)
+        .await
+        .unwrap()
+        .unwrap();
+}

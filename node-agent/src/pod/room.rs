@@ -1,0 +1,254 @@
+//! What pods request of the node, what it has granted them, and what it lacks for more.
+
+use std::collections::BTreeMap;
+use std::fmt;
+use std::sync::Arc;
+
+use k8s_openapi::api::core::v1::Pod;
+
+use super::allocation::Allocation;
+use crate::spec::resources::{Allocatable, ephemeral_storage, pod_amounts};
+use crate::spec::{huge_pages, spec_of};
+
+/// In the order in which a kubelet reports them.
+#[derive(Debug, Clone, PartialEq, Eq, PartialOrd, Ord)]
+pub(crate) enum Resource {
+    Pods,
+    Cpu,
+    Memory,
+    EphemeralStorage,
+    /// With its full name, such as `hugepages-2Mi`.
+    HugePages(String),
+}
+
+/// CPU is in thousandths of a core, and memory and storage are in bytes.
+#[derive(Debug, Clone, Default)]
+pub(crate) struct Room(BTreeMap<Resource, u64>);
+
+#[derive(Debug)]
+pub(crate) struct Shortage {
+    pub resource: Resource,
+    requested: u64,
+    used: u64,
+    capacity: u64,
+}
+
+/// What the node has granted to a pod.
+#[derive(Debug, Clone)]
+pub(crate) struct Grant {
+    /// With the granted requests and limits.
+    pub pod: Arc<Pod>,
+    pub room: Room,
+    /// The pod and the reason, while its resize waits for room.
+    pub deferred: Option<(Arc<Pod>, String)>,
+}
+
+impl Resource {
+    pub(crate) fn name(&self) -> &str {
+        match self {
+            Self::Pods => "pods",
+            Self::Cpu => "cpu",
+            Self::Memory => "memory",
+            Self::EphemeralStorage => "ephemeral-storage",
+            Self::HugePages(name) => name,
+        }
+    }
+
+    /// The reason of a pod that is rejected for lack of it.
+    pub(crate) fn reason(&self) -> &'static str {
+        match self {
+            Self::Pods => "OutOfpods",
+            Self::Cpu => "OutOfcpu",
+            Self::Memory => "OutOfmemory",
+            Self::EphemeralStorage => "OutOfephemeral-storage",
+            Self::HugePages(name) => match name.as_str() {
+                "hugepages-2Mi" => "OutOfhugepages-2Mi",
+                "hugepages-1Gi" => "OutOfhugepages-1Gi",
+                _ => "OutOfhugepages",
+            },
+        }
+    }
+}
+
+impl Room {
+    pub(crate) fn of_node(node: &Allocatable, pools: &huge_pages::Pools) -> Self {
+        let basic = [
+            (Resource::Pods, node.pods),
+            (Resource::Cpu, node.cpu_milli),
+            (Resource::Memory, node.memory_bytes),
+            (Resource::EphemeralStorage, node.ephemeral_storage_bytes),
+        ];
+        let basic = basic.map(|(resource, amount)| (resource, amount.try_into().unwrap_or(0)));
+
+        let huge = pools
+            .iter()
+            .map(|(page, total)| (Resource::HugePages(huge_pages::resource(*page)), *total));
+        Self(huge.chain(basic).collect())
+    }
+
+    pub(crate) fn of_pod(pod: &Pod) -> Self {
+        let spec = spec_of(pod);
+        let amounts = pod_amounts(spec);
+        let basic = [
+            (Resource::Pods, 1),
+            (Resource::Cpu, amounts.cpu_request_milli.unwrap_or(0)),
+            (Resource::Memory, amounts.memory_request_bytes.unwrap_or(0)),
+            (
+                Resource::EphemeralStorage,
+                ephemeral_storage(spec).request_bytes,
+            ),
+        ];
+
+        let huge = huge_pages::requests(spec)
+            .map(|(name, bytes)| (Resource::HugePages(name.clone()), bytes));
+        Self(huge.chain(basic).collect())
+    }
+
+    pub(crate) fn get(&self, resource: &Resource) -> u64 {
+        self.0.get(resource).copied().unwrap_or(0)
+    }
+
+    pub(crate) fn exceeds(&self, other: &Self) -> bool {
+        self.0
+            .iter()
+            .any(|(resource, amount)| *amount > other.get(resource))
+    }
+
+    /// What the `node` lacks to grant this beside the `others`.
+    pub(crate) fn shortages(&self, others: &[&Grant], node: &Self) -> Vec<Shortage> {
+        // A pod that requests none of a resource fits even if that is overcommitted.
+        let requests = self.0.iter().filter(|(_, requested)| **requested > 0);
+        let balances = requests.map(|(resource, requested)| Shortage {
+            resource: resource.clone(),
+            requested: *requested,
+            used: total(others, resource),
+            capacity: node.get(resource),
+        });
+        balances.filter(|balance| balance.missing() > 0).collect()
+    }
+}
+
+pub(crate) fn total(grants: &[&Grant], resource: &Resource) -> u64 {
+    let amounts = grants.iter().map(|grant| grant.room.get(resource));
+    amounts.fold(0, u64::saturating_add)
+}
+
+impl Shortage {
+    pub(crate) fn missing(&self) -> u64 {
+        let needed = self.requested.saturating_add(self.used);
+        needed.saturating_sub(self.capacity)
+    }
+}
+
+impl fmt::Display for Shortage {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(
+            f,
+            "Node didn't have enough resource: {}, requested: {}, used: {}, capacity: {}",
+            self.resource.name(),
+            self.requested,
+            self.used,
+            self.capacity
+        )
+    }
+}
+
+impl Grant {
+    pub(crate) fn new(pod: Arc<Pod>) -> Self {
+        Self {
+            room: Room::of_pod(&pod),
+            pod,
+            deferred: None,
+        }
+    }
+
+    /// The grant for a changed pod. It keeps its resources unless the new ones fit.
+    pub(crate) fn updated(&self, pod: Arc<Pod>, others: &[&Grant], node: &Room) -> Self {
+        let granted = Allocation::of(&self.pod);
+        let wanted = Self::new(pod.clone());
+        if Allocation::of(&pod) == granted {
+            return wanted;
+        }
+
+        match wanted.room.shortages(others, node).first() {
+            None => wanted,
+            Some(shortage) => Self {
+                deferred: Some((pod.clone(), shortage.to_string())),
+                ..Self::new(granted.apply(pod))
+            },
+        }
+    }
+
+    pub(crate) fn why_deferred(&self) -> Option<String> {
+        self.deferred.as_ref().map(|(_, reason)| reason.clone())
+    }
+}
+
+#[cfg(test)]
+pub(super) mod tests {
+    use serde_json::{from_value, json};
+
+    use super::*;
+
+    pub(crate) fn node() -> Room {
+        let allocatable = Allocatable {
+            cpu_milli: 2000,
+            memory_bytes: 100,
+            ephemeral_storage_bytes: 100,
+            pods: 4,
+        };
+        Room::of_node(&allocatable, &[(2 << 20, 8 << 20)].into())
+    }
+
+    pub(crate) fn pod(resource: &str, amount: &str) -> Arc<Pod> {
+        let resources = json!({"requests": {resource: amount}, "limits": {resource: amount}});
+        let spec = json!({"containers": [{"name": "c", "resources": resources}]});
+        Arc::new(from_value(json!({"spec": spec})).unwrap())
+    }
+
+    #[test]
+    fn no_resource_is_overcommitted() {
+        for (resource, used, fitting, excessive) in [
+            ("cpu", "1500m", "500m", "501m"),
+            ("memory", "500", "0", "1"),
+            ("ephemeral-storage", "60", "40", "41"),
+            ("hugepages-2Mi", "4Mi", "4Mi", "6Mi"),
+            ("hugepages-1Gi", "0", "0", "1Gi"),
+        ] {
+            let other = Grant::new(pod(resource, used));
+            let shortages =
+                |amount| Room::of_pod(&pod(resource, amount)).shortages(&[&other], &node());
+
+            assert!(shortages(fitting).is_empty(), "{resource}");
+            assert_eq!(
+                shortages(excessive)[0].resource.reason(),
+                format!("OutOf{resource}")
+            );
+        }
+    }
+
+    #[test]
+    fn the_number_of_pods_is_reported_first() {
+        let grant = Grant::new(pod("cpu", "500m"));
+        let shortages = grant.room.shortages(&[&grant; 4], &node());
+        assert_eq!(shortages[0].resource.reason(), "OutOfpods");
+    }
+
+    #[test]
+    fn a_resize_waits_for_room() {
+        let small = Grant::new(pod("cpu", "1"));
+        let large = pod("cpu", "1500m");
+
+        let waiting = small.updated(large.clone(), &[&small], &node());
+        assert_eq!(waiting.pod, small.pod);
+        assert_eq!(waiting.room.get(&Resource::Cpu), 1000);
+        assert_eq!(
+            waiting.why_deferred().unwrap(),
+            "Node didn't have enough resource: cpu, requested: 1500, used: 1000, capacity: 2000"
+        );
+
+        let grown = waiting.updated(large, &[], &node());
+        assert_eq!(grown.room.get(&Resource::Cpu), 1500);
+        assert_eq!(grown.why_deferred(), None);
+    }
+}
