@@ -13,9 +13,11 @@ from collections import defaultdict
 from pathlib import Path
 
 sys.path.append(str(Path(__file__).resolve().parent.parent / "harness"))
+import fates
 import generate
 import machine
 import observe
+import scenarios
 from deliberate import is_deliberate
 
 SIDES = ["kubelet", "kontiki"]
@@ -25,30 +27,32 @@ def main():
     parser = argparse.ArgumentParser(prog="cargo xtask pod-test", description=__doc__.split(".")[0])
     parser.add_argument("--program", type=Path, required=True, help="test this build of kontiki")
     parser.add_argument("--count", type=int, default=300, help="how many pods")
+    parser.add_argument("--scenarios", type=int, default=12, help="how many scenarios of full nodes and pressure")
     parser.add_argument("--seed", type=int, default=random.getrandbits(32))
     parser.add_argument("--keep", type=Path, help="store what was seen here, and reuse what the kubelet's pods saw")
     parser.add_argument("--inside", nargs=2, help=argparse.SUPPRESS)
     options = parser.parse_args()
-    if options.count < 1:
-        parser.error("--count must be at least 1")
+    if min(options.count, options.scenarios) < 0 or options.count + options.scenarios == 0:
+        parser.error("--count and --scenarios must not be negative, or both 0")
 
     cases = [generate.case(f"pod-{at:03}", random.Random(f"{options.seed} {at}")) for at in range(options.count)]
+    stories = scenarios.generate(options.seed, options.scenarios)
     if options.inside:
-        return run_inside(options.inside[0], Path(options.inside[1]), options.program, cases)
+        return run_inside(options.inside[0], Path(options.inside[1]), options.program, cases, stories)
 
     print(f"--seed {options.seed}", flush=True)
     theirs, ours = (seen_under(side, options) for side in SIDES)
-    return report(cases, theirs, ours)
+    return report(cases, theirs, ours) | fates.report(stories, theirs, ours)
 
 
 def seen_under(side, options):
-    kept = options.keep and options.keep / f"{side}-{options.seed}-{options.count}.json"
+    kept = options.keep and options.keep / f"{side}-{options.seed}-{options.count}-{options.scenarios}.json"
     if kept and kept.exists() and side == "kubelet":
         return json.loads(kept.read_text())
 
-    print(f"==> {options.count} pods under {side}", flush=True)
+    print(f"==> {options.count} pods and {options.scenarios} scenarios under {side}", flush=True)
     again = [f"--seed={options.seed}", f"--count={options.count}", f"--program={options.program.resolve()}"]
-    with machine.isolated(__file__, *again, "--inside", side) as scratch:
+    with machine.isolated(__file__, *again, f"--scenarios={options.scenarios}", "--inside", side) as scratch:
         seen = (scratch / "seen.json").read_text()
 
     if kept:
@@ -57,15 +61,15 @@ def seen_under(side, options):
     return json.loads(seen)
 
 
-def run_inside(side, scratch, program, cases):
+def run_inside(side, scratch, program, cases, stories):
     os.umask(0o022)
     archive = machine.build_image(scratch)
     machine.enter(scratch)
     if side == "kubelet":
-        machine.start_kubernetes(archive, scratch.name)
+        agent = machine.start_kubernetes(archive, scratch.name)
     else:
-        machine.start_kontiki(program, archive, scratch.name)
-    (scratch / "seen.json").write_text(json.dumps(observe.run(cases)))
+        agent = machine.start_kontiki(program, archive, scratch.name)
+    (scratch / "seen.json").write_text(json.dumps(observe.run(cases) | fates.run(stories, agent)))
 
 
 def report(cases, theirs, ours):

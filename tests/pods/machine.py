@@ -109,6 +109,7 @@ def enter(directory):
 
 
 def start_kubernetes(archive, cgroup):
+    """Returns the process of the kubelet."""
     os.environ["KUBECONFIG"] = str(Path.cwd() / "kubeconfig")
     shell(f"CGROUP={cgroup}; {FOR_KUBELET}")
 
@@ -131,17 +132,18 @@ def start_kubernetes(archive, cgroup):
     controllers = "serviceaccount,root-ca-cert-publisher,persistentvolume-binder"
     spawn(f"""kube-controller-manager {client} --controllers={controllers} --leader-elect=false --secure-port=0
         --root-ca-file=ca.crt --pvclaimbinder-sync-period=1s""")
-    spawn(f"""kubelet {client} {NODE_FLAGS} --container-runtime-endpoint=unix:///run/containerd/containerd.sock
+    return spawn(f"""kubelet {client} {NODE_FLAGS} --container-runtime-endpoint=unix:///run/containerd/containerd.sock
         --cgroup-root=/{cgroup} --volume-plugin-dir=/var/lib/plugins --fail-swap-on=false --node-ip={ADDRESS}
         --cluster-dns=10.96.0.10 --cluster-domain=cluster.local --seccomp-default --event-qps=0""")
 
 
 def start_kontiki(program, archive, cgroup):
+    """Returns the process of the agent."""
     os.environ["KUBECONFIG"] = "/var/lib/kontiki/server/admin.kubeconfig"
     spawn(f"{program} server --node-grace=600")
     credentials = [program, "kubeconfig", f"--node={NODE}", f"--servers=https://{ADDRESS}:6443", "--out=node.kubeconfig"]
     wait_for("the server", lambda: succeeds("kubectl", "get", "--raw=/readyz") and succeeds(*credentials))
-    spawn(f"""{program} node-agent --kubeconfig=node.kubeconfig {NODE_FLAGS} --cgroup-parent={cgroup}
+    return spawn(f"""{program} node-agent --kubeconfig=node.kubeconfig {NODE_FLAGS} --cgroup-parent={cgroup}
         --lease-duration=600 --image={IMAGE}={archive}""")
 
 
@@ -182,4 +184,4 @@ def pack(root, path):
 def spawn(command):
     words = command.split()
     with Path(f"{Path(words[0]).name}.log").open("a") as log:
-        subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
+        return subprocess.Popen(words, stdin=subprocess.DEVNULL, stdout=log, stderr=log)
