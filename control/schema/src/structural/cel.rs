@@ -136,6 +136,13 @@ impl Program {
         self.root.reads(variable)
     }
 
+    /// The fields of a variable that the expression reads. `None` if it may read any.
+    pub fn fields_read(&self, variable: &str) -> Option<Vec<String>> {
+        let mut fields = Vec::new();
+        self.root.collect_fields(variable, &mut fields)?;
+        Some(fields)
+    }
+
     /// Whether the expression contains `variable.field`.
     pub fn selects(&self, variable: &str, field: &str) -> bool {
         self.root.selects(variable, field)

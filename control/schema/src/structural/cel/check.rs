@@ -119,8 +119,8 @@ impl<'s> Check<'s> {
                     ),
                 )
             }
-            Expr::Object { type_, fields } => {
-                for (_, field) in fields {
+            Expr::Object { type_, entries } => {
+                for (_, field, _) in entries {
                     self.node(field);
                 }
                 let root = type_.split('.').next().unwrap_or_default();

@@ -58,13 +58,7 @@ impl<'v> Run<'_, 'v> {
                 _ => Err(no_overload()),
             },
             Expr::List(items) => self.list(items),
-            Expr::Map(entries) => self.map(entries),
-            Expr::Object { fields, .. } => {
-                let fields = fields
-                    .iter()
-                    .map(|(name, field)| Ok((name.clone(), self.node(field)?)));
-                Ok(Value::map(fields.collect::<Result<Vec<_>, Error>>()?))
-            }
+            Expr::Map(entries) | Expr::Object { entries, .. } => self.map(entries),
             Expr::Macro {
                 macro_,
                 target,
@@ -399,7 +393,8 @@ fn select<'v>(operand: Value<'v>, field: &'v str, is_optional: bool) -> Evaluate
             Ok(Value::Access(Rc::new(access.request_resource())))
         }
         Value::Map(map) => found(map.field(field), is_optional, || Error::no_such_key(field)),
-        _ => Err(no_overload()),
+        Value::List(_) => Err(no_overload()),
+        _ => found(None, is_optional, || Error::no_such_key(field)),
     }
 }
 
@@ -416,6 +411,7 @@ fn found<'v>(
     }
 }
 
+/// As in cel-go, `null` and scalars lack all fields. Guards on `oldObject` rely on that.
 fn has(operand: &Value<'_>, field: &str) -> Result<bool, Error> {
     match operand {
         Value::Optional(value) => value.as_ref().map_or(Ok(false), |value| has(value, field)),
@@ -423,18 +419,17 @@ fn has(operand: &Value<'_>, field: &str) -> Result<bool, Error> {
             let is_present = |name: &str| map.get(&name.to_owned().into()).is_some();
             Ok(is_present(field) || is_present(&super::value::unescaped(field)))
         }
-        _ => Err(no_overload()),
+        Value::List(_) => Err(no_overload()),
+        _ => Ok(false),
     }
 }
 
 fn index_value<'v>(operand: Value<'v>, key: &Value<'v>, is_optional: bool) -> Evaluated<'v> {
+    let missing = || Error::no_such_key(&functions::to_text(key).unwrap_or_default());
     match operand {
         Value::Optional(None) => Ok(Value::Optional(None)),
         Value::Optional(Some(value)) => index_value(Rc::unwrap_or_clone(value), key, true),
-        Value::Map(map) => {
-            let shown = || functions::to_text(key).unwrap_or_default();
-            found(map.get(key), is_optional, || Error::no_such_key(&shown()))
-        }
+        Value::Map(map) => found(map.get(key), is_optional, missing),
         Value::List(list) => {
             let Some(Key::Int(at)) = Key::new(key) else {
                 return Err(no_overload());
@@ -444,6 +439,6 @@ fn index_value<'v>(operand: Value<'v>, key: &Value<'v>, is_optional: bool) -> Ev
                 Error::failed(format!("index out of bounds: {at}"))
             })
         }
-        _ => Err(no_overload()),
+        _ => found(None, is_optional, missing),
     }
 }

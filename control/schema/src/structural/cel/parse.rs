@@ -4,6 +4,7 @@ use super::Place;
 use super::issues::Issue;
 use super::lex::{Token, tokens};
 use super::syntax::{Expr, Literal, Macro, Node};
+use super::value::TYPE_NAMES;
 use crate::limits;
 
 /// What upstream's parser lists where an expression should start.
@@ -265,6 +266,8 @@ impl Parser {
                 node = if !is_optional && self.take("(") {
                     let args = self.arguments(")")?;
                     method(node, field, args, paren, self.place)?
+                } else if let Some(name) = qualified_type(&node, &field) {
+                    Node::new(at, Expr::Name(name.to_owned()))
                 } else {
                     Node::new(
                         at,
@@ -295,7 +298,7 @@ impl Parser {
                     at,
                     Expr::Object {
                         type_,
-                        fields: self.object_fields()?,
+                        entries: self.object_fields()?,
                     },
                 );
             } else {
@@ -317,14 +320,17 @@ impl Parser {
         Ok(args)
     }
 
-    fn object_fields(&mut self) -> Result<Vec<(String, Node)>, Issue> {
+    fn object_fields(&mut self) -> Result<Vec<(Node, Node, bool)>, Issue> {
         let mut fields = Vec::new();
         while !self.take("}") {
+            let is_optional = self.take("?");
+            let at = self.at();
             let Token::Name(name) = self.advance() else {
                 return Err(self.issue("expecting a field name"));
             };
             self.expect(":")?;
-            fields.push((name, self.expression()?));
+            let key = Node::new(at, Expr::Literal(Literal::String(name)));
+            fields.push((key, self.expression()?, is_optional));
             if !self.take(",") {
                 self.expect("}")?;
                 break;
@@ -494,6 +500,15 @@ fn method(
             args: rest,
         },
     ))
+}
+
+/// The type that `package.name` stands for, such as `google.protobuf.Duration`.
+fn qualified_type(package: &Node, name: &str) -> Option<&'static str> {
+    TYPE_NAMES.into_iter().find(|known| {
+        known.rsplit_once('.').is_some_and(|(prefix, last)| {
+            last == name && type_name(package).as_deref() == Some(prefix)
+        })
+    })
 }
 
 /// `Object.spec` as the name of a type.

@@ -49,7 +49,8 @@ pub(super) enum Expr {
     /// `Object.spec{replicas: 3}`, which only mutations have.
     Object {
         type_: String,
-        fields: Vec<(String, Node)>,
+        /// As those of a map. The keys are the names of fields, as literals.
+        entries: Vec<(Node, Node, bool)>,
     },
     Macro {
         macro_: Macro,
@@ -85,11 +86,10 @@ impl Node {
             Expr::Call { args, .. } | Expr::And(args) | Expr::Or(args) => args.iter().collect(),
             Expr::Conditional(parts) => parts.iter().collect(),
             Expr::List(items) => items.iter().map(|(item, _)| item).collect(),
-            Expr::Map(entries) => entries
+            Expr::Map(entries) | Expr::Object { entries, .. } => entries
                 .iter()
                 .flat_map(|(key, value, _)| [key, value])
                 .collect(),
-            Expr::Object { fields, .. } => fields.iter().map(|(_, field)| field).collect(),
             Expr::Macro { target, args, .. } => args.iter().chain([target.as_ref()]).collect(),
         }
     }
@@ -98,6 +98,24 @@ impl Node {
     pub(super) fn reads(&self, variable: &str) -> bool {
         matches!(&self.expr, Expr::Name(name) if name == variable)
             || self.parts().iter().any(|part| part.reads(variable))
+    }
+
+    /// Collects the fields of a variable that are read. `None` if it is also used as a whole.
+    pub(super) fn collect_fields(&self, variable: &str, found: &mut Vec<String>) -> Option<()> {
+        let is_it = |node: &Self| matches!(&node.expr, Expr::Name(name) if name == variable);
+        match &self.expr {
+            Expr::Select { operand, field, .. } | Expr::Has { operand, field }
+                if is_it(operand) =>
+            {
+                found.push(field.clone());
+                Some(())
+            }
+            _ if is_it(self) => None,
+            _ => self
+                .parts()
+                .iter()
+                .try_for_each(|part| part.collect_fields(variable, found)),
+        }
     }
 
     pub(super) fn selects(&self, variable: &str, wanted: &str) -> bool {

@@ -282,3 +282,42 @@ fn a_transformation_cannot_repeat_a_key() {
     let error = run("[1, 2].transformMapEntry(i, v, {'a': v})").unwrap_err();
     assert_eq!(error, "insert failed: key a already exists");
 }
+
+#[test]
+fn null_and_scalars_lack_all_fields() {
+    for text in [
+        "has(dyn(null).a)",
+        "dyn(1).?a.hasValue()",
+        "dyn(null)[?'a'].b.hasValue()",
+    ] {
+        assert_eq!(run(text), Ok(json!(false)), "{text}");
+    }
+    assert_eq!(run("dyn(null).a"), Err("no such key: a".to_owned()));
+}
+
+#[test]
+fn strings_are_searched_and_printed_as_by_cel_go() {
+    for (text, expected) in [
+        ("'éaé'.lastIndexOf('é', 1)", json!(0)),
+        ("'ab'.lastIndexOf('b')", json!(1)),
+        ("'ab'.indexOf('b', 9)", json!(-1)),
+        (r"strings.quote('\v')", json!(r#""\v""#)),
+        (
+            "'%s'.format([[0.5, b'a', duration('1m')]])",
+            json!(r#"[0.500000, b"a", duration("60s")]"#),
+        ),
+        ("'%f %s'.format([1.0 / 0.0, 1.0 / 0.0])", json!("∞ +Inf")),
+    ] {
+        assert_eq!(run(text), Ok(expected), "{text}");
+    }
+}
+
+#[test]
+fn timestamps_have_a_named_type_and_start_in_the_year_one() {
+    assert_eq!(
+        run("type(timestamp(0)) == google.protobuf.Timestamp"),
+        Ok(json!(true))
+    );
+    let earlier = run("timestamp('0001-01-01T00:30:00Z') - duration('1h')");
+    assert_eq!(earlier, Err("timestamp overflow".to_owned()));
+}

@@ -55,7 +55,7 @@ pub enum Text<'v> {
 }
 
 /// Names that stand for types.
-pub(super) const TYPE_NAMES: [&str; 11] = [
+pub(super) const TYPE_NAMES: [&str; 13] = [
     "bool",
     "int",
     "uint",
@@ -67,6 +67,8 @@ pub(super) const TYPE_NAMES: [&str; 11] = [
     "null_type",
     "type",
     "optional_type",
+    "google.protobuf.Duration",
+    "google.protobuf.Timestamp",
 ];
 
 impl Deref for Text<'_> {

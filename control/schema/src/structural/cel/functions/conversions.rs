@@ -2,7 +2,7 @@
 
 use super::super::budget::{Budget, Error};
 use super::super::value::Value;
-use super::times::{duration_text, parse_duration};
+use super::times::{duration_text, parse_duration, timestamp};
 use super::{Called, operators};
 use crate::structural::errors::go_float;
 
@@ -62,10 +62,10 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
         },
         ("duration", Value::String(text)) => parse_duration(text).map(Value::Duration),
         ("duration", Value::Int(nanos)) => Some(Value::Duration(*nanos)),
-        ("timestamp", Value::String(text)) => text.parse().ok().map(Value::Timestamp),
+        ("timestamp", Value::String(text)) => text.parse().ok().and_then(timestamp),
         ("timestamp", Value::Int(seconds)) => jiff::Timestamp::from_second(*seconds)
             .ok()
-            .map(Value::Timestamp),
+            .and_then(timestamp),
         _ => return operators::optional(function, args),
     };
 
@@ -85,6 +85,8 @@ pub(in crate::structural::cel) fn to_text(value: &Value<'_>) -> Option<String> {
         Value::Bool(flag) => flag.to_string(),
         Value::Int(number) => number.to_string(),
         Value::Uint(number) => number.to_string(),
+        Value::Double(f64::INFINITY) => "+Inf".to_owned(),
+        Value::Double(f64::NEG_INFINITY) => "-Inf".to_owned(),
         Value::Double(number) => go_float(*number),
         Value::Bytes(bytes) => String::from_utf8(bytes.to_vec()).ok()?,
         Value::Duration(nanos) => duration_text(*nanos),

@@ -69,10 +69,12 @@ fn clause_text(verb: char, value: &Value<'_>, precision: usize) -> Result<String
                 _ if verb == 'f' => return Err(wrong("fixed-point", "doubles")),
                 _ => return Err(wrong("scientific", "doubles")),
             };
-            if verb == 'f' {
-                format!("{number:.precision$}")
-            } else {
-                scientific(number, precision)
+            match (verb, non_finite(number)) {
+                ('f', Some(symbol)) => symbol.to_owned(),
+                ('f', None) => format!("{number:.precision$}"),
+                // cel-go passes the precision as a width.
+                (_, Some(symbol)) => format!("{symbol:>precision$}"),
+                (_, None) => scientific(number, precision),
             }
         }
         ('b', Value::Bool(flag)) => u8::from(*flag).to_string(),
@@ -88,6 +90,31 @@ fn clause_text(verb: char, value: &Value<'_>, precision: usize) -> Result<String
         ('x' | 'X', _) => return Err(wrong("hex", "integers, byte buffers, and strings")),
         _ => return Err(failed(&format!("unrecognized formatting clause {verb:?}"))),
     })
+}
+
+fn non_finite(number: f64) -> Option<&'static str> {
+    match number {
+        f64::INFINITY => Some("∞"),
+        f64::NEG_INFINITY => Some("-∞"),
+        _ => number.is_nan().then_some("NaN"),
+    }
+}
+
+/// A string literal of CEL.
+pub(super) fn quoted(text: &str) -> String {
+    let mut quoted = String::from('"');
+    for letter in text.chars() {
+        match letter {
+            '\x07' => quoted.push_str("\\a"),
+            '\x08' => quoted.push_str("\\b"),
+            '\x0b' => quoted.push_str("\\v"),
+            '\x0c' => quoted.push_str("\\f"),
+            '\n' | '\r' | '\t' | '\\' | '"' => quoted.extend(letter.escape_default()),
+            _ => quoted.push(letter),
+        }
+    }
+    quoted.push('"');
+    quoted
 }
 
 fn based(verb: char, number: u64) -> String {
@@ -128,11 +155,16 @@ fn scientific(number: f64, precision: usize) -> String {
     format!("{digits}×10{sign}{raised}")
 }
 
-/// Strings in lists and maps are quoted.
+/// Inside lists and maps, values look like literals.
 fn shown(value: &Value<'_>, is_inside: bool) -> Result<String, Error> {
+    let literal = || quoted(&to_text(value).unwrap_or_default());
     Ok(match value {
         Value::Null => "null".to_owned(),
-        Value::String(text) if is_inside => format!("{:?}", &**text),
+        Value::Double(number) if is_inside && number.is_finite() => format!("{number:.6}"),
+        Value::String(_) | Value::Double(_) if is_inside => literal(),
+        Value::Duration(_) if is_inside => format!("duration({})", literal()),
+        Value::Timestamp(_) if is_inside => format!("timestamp({})", literal()),
+        Value::Bytes(bytes) if is_inside => format!("b{}", quoted(&String::from_utf8_lossy(bytes))),
         Value::Bytes(bytes) => String::from_utf8_lossy(bytes).into_owned(),
         Value::List(list) => {
             let items = list.iter().map(|item| shown(&item?, true)).collect::<Result<Vec<_>, _>>()?;

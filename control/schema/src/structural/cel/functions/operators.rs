@@ -10,6 +10,7 @@ use super::super::containers::List;
 use super::super::map_keys;
 use super::super::value::Value;
 use super::Called;
+use super::times::timestamp;
 
 pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) -> Called<'v> {
     match (function, args) {
@@ -101,7 +102,7 @@ fn add<'v>(a: &Value<'v>, b: &Value<'v>, budget: &mut Budget) -> Called<'v> {
         (Value::Timestamp(time), Value::Duration(by))
         | (Value::Duration(by), Value::Timestamp(time)) => {
             let time = time.checked_add(SignedDuration::from_nanos(*by)).ok();
-            checked(time.map(Value::Timestamp), "timestamp overflow")
+            checked(time.and_then(timestamp), "timestamp overflow")
         }
         _ => return None,
     })
@@ -169,7 +170,7 @@ fn arithmetic<'v>(operator: &str, a: &Value<'v>, b: &Value<'v>) -> Called<'v> {
         }
         (Value::Timestamp(time), Value::Duration(by)) if operator == "_-_" => {
             let time = time.checked_sub(SignedDuration::from_nanos(*by)).ok();
-            checked(time.map(Value::Timestamp), "timestamp overflow")
+            checked(time.and_then(timestamp), "timestamp overflow")
         }
         (Value::Timestamp(a), Value::Timestamp(b)) if operator == "_-_" => {
             let nanos = i64::try_from(a.as_nanosecond() - b.as_nanosecond()).ok();

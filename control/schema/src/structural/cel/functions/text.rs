@@ -85,7 +85,7 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], budget: &mut Budget) 
                 .items()
                 .and_then(|values| format::format(text, &values, budget)),
         ),
-        ("strings.quote", []) => Some(Ok(format!("{:?}", &**text).into())),
+        ("strings.quote", []) => Some(Ok(format::quoted(text).into())),
         ("jsonpatch.escapeKey", []) => Some(Ok(text.replace('~', "~0").replace('/', "~1").into())),
         _ => None,
     }
@@ -143,9 +143,17 @@ fn position<'v>(
     is_last: bool,
 ) -> Result<Value<'v>, Error> {
     let length = length(text);
-    let from = from.unwrap_or(if is_last { length } else { 0 });
-    if !(0..=length).contains(&from) {
+    let from = match from {
+        Some(from) => from,
+        None if !is_last => 0,
+        None if part.is_empty() => length,
+        None => (length - 1).max(0),
+    };
+    if from < 0 {
         return Err(index_error(from));
+    }
+    if from >= length {
+        return Ok(Value::Int(if part.is_empty() { length } else { -1 }));
     }
 
     let start = text
@@ -154,13 +162,7 @@ fn position<'v>(
         .map_or(text.len(), |(at, _)| at);
     let found = match is_last {
         // The last occurrence that starts at `from` or before.
-        true => {
-            let mut end = (start + part.len()).min(text.len());
-            while !text.is_char_boundary(end) {
-                end += 1;
-            }
-            text[..end].rfind(part)
-        }
+        true => text[..text.floor_char_boundary(start + part.len())].rfind(part),
         false => text[start..].find(part).map(|at| at + start),
     };
     Ok(Value::Int(

@@ -1,5 +1,6 @@
 //! Functions of timestamps and durations.
 
+use jiff::Timestamp;
 use jiff::civil::DateTime;
 use jiff::tz::{Offset, TimeZone};
 use kontiki_encodings::duration;
@@ -7,6 +8,9 @@ use kontiki_encodings::duration;
 use super::super::budget::{Budget, Error};
 use super::super::value::Value;
 use super::Called;
+
+/// The start of the year 1, as Unix time.
+const TIMESTAMP_MIN_S: i64 = -62_135_596_800;
 
 pub(super) fn call<'v>(function: &str, args: &[Value<'v>], _: &mut Budget) -> Called<'v> {
     match args {
@@ -31,6 +35,11 @@ pub(super) fn call<'v>(function: &str, args: &[Value<'v>], _: &mut Budget) -> Ca
         }
         _ => None,
     }
+}
+
+/// `None` for a time that is earlier than CEL allows.
+pub(super) fn timestamp<'v>(time: Timestamp) -> Option<Value<'v>> {
+    (time >= Timestamp::constant(TIMESTAMP_MIN_S, 0)).then_some(Value::Timestamp(time))
 }
 
 fn part<'v>(function: &str, time: DateTime) -> Option<Value<'v>> {
