@@ -76,6 +76,13 @@ pub(crate) fn all_members(
         })
 }
 
+/// JSON text as Go's encoder writes it, which escapes the characters of HTML.
+pub fn html_escaped(text: &str) -> String {
+    text.replace('<', "\\u003c")
+        .replace('>', "\\u003e")
+        .replace('&', "\\u0026")
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::json;

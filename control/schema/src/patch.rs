@@ -13,6 +13,7 @@ mod three_way;
 
 use serde_json::Value;
 
+pub use self::json_patch::JsonPatchError;
 pub use self::three_way::{Versions, ambiguous_list};
 use crate::Gvk;
 use crate::status::ApiError;
@@ -26,6 +27,17 @@ pub fn json(doc: &Value, ops: &[u8]) -> Result<Value, ApiError> {
 
 /// Like [`json()`], but `None` if a `test` finds another value.
 pub fn json_if_tests_pass(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> {
+    match json_explained(doc, ops) {
+        Ok(patched) => Ok(Some(patched)),
+        Err(JsonPatchError::TestFailed(_)) => Ok(None),
+        Err(JsonPatchError::Refused(error)) => Err(error),
+        Err(why @ JsonPatchError::MissingPath { .. }) => Err(does_not_apply(&why)),
+    }
+}
+
+/// Like [`json()`], but tells why a patch does not apply. For those of webhooks and policies, whose
+/// users have no other hint.
+pub fn json_explained(doc: &Value, ops: &[u8]) -> Result<Value, JsonPatchError> {
     json_patch::apply(doc, ops)
 }
 

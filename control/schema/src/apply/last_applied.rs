@@ -63,12 +63,7 @@ pub fn encode(applied: &Value) -> String {
     }
     applied.sort_all_objects();
 
-    // Go's encoder escapes these for HTML.
-    let text = applied
-        .to_string()
-        .replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026");
+    let text = crate::json::html_escaped(&applied.to_string());
     format!("{text}\n")
 }
 

@@ -2,14 +2,28 @@
 
 mod leniency;
 
-use json_patch::PatchOperation;
+use json_patch::{PatchErrorKind, PatchOperation};
 use serde_json::Value;
 
-use super::does_not_apply;
 use crate::status::ApiError;
 use crate::{limits, nesting};
 
-pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> {
+/// Why a JSON patch has no result.
+#[derive(Debug, thiserror::Error)]
+pub enum JsonPatchError {
+    /// It is malformed, or exceeds a limit.
+    #[error("{}", .0.message)]
+    Refused(#[from] ApiError),
+    #[error("testing value {0} failed: test failed")]
+    TestFailed(String),
+    #[error("{operation} operation does not apply: doc is missing path: {path:?}: missing value")]
+    MissingPath {
+        operation: &'static str,
+        path: String,
+    },
+}
+
+pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Value, JsonPatchError> {
     let ops = leniency::decode(ops)
         .map_err(|e| ApiError::bad_request(format!("error decoding patch: {e}")))?;
     if ops.len() > limits::JSON_PATCH_OPERATIONS_MAX {
@@ -17,7 +31,8 @@ pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> 
         let got = ops.len();
         return Err(too_large(&format!(
             "The allowed maximum operations in a JSON patch is {max}, got {got}"
-        )));
+        ))
+        .into());
     }
 
     let mut patched = doc.clone();
@@ -32,14 +47,31 @@ pub(super) fn apply(doc: &Value, ops: &[u8]) -> Result<Option<Value>, ApiError> 
         check_effort(&patched, op, &mut moved_items)?;
         // `patch_unsafe` only skips the rollback, which a copy does not need.
         if let Err(why) = json_patch::patch_unsafe(&mut patched, std::slice::from_ref(op)) {
-            let parent = op.path().parent().map_or("", |parent| parent.as_str());
-            return match op {
-                PatchOperation::Test(_) if patched.pointer(parent).is_some() => Ok(None),
-                _ => Err(does_not_apply(&why)),
-            };
+            return Err(failure(&patched, op, &why.kind));
         }
     }
-    Ok(Some(patched))
+    Ok(patched)
+}
+
+fn failure(doc: &Value, op: &PatchOperation, why: &PatchErrorKind) -> JsonPatchError {
+    let parent = op.path().parent().map_or("", |parent| parent.as_str());
+    let (operation, from) = match op {
+        PatchOperation::Test(_) if doc.pointer(parent).is_some() => {
+            return JsonPatchError::TestFailed(op.path().to_string());
+        }
+        PatchOperation::Test(_) => ("test", None),
+        PatchOperation::Add(_) => ("add", None),
+        PatchOperation::Remove(_) => ("remove", None),
+        PatchOperation::Replace(_) => ("replace", None),
+        PatchOperation::Copy(op) => ("copy", Some(&op.from)),
+        PatchOperation::Move(op) => ("move", Some(&op.from)),
+    };
+
+    let path = match (from, why) {
+        (Some(from), PatchErrorKind::InvalidFromPointer) => from.to_string(),
+        _ => op.path().to_string(),
+    };
+    JsonPatchError::MissingPath { operation, path }
 }
 
 /// Limits the size and depth of the result. `copy` can double an object with each operation, and
@@ -262,5 +294,27 @@ mod tests {
         assert_eq!(refused, Some(413));
         assert!(nesting::depth(&doc) <= limits::OBJECT_DEPTH_MAX);
         assert!(serde_json::from_str::<Value>(&doc.to_string()).is_ok());
+    }
+
+    #[test]
+    fn null_is_an_empty_patch() {
+        assert_eq!(patched(&json!({"a": 1}), &Value::Null), Ok(json!({"a": 1})));
+    }
+
+    #[test]
+    fn a_failure_names_the_operation_and_the_missing_path() {
+        for (op, operation, path) in [
+            (json!({"op": "add", "path": "/b/c"}), "add", "/b/c"),
+            (
+                json!({"op": "move", "from": "/b", "path": "/c"}),
+                "move",
+                "/b",
+            ),
+        ] {
+            let error = apply(&json!({}), json!([op]).to_string().as_bytes()).unwrap_err();
+            let expected =
+                format!("{operation} operation does not apply: doc is missing path: {path:?}");
+            assert!(error.to_string().starts_with(&expected), "{error}");
+        }
     }
 }

@@ -150,11 +150,7 @@ pub(crate) fn go_value(value: &Value) -> String {
 fn json_text(value: &Value) -> String {
     let mut sorted = value.clone();
     sorted.sort_all_objects();
-    sorted
-        .to_string()
-        .replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
+    crate::json::html_escaped(&sorted.to_string())
 }
 
 /// Go's `%v`: an exponent from a million on, and below 0.0001.

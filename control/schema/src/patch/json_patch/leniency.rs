@@ -15,8 +15,9 @@ pub(super) fn decode(patch: &[u8]) -> serde_json::Result<Vec<PatchOperation>> {
         serde_json::from_value(op)
     };
 
-    let ops: Vec<Value> = serde_json::from_slice(patch)?;
-    ops.into_iter().map(with_value).collect()
+    // Go writes a nil slice as `null`.
+    let ops: Option<Vec<Value>> = serde_json::from_slice(patch)?;
+    ops.into_iter().flatten().map(with_value).collect()
 }
 
 /// The standard operation with the same effect on `doc`; `None` if it succeeds without any.

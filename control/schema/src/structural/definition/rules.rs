@@ -203,8 +203,5 @@ fn go_text(rule: &Rule) -> String {
     let fields = fields
         .map(|(name, value)| format!("\"{name}\":{value}"))
         .join(",");
-    format!("{{{fields}}}")
-        .replace('<', "\\u003c")
-        .replace('>', "\\u003e")
-        .replace('&', "\\u0026")
+    crate::json::html_escaped(&format!("{{{fields}}}"))
 }
