@@ -11,6 +11,10 @@ pub const TOKEN_EXPIRATION_S_MIN: u64 = 600;
 pub const TOKEN_EXPIRATION_S_DEFAULT: u64 = 3600;
 /// Longest lifetime of a ServiceAccount token. Longer requests are capped.
 pub const TOKEN_EXPIRATION_S_MAX: u64 = 1 << 32;
+/// The lifetime that the token of every pod asks for. Its odd value marks it as one to extend.
+pub(crate) const POD_TOKEN_EXPIRATION_S: u64 = 3607;
+/// How long such a token stays valid, unless its pod ends.
+pub(crate) const POD_TOKEN_EXTENDED_S: u64 = 365 * 24 * 60 * 60;
 /// Accepted clock skew between servers when one verifies another's fresh token.
 pub const TOKEN_CLOCK_SKEW_S: u64 = 60;
 /// Longest timeout that an authorization webhook may be given. Upstream's value.

@@ -93,6 +93,27 @@ pub struct TokenRequest {
     pub node: Option<BoundObject>,
 }
 
+impl TokenRequest {
+    /// Whether it is the token that every pod gets. Some programs read that only once, so it stays
+    /// valid after the agent has replaced it. Only this server notices that a pod has ended, so a
+    /// token for any other audience is never extended.
+    fn is_extended(&self) -> bool {
+        self.expiration_s == limits::POD_TOKEN_EXPIRATION_S
+            && self.bound.as_ref().is_some_and(|bound| bound.kind == "pod")
+            && self.audiences.iter().all(|audience| audience == ISSUER)
+    }
+}
+
+/// The audit annotation for a verified token that is only valid because it was extended.
+pub fn staleness(token: &str, now_s: u64) -> Option<String> {
+    let claims = jwt::unverified_claims(token)?;
+    let late_s = now_s.checked_sub(claims["kubernetes.io"]["warnafter"].as_u64()?)?;
+    let subject = claims["sub"].as_str()?;
+    Some(format!(
+        "subject: {subject}, seconds after warning threshold: {late_s}"
+    ))
+}
+
 /// A verified token. The caller checks that its ServiceAccount and bound object still exist.
 #[derive(Clone, Debug, PartialEq, Eq)]
 pub struct Claims {
@@ -223,6 +244,7 @@ impl SigningKey {
     }
 
     /// Returns a signed JWT and its expiry as Unix time. `id` becomes the `jti`, a fresh UUID.
+    /// For an extended token, it is the expiry that was asked for, by which agents renew it.
     pub fn mint(
         &self,
         request: &TokenRequest,
@@ -248,13 +270,20 @@ impl SigningKey {
         }
 
         let expires_s = now_s.saturating_add((*expiration_s).min(limits::TOKEN_EXPIRATION_S_MAX));
+        let valid_until_s = if request.is_extended() {
+            kubernetes["warnafter"] = expires_s.into();
+            now_s.saturating_add(limits::POD_TOKEN_EXTENDED_S)
+        } else {
+            expires_s
+        };
+
         let payload = Payload {
             aud: if audiences.is_empty() {
                 vec![ISSUER.to_owned()]
             } else {
                 audiences.clone()
             },
-            exp: expires_s,
+            exp: valid_until_s,
             iat: now_s,
             iss: ISSUER.to_owned(),
             jti: id.to_owned(),

@@ -2,6 +2,7 @@
 
 use k8s_openapi::api::authentication::v1::TokenRequestSpec;
 use k8s_openapi::jiff::Timestamp;
+use kontiki_kinds::catalog::json_fields::{meta, object_mut, set_default};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::authentication_v1::BoundObjectReference;
@@ -22,6 +23,17 @@ pub struct Subject<'a> {
     pub node: Option<(&'a str, &'a str)>,
 }
 
+/// Fills in the lifetime, so that policies and webhooks can limit it.
+pub fn set_defaults(request: &mut Value) {
+    if let Some(spec) = object_mut(request, "spec") {
+        set_default(
+            spec,
+            "expirationSeconds",
+            limits::TOKEN_EXPIRATION_S_DEFAULT,
+        );
+    }
+}
+
 /// Answers a TokenRequest. `bound_uid` is the stored uid of the object in `spec.boundObjectRef`;
 /// `id` is a fresh UUID.
 ///
@@ -35,6 +47,8 @@ pub fn respond(
     now_s: u64,
     id: &str,
 ) -> Result<Value, ApiError> {
+    check_uid(body, subject)?;
+
     let spec = &body["spec"];
     // Ignoring a field of the wrong type would lift the restriction that it asks for.
     let typed = Option::<TokenRequestSpec>::deserialize(spec);
@@ -92,10 +106,31 @@ pub fn respond(
     Ok(json!({
         "kind": "TokenRequest",
         "apiVersion": "authentication.k8s.io/v1",
-        "metadata": {"name": subject.name, "namespace": subject.namespace, "creationTimestamp": rfc3339(now_s)?},
+        "metadata": {
+            "name": subject.name, "namespace": subject.namespace, "uid": subject.uid,
+            "creationTimestamp": rfc3339(now_s)?,
+        },
         "spec": spec,
         "status": {"token": token, "expirationTimestamp": rfc3339(expires_s)?},
     }))
+}
+
+fn check_uid(request: &Value, subject: Subject<'_>) -> Result<(), ApiError> {
+    let wanted = meta(request, "uid");
+    if wanted.is_empty() || wanted == subject.uid {
+        return Ok(());
+    }
+
+    let why = format!(
+        "the UID in the token request ({wanted}) does not match the UID of the service account ({})",
+        subject.uid
+    );
+    Err(ApiError::conflict(
+        "authentication.k8s.io",
+        "TokenRequest",
+        subject.name,
+        &why,
+    ))
 }
 
 /// Checks that the pod to which a token is bound runs as that token's account.
@@ -140,7 +175,12 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
             version,
             kind,
         } = Gvk::from_api_version(api_version, kind);
-        let why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
+        let mut why = format!("cannot bind token to object of type {group}/{version}, Kind={kind}");
+        if api_version == "admissionregistration.k8s.io/v1"
+            && kind.ends_with("WebhookConfiguration")
+        {
+            why.push_str(" (feature gate APIServerWebhookAuthenticationToken is disabled)");
+        }
         return Err(ApiError::bad_request(why));
     };
 
@@ -159,7 +199,10 @@ fn bound_object(reference: &Value, uid: Option<&str>) -> Result<Option<BoundObje
 
 #[cfg(test)]
 mod tests {
+    use kontiki_encodings::jwt;
+
     use super::*;
+    use crate::authentication::token::staleness;
 
     const ROBOT: Subject<'static> = Subject {
         namespace: "team",
@@ -252,5 +295,36 @@ mod tests {
 
         assert!(answer(&Value::Null, None).is_ok());
         assert!(answer(&json!({"audiences": null, "boundObjectRef": null}), None).is_ok());
+    }
+
+    #[test]
+    fn only_the_usual_token_of_a_pod_lasts_a_year() {
+        let lifetime_s = |kind: &str, asked_s: u64, audiences: &[&str]| {
+            let spec = json!({"boundObjectRef": {"kind": kind}, "expirationSeconds": asked_s, "audiences": audiences});
+            let answer = answer(&spec, Some("1")).unwrap();
+            let claims =
+                jwt::unverified_claims(answer["status"]["token"].as_str().unwrap()).unwrap();
+            claims["exp"].as_u64().unwrap() - claims["iat"].as_u64().unwrap()
+        };
+
+        assert_eq!(lifetime_s("Pod", 3607, &[]), 365 * 86_400);
+        assert_eq!(lifetime_s("Pod", 3600, &[]), 3600);
+        assert_eq!(lifetime_s("Secret", 3607, &[]), 3607);
+        assert_eq!(lifetime_s("Pod", 3607, &[ISSUER, "vault"]), 3607);
+    }
+
+    #[test]
+    fn an_extended_token_is_due_for_renewal_and_stale_after_its_hour() {
+        let spec = json!({"boundObjectRef": {"kind": "Pod"}, "expirationSeconds": 3607});
+        let status = &answer(&spec, Some("1")).unwrap()["status"];
+        assert_eq!(status["expirationTimestamp"], "2026-01-01T01:00:07Z");
+
+        let after =
+            |age_s: u64| staleness(status["token"].as_str().unwrap(), 1_767_225_600 + age_s);
+        assert_eq!(after(3600), None);
+        assert_eq!(
+            after(3610).unwrap(),
+            "subject: system:serviceaccount:team:robot, seconds after warning threshold: 3"
+        );
     }
 }
