@@ -3,5 +3,6 @@
 
 pub(crate) mod policy;
 pub(crate) mod policy_binding;
+mod reserved;
 mod rules;
 pub(crate) mod webhook_configuration;

@@ -8,6 +8,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::{Items, admissionregistration_v1};
 use serde_json::{Value, json};
 
+use super::reserved;
 use super::rules::{self, FAILURE_POLICIES, REINVOCATION_POLICIES};
 use crate::catalog::expressions::{self, Scope};
 use crate::catalog::json_fields::{object_mut, set_default};
@@ -91,6 +92,10 @@ impl Strategy for Policy {
         }
 
         errors
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        reserved::name_errors(object)
     }
 
     fn columns(&self) -> &[Column] {

@@ -8,7 +8,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::admissionregistration_v1;
 use serde_json::{Value, json};
 
-use super::rules;
+use super::{reserved, rules};
 use crate::catalog::json_fields::object_mut;
 use crate::catalog::{Column, Strategy, age_cell, checks, label_selector, name_cell, published};
 
@@ -50,6 +50,10 @@ impl Strategy for PolicyBinding {
             actions(&spec.validation_actions().to_vec(), &mut errors);
         }
         errors
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        reserved::name_errors(object)
     }
 
     fn columns(&self) -> &[Column] {

@@ -8,6 +8,7 @@ use kontiki_schema::status::FieldError;
 use kontiki_schema::typed::admissionregistration_v1;
 use serde_json::{Value, json};
 
+use super::reserved;
 use super::rules::{self, FAILURE_POLICIES, MATCH_POLICIES, REINVOCATION_POLICIES};
 use crate::catalog::expressions::Scope;
 use crate::catalog::json_fields::{items_mut, set_default};
@@ -67,6 +68,14 @@ impl Strategy for WebhookConfiguration {
             }
         }
         errors
+    }
+
+    fn validate_create(&self, object: &Value) -> Vec<FieldError> {
+        reserved::name_errors(object)
+    }
+
+    fn warnings(&self, object: &Value) -> Vec<String> {
+        reserved::rule_warnings(object)
     }
 
     fn columns(&self) -> &[Column] {
