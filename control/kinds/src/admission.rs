@@ -34,7 +34,7 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_schema::status::ApiError;
-use kontiki_schema::typed;
+use kontiki_schema::{json, typed};
 use parking_lot::Mutex;
 use serde_json::Value;
 
@@ -83,6 +83,20 @@ impl Attributes<'_> {
         self.operation == Operation::Create && self.is(group, resource)
     }
 
+    /// The namespace that policies and webhooks are told. A Namespace counts as part of itself.
+    pub(crate) fn request_namespace(&self) -> &str {
+        if self.is_of_namespace() {
+            self.name
+        } else {
+            self.namespace.unwrap_or_default()
+        }
+    }
+
+    /// Whether a Namespace or one of its subresources is written.
+    pub(crate) fn is_of_namespace(&self) -> bool {
+        self.kind.group.is_empty() && self.kind.resource == "namespaces"
+    }
+
     /// Whether containers of a running pod get other requests and limits.
     pub fn resizes_pod(&self) -> bool {
         self.subresource == "resize" && self.operation == Operation::Update
@@ -128,6 +142,20 @@ pub trait View: Sync {
             .into_iter()
             .map(Arc::new)
             .collect()
+    }
+
+    /// The parameters of a policy, in the version of `kind`: the one with that name, or else all.
+    fn params(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Vec<Arc<Value>> {
+        let Some(name) = name else {
+            return self.list_shared(&kind.group, &kind.resource, namespace);
+        };
+        let found = self.get_shared(&kind.group, &kind.resource, namespace, name);
+        found.into_iter().collect()
     }
 
     /// The objects of a built-in resource that hold any of the claims, in the order of a list.
@@ -229,15 +257,31 @@ impl AuditAnnotations {
         self.0.lock().insert(key.into(), value.into());
     }
 
-    /// Adds an item to an annotation that holds a JSON list, unless it is there already.
+    pub(crate) fn contains(&self, key: &str) -> bool {
+        self.0.lock().contains_key(key)
+    }
+
+    /// Adds a value to an annotation that separates them by commas, unless it is there already.
+    pub(crate) fn join(&self, key: String, value: &str) {
+        let mut all = self.0.lock();
+        let text = all.entry(key).or_default();
+        if text.is_empty() {
+            text.push_str(value);
+        } else if !format!(", {text}, ").contains(&format!(", {value}, ")) {
+            text.extend([", ", value]);
+        }
+    }
+
+    /// Adds an item to an annotation that holds a JSON list, unless it is there already or the
+    /// list is full.
     pub fn append(&self, key: &str, item: Value) {
         let mut all = self.0.lock();
         let text = all.entry(key.to_owned()).or_default();
         let mut list: Vec<Value> = serde_json::from_str(text).unwrap_or_default();
-        if !list.contains(&item) {
+        if list.len() < limits::AUDITED_FAILURES_MAX && !list.contains(&item) {
             list.push(item);
         }
-        *text = Value::from(list).to_string();
+        *text = json::html_escaped(&Value::from(list).to_string());
     }
 
     pub fn all(&self) -> BTreeMap<String, String> {
@@ -263,7 +307,7 @@ impl Warnings {
                 return;
             }
             let warning = warning.into();
-            if !all.contains(&warning) {
+            if !warning.is_empty() && !all.contains(&warning) {
                 all.push(warning);
             }
         }

@@ -16,3 +16,7 @@ pub(crate) const COMPARED_FILES_MAX: usize = 256;
 pub(crate) const CLAIM_DEVICES_MAX: usize = 32;
 /// Pods that use one ResourceClaim at a time. Further ones wait.
 pub(crate) const CLAIM_CONSUMERS_MAX: usize = 256;
+/// Failed validations of policies in one audit event. Further ones are left out. Upstream's value.
+pub(crate) const AUDITED_FAILURES_MAX: usize = 50;
+/// Cost of all match conditions of a webhook or a policy, which fails beyond it. Upstream's value.
+pub(crate) const MATCH_CONDITIONS_COST_MAX: u64 = 2_500_000;

@@ -46,7 +46,7 @@ pub(crate) use self::definitions::definition_kind;
 use self::journal::Journal;
 pub(crate) use self::lists::{List, Undecryptable};
 pub(crate) use self::past::Listed;
-pub(crate) use self::webhooks::Webhooks;
+pub(crate) use self::webhooks::{Timeout, Webhooks};
 pub(crate) use self::writes::{Removed, WriteOptions};
 use super::conversion::Converter;
 use super::watch_cache::WatchCache;

@@ -24,3 +24,6 @@ pub trait Sink: std::fmt::Debug + Send + Sync {
     /// `line` ends in a newline. The request waits for the call, so a slow disk never loses events.
     fn write(&self, line: &[u8]);
 }
+
+/// The prefix of the annotations that hold the patches of webhooks.
+pub(crate) const PATCH_ANNOTATION: &str = "patch.webhook.admission.k8s.io";

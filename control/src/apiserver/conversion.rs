@@ -271,7 +271,11 @@ impl Converter {
         let uid = clock::new_uid();
         let review = webhook.review(&uid, api_version, objects);
         let answer = webhooks
-            .post(&webhook.client_config, &review, limits::CONVERSION_TIMEOUT)
+            .post(
+                &webhook.client_config,
+                &review,
+                limits::CONVERSION_TIMEOUT.into(),
+            )
             .await;
         let answer = answer.map_err(|why| format!("failed: {why}"))?;
         webhook.converted(&uid, api_version, objects, answer)

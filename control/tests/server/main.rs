@@ -5,6 +5,7 @@
 #![allow(unreachable_pub, reason = "a program exports nothing")]
 
 mod admission;
+mod admission_reviews;
 mod aggregation;
 mod autoscaling;
 mod controllers;

@@ -472,7 +472,7 @@ fn an_object_that_a_webhook_renames_is_stored_under_its_new_name() {
     kubectl.run(&["get", "configmap", "other"]);
     let refused = kubectl.refused(&["create", "configmap", "namespace"]);
     assert!(
-        refused.contains("must not change /metadata/namespace"),
+        refused.contains("does not match the namespace sent on the request"),
         "{refused}"
     );
 }

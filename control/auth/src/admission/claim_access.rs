@@ -102,8 +102,8 @@ impl ClaimAccess {
         old: Status<'_>,
         view: &dyn View,
     ) -> Option<FieldError> {
-        // Validation has refused any other change of an allocation.
         if new.allocation().is_present() == old.allocation().is_present()
+            && json_fields::same(new.allocation().json(), old.allocation().json())
             && json_fields::same(new.reserved_for().json(), old.reserved_for().json())
         {
             return None;

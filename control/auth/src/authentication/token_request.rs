@@ -2,7 +2,7 @@
 
 use k8s_openapi::api::authentication::v1::TokenRequestSpec;
 use k8s_openapi::jiff::Timestamp;
-use kontiki_kinds::catalog::json_fields::{meta, object_mut, set_default};
+use kontiki_kinds::catalog::json_fields::{items, meta, object_mut, set, set_default};
 use kontiki_schema::Gvk;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::authentication_v1::BoundObjectReference;
@@ -32,6 +32,15 @@ pub fn set_defaults(request: &mut Value) {
             limits::TOKEN_EXPIRATION_S_DEFAULT,
         );
     }
+}
+
+/// The request as validating policies and webhooks see it: with the audience that it will get.
+pub fn with_audience(request: &Value) -> Value {
+    let mut request = request.clone();
+    if items(&request, "/spec/audiences").is_empty() {
+        set(&mut request, "/spec", "audiences", json!([ISSUER]));
+    }
+    request
 }
 
 /// Answers a TokenRequest. `bound_uid` is the stored uid of the object in `spec.boundObjectRef`;

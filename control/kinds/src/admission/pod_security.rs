@@ -15,9 +15,11 @@ use super::{Attributes, Operation, Plugin, View};
 
 mod baseline;
 mod checks;
+mod metrics;
 mod restricted;
 mod settings;
 
+pub use metrics::write_metrics;
 pub use settings::Settings;
 
 const PREFIX: &str = "pod-security.kubernetes.io/";
@@ -106,16 +108,10 @@ impl Plugin for PodSecurity {
         };
         let Some(pod) = pod else { return Ok(()) };
 
+        let tally = metrics::Tally::new(write, is_pod);
         if let Some(reason) = exemption(write, pod, settings) {
+            tally.exemption();
             write.audit.set(format!("{PREFIX}exempt"), reason);
-            return Ok(());
-        }
-
-        if is_pod
-            && write
-                .old
-                .is_some_and(|old| !is_significant(core_v1::Pod::of(pod), core_v1::Pod::of(old)))
-        {
             return Ok(());
         }
 
@@ -123,6 +119,13 @@ impl Plugin for PodSecurity {
             .get_shared("", "namespaces", None, write.namespace.unwrap_or_default())
             .unwrap_or_default();
         let (policy, _) = Policy::of(&namespace, settings.defaults);
+
+        // Where every pod is allowed, upstream annotates all updates.
+        let is_harmless = |old| !is_significant(core_v1::Pod::of(pod), core_v1::Pod::of(old));
+        if is_pod && !policy.allows_all() && write.old.is_some_and(is_harmless) {
+            return Ok(());
+        }
+
         if is_pod {
             write.audit.set(
                 format!("{PREFIX}enforce-policy"),
@@ -130,6 +133,7 @@ impl Plugin for PodSecurity {
             );
         }
         if let Some(message) = would_violate(policy.audit, pod) {
+            tally.evaluation("deny", "audit", policy.audit);
             write
                 .audit
                 .set(format!("{PREFIX}audit-violations"), message);
@@ -138,6 +142,7 @@ impl Plugin for PodSecurity {
         let enforced = checks::evaluate(policy.enforce, core_v1::Pod::of(pod));
         // A workload is only warned about. Its pods are rejected when they are created.
         if is_pod && !enforced.is_empty() {
+            tally.evaluation("deny", "enforce", policy.enforce);
             let why = format!(
                 "violates PodSecurity \"{}\": {}",
                 policy.enforce,
@@ -145,7 +150,14 @@ impl Plugin for PodSecurity {
             );
             return Err(write.forbidden(&why));
         }
-        write.warnings.extend(would_violate(policy.warn, pod));
+        if is_pod {
+            tally.evaluation("allow", "enforce", policy.enforce);
+        }
+
+        if let Some(message) = would_violate(policy.warn, pod) {
+            tally.evaluation("deny", "warn", policy.warn);
+            write.warnings.add(message);
+        }
         Ok(())
     }
 }
@@ -300,6 +312,12 @@ impl Default for Policy {
 }
 
 impl Policy {
+    fn allows_all(self) -> bool {
+        [self.enforce, self.warn, self.audit]
+            .iter()
+            .all(|standard| standard.level == Level::Privileged)
+    }
+
     /// Reads the labels of a namespace. Malformed ones count as the strictest level for `enforce`,
     /// and as none for `warn`.
     fn of(namespace: &Value, defaults: Self) -> (Self, Vec<FieldError>) {
@@ -356,6 +374,14 @@ impl Policy {
 }
 
 impl Level {
+    fn name(self) -> &'static str {
+        match self {
+            Self::Privileged => "privileged",
+            Self::Baseline => "baseline",
+            Self::Restricted => "restricted",
+        }
+    }
+
     fn parse(text: &str) -> Option<Self> {
         match text {
             "privileged" => Some(Self::Privileged),
@@ -382,11 +408,7 @@ fn parse_version(text: &str) -> Option<Option<u32>> {
 
 impl fmt::Display for Standard {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
-        let level = match self.level {
-            Level::Privileged => "privileged",
-            Level::Baseline => "baseline",
-            Level::Restricted => "restricted",
-        };
+        let level = self.level.name();
         match self.minor {
             None => write!(f, "{level}:latest"),
             Some(minor) => write!(f, "{level}:v1.{minor}"),

@@ -88,6 +88,22 @@ impl DeleteOptions {
         given
     }
 
+    /// [`Self::given`], with the grace period that the deletion of a pod starts.
+    pub fn given_for(&self, kind: &Kind, old: &Value) -> Value {
+        let mut given = self.given();
+        if kind.strategy.is_deleted_gracefully()
+            && typed::metadata(old).deletion_timestamp().is_none()
+        {
+            given["gracePeriodSeconds"] = self.effective_grace_s(kind, old).into();
+        }
+        given
+    }
+
+    fn effective_grace_s(&self, kind: &Kind, old: &Value) -> i64 {
+        let requested = self.grace_period_s.map(|s| if s < 0 { 1 } else { s });
+        kind.strategy.grace_period_s(old, requested).max(0)
+    }
+
     fn check(&self) -> Result<(), ApiError> {
         match self.propagation.as_deref() {
             None | Some("Orphan" | "Background" | "Foreground") => Ok(()),
@@ -120,8 +136,7 @@ pub fn delete(
     check_preconditions(kind, old, options)?;
     kind.strategy.check_delete(old)?;
 
-    let requested = options.grace_period_s.map(|s| if s < 0 { 1 } else { s });
-    let mut grace_s = kind.strategy.grace_period_s(old, requested).max(0);
+    let mut grace_s = options.effective_grace_s(kind, old);
     let mut new = old.clone();
     if kind.strategy.propagates_deletion() {
         apply_propagation(kind, &mut new, options);

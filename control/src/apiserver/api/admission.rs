@@ -6,14 +6,14 @@ use std::sync::{Arc, OnceLock};
 
 use kontiki_auth::admission::claim_access::ClaimAccess;
 use kontiki_auth::admission::{OPTIONAL_PLUGINS, PLUGINS};
-use kontiki_auth::authentication::user;
+use kontiki_auth::authentication::{token_request, user};
 use kontiki_auth::authorization;
 use kontiki_auth::authorization::node::NoPods;
 use kontiki_auth::authorization::rbac::Roles;
 use kontiki_auth::authorization::{Attributes as Request, ResourceRequest, authorize};
 use kontiki_kinds::admission::{Attributes, Operation, Plugin, View, find_kind, pod_security};
 use kontiki_kinds::catalog::{self, Claim, Kind, User};
-use kontiki_kinds::verbs::{NamespaceState, check_namespace};
+use kontiki_kinds::verbs::{NamespaceState, check_namespace, check_path};
 use kontiki_schema::cel::{Decision, Question};
 use kontiki_schema::status::ApiError;
 use serde_json::Value;
@@ -82,7 +82,8 @@ impl Admission {
         }
     }
 
-    /// Lets admission complete an object: plugins first, then policies, then webhooks.
+    /// Lets admission complete an object: plugins first, then policies, then webhooks. Returns
+    /// whether it must be prepared for its verb again.
     ///
     /// # Errors
     /// If one rejects the write.
@@ -91,18 +92,23 @@ impl Admission {
         options: &WriteOptions,
         write: &Attributes<'_>,
         object: &mut Value,
-    ) -> Result<(), ApiError> {
+    ) -> Result<bool, ApiError> {
         let phases = self.wait_for_view().await?;
         self.check_lifecycle(write).await?;
         if write.operation != Operation::Delete {
             self.mutate_by_plugins(write, object).await?;
         }
 
-        if options.is_admitted {
-            Ok(())
-        } else {
-            self.run_mutating(&phases.mutating, write, object).await
-        }
+        let is_rewritten = !options.is_admitted
+            && self
+                .run_mutating(&phases.mutating, options, write, object)
+                .await?;
+
+        // Before validation: who may not make a change is told so, even if it is invalid too.
+        let verb = if options.is_patch { "patch" } else { "update" };
+        let check = &mut |plugin: &dyn Plugin| plugin.validate(write, object, self);
+        self.run_plugins(&[&ClaimAccess { verb }], check).await?;
+        Ok(is_rewritten)
     }
 
     /// Lets admission check the final object, and collects the kind's own warnings about it.
@@ -123,16 +129,14 @@ impl Admission {
             });
         }
 
-        let verb = if options.is_patch { "patch" } else { "update" };
         let validate = &mut |plugin: &dyn Plugin| plugin.validate(write, object, self);
-        self.run_plugins(&[&ClaimAccess { verb }], validate).await?;
         self.run_plugins(&self.plugins.0, validate).await?;
 
         let phase = &self.wait_for_view().await?.validating;
         if options.is_admitted {
             Ok(())
         } else {
-            self.run_validating(phase, write, object).await
+            self.run_validating(phase, options, write, object).await
         }
     }
 
@@ -152,9 +156,23 @@ impl Admission {
         let phases = self.wait_for_view().await?;
         let write = options.attributes(operation, key, old);
         self.check_lifecycle(&write).await?;
-        self.run_mutating(&phases.mutating, &write, request).await?;
-        self.run_validating(&phases.validating, &write, request)
+
+        let is_changed = self
+            .run_mutating(&phases.mutating, &options, &write, request)
             .await?;
+        if is_changed && operation != Operation::Connect {
+            check_path(key.kind, key.namespace, key.name, request)?;
+        }
+
+        let completed =
+            (write.subresource == "token").then(|| token_request::with_audience(request));
+        self.run_validating(
+            &phases.validating,
+            &options,
+            &write,
+            completed.as_ref().unwrap_or(request),
+        )
+        .await?;
 
         Ok(WriteOptions {
             is_admitted: true,
@@ -289,14 +307,11 @@ impl Admission {
                 },
             };
 
-            match authorize(
-                account.as_ref().unwrap_or(user),
-                &request,
-                self.policy(),
-                &NoPods,
-            ) {
+            let user = account.as_ref().unwrap_or(user);
+            match authorize(user, &request, self.policy(), &NoPods) {
                 authorization::Decision::Allowed => Decision {
                     is_allowed: true,
+                    reason: self.policy().reason(user, &request).unwrap_or_default(),
                     ..Decision::default()
                 },
                 authorization::Decision::Denied(reason)
@@ -364,6 +379,20 @@ impl View for Admission {
             .iter()
             .map(|entry| cache.parsed(entry))
             .collect()
+    }
+
+    fn params(
+        &self,
+        kind: &Arc<Kind>,
+        namespace: Option<&str>,
+        name: Option<&str>,
+    ) -> Vec<Arc<Value>> {
+        let cache = self.caches.cache(kind);
+        let entries = match name {
+            Some(name) => find(&cache, namespace, name).into_iter().collect(),
+            None => cache.within(namespace, None),
+        };
+        entries.iter().map(|entry| cache.parsed(entry)).collect()
     }
 
     fn holders(&self, group: &str, resource: &str, claims: &[Claim]) -> Vec<Value> {

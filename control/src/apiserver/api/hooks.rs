@@ -5,10 +5,9 @@ use std::collections::BTreeMap;
 use std::sync::Arc;
 
 use kontiki_kinds::admission::Attributes;
-use kontiki_kinds::admission::dynamic::constraints::SeenAs;
+use kontiki_kinds::admission::dynamic::constraints::{SeenAs, is_exempt, is_exempt_from_policies};
 use kontiki_kinds::admission::dynamic::prepared::Prepared;
 use kontiki_kinds::catalog::Kind;
-use kontiki_schema::typed;
 use kontiki_schema::typed::admissionregistration_v1::ValidatingAdmissionPolicyBinding as Binding;
 
 use crate::apiserver::watch_cache::index::{Index, parse};
@@ -22,6 +21,7 @@ pub(super) struct Phase {
     webhooks: Arc<WatchCache>,
 }
 
+#[derive(Clone)]
 pub(super) struct Hook {
     /// A webhook, or a policy.
     pub own: Arc<Prepared>,
@@ -29,11 +29,15 @@ pub(super) struct Hook {
     pub binding: Option<Arc<Prepared>>,
     /// The API version that it asks for; `None` for that of the write.
     pub kind: Option<Arc<Kind>>,
+    /// The name of the policy, or of the webhook's configuration.
+    pub configuration: Arc<str>,
+    /// A webhook's position among all of its phase, for the audit log.
+    pub index: usize,
 }
 
 /// By the name of the policy, which only bindings have, and then by their own.
 #[derive(Default)]
-struct Configured(BTreeMap<String, BTreeMap<String, Vec<Arc<Prepared>>>>);
+struct Configured(BTreeMap<String, BTreeMap<Arc<str>, Vec<Arc<Prepared>>>>);
 
 impl Phase {
     /// `prefix` is `mutating` or `validating`.
@@ -63,39 +67,45 @@ impl Phase {
     /// versions of the written kind.
     pub(super) fn covering(&self, write: &Attributes<'_>, versions: &[Arc<Kind>]) -> Vec<Hook> {
         let find = |cache: &WatchCache, policy: &str| {
-            let covers = |own: &Arc<Prepared>| {
-                let kind = match own.constraints.covers(write, versions)? {
-                    SeenAs::Written => None,
-                    SeenAs::Equivalent(kind) => Some(kind.clone()),
-                };
-                Some(Hook {
-                    own: own.clone(),
-                    binding: None,
-                    kind,
-                })
-            };
-            cache.indexed(|all: &Configured| {
-                all.0
-                    .get(policy)
-                    .into_iter()
-                    .flat_map(BTreeMap::values)
-                    .flatten()
-                    .filter_map(covers)
-                    .collect::<Vec<_>>()
-            })
+            cache.indexed(|all: &Configured| all.covering(policy, write, versions))
         };
 
         let mut hooks = Vec::new();
-        for Hook { own, kind, .. } in find(&self.policies, "") {
-            let bindings = find(&self.bindings, typed::metadata(&own.object).name()).into_iter();
-            hooks.extend(bindings.map(|binding| Hook {
-                own: own.clone(),
-                binding: Some(binding.own),
-                kind: kind.clone(),
-            }));
+        if !is_exempt_from_policies(write.kind) {
+            for policy in find(&self.policies, "") {
+                let bindings = find(&self.bindings, &policy.configuration).into_iter();
+                hooks.extend(bindings.map(|binding| Hook {
+                    binding: Some(binding.own),
+                    ..policy.clone()
+                }));
+            }
         }
-        hooks.extend(find(&self.webhooks, ""));
+        if !is_exempt(write.kind) {
+            hooks.extend(find(&self.webhooks, ""));
+        }
         hooks
+    }
+}
+
+impl Configured {
+    fn covering(&self, policy: &str, write: &Attributes<'_>, versions: &[Arc<Kind>]) -> Vec<Hook> {
+        let objects = self.0.get(policy).into_iter().flatten();
+        let all = objects.flat_map(|(name, hooks)| hooks.iter().map(move |hook| (name, hook)));
+
+        let covering = all.enumerate().filter_map(|(index, (name, own))| {
+            let kind = match own.constraints.covers(write, versions)? {
+                SeenAs::Written => None,
+                SeenAs::Equivalent(kind) => Some(kind.clone()),
+            };
+            Some(Hook {
+                own: own.clone(),
+                binding: None,
+                kind,
+                configuration: name.clone(),
+                index,
+            })
+        });
+        covering.collect()
     }
 }
 
@@ -115,7 +125,7 @@ impl Index for Configured {
                 .entry(Binding::of(&object).spec().policy_name().to_owned())
                 .or_default();
             named.insert(
-                new.name.to_string(),
+                Arc::from(&*new.name),
                 Prepared::all_in(object).into_iter().map(Arc::new).collect(),
             );
         }
@@ -126,6 +136,7 @@ impl Index for Configured {
 mod tests {
     use kontiki_kinds::admission::Operation;
     use kontiki_kinds::catalog::kind;
+    use kontiki_schema::typed;
     use serde_json::{Value, json};
 
     use super::super::{ObjectKey, WriteOptions};

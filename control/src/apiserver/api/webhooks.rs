@@ -1,4 +1,4 @@
-//! Calls one admission webhook.
+//! Calls one admission webhook, and records in the audit event what it has done.
 
 use std::time::Duration;
 
@@ -8,86 +8,207 @@ use kontiki_kinds::admission::dynamic::fails_closed;
 use kontiki_kinds::admission::dynamic::prepared::Prepared;
 use kontiki_kinds::admission::dynamic::review::{self, Answer, Review};
 use kontiki_kinds::catalog::json_fields::{items, text};
-use kontiki_schema::cel::Budget;
+use kontiki_rules::names;
+use kontiki_schema::json::html_escaped;
 use kontiki_schema::status::ApiError;
-use serde_json::Value;
+use serde_json::{Map, Value, json};
 
+use super::WriteOptions;
 use super::admission::Admission;
+use super::hooks::Hook;
+use crate::apiserver::audit::PATCH_ANNOTATION;
 use crate::clock;
 
 const TIMEOUT_S_DEFAULT: u64 = 10;
+const MUTATION_ANNOTATION: &str = "mutation.webhook.admission.k8s.io";
+const VALIDATION_ANNOTATION: &str = "validating.webhook.admission.k8s.io";
 
 /// Sends reviews to webhooks.
 #[async_trait]
 pub(crate) trait Webhooks: std::fmt::Debug + Send + Sync {
-    /// Posts a body to the server of a `clientConfig`, and returns its answer. The server is told
-    /// the `timeout`.
-    async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String>;
+    /// Posts a body to the server of a `clientConfig`, and returns its answer.
+    async fn post(&self, config: &Value, body: &Value, timeout: Timeout) -> Result<Value, String>;
 }
 
-impl Admission {
-    /// Calls a webhook, and returns its patch.
+/// How long a webhook has for its answer.
+#[derive(Clone, Copy, Debug)]
+pub(crate) struct Timeout {
+    pub enforced: Duration,
+    /// What it is told.
+    pub announced: Duration,
+}
+
+impl From<Duration> for Timeout {
+    fn from(timeout: Duration) -> Self {
+        Self {
+            enforced: timeout,
+            announced: timeout,
+        }
+    }
+}
+
+/// One call of a webhook.
+pub(super) struct Invocation<'a> {
+    pub hook: &'a Hook,
+    pub review: Review<'a>,
+    pub options: &'a WriteOptions,
+    /// 1 for a reinvocation, otherwise 0.
+    pub round: u8,
+    /// Tells the audit annotations of a round apart.
+    pub index: usize,
+}
+
+/// Why a webhook has not admitted a write.
+enum Refusal {
+    Denied(ApiError),
+    /// Its `failurePolicy` decides.
+    Failed(String),
+}
+
+impl Invocation<'_> {
+    /// Calls a mutating webhook, and returns the object if it has changed it.
     ///
     /// # Errors
     /// If it denies the write, or fails and must not be ignored.
-    pub(super) async fn call_webhook(
-        &self,
-        webhook: &Value,
-        review: &Review<'_>,
-    ) -> Result<Option<Vec<u8>>, ApiError> {
-        let write = &review.write;
-        let name = text(webhook, "/name");
-        let failed = |why: String| {
-            if fails_closed(webhook) {
-                return Err(ApiError::internal(format!(
-                    "failed calling webhook {name:?}: {why}"
-                )));
-            }
-            tracing::warn!(webhook = name, why, "ignoring a webhook that failed");
-            Ok(None)
-        };
+    pub(super) async fn mutate(&self, admission: &Admission) -> Result<Option<Value>, ApiError> {
+        let patch = self.call(admission, review::answer).await;
+        let changed = patch.and_then(|patch| patch.map_or(Ok(None), |patch| self.apply(&patch)));
 
+        let mut record = self.record();
+        record["mutated"] = matches!(changed, Ok(Some(_))).into();
+        self.annotate(MUTATION_ANNOTATION, &record.to_string());
+        changed.or_else(|refusal| self.judge(refusal, MUTATION_ANNOTATION).map(|()| None))
+    }
+
+    /// Calls a validating webhook.
+    ///
+    /// # Errors
+    /// As [`Self::mutate`].
+    pub(super) async fn validate(self, admission: &Admission) -> Result<(), ApiError> {
+        match self.call(admission, review::validating_answer).await {
+            Ok(_) => Ok(()),
+            Err(refusal) => self.judge(refusal, VALIDATION_ANNOTATION),
+        }
+    }
+
+    /// Returns the webhook's patch.
+    async fn call(
+        &self,
+        admission: &Admission,
+        read: fn(&Value, &str, &Value) -> Result<Answer, String>,
+    ) -> Result<Option<Vec<u8>>, Refusal> {
+        let webhook = &self.hook.own.object;
+        let write = &self.review.write;
+        let name = self.name();
         if write.dry_run && !matches!(text(webhook, "/sideEffects"), "None" | "NoneOnDryRun") {
             let why = format!("admission webhook {name:?} does not support dry run");
-            return Err(ApiError::bad_request(why));
+            return Err(Refusal::Denied(ApiError::bad_request(why)));
         }
-        let Some(webhooks) = self.converter.webhooks() else {
-            return failed("the server is starting".to_owned());
+        let Some(webhooks) = admission.converter.webhooks() else {
+            return Err(Refusal::Failed("the server is starting".to_owned()));
         };
 
         // The response must echo this uid.
         let uid = clock::new_uid();
-        let body = review.body(review::api_version(webhook), &uid);
-        let timeout = Duration::from_secs(
-            webhook["timeoutSeconds"]
-                .as_u64()
-                .unwrap_or(TIMEOUT_S_DEFAULT),
-        );
-        let response = match webhooks
-            .post(&webhook["clientConfig"], &body, timeout)
+        let body = self.review.body(review::api_version(webhook), &uid);
+        let response = webhooks
+            .post(&webhook["clientConfig"], &body, self.timeout())
             .await
-        {
-            Ok(response) => response,
-            Err(why) => return failed(format!("failed to call webhook: {why}")),
-        };
+            .map_err(|why| Refusal::Failed(format!("failed to call webhook: {why}")))?;
+        let answer = read(webhook, &uid, &response)
+            .map_err(|why| Refusal::Failed(format!("received invalid webhook response: {why}")))?;
 
-        let Answer {
-            denial,
-            patch,
-            warnings,
-            audit,
-        } = match review::answer(webhook, &uid, &response) {
-            Ok(answer) => answer,
-            Err(why) => return failed(format!("received invalid webhook response: {why}")),
-        };
-
-        write.warnings.extend(warnings);
-        for (key, value) in audit {
-            write.audit.set(format!("{name}/{key}"), value);
+        write.warnings.extend(answer.warnings);
+        for (key, value) in answer.audit {
+            let key = format!("{name}/{key}");
+            if names::qualified_name(&key).is_none() {
+                write.audit.set(key, value);
+            }
         }
-        denial.map_or(Ok(patch), Err)
+        answer
+            .denial
+            .map(Refusal::Denied)
+            .map_or(Ok(answer.patch), Err)
     }
 
+    /// The webhook is told the request's remaining time, if that is less than its own.
+    fn timeout(&self) -> Timeout {
+        let own_s = self.hook.own.object["timeoutSeconds"].as_u64();
+        let own_s = own_s.unwrap_or(TIMEOUT_S_DEFAULT);
+        let left_s = self.options.deadline_us.map_or(own_s, |deadline_us| {
+            deadline_us
+                .saturating_sub(clock::unix_us())
+                .div_ceil(1_000_000)
+        });
+
+        // The request ends by itself. If its deadline failed the call, a client could choose one
+        // by which to skip a webhook whose failures are ignored.
+        Timeout {
+            enforced: Duration::from_secs(own_s),
+            announced: Duration::from_secs(own_s.min(left_s).max(1)),
+        }
+    }
+
+    /// The patched object, unless it is the same.
+    fn apply(&self, patch: &[u8]) -> Result<Option<Value>, Refusal> {
+        let internal = |why: String| Refusal::Denied(internal_error(&why));
+        let operations: Option<Vec<Map<String, Value>>> =
+            serde_json::from_slice(patch).map_err(|why| {
+                Refusal::Failed(format!(
+                    "received undecodable patch in webhook response: {why}"
+                ))
+            })?;
+        let Some(mut operations) = operations.filter(|all| !all.is_empty()) else {
+            return Ok(None);
+        };
+
+        if self.review.object.is_null() {
+            return Err(internal(format!(
+                "admission webhook {:?} attempted to modify the object, which is not supported for this operation",
+                self.name()
+            )));
+        }
+        let new = self.review.patched(patch).map_err(internal)?;
+
+        operations.iter_mut().for_each(Map::sort_keys);
+        let mut record = self.record();
+        record["patch"] = operations.into();
+        record["patchType"] = "JSONPatch".into();
+        self.annotate(PATCH_ANNOTATION, &record.to_string());
+        Ok(Some(new).filter(|new| new != self.review.object))
+    }
+
+    /// Applies the `failurePolicy`.
+    fn judge(&self, refusal: Refusal, annotation: &str) -> Result<(), ApiError> {
+        let name = self.name();
+        match refusal {
+            Refusal::Denied(error) => Err(error),
+            Refusal::Failed(why) if fails_closed(&self.hook.own.object) => Err(internal_error(
+                &format!("failed calling webhook {name:?}: {why}"),
+            )),
+            Refusal::Failed(why) => {
+                tracing::warn!(webhook = name, why, "ignoring a webhook that failed");
+                self.annotate(&format!("failed-open.{annotation}"), name);
+                Ok(())
+            }
+        }
+    }
+
+    fn name(&self) -> &str {
+        text(&self.hook.own.object, "/name")
+    }
+
+    fn record(&self) -> Value {
+        json!({"configuration": &*self.hook.configuration, "webhook": self.name()})
+    }
+
+    fn annotate(&self, prefix: &str, value: &str) {
+        let key = format!("{prefix}/round_{}_index_{}", self.round, self.index);
+        self.review.write.audit.set(key, html_escaped(value));
+    }
+}
+
+impl Admission {
     /// Whether a webhook's match conditions hold.
     ///
     /// # Errors
@@ -108,9 +229,7 @@ impl Admission {
         }
 
         let authorizer = self.authorizer(review.write.user);
-        match Scope::new(programs, review, self, &authorizer)
-            .matches(conditions, &mut Budget::default())
-        {
+        match Scope::new(programs, review, self, &authorizer).meets(conditions) {
             Ok(is_wanted) => Ok(is_wanted),
             Err(why) if fails_closed(webhook) => Err(review.write.forbidden(&why)),
             Err(why) => {
@@ -122,5 +241,13 @@ impl Admission {
                 Ok(false)
             }
         }
+    }
+}
+
+/// Kubernetes repeats the message as the cause.
+fn internal_error(why: &str) -> ApiError {
+    ApiError {
+        details: Some(json!({"causes": [{"message": why}]})),
+        ..ApiError::internal(why)
     }
 }

@@ -50,8 +50,12 @@ pub(crate) struct WriteOptions {
     pub given: Value,
     /// Policies and webhooks have already seen the request: see `Admission::admit`.
     pub is_admitted: bool,
+    /// The request names no object: it has only a `generateName`, or deletes a collection.
+    pub is_unnamed: bool,
     /// When the request arrived, as Unix time.
     pub received_us: Option<u64>,
+    /// When it times out, likewise.
+    pub deadline_us: Option<u64>,
     pub warnings: Warnings,
     pub audit: AuditAnnotations,
 }
@@ -145,6 +149,10 @@ impl Api {
             return self.create_once(kind, namespace, body, options).await;
         }
 
+        let options = &WriteOptions {
+            is_unnamed: true,
+            ..options.clone()
+        };
         let mut refused = None;
         for _ in 0..limits::GENERATED_NAME_TRIES_MAX {
             match self
@@ -181,7 +189,9 @@ impl Api {
         let key = ObjectKey::new(kind, if kind.namespaced { namespace } else { None }, &name);
         let admission = self.admission();
         let write = options.attributes(Operation::Create, key, None);
-        admission.mutate(options, &write, &mut object).await?;
+        if admission.mutate(options, &write, &mut object).await? {
+            object = verbs::prepare_create(kind, namespace, object, &ctx)?;
+        }
         merge_owners(&mut object, None, Stage::Mutated, &options.warnings);
 
         // Admission may have chosen another name.
@@ -323,7 +333,10 @@ impl Api {
         }
         self.track(kind, options, Some(old), &mut new, &ctx.now)
             .await;
-        self.admission().mutate(options, &write, &mut new).await?;
+        if self.admission().mutate(options, &write, &mut new).await? {
+            verbs::check_patched_uid(kind, &new, old)?;
+            new = verbs::prepare_update(kind, key.namespace, old, new, target, ctx)?;
+        }
         merge_owners(&mut new, Some(old), Stage::Mutated, &options.warnings);
 
         let mut update = verbs::finish_update(kind, old, new, target)?;
@@ -533,14 +546,14 @@ impl Api {
         options: &WriteOptions,
         old: &Value,
     ) -> Result<Deletion, ApiError> {
-        let given = deletion.given();
+        let given = deletion.given_for(key.kind, old);
         let write = Attributes {
             dry_run: deletion.dry_run,
             options: &given,
             ..options.attributes(Operation::Delete, key, Some(old))
         };
 
-        // Mutating webhooks may refuse a deletion. Their changes are discarded.
+        // Mutating webhooks may refuse a deletion. They cannot change the object.
         self.inner
             .admission
             .mutate(options, &write, &mut old.clone())

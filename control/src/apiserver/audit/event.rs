@@ -8,7 +8,7 @@ use kontiki_kinds::catalog::User;
 use kontiki_schema::typed;
 use serde_json::{Value, json};
 
-use super::{Level, Recording, Stage};
+use super::{Level, PATCH_ANNOTATION, Recording, Stage};
 
 /// What is known about a request so far. Unknown values are `null`.
 #[derive(Debug, Default)]
@@ -53,6 +53,12 @@ impl Event {
             reference["name"] = typed::metadata(&self.request).name().into();
         }
 
+        // A patch shows parts of the object, which may be a Secret.
+        let mut annotations = self.annotations.clone();
+        if recording.level < Level::Request {
+            annotations.retain(|key, _| !key.starts_with(PATCH_ANNOTATION));
+        }
+
         let event = without_empty(json!({
             "kind": "Event",
             "apiVersion": "audit.k8s.io/v1",
@@ -71,7 +77,7 @@ impl Event {
             "responseObject": shown(Level::RequestResponse, &self.response),
             "requestReceivedTimestamp": format!("{:.6}", self.received),
             "stageTimestamp": format!("{now:.6}"),
-            "annotations": Some(&self.annotations).filter(|annotations| !annotations.is_empty()),
+            "annotations": Some(annotations).filter(|annotations| !annotations.is_empty()),
         }));
         format!("{event}\n").into_bytes()
     }
@@ -107,5 +113,31 @@ fn remove_managed_fields(object: &mut Value) {
     }
     if let Some(Value::Array(items)) = object.get_mut("items") {
         items.iter_mut().for_each(remove_managed_fields);
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_patch_of_a_webhook_is_only_logged_with_the_request() {
+        let key = format!("{PATCH_ANNOTATION}/round_0_index_0");
+        let event = Event {
+            annotations: [(key, "password".to_owned())].into(),
+            ..Event::default()
+        };
+        let is_shown = |level| {
+            let recording = Recording {
+                level,
+                omit_stages: Vec::new(),
+                omit_managed_fields: false,
+            };
+            let line = event.line(&recording, Stage::ResponseComplete, Timestamp::UNIX_EPOCH);
+            String::from_utf8(line).unwrap().contains("password")
+        };
+
+        assert!(is_shown(Level::Request));
+        assert!(!is_shown(Level::Metadata));
     }
 }

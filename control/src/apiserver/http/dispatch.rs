@@ -8,8 +8,9 @@ use axum::body::Body;
 use futures::FutureExt as _;
 use http::request::Parts;
 use http::{HeaderMap, HeaderName, HeaderValue, Method, Request, Response, Uri};
-use kontiki_auth::authentication::Credentials;
+use kontiki_auth::authentication::token::staleness;
 use kontiki_auth::authentication::user::{ANONYMOUS, AUTHENTICATED, is_in, node_name};
+use kontiki_auth::authentication::{Credentials, bearer_token};
 use kontiki_auth::authorization::{Attributes, ResourceRequest};
 use kontiki_connections::strangers::Account;
 use kontiki_encodings::duration;
@@ -152,8 +153,7 @@ impl HttpServer {
         let fields = FieldSelector::parse(query.param("fieldSelector").unwrap_or_default()).ok();
         let attributes = match &found {
             Route::Resource(path) => {
-                let verb = verb(&parts.method, path, flag(&query, "watch"))
-                    .ok_or_else(ApiError::method_not_allowed)?;
+                let verb = verb(&parts.method, path, flag(&query, "watch"));
                 Attributes::Resource(resource_request(path, verb, fields.as_ref()))
             }
             _ => Attributes::Path {
@@ -314,6 +314,18 @@ impl HttpServer {
             account.trust();
         }
 
+        if trail.is_some()
+            && credentials
+                .as_ref()
+                .is_some_and(|found| found.token.is_some())
+            && let Some(token) = bearer_token(&parts.headers)?
+            && let Some(note) = staleness(token, clock::unix_s())
+        {
+            exchange
+                .audit
+                .set("authentication.k8s.io/stale-token", note);
+        }
+
         let impersonated = self.inner.gate.impersonate(&caller, &parts.headers).await?;
         if let (Some(trail), Some(user)) = (trail, &impersonated) {
             trail.impersonates(user);
@@ -413,7 +425,7 @@ fn audit_id(headers: &HeaderMap) -> String {
 }
 
 /// The timeout of a request, from its parameter, such as `32s`.
-fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
+pub(super) fn timeout(parameter: Option<&str>) -> Result<Duration, ApiError> {
     let Some(text) = parameter.filter(|text| !text.is_empty()) else {
         return Ok(limits::REQUEST_TIMEOUT_MAX);
     };

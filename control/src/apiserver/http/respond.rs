@@ -56,7 +56,16 @@ pub(crate) fn encoded(value: &Value) -> Bytes {
 /// An error response.
 pub(crate) fn failure(error: &ApiError) -> Response<Body> {
     let code = StatusCode::from_u16(error.code).unwrap_or(StatusCode::INTERNAL_SERVER_ERROR);
-    let mut response = json(code, &error.to_status());
+    let mut status = error.to_status();
+    // Upstream sends this one without its type. So client-go has words of its own for it, which
+    // also say that the write may still happen.
+    if error.code == 504
+        && *error == ApiError::timeout()
+        && let Value::Object(fields) = &mut status
+    {
+        fields.retain(|field, _| field != "kind" && field != "apiVersion");
+    }
+    let mut response = json(code, &status);
 
     let after = error
         .details

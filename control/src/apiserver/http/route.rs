@@ -119,9 +119,9 @@ fn resource(group: &str, version: &str, rest: &[&str]) -> Route {
 }
 
 /// The API verb of a request, for authorization and audit.
-pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<&'static str> {
+pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> &'static str {
     let collection = path.name.is_none();
-    Some(match *method {
+    match *method {
         Method::GET | Method::HEAD if (watch && path.subresource.is_none()) || path.watch => {
             "watch"
         }
@@ -133,9 +133,17 @@ pub(crate) fn verb(method: &Method, path: &ResourcePath, watch: bool) -> Option<
         Method::DELETE if collection => "deletecollection",
         Method::DELETE => "delete",
         // As upstream, it has no verb, so only a rule for all verbs allows it.
-        Method::OPTIONS if path.subresource.as_deref() == Some("proxy") => "",
-        _ => return None,
-    })
+        _ => "",
+    }
+}
+
+/// Whether a resource can have a handler for the method. Only an authorized client is told.
+pub(crate) fn takes(method: &Method, path: &ResourcePath) -> bool {
+    match *method {
+        Method::GET | Method::POST | Method::PUT | Method::PATCH | Method::DELETE => true,
+        Method::HEAD | Method::OPTIONS => path.subresource.as_deref() == Some("proxy"),
+        _ => false,
+    }
 }
 
 /// `None` if a segment is not UTF-8, is `.` or `..`, or contains an encoded slash or NUL.
@@ -197,7 +205,7 @@ mod tests {
             (proxy.name.as_deref(), proxy.subresource.as_deref()),
             (Some("https:a:web"), Some("proxy"))
         );
-        assert_eq!(verb(&Method::GET, &proxy, true), Some("get"));
+        assert_eq!(verb(&Method::GET, &proxy, true), "get");
     }
 
     #[test]
@@ -205,5 +213,15 @@ mod tests {
         assert_eq!(path("/api/v1/nodes/a%2Db").name.as_deref(), Some("a-b"));
         assert_eq!(route("/api/v1/nodes/a%2Fb"), Route::Unknown);
         assert_eq!(route("/api/v1/nodes/%2e%2e"), Route::Unknown);
+    }
+
+    #[test]
+    fn only_proxies_take_head() {
+        let takes_head = |path| match route(path) {
+            Route::Resource(path) => takes(&Method::HEAD, &path),
+            _ => panic!("{path} is no resource"),
+        };
+        assert!(takes_head("/api/v1/nodes/a/proxy"));
+        assert!(!takes_head("/api/v1/nodes/a"));
     }
 }

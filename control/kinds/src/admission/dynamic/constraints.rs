@@ -12,10 +12,15 @@ use crate::catalog::selector::LabelSelector;
 
 const GROUP: &str = "admissionregistration.k8s.io";
 
-/// Objects that configure admission are exempt from it. Otherwise, a broken webhook could not be
+/// Objects that configure admission are exempt from webhooks. Otherwise, a broken one could not be
 /// removed.
 pub fn is_exempt(kind: &Kind) -> bool {
     kind.group == GROUP
+}
+
+/// Only policies and their bindings are exempt from policies, which can thus protect webhooks.
+pub fn is_exempt_from_policies(kind: &Kind) -> bool {
+    is_exempt(kind) && !kind.kind.ends_with("WebhookConfiguration")
 }
 
 /// The API version in which a webhook or a policy sees a write.
@@ -189,9 +194,9 @@ fn selects_namespace(
     object: &Value,
     view: &dyn View,
 ) -> bool {
-    let is_namespace = write.kind.group.is_empty() && write.kind.resource == "namespaces";
     match write.namespace {
-        _ if is_namespace => has_labels(selector, object),
+        _ if write.is("", "namespaces") => has_labels(selector, object),
+        _ if write.is_of_namespace() => has_labels(selector, write.old.unwrap_or(object)),
         None => true,
         // Objects can outlive their namespace. Nothing shows then that they are exempt.
         Some(name) => view
@@ -202,6 +207,10 @@ fn selects_namespace(
 
 /// Matches the new object or the old one, so that removing a label does not evade admission.
 fn selects_object(selector: &LabelSelector, write: &Attributes<'_>, object: &Value) -> bool {
+    // Options cannot have labels, so not even `DoesNotExist` selects them.
+    if write.operation == Operation::Connect {
+        return false;
+    }
     has_labels(selector, object) || write.old.is_some_and(|old| has_labels(selector, old))
 }
 
@@ -305,6 +314,21 @@ mod tests {
         let cluster = Cluster::with([]);
         write("", "pods", |write| {
             assert!(hook.selects(write, &Value::Null, &cluster));
+        });
+    }
+
+    #[test]
+    fn no_object_selector_matches_a_connection() {
+        let absent = json!({"matchExpressions": [{"key": "skip", "operator": "DoesNotExist"}]});
+        let hook = Constraints::of_policy(&json!({"objectSelector": absent}));
+
+        write("", "pods", |write| {
+            let connection = Attributes {
+                operation: Operation::Connect,
+                ..*write
+            };
+            assert!(hook.selects(write, &json!({}), &Cluster::default()));
+            assert!(!hook.selects(&connection, &json!({}), &Cluster::default()));
         });
     }
 }

@@ -13,9 +13,31 @@ use super::constraints::operation;
 use crate::admission::{Attributes, Operation};
 use crate::catalog::Kind;
 use crate::catalog::json_fields::text;
-use crate::verbs::{drop_absent, prune};
+use crate::verbs::{check_type_of, drop_absent, prune};
 
 const V1: &str = "admission.k8s.io/v1";
+/// The reasons of a Status that clients know. Any other is dropped from a denial.
+const REASONS: [&str; 19] = [
+    "AlreadyExists",
+    "BadRequest",
+    "Conflict",
+    "Expired",
+    "Forbidden",
+    "Gone",
+    "InternalError",
+    "Invalid",
+    "MethodNotAllowed",
+    "NotAcceptable",
+    "NotFound",
+    "RequestEntityTooLarge",
+    "ServerTimeout",
+    "ServiceUnavailable",
+    "StorageReadError",
+    "Timeout",
+    "TooManyRequests",
+    "Unauthorized",
+    "UnsupportedMediaType",
+];
 
 /// A write, in the API version that a webhook or a policy asks for.
 #[derive(Clone, Copy, Debug)]
@@ -45,7 +67,6 @@ impl Review<'_> {
             user,
             subresource,
             name,
-            namespace,
             dry_run,
             ..
         } = self.write;
@@ -65,16 +86,23 @@ impl Review<'_> {
             "resource": resource(kind),
             "requestKind": gvk(self.requested),
             "requestResource": resource(self.requested),
-            "name": name,
-            "namespace": namespace.unwrap_or_default(),
             "operation": operation(self.write.operation),
             "userInfo": user.info(),
+            "object": null,
+            "oldObject": null,
             "dryRun": dry_run,
             "options": self.options(),
         });
-        if !subresource.is_empty() {
-            request["subResource"] = subresource.into();
-            request["requestSubResource"] = subresource.into();
+
+        // Go leaves these out if they are empty, and policies ask `has(request.namespace)`.
+        let optional = [
+            ("name", name),
+            ("namespace", self.write.request_namespace()),
+            ("subResource", subresource),
+            ("requestSubResource", subresource),
+        ];
+        for (field, value) in optional.into_iter().filter(|(_, value)| !value.is_empty()) {
+            request[field] = value.into();
         }
         request
     }
@@ -108,23 +136,29 @@ impl Review<'_> {
     /// # Errors
     /// Why the patch does not apply, or its result is not of the object's type.
     pub fn patched(&self, operations: &[u8]) -> Result<Value, String> {
-        let patched = patch::json(self.object, operations).and_then(|new| self.decoded(new));
-        patched.map_err(|error| error.message)
+        let patched = patch::json_explained(self.object, operations);
+        let decoded = self.decoded(patched.map_err(|error| error.to_string())?);
+        decoded.map_err(|error| error.message)
     }
 
     /// Treats a changed object like the body of a request, so that nothing is stored that clients
-    /// cannot read.
+    /// cannot read. Later hooks rely on its defaults: a container's limits are also its requests.
     pub(super) fn decoded(&self, mut new: Value) -> Result<Value, ApiError> {
         if new == *self.object {
             return Ok(new);
         }
 
         let kind = self.write.kind;
-        let pruned = match self.body_kind(kind) {
-            Some(gvk) => strict::prune(&gvk, &mut new).map(drop),
-            None => prune(kind, &mut new).map(|_| drop_absent(kind, &mut new)),
-        };
-        pruned.map(|()| new)
+        if let Some(gvk) = self.body_kind(kind) {
+            strict::prune(&gvk, &mut new)?;
+        } else {
+            prune(kind, &mut new)?;
+            check_type_of(&kind.group, &kind.version, &kind.kind, &mut new)?;
+            drop_absent(kind, &mut new);
+            kind.strategy.default(&mut new);
+            kind.type_ref().complete(&mut new);
+        }
+        Ok(new)
     }
 
     /// The kind of a subresource that has its own, such as Scale.
@@ -146,20 +180,53 @@ pub fn api_version(webhook: &Value) -> &'static str {
     }
 }
 
-/// Reads a webhook's response.
+/// Reads the response of a mutating webhook.
 ///
 /// # Errors
 /// Why the response is invalid.
 pub fn answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, String> {
-    let response = review
-        .get("response")
-        .ok_or("webhook response was absent")?;
+    read_answer(webhook, uid, review, |patch, type_| match (patch, type_) {
+        ("", None) => Ok(()),
+        ("", Some(_)) => Err("webhook returned response.patchType but not response.patch".into()),
+        (_, None) => Err("webhook returned response.patch but not response.patchType".into()),
+        (_, Some("JSONPatch")) => Ok(()),
+        (_, Some(other)) => Err(format!("unsupported patch type {other:?}")),
+    })
+}
+
+/// Reads the response of a validating webhook.
+///
+/// # Errors
+/// Why the response is invalid.
+pub fn validating_answer(webhook: &Value, uid: &str, review: &Value) -> Result<Answer, String> {
+    read_answer(webhook, uid, review, |patch, type_| match (patch, type_) {
+        ("", None) => Ok(()),
+        ("", Some(_)) => Err("validating webhook may not return response.patchType".into()),
+        _ => Err("validating webhook may not return response.patch".into()),
+    })
+}
+
+fn read_answer(
+    webhook: &Value,
+    uid: &str,
+    review: &Value,
+    check_patch: fn(&str, Option<&str>) -> Result<(), String>,
+) -> Result<Answer, String> {
+    let response = admission_v1::AdmissionReview::of(review).response();
+    if !response.json().is_object() {
+        return Err("webhook response was absent".to_owned());
+    }
+    // A field of the wrong type is a failure of the webhook, which may be ignored, and no denial.
+    let gvk = Gvk::from_api_version(V1, "AdmissionReview");
+    strict::prune(&gvk, &mut json!({"response": response.json()}))
+        .map_err(|error| error.message)?;
+
     // Responses of v1beta1 need not repeat their type, the uid or the type of their patch.
     if api_version(webhook) == V1 {
         check_envelope(uid, review)?;
+        check_patch(response.patch(), response.patch_type())?;
     }
 
-    let response = admission_v1::AdmissionResponse::of(response);
     let patch = Some(response.patch())
         .filter(|patch| !patch.is_empty())
         .map(|patch| STANDARD.decode(patch));
@@ -184,8 +251,9 @@ fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
     let api_version = text(review, "/apiVersion");
     let kind = text(review, "/kind");
     if (api_version, kind) != (V1, "AdmissionReview") {
+        let Gvk { group, version, .. } = Gvk::from_api_version(api_version, kind);
         return Err(format!(
-            "expected webhook response of {V1}, Kind=AdmissionReview, got {api_version}, Kind={kind}"
+            "expected webhook response of {V1}, Kind=AdmissionReview, got {group}/{version}, Kind={kind}"
         ));
     }
 
@@ -194,11 +262,7 @@ fn check_envelope(uid: &str, review: &Value) -> Result<(), String> {
     if found != uid {
         return Err(format!("expected response.uid={uid:?}, got {found:?}"));
     }
-
-    match (response.patch(), response.patch_type().unwrap_or_default()) {
-        ("", _) | (_, "JSONPatch") => Ok(()),
-        (_, other) => Err(format!("unsupported patch type {other:?}")),
-    }
+    Ok(())
 }
 
 fn denial(name: &str, status: meta_v1::Status<'_>) -> ApiError {
@@ -211,24 +275,23 @@ fn denial(name: &str, status: meta_v1::Status<'_>) -> ApiError {
 
     // A denial must not reach the client as a success.
     let code = u16::try_from(status.code()).ok().filter(|it| *it >= 400);
-    let reason = match status.reason() {
-        "Forbidden" => "Forbidden",
-        "Invalid" => "Invalid",
-        "BadRequest" => "BadRequest",
-        "Conflict" => "Conflict",
-        _ => "",
-    };
+    let reason = REASONS.into_iter().find(|known| *known == status.reason());
 
     // kubectl prints the causes of an `Invalid` status instead of its message.
     ApiError {
-        details: status.json().get("details").cloned(),
-        ..ApiError::new(code.unwrap_or(400), reason, message)
+        details: status
+            .json()
+            .get("details")
+            .filter(|it| it.is_object())
+            .cloned(),
+        ..ApiError::new(code.unwrap_or(400), reason.unwrap_or_default(), message)
     }
 }
 
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::admission::dynamic::testing::write;
 
     fn read(response: Value) -> Result<Answer, String> {
         answer(
@@ -275,5 +338,52 @@ mod tests {
         let webhook = json!({"admissionReviewVersions": ["v1", "v1beta1"]});
         let error = answer(&webhook, "u", &bare).unwrap_err();
         assert!(error.contains("expected webhook response of"), "{error}");
+    }
+
+    #[test]
+    fn a_malformed_response_is_a_failure_and_no_denial() {
+        for (response, expected) in [
+            (Value::Null, "response was absent"),
+            (json!({"uid": "u", "allowed": "true"}), "allowed"),
+            (
+                json!({"uid": "u", "patchType": "JSONPatch"}),
+                "but not response.patch",
+            ),
+        ] {
+            let error = read(response).unwrap_err();
+            assert!(error.contains(expected), "{error}");
+        }
+    }
+
+    #[test]
+    fn a_validating_webhook_may_not_patch() {
+        let response =
+            json!({"uid": "u", "allowed": true, "patchType": "JSONPatch", "patch": "W10="});
+        let review = json!({"apiVersion": V1, "kind": "AdmissionReview", "response": response});
+        let error = validating_answer(&json!({}), "u", &review).unwrap_err();
+        assert_eq!(error, "validating webhook may not return response.patch");
+    }
+
+    #[test]
+    fn a_denial_keeps_its_reason() {
+        let answer = read(json!({"uid": "u", "status": {"code": 409, "reason": "AlreadyExists"}}));
+        assert_eq!(answer.unwrap().denial.unwrap().reason, "AlreadyExists");
+    }
+
+    #[test]
+    fn a_namespace_is_its_own_namespace_and_a_node_has_none() {
+        let namespace = |resource| {
+            write("", resource, |write| {
+                let review = Review {
+                    write: *write,
+                    object: &Value::Null,
+                    requested: write.kind,
+                };
+                review.request("").get("namespace").cloned()
+            })
+        };
+        assert_eq!(namespace("namespaces"), Some(json!("a")));
+        assert_eq!(namespace("pods"), Some(json!("default")));
+        assert_eq!(namespace("nodes"), None);
     }
 }

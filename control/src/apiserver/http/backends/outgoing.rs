@@ -8,7 +8,6 @@
 
 use std::sync::atomic::Ordering;
 use std::sync::{Arc, Weak};
-use std::time::Duration;
 
 use async_trait::async_trait;
 use axum::body::Body;
@@ -35,7 +34,7 @@ use tokio::time::Instant;
 use super::Backends;
 use super::pool::{Backend, Clients, Pool, Remote, Trust};
 use super::services::Server;
-use crate::apiserver::api::{ObjectKey, Webhooks};
+use crate::apiserver::api::{ObjectKey, Timeout, Webhooks};
 use crate::http_client::{PROXIES, to_outside};
 use crate::limits;
 
@@ -325,11 +324,11 @@ impl Backends {
         self: &Arc<Self>,
         config: &Value,
         body: &Value,
-        timeout: Duration,
+        timeout: Timeout,
     ) -> Result<Value, OutgoingError> {
         let destination = Destination::new(config)?;
         let url = destination.url(&normalized(&destination.path));
-        let url = format!("{url}?timeout={}s", timeout.as_secs());
+        let url = format!("{url}?timeout={}s", timeout.announced.as_secs());
 
         let body = body.to_string();
         // Conversions return as many objects as they are sent.
@@ -344,7 +343,7 @@ impl Backends {
             let response = sent.map_err(|error| OutgoingError::Post(url.clone(), error.into()))?;
             json_of(response, answer_size_max).await
         };
-        if let Ok(answer) = tokio::time::timeout(timeout, exchange).await {
+        if let Ok(answer) = tokio::time::timeout(timeout.enforced, exchange).await {
             return answer;
         }
 
@@ -415,7 +414,7 @@ pub(crate) struct WebhookClient(pub(crate) Weak<Backends>);
 
 #[async_trait]
 impl Webhooks for WebhookClient {
-    async fn post(&self, config: &Value, body: &Value, timeout: Duration) -> Result<Value, String> {
+    async fn post(&self, config: &Value, body: &Value, timeout: Timeout) -> Result<Value, String> {
         let backends = self.0.upgrade().ok_or("the server is shutting down")?;
         let answer = backends.post_review(config, body, timeout).await;
         answer.map_err(|error| error.to_string())

@@ -39,6 +39,7 @@ impl Monitoring {
 
         aggregation::write_metrics(&mut page, &self.aggregator.api_services());
         certificates::write_metrics(&mut page);
+        kontiki_kinds::admission::pod_security::write_metrics(&mut page);
         self.write_authority(&mut page);
         self.write_nodes(&mut page);
         kontiki_controllers::metrics::write(&mut page);

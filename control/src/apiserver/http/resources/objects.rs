@@ -20,8 +20,8 @@ use serde_json::{Value, json};
 use super::Resources;
 use crate::apiserver::api::{ObjectKey, Removed, WriteOptions};
 use crate::apiserver::http::body::FieldValidation;
-use crate::apiserver::http::route::ResourcePath;
-use crate::apiserver::http::{Call, HandlerResult, body, negotiate, respond};
+use crate::apiserver::http::route::{self, ResourcePath};
+use crate::apiserver::http::{Call, HandlerResult, body, dispatch, negotiate, respond};
 use crate::{clock, limits};
 
 /// Derives the object to write from the current one, if there is any.
@@ -44,6 +44,14 @@ impl Resources {
         if !kind.namespaced && path.namespace.is_some() {
             return Err(ApiError::unknown_resource());
         }
+        // Bindings and reviews have no objects to name.
+        if path.name.is_some() && kind.verbs == ["create"] {
+            return Err(ApiError::unknown_resource());
+        }
+        if !route::takes(&call.method, path) {
+            return Err(ApiError::method_not_allowed());
+        }
+
         if let Some(warning) = kind.deprecation() {
             call.warnings.add(warning);
         }
@@ -160,7 +168,10 @@ impl Resources {
         namespace: Option<&str>,
         body: Body,
     ) -> HandlerResult {
-        let write = write_options(&call, "")?;
+        let write = WriteOptions {
+            is_unnamed: true,
+            ..write_options(&call, "")?
+        };
         let options = delete_options(&call, kind, &delete_body(&call, body).await?)?;
         let list_options = ListOptions::parse(kind, &call.query)?;
         let mut list = self
@@ -480,11 +491,13 @@ pub(crate) fn write_options(call: &Call, subresource: &str) -> Result<WriteOptio
         }
     }
 
+    let timeout = dispatch::timeout(call.query.param("timeout"))?;
     Ok(WriteOptions {
         manager: manager(call)?,
         dry_run: dry_run(call)?,
         given,
         is_patch: call.method == Method::PATCH,
+        deadline_us: Some(call.received_us + timeout.as_micros() as u64),
         allocator_epoch: required_version(call, epoch::PARAMETER)?,
         ..call.write_options(subresource)
     })

@@ -63,15 +63,16 @@ enum Backend {
 impl Resources {
     pub(crate) async fn proxy(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
         let (prefix, path) = location::split(call.uri.path(), key.kind.namespaced);
+        let mut options = json!({"path": path});
+        self.admit_request(call, Operation::Connect, key, "proxy", &mut options)
+            .await?;
+
         let is_upgrade = is_upgrade(&call.headers);
         // Relative links resolve correctly only with a trailing slash.
         if path.is_empty() && !is_upgrade && matches!(call.method, Method::GET | Method::HEAD) {
             return redirect(prefix, call.uri.query());
         }
 
-        let mut options = json!({"path": path});
-        self.admit_request(call, Operation::Connect, key, "proxy", &mut options)
-            .await?;
         let backend = self.backend(key).await?;
 
         let path = options["path"]

@@ -7,10 +7,12 @@ use kontiki_auth::authentication::token_request;
 use kontiki_kinds::admission::{Operation, pod_topology_labels};
 use kontiki_kinds::catalog::core::{namespace, pod};
 use kontiki_kinds::catalog::{Context, Target, group_version};
-use kontiki_kinds::verbs::{check_path, check_uid};
+use kontiki_kinds::verbs::check_path;
+use kontiki_schema::Gvk;
 use kontiki_schema::apply::without_managed_fields;
 use kontiki_schema::status::{ApiError, FieldError};
 use kontiki_schema::typed::{self, authentication_v1, core_v1};
+use kontiki_schema::types::TypeRef;
 use serde_json::{Value, json};
 
 use super::Resources;
@@ -94,9 +96,15 @@ impl Resources {
             group_version(&served.group, &served.version).into(),
         );
 
-        if operation != Operation::Connect {
+        let gvk = Gvk::new(&served.group, &served.version, &served.kind);
+        if operation == Operation::Connect {
+            fields.retain(|_, value| value != "");
+        } else {
             fields.entry("metadata").or_insert(json!({}));
             check_path(key.kind, key.namespace, key.name, request)?;
+            if let Some(type_) = TypeRef::of_kind(&gvk) {
+                type_.complete(request);
+            }
         }
 
         let options = match operation {
@@ -119,6 +127,7 @@ impl Resources {
         body: Body,
     ) -> HandlerResult {
         let mut binding = body::created(call, core_kind("bindings"), body).await?;
+        let is_subresource = name.is_some();
         let name = &name.unwrap_or(typed::metadata(&binding).name()).to_owned();
         let key = ObjectKey::core("pods", namespace, name);
 
@@ -128,9 +137,12 @@ impl Resources {
             ));
         }
 
-        let options = self
-            .admit_request(call, Operation::Create, key, "binding", &mut binding)
-            .await?;
+        let options = if is_subresource {
+            self.admit_request(call, Operation::Create, key, "binding", &mut binding)
+                .await?
+        } else {
+            self.admit_binding(call, key, &mut binding).await?
+        };
 
         pod_topology_labels::copy_labels(&mut binding, "/target/name", self.api.admission());
         let edit = |old: &Value, ctx: &Context| {
@@ -138,6 +150,30 @@ impl Resources {
         };
         self.api.modify(key, Target::Exact, &options, edit).await?;
         Ok(respond::json(StatusCode::CREATED, &respond::success(201)))
+    }
+
+    /// To policies and webhooks, `bindings` is another resource than `pods/binding`.
+    async fn admit_binding(
+        &self,
+        call: &Call,
+        pod: ObjectKey<'_>,
+        binding: &mut Value,
+    ) -> Result<WriteOptions, ApiError> {
+        let key = ObjectKey {
+            kind: core_kind("bindings"),
+            ..pod
+        };
+        check_path(key.kind, key.namespace, key.name, binding)?;
+
+        let options = write_options(call, "")?;
+        let admitted = self
+            .api
+            .admission()
+            .admit(Operation::Create, key, options, None, binding);
+        Ok(WriteOptions {
+            subresource: "binding".to_owned(),
+            ..admitted.await?
+        })
     }
 
     async fn token(&self, call: &Call, key: ObjectKey<'_>, body: Body) -> HandlerResult {
@@ -154,6 +190,7 @@ impl Resources {
             ));
         }
 
+        token_request::set_defaults(&mut request);
         self.admit_request(call, Operation::Create, key, "token", &mut request)
             .await?;
 
@@ -167,15 +204,14 @@ impl Resources {
         let account = account?;
         let bound = bound?;
         let uid = typed::metadata(&account).uid();
-        check_uid(key.kind, key.name, &request, uid)?;
 
-        let node = bound.as_ref().and_then(|pod| {
-            let name = core_v1::Pod::of(pod).spec().node_name();
-            self.api.cached("nodes", "", name)
-        });
-        let node = node
+        // A token names its pod's node even if there is no such Node.
+        let node_name = bound
             .as_ref()
-            .map(|node| (typed::metadata(node).name(), typed::metadata(node).uid()));
+            .map_or("", |pod| core_v1::Pod::of(pod).spec().node_name());
+        let node = self.api.cached("nodes", "", node_name);
+        let node_uid = node.as_ref().map_or("", |node| typed::metadata(node).uid());
+        let node = (!node_name.is_empty()).then_some((node_name, node_uid));
         let subject = token_request::Subject {
             namespace,
             name: key.name,
@@ -190,16 +226,21 @@ impl Resources {
         node_restriction::check_token(&call.user, key.name, &request, bound.as_ref(), &audiences)?;
         token_request::check_account(key.name, reference.json(), bound.as_ref())?;
 
-        let bound = bound.map(|object| typed::metadata(&object).uid().to_owned());
+        let bound_uid = bound.as_ref().map(|object| typed::metadata(object).uid());
+        let id = clock::new_uid();
         let signing_key = &self.signing_key;
         let answer = token_request::respond(
             signing_key,
             &request,
             subject,
-            bound.as_deref(),
+            bound_uid,
             clock::unix_s(),
-            &clock::new_uid(),
+            &id,
         )?;
+        call.audit.set(
+            "authentication.kubernetes.io/issued-credential-id",
+            format!("JTI={id}"),
+        );
         Ok(respond::json(StatusCode::CREATED, &answer))
     }
 

@@ -1,0 +1,126 @@
+//! Runs a MutatingAdmissionPolicy.
+
+use kontiki_schema::apply::{Writer, apply};
+use kontiki_schema::cel::{Budget, Place};
+use kontiki_schema::patch::{self, JsonPatchError};
+use kontiki_schema::status::ApiError;
+use kontiki_schema::typed::admissionregistration_v1 as v1;
+use serde_json::Value;
+
+use super::BoundPolicy;
+use crate::admission::Attributes;
+use crate::admission::dynamic::denied;
+use crate::admission::dynamic::expressions::failure_of;
+use crate::admission::dynamic::review::Review;
+
+impl BoundPolicy<'_> {
+    /// Runs a MutatingAdmissionPolicy, and returns the new object.
+    ///
+    /// # Errors
+    /// If it fails and must not be ignored.
+    pub fn mutate(&self, review: &Review<'_>) -> Result<Value, ApiError> {
+        let write = &review.write;
+        let all = self
+            .params(write)
+            .map_err(|why| denial(write, &self.culprit(&why), &why.to_string(), "Forbidden"))?;
+
+        let mut object = review.object.clone();
+        for params in all {
+            if let Err(why) = self.mutate_with(review, &params, &mut object)
+                && self.fails_closed()
+            {
+                return Err(denial(write, &self.title(), &why, "Invalid"));
+            }
+        }
+        Ok(object)
+    }
+
+    /// A mutation that fails does not stop the later ones, because its failure may be ignored.
+    fn mutate_with(
+        &self,
+        review: &Review<'_>,
+        params: &Value,
+        object: &mut Value,
+    ) -> Result<(), String> {
+        let spec = v1::MutatingAdmissionPolicy::of(self.policy).spec();
+        // The conditions are checked once: the first mutation often makes them false.
+        let before = Review { object, ..*review };
+        if !self
+            .scope(&before, params)
+            .meets(spec.match_conditions().as_slice())?
+        {
+            return Ok(());
+        }
+
+        let mut outcome = Ok(());
+        for mutation in spec.mutations() {
+            let review = Review { object, ..*review };
+            match mutated(&review, mutation, |text| self.run(&review, params, text)) {
+                Ok(new) => *object = new,
+                Err(why) => outcome = outcome.and(Err(why)),
+            }
+        }
+        outcome
+    }
+
+    fn run(&self, review: &Review<'_>, params: &Value, text: &str) -> Result<Value, String> {
+        let mut budget = Budget::default();
+        let mut scope = self.scope(review, params);
+        scope.define_variables(self.policy, Place::Mutation, &mut budget);
+        scope
+            .run(text, Place::Mutation, &mut budget)
+            .map_err(|why| failure_of(text, &why))
+    }
+}
+
+/// Unlike that of a validating policy, it is 403 whatever the reason, and does not name the object.
+fn denial(write: &Attributes<'_>, title: &str, why: &str, reason: &str) -> ApiError {
+    let message = format!("policy {title} denied request: {why}");
+    let error = denied(write, &message, reason);
+    ApiError {
+        code: 403,
+        message,
+        ..error
+    }
+}
+
+pub(super) fn mutated(
+    review: &Review<'_>,
+    mutation: v1::Mutation<'_>,
+    run: impl FnOnce(&str) -> Result<Value, String>,
+) -> Result<Value, String> {
+    let kind = review.write.kind;
+    let object = review.object;
+    let failed = |error: ApiError| error.message;
+    if mutation.patch_type() == "JSONPatch" {
+        let operations = run(mutation.json_patch().expression())?;
+        return match patch::json_explained(object, operations.to_string().as_bytes()) {
+            Ok(patched) => review.decoded(patched).map_err(failed),
+            // As upstream, this skips the patch and is no error.
+            Err(JsonPatchError::TestFailed(_)) => Ok(object.clone()),
+            Err(why) => Err(format!("JSON Patch: {why}")),
+        };
+    }
+
+    let mut configuration = run(mutation.apply_configuration().expression())?;
+    if !configuration.is_object() {
+        return Err("the apply configuration is not an object".to_owned());
+    }
+    for field in ["apiVersion", "kind"] {
+        configuration[field] = object[field].clone();
+    }
+
+    // Merged like a forced server-side apply, but the fields stay with the writer.
+    let api_version = kind.api_version();
+    let writer = Writer {
+        manager: "policy",
+        api_version: &api_version,
+        subresource: "",
+        now: "",
+        resets: &[],
+    };
+    let mut merged =
+        apply(kind.type_ref(), Some(object), &configuration, &writer, true).map_err(failed)?;
+    merged["metadata"]["managedFields"] = object["metadata"]["managedFields"].clone();
+    review.decoded(merged).map_err(failed)
+}
