@@ -41,6 +41,14 @@ impl Strategy for WebhookConfiguration {
         }
     }
 
+    /// Kubernetes has stored these as `v1beta1`, with the same fields. Left unreadable, such a
+    /// webhook would never be called.
+    fn convert_from_storage(&self, object: &mut Value) {
+        if object["apiVersion"] == "admissionregistration.k8s.io/v1beta1" {
+            object["apiVersion"] = "admissionregistration.k8s.io/v1".into();
+        }
+    }
+
     fn allows_unconditional_update(&self) -> bool {
         false
     }
@@ -418,5 +426,14 @@ mod tests {
             ),
             "a | 1 | <unknown>"
         );
+    }
+
+    #[test]
+    fn a_configuration_that_was_stored_as_v1beta1_is_served() {
+        let mut stored = serde_json::json!({"apiVersion": "admissionregistration.k8s.io/v1beta1"});
+        kind(GROUP, "mutatingwebhookconfigurations")
+            .strategy
+            .convert_from_storage(&mut stored);
+        assert_eq!(stored["apiVersion"], "admissionregistration.k8s.io/v1");
     }
 }
