@@ -31,6 +31,12 @@ impl Scope {
     }
 
     #[must_use]
+    pub(crate) fn without(mut self, name: &str) -> Self {
+        self.variables.retain(|(known, _)| *known != name);
+        self
+    }
+
+    #[must_use]
     pub(crate) fn mutating(self) -> Self {
         Self {
             place: Place::Mutation,

@@ -247,7 +247,7 @@ fn validations(
         if !message.trim().is_empty() {
             expressions::compiled(
                 message,
-                scope,
+                &scope.clone().without("authorizer"),
                 &[Type::String],
                 format!("{path}.messageExpression"),
                 errors,
@@ -500,5 +500,22 @@ mod tests {
             "variables: [{name: a, expression: variables.b}, {name: b, expression: '1'}], matchConditions: [{name: c, expression: 1 +}],
              validations: [{expression: variables.c}, {expression: variables.b}, {expression: params.x, messageExpression: '1'}]",
         ));
+    }
+
+    #[test]
+    fn a_message_cannot_ask_the_authorizer() {
+        let message = "authorizer.path('/').check('get').reason()";
+        let policy = serde_json::json!({"spec": {"validations": [{"messageExpression": message}]}});
+        let kind = crate::catalog::kind(
+            "admissionregistration.k8s.io",
+            "validatingadmissionpolicies",
+        );
+
+        let errors = kind.strategy.validate(&policy);
+        assert!(errors.iter().any(|error| {
+            error
+                .message
+                .contains("undeclared reference to 'authorizer'")
+        }));
     }
 }
