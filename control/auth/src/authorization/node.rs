@@ -46,7 +46,7 @@ pub fn authorize(node: &str, request: &Attributes<'_>, pods: &dyn BoundPods) -> 
             denied("can only create tokens for individual service accounts")
         }
         ("", "pods", _) => authorize_pod(node, resource, pods),
-        ("", "nodes", _) => authorize_node(node, resource),
+        ("", "nodes", _) => authorize_node(resource),
         ("coordination.k8s.io", "leases", "") => authorize_lease(node, resource),
         ("certificates.k8s.io", "podcertificaterequests", "") => match resource.verb {
             // NodeRestriction checks the body.
@@ -156,17 +156,12 @@ fn authorize_pod(node: &str, request: &ResourceRequest<'_>, pods: &dyn BoundPods
     }
 }
 
-fn authorize_node(node: &str, request: &ResourceRequest<'_>) -> Decision {
+fn authorize_node(request: &ResourceRequest<'_>) -> Decision {
     match (request.subresource, request.verb) {
-        // The name is in the body, which NodeRestriction checks.
-        ("", "create") => Decision::Allowed,
+        // NodeRestriction checks whose Node it is.
+        ("", "create") | ("" | "status", "update" | "patch") => Decision::Allowed,
         // Upstream limits agents to their own node. Ours route packets to the pods of all others.
         ("", "get" | "list" | "watch") => Decision::Allowed,
-        ("" | "status", "update" | "patch") if request.name == node => Decision::Allowed,
-        ("" | "status", "update" | "patch") => denied(&format!(
-            "node \"{node}\" is not allowed to modify node \"{}\"",
-            request.name
-        )),
         _ => denied(""),
     }
 }

@@ -158,8 +158,9 @@ fn agents_access_only_their_own_node_lease_and_pods() {
         ("patch", "::nodes/status:a", "yes"),
         ("get", "::nodes:b", "yes"),
         ("list", "::nodes:", "yes"),
-        ("patch", "::nodes:b", "no"),
-        ("patch", "::nodes/status:b", "no"),
+        // NodeRestriction refuses these, once the Node is found.
+        ("patch", "::nodes:b", "yes"),
+        ("patch", "::nodes/status:b", "yes"),
         ("delete", "::nodes:a", "no"),
         (
             "update",

@@ -124,12 +124,18 @@ impl Strategy for PersistentVolume {
             (spec.iscsi().secret_ref(), of_claim),
             (spec.flex_volume().secret_ref(), of_claim),
         ];
-        let named = secrets.into_iter().filter_map(|(secret, fallback)| {
-            let namespace = match secret.namespace() {
-                "" => fallback,
-                given => given,
-            };
-            let name = secret.name();
+        let azure = spec.azure_file();
+        let secrets = secrets
+            .into_iter()
+            .map(|(secret, fallback)| (secret.namespace(), secret.name(), fallback))
+            .chain([(
+                azure.secret_namespace().unwrap_or_default(),
+                azure.secret_name(),
+                of_claim,
+            )]);
+
+        let named = secrets.filter_map(|(given, name, fallback)| {
+            let namespace = if given.is_empty() { fallback } else { given };
             (!namespace.is_empty() && !name.is_empty())
                 .then(|| Claim::Secret(format!("{namespace}/{name}").into()))
         });

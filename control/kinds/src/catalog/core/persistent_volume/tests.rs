@@ -118,3 +118,14 @@ fn a_local_path_has_no_backsteps() {
         spec.nodeAffinity: Required value: Local volume requires node affinity"#]]
     .assert_eq(&invalid(kind("", "persistentvolumes"), &volume));
 }
+
+#[test]
+fn the_secret_of_an_azure_share_is_in_the_namespace_of_its_claim() {
+    let spec =
+        serde_json::json!({"claimRef": {"namespace": "a"}, "azureFile": {"secretName": "b"}});
+    let strategy = &crate::catalog::kind("", "persistentvolumes").strategy;
+    assert_eq!(
+        strategy.claims(&serde_json::json!({"spec": spec})),
+        [super::Claim::Secret("a/b".into())]
+    );
+}
