@@ -306,7 +306,8 @@ async fn reconcile_role(api: &Api, default: defaults::Default) -> Result<(), Api
 
     let cached = cache_key(namespace.unwrap_or_default(), name);
     let Some(stored) = api.cache(kind).get(&cached) else {
-        return match api.create(kind, namespace, default.object, &options).await {
+        let object = with_restriction_of_discovery(api, default.object);
+        return match api.create(kind, namespace, object, &options).await {
             Err(error) if error.reason != "AlreadyExists" => Err(error),
             _ => Ok(()),
         };
@@ -321,14 +322,33 @@ async fn reconcile_role(api: &Api, default: defaults::Default) -> Result<(), Api
     Ok(())
 }
 
-fn with_default_rules(stored: &Value, default: &Value) -> Value {
+/// `system:public-info-viewer` was split from `system:discovery`. If an administrator has taken
+/// control of that binding, a new one for public information is no more open than it.
+fn with_restriction_of_discovery(api: &Api, mut default: Value) -> Value {
+    if default["roleRef"]["name"] != "system:public-info-viewer" {
+        return default;
+    }
+
+    let bindings = api.cache(kind("rbac.authorization.k8s.io", "clusterrolebindings"));
+    let discovery = bindings.get("system:discovery").map(|entry| entry.object());
+    if let Some(mut discovery) = discovery.filter(|binding| !is_updated(binding)) {
+        default["subjects"] = discovery["subjects"].take();
+        default["metadata"]["annotations"] = discovery["metadata"]["annotations"].take();
+    }
+    default
+}
+
+fn is_updated(stored: &Value) -> bool {
     let annotations = typed::metadata(stored).annotations();
-    let updates = annotations.get("rbac.authorization.kubernetes.io/autoupdate") != Some("false");
+    annotations.get("rbac.authorization.kubernetes.io/autoupdate") != Some("false")
+}
+
+fn with_default_rules(stored: &Value, default: &Value) -> Value {
     let [rules, wanted] = [stored, default].map(|role| rbac_v1::Role::of(role).rules().as_slice());
     let missing: Vec<_> = wanted.iter().filter(|rule| !rules.contains(rule)).collect();
 
     let mut role = stored.clone();
-    if updates && !missing.is_empty() {
+    if is_updated(stored) && !missing.is_empty() {
         role["rules"] = rules.iter().chain(missing).cloned().collect();
     }
     role
