@@ -72,8 +72,8 @@ pub(crate) fn failure(error: &ApiError) -> Response<Body> {
         .as_ref()
         .and_then(|d| d["retryAfterSeconds"].as_u64());
     // Clients repeat such requests by themselves. An eviction that its budget refuses has details,
-    // and must fail at once.
-    let is_transient = error.code == 503 || (error.code == 429 && error.details.is_none());
+    // and must fail at once. So must a request to a Service that has no endpoints.
+    let is_transient = error.code == 429 && error.details.is_none();
     let after = after.or(is_transient.then_some(1));
     if let Some(seconds) = after {
         response
@@ -235,5 +235,11 @@ mod tests {
             failure(&ApiError::too_many_requests(3)).headers()[RETRY_AFTER],
             "3"
         );
+    }
+
+    #[test]
+    fn a_service_without_endpoints_invites_no_retry() {
+        let error = ApiError::new(503, "ServiceUnavailable", "no endpoints available");
+        assert_eq!(failure(&error).headers().get(RETRY_AFTER), None);
     }
 }

@@ -83,11 +83,7 @@ impl Backends {
 }
 
 pub(crate) fn unreachable(why: impl std::fmt::Display) -> ApiError {
-    ApiError::new(
-        503,
-        "ServiceUnavailable",
-        format!("error trying to reach service: {why}"),
-    )
+    ApiError::unavailable(format!("error trying to reach service: {why}"), 1)
 }
 
 /// The bytes of the only port of a port-forward.
